@@ -331,7 +331,7 @@ impl Core {
             (true, false) => self.watchers.remove(peer),
             _ => {}
         }
-        out.peer_changed(match after {
+        out.events.push(match after {
             PeerState::Alive => Event::PeerAlive { peer, generation },
             PeerState::Failed => Event::PeerFailed { peer, generation, phi },
             PeerState::Left => Event::PeerLeft { peer, generation },

@@ -132,21 +132,6 @@ impl Output {
         size
     }
 
-    /// Publishes a change of a peer's state, and logs it.
-    pub(super) fn peer_changed(&mut self, event: Event) {
-        let text = match &event {
-            Event::PeerAlive { peer, .. } => format!("{peer} is alive"),
-            Event::PeerFailed { peer, phi: Some(phi), .. } => {
-                format!("{peer} has failed (phi {phi:.1})")
-            }
-            Event::PeerFailed { peer, .. } => format!("{peer} has failed"),
-            Event::PeerLeft { peer, .. } => format!("{peer} has left"),
-            _ => return self.events.push(event),
-        };
-        self.log(Level::Info, text);
-        self.events.push(event);
-    }
-
     /// Reports that this node was paused, unless that was too short to matter to a program.
     pub(super) fn paused(&mut self, duration: Duration) {
         if duration >= Duration::from_secs(1) {

@@ -233,6 +233,7 @@ impl Shared {
         for line in &out.log {
             log::log!(line.level, "{}", line.text);
         }
+        out.events.iter().for_each(log_peer_state);
         for index in &out.resolve {
             self.resolve(*index);
         }
@@ -329,5 +330,18 @@ impl Shared {
         self.transport.interrupt();
         *self.changes.lock() += 1;
         self.changed.notify_all();
+    }
+}
+
+/// Logs an event if it changes the state of a peer.
+fn log_peer_state(event: &Event) {
+    match event {
+        Event::PeerAlive { peer, .. } => log::info!("{peer} is alive"),
+        Event::PeerFailed { peer, phi: Some(phi), .. } => {
+            log::info!("{peer} has failed (phi {phi:.1})");
+        }
+        Event::PeerFailed { peer, .. } => log::info!("{peer} has failed"),
+        Event::PeerLeft { peer, .. } => log::info!("{peer} has left"),
+        _ => {}
     }
 }
