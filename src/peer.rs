@@ -21,6 +21,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// # Ok::<(), std::net::AddrParseError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// 18 bytes instead of 24: a node stores the identity of each peer twice.
+#[repr(Rust, packed(2))]
 pub struct Peer {
     // Integers are compared faster than bytes, and an idle node spends much of its time on that.
     ip_high: u64,
@@ -31,8 +33,6 @@ pub struct Peer {
 impl Peer {
     /// Sorts before every member.
     pub(crate) const LOWEST: Peer = Peer { ip_high: 0, ip_low: 0, port: 0 };
-    /// Sorts after every member.
-    pub(crate) const HIGHEST: Peer = Peer { ip_high: u64::MAX, ip_low: u64::MAX, port: u16::MAX };
 
     /// The address and port. An IPv4-mapped IPv6 address is returned as IPv4.
     pub fn addr(&self) -> SocketAddr {

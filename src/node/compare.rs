@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use crate::instant::Instant;
 use crate::node::fetch::Missing;
 use crate::node::paths::{Path, Sender};
+use crate::node::spread::MAX_RECORDS;
 use crate::node::{Core, Output};
 use crate::peer::Peer;
 use crate::reconcile::describe;
@@ -29,8 +30,8 @@ impl Core {
             self.compare_fingerprints(path, out);
             return;
         }
-        let mut parts = Vec::new();
         let room = self.message_room().saturating_sub(MESSAGE_BYTES);
+        let mut parts = Vec::with_capacity(room);
         describe(&self.members, Span::ALL, room, self.generation(), &mut parts);
         self.send_parts(path, None, &parts, out);
     }
@@ -87,14 +88,17 @@ impl Core {
         if !parts.are_well_formed() {
             return Err(Refusal::Malformed);
         }
-        let (mut different, mut newer, mut missing) = (Vec::new(), Vec::new(), Missing::default());
+        let (mut different, mut missing) = (Vec::with_capacity(MAX_RECORDS), Missing::default());
+        let mut theirs = Vec::with_capacity(MAX_RECORDS);
+        let mut newer = Vec::with_capacity(MAX_RECORDS);
         for (span, part) in parts.flatten() {
             match part {
                 Part::Skipped => {}
                 Part::Sum(sum) if sum == self.members.sum(span) => {}
                 Part::Sum(_) => different.push(span),
                 Part::Records(records) => {
-                    let theirs: Vec<Record> = records.flatten().collect();
+                    theirs.clear();
+                    theirs.extend(records.flatten());
                     self.compare_records(
                         now,
                         sender,
@@ -122,7 +126,7 @@ impl Core {
         (newer, missing): (&mut Vec<(Record, Option<Peer>)>, &mut Missing),
         out: &mut Output,
     ) {
-        let mut new = Vec::new();
+        let mut new = Vec::with_capacity(MAX_RECORDS);
         for record in theirs {
             let learnt = self.learn(now, record, sender, out);
             if learnt.is_new_run {
@@ -182,7 +186,7 @@ impl Core {
         let mut different = different.into_iter().peekable();
         for _ in 0..MAX_ANSWERS {
             let Some(first) = different.peek().copied() else { return };
-            let (mut parts, mut end) = (Vec::new(), Some(first.from));
+            let (mut parts, mut end) = (Vec::with_capacity(room), Some(first.from));
             let follows = |span: &Span| span.from >= first.from;
             while let Some(span) = different
                 .peek()

@@ -16,8 +16,9 @@ use fastrand::Rng;
 
 /// The size of a rumor message without its sequences, at most.
 const MESSAGE_BYTES: usize = 5 + 2 * 9 + 2 * 3;
-/// The confirmation of a rumor has a bit for each record.
-const MAX_RECORDS: usize = 64;
+/// The most records in a wave, because its confirmation has a bit for each. It is also the first
+/// capacity of the lists for one message; see "Memory" in docs/DECISIONS.md.
+pub(super) const MAX_RECORDS: usize = 64;
 /// `rumor_bytes` are for this time, or for an interval if that is shorter.
 const BUDGET_PERIOD: Duration = Duration::from_secs(1);
 /// The longest time between two announcements of a node that leaves.
@@ -29,13 +30,10 @@ impl Core {
         if self.rumors.next_wave().is_none_or(|due| now < due) {
             return;
         }
-        self.rumors.retain(|rumor| self.members.record(rumor.owner).is_some());
         let mut receivers = sample(self.members.alive(), self.config.fanout, &mut self.rng);
         if receivers.is_empty() {
             // A member that joins later compares all records.
             self.rumors.clear();
-        }
-        if self.rumors.next_wave().is_none() {
             return;
         }
         if self.rumors.waves() % 2 == 1 {
@@ -43,15 +41,18 @@ impl Core {
             // the ring: if all members do this, the rumor reaches the whole ring.
             receivers = self.watchers.of_this_node();
         }
-        let (mut records, mut deltas) = (Vec::new(), Vec::new());
-        let (alive, mut owners, mut accused) = (self.members.alive().len(), Vec::new(), Vec::new());
         let room = self.message_room().saturating_sub(MESSAGE_BYTES);
-        let mut is_overflowing = false;
-        for rumor in self.rumors.least_sent().iter().take(MAX_RECORDS) {
-            if records.len() + deltas.len() + RECORD_BYTES > room {
+        let (mut records, mut deltas) = (Vec::with_capacity(room), Vec::with_capacity(room));
+        let (mut owners, mut accused) = (Vec::with_capacity(MAX_RECORDS), Vec::new());
+        let (alive, mut is_overflowing) = (self.members.alive().len(), false);
+        for rumor in self.rumors.least_sent() {
+            if owners.len() == MAX_RECORDS || records.len() + deltas.len() + RECORD_BYTES > room {
                 break;
             }
-            let Some(record) = self.members.record(rumor.owner) else { continue };
+            let Some(record) = self.members.record(rumor.owner) else {
+                self.rumors.retain(|other| other.owner != rumor.owner);
+                continue;
+            };
             put_record(&mut records, &record, self.generation());
             owners.push((rumor.owner, record.progress.max_version));
             if record.status.state() != PeerState::Alive
@@ -63,6 +64,10 @@ impl Core {
             }
             is_overflowing |=
                 !self.put_changes(now, &record, rumor.from, room - records.len(), &mut deltas);
+        }
+        if self.rumors.next_wave().is_none() {
+            // All rumors were about members that are removed.
+            return;
         }
         accused.retain(|peer| *peer != self.me());
         receivers.extend(accused);
@@ -78,7 +83,7 @@ impl Core {
         self.flow.message(is_overflowing);
         let (ids, size) = self.send_rumor(now, &receivers, &records, &deltas, out);
         self.rumor_budget = self.rumor_budget.saturating_sub(size);
-        self.rumors.sent(now, &ids, &owners);
+        self.rumors.sent(now, &ids, owners);
     }
 
     /// Sends a rumor to each receiver. Returns their ids, and the size of all datagrams.
@@ -160,8 +165,12 @@ impl Core {
         records: impl IntoIterator<Item = &'a Record>,
         out: &mut Output,
     ) -> usize {
+        let mut records = records.into_iter().peekable();
+        if records.peek().is_none() {
+            return 0;
+        }
         let room = self.message_room().saturating_sub(MESSAGE_BYTES);
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let (mut bytes, mut count) = (Vec::with_capacity(room + RECORD_BYTES), 0);
         for record in records {
             let before = bytes.len();
             put_record(&mut bytes, record, self.generation());
@@ -185,13 +194,15 @@ impl Core {
         out: &mut Output,
     ) -> Result<(), Refusal> {
         let base = sender.generation;
-        let records: Result<Vec<Record>, _> = rumor.records(base).collect();
-        let records = records.map_err(|_| Refusal::Malformed)?;
+        let mut records = Vec::with_capacity(MAX_RECORDS);
+        for record in rumor.records(base) {
+            records.push(record.map_err(|_| Refusal::Malformed)?);
+        }
         if !rumor.deltas(base).are_well_formed() {
             return Err(Refusal::Malformed);
         }
-        let (mut new_records, mut new, mut missing, mut outdated) =
-            (0, Vec::new(), Missing::default(), Vec::new());
+        let (mut new_records, mut new) = (0, Vec::with_capacity(MAX_RECORDS));
+        let (mut missing, mut outdated) = (Missing::default(), Vec::new());
         for (n, record) in records.iter().enumerate() {
             let learnt = self.learn(now, record, sender, out);
             if learnt.is_new_run {
@@ -281,9 +292,10 @@ impl Core {
             self.correct(&path, &[*record], out);
             return;
         }
-        let Some(member) = self.members.get(record.peer).filter(|_| learnt.is_conflict) else {
+        if !learnt.is_conflict {
             return;
-        };
+        }
+        let Some(member) = self.members.get(record.peer) else { return };
         let (mut mine, expected) = (member.record(record.peer), member.map().owner_version);
         let is_answer = sender.peer == record.peer && expected <= record.progress.max_version;
         let limit = match is_answer {

@@ -4,7 +4,7 @@
 //! The cost is proportional to the number of differences, and not to that of the members.
 
 use crate::state::{Members, Span};
-use crate::wire::{PART_BYTES, put_list, put_record, put_sum};
+use crate::wire::{PART_BYTES, RECORD_BYTES, put_list, put_record, put_sum};
 
 /// A range with fewer members than this is not divided further: their records take about as much as
 /// the sums of the parts.
@@ -17,7 +17,7 @@ const MIN_MEMBERS: usize = 4;
 /// `room` has to be at least `PART_BYTES`. If there is no room for more than one sum, this returns
 /// `false`: the receiver would learn nothing from it.
 pub fn describe(members: &Members, span: Span, room: usize, base: u64, out: &mut Vec<u8>) -> bool {
-    let mut records = Vec::new();
+    let mut records = Vec::with_capacity(out.capacity() + RECORD_BYTES);
     let most = room.saturating_sub(PART_BYTES);
     let live = members.live(span);
     for (peer, _) in live.clone() {

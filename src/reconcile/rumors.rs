@@ -51,7 +51,8 @@ struct Pending {
     wave: u64,
     sent: Instant,
     /// The members in the order of their records, with the versions that their maps had.
-    owners: Arc<[(Peer, u64)]>,
+    /// Not a slice, so that all blocks have one size; see "Memory" in docs/DECISIONS.md.
+    owners: Arc<Vec<(Peer, u64)>>,
 }
 
 /// The rumors that a node spreads.
@@ -110,7 +111,9 @@ impl Rumors {
 
     /// The rumors, those in the fewest waves first.
     pub fn least_sent(&self) -> Vec<Rumor> {
-        let mut rumors = self.rumors.clone();
+        // Unlike clones, these vectors have only a few sizes.
+        let mut rumors = Vec::with_capacity(self.rumors.capacity());
+        rumors.extend_from_slice(&self.rumors);
         rumors.sort_by_key(|rumor| rumor.waves);
         rumors
     }
@@ -127,10 +130,10 @@ impl Rumors {
 
     /// Notes that a wave about these members was sent, in rumors with the given ids. Each member
     /// has the version that its map has reached.
-    pub fn sent(&mut self, now: Instant, ids: &[u32], owners: &[(Peer, u64)]) {
+    pub fn sent(&mut self, now: Instant, ids: &[u32], owners: Vec<(Peer, u64)>) {
         let is_in_wave = |rumor: &&mut Rumor| owners.iter().any(|(peer, _)| *peer == rumor.owner);
         self.rumors.iter_mut().filter(is_in_wave).for_each(|rumor| rumor.waves += 1);
-        let owners: Arc<[(Peer, u64)]> = owners.into();
+        let owners = Arc::new(owners);
         for id in ids {
             if self.pending.len() >= PENDING_WAVES * ids.len().max(4) {
                 self.pending.pop_front();
@@ -157,7 +160,8 @@ impl Rumors {
     pub fn clear(&mut self) {
         self.rumors = Vec::new();
         self.next_wave = None;
-        self.pending.iter_mut().for_each(|pending| pending.owners = Arc::default());
+        let none = Arc::new(Vec::new());
+        self.pending.iter_mut().for_each(|pending| pending.owners = none.clone());
     }
 
     /// Notes that a receiver confirmed the rumor with this id. Bit n of `new_records` is set if the
@@ -211,7 +215,7 @@ mod tests {
         let mut waves = Vec::new();
         while let Some(now) = rumors.next_wave() {
             waves.push((now - at(500)).as_millis());
-            rumors.sent(now, &[1, 2, 3], &[(peer(1), 1)]);
+            rumors.sent(now, &[1, 2, 3], vec![(peer(1), 1)]);
         }
         assert_eq!(waves, [0, 10, 30, 70, 150, 250, 350, 450, 550, 650, 750, 850]);
     }
@@ -223,7 +227,7 @@ mod tests {
         for millis in 0..1_000 {
             rumors.add(at(millis), peer(1), millis);
             if rumors.next_wave().unwrap() <= at(millis) {
-                rumors.sent(at(millis), &[millis as u32], &[(peer(1), 1)]);
+                rumors.sent(at(millis), &[millis as u32], vec![(peer(1), 1)]);
                 waves += 1;
             }
         }
@@ -235,11 +239,11 @@ mod tests {
     fn busy_machine_spreads_fewer_and_larger_waves() {
         let mut rumors = Rumors::default();
         rumors.add(at(0), peer(1), 1);
-        rumors.sent(at(5), &[1], &[(peer(1), 1)]);
+        rumors.sent(at(5), &[1], vec![(peer(1), 1)]);
         assert_eq!(rumors.next_wave(), Some(at(205)), "it was 5 ms late");
         rumors.add(at(100), peer(2), 1);
         assert_eq!(rumors.next_wave(), Some(at(205)));
-        rumors.sent(at(205), &[2], &[(peer(1), 1)]);
+        rumors.sent(at(205), &[2], vec![(peer(1), 1)]);
         assert_eq!(rumors.next_wave(), Some(at(305)), "the pauses shrink again");
     }
 
@@ -248,7 +252,7 @@ mod tests {
         let mut rumors = Rumors::default();
         rumors.add(at(0), peer(1), 1);
         rumors.add(at(0), peer(2), 1);
-        rumors.sent(at(0), &[1, 2, 3, 4, 5], &[(peer(1), 1), (peer(2), 1)]);
+        rumors.sent(at(0), &[1, 2, 3, 4, 5], vec![(peer(1), 1), (peer(2), 1)]);
         // The first receiver did not know the change of the second member.
         assert_eq!(rumors.confirmed(at(7), 1, 0b10), Some(Duration::from_millis(7)));
         assert_eq!(rumors.confirmed(at(7), 1, 0), None, "each receiver is counted once");
@@ -274,7 +278,7 @@ mod tests {
     fn confirmed_changes_are_not_repeated_with_the_next_one() {
         let mut rumors = Rumors::default();
         rumors.add(at(0), peer(1), 4);
-        rumors.sent(at(0), &[1], &[(peer(1), 5)]);
+        rumors.sent(at(0), &[1], vec![(peer(1), 5)]);
         rumors.add(at(1), peer(1), 5);
         assert_eq!(rumors.base_version(peer(1)), Some(4), "nobody has confirmed it yet");
         assert!(rumors.confirmed(at(2), 1, 1).is_some());
@@ -286,7 +290,7 @@ mod tests {
     fn acks_of_earlier_waves_do_not_end_a_new_rumor() {
         let mut rumors = Rumors::default();
         rumors.add(at(0), peer(1), 4);
-        rumors.sent(at(0), &[1, 2, 3, 4], &[(peer(1), 5)]);
+        rumors.sent(at(0), &[1, 2, 3, 4], vec![(peer(1), 5)]);
         rumors.add(at(1), peer(1), 5);
         (1..=4).for_each(|id| assert!(rumors.confirmed(at(2), id, 0).is_some()));
         assert!(rumors.next_wave().is_some());

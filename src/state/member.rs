@@ -25,8 +25,6 @@ pub struct Member {
     since: Instant,
     /// `None` for a copy that is complete and empty, at version 1.
     copy: Option<Box<Replica>>,
-    /// The hash of its record, if it is alive.
-    pub(super) hash: u64,
     /// The contact data of the peer.
     pub contact: Contact,
 }
@@ -41,7 +39,6 @@ impl Member {
             software: record.software,
             since: now,
             copy: None,
-            hash: 0,
             contact: Contact::default(),
         };
         member.begin_run(now, record, |_| ());

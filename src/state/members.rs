@@ -1,6 +1,6 @@
 //! All members that a node knows, itself included.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
@@ -40,8 +40,8 @@ pub struct Members {
     status: Status,
     own: OwnMap,
     own_hash: u64,
-    /// Boxed, because the nodes of a tree are half empty.
-    peers: BTreeMap<Peer, Box<Member>>,
+    /// Sorted by address, so that the sum of a range reads one piece of memory.
+    peers: Vec<Slot>,
     /// The peers by state, in the order in which they entered it. Forgotten peers stay listed, so
     /// that outdated records cannot bring them back.
     lists: [Vec<Peer>; 4],
@@ -52,6 +52,16 @@ pub struct Members {
     copied_bytes: usize,
     /// The peers with large values that have not arrived.
     awaiting: BTreeSet<Peer>,
+}
+
+/// The place of a peer in the sorted table.
+#[derive(Clone, Debug)]
+struct Slot {
+    peer: Peer,
+    /// See [`live_hash`].
+    hash: u64,
+    /// Boxed, because an insertion moves all later slots.
+    member: Box<Member>,
 }
 
 /// The part of a member that the indexes depend on.
@@ -65,11 +75,11 @@ struct Outline {
 }
 
 impl Outline {
-    fn of(member: &Member) -> Outline {
-        let map = member.map();
+    fn of(slot: &Slot) -> Outline {
+        let map = slot.member.map();
         Outline {
-            state: member.state(),
-            hash: member.hash,
+            state: slot.member.state(),
+            hash: slot.hash,
             deadline: map.next_deadline(),
             bytes: map.bytes(),
             is_awaiting: map.is_waiting(),
@@ -85,7 +95,7 @@ impl Members {
             status: Status::ALIVE,
             own,
             own_hash: 0,
-            peers: BTreeMap::new(),
+            peers: Vec::new(),
             lists: Default::default(),
             fingerprint: 0,
             deadlines: BTreeSet::new(),
@@ -139,12 +149,17 @@ impl Members {
 
     /// One peer.
     pub fn get(&self, peer: Peer) -> Option<&Member> {
-        self.peers.get(&peer).map(|member| &**member)
+        Some(&self.peers[self.search(peer).ok()?].member)
+    }
+
+    /// The index of a peer, or else the index at which it belongs.
+    fn search(&self, peer: Peer) -> Result<usize, usize> {
+        self.peers.binary_search_by_key(&peer, |slot| slot.peer)
     }
 
     /// All peers in the order of their addresses, forgotten ones included.
     pub fn iter(&self) -> impl Iterator<Item = (Peer, &Member)> {
-        self.peers.iter().map(|(peer, member)| (*peer, &**member))
+        self.peers.iter().map(|slot| (slot.peer, &*slot.member))
     }
 
     /// The number of peers, forgotten ones included.
@@ -193,33 +208,38 @@ impl Members {
 
     /// The contact data of a peer.
     pub fn contact_mut(&mut self, peer: Peer) -> Option<&mut Contact> {
-        self.peers.get_mut(&peer).map(|member| &mut member.contact)
+        let index = self.search(peer).ok()?;
+        Some(&mut self.peers[index].member.contact)
     }
 
-    /// Adds a peer that a record introduces. There is no such peer yet.
+    /// Adds a peer that a record introduces, unless it is known.
     pub fn insert(&mut self, now: Instant, record: &Record) {
-        let mut member = Member::new(now, record);
-        member.hash = live_hash(member.state(), &member.record(record.peer));
-        self.add(record.peer, Outline::of(&member));
-        self.lists[member.state() as usize].push(record.peer);
-        self.peers.insert(record.peer, Box::new(member));
+        let peer = record.peer;
+        let Err(index) = self.search(peer) else { return };
+        let member = Box::new(Member::new(now, record));
+        let slot = Slot { peer, hash: live_hash(member.state(), &member.record(peer)), member };
+        self.add(peer, Outline::of(&slot));
+        self.lists[slot.member.state() as usize].push(peer);
+        self.peers.insert(index, slot);
     }
 
     /// Removes a peer together with its record.
     pub fn remove(&mut self, peer: Peer) {
-        if let Some(member) = self.peers.remove(&peer) {
-            self.subtract(peer, Outline::of(&member));
-            self.unlist(peer, member.state());
+        if let Ok(index) = self.search(peer) {
+            let slot = self.peers.remove(index);
+            self.subtract(peer, Outline::of(&slot));
+            self.unlist(peer, slot.member.state());
         }
     }
 
     /// Changes a peer, and updates the fingerprint and the indexes.
     pub fn change<R>(&mut self, peer: Peer, change: impl FnOnce(&mut Member) -> R) -> Option<R> {
-        let member = self.peers.get_mut(&peer)?;
-        let before = Outline::of(member);
-        let result = change(member);
-        member.hash = live_hash(member.state(), &member.record(peer));
-        let after = Outline::of(member);
+        let index = self.search(peer).ok()?;
+        let slot = &mut self.peers[index];
+        let before = Outline::of(slot);
+        let result = change(&mut slot.member);
+        slot.hash = live_hash(slot.member.state(), &slot.member.record(peer));
+        let after = Outline::of(slot);
         if before != after {
             self.subtract(peer, before);
             self.add(peer, after);
@@ -263,21 +283,14 @@ impl Members {
 
     /// The live members in a range with the hashes of their records, this node included.
     pub fn live(&self, span: Span) -> impl Iterator<Item = (Peer, u64)> + Clone + '_ {
-        let is_empty = span.to.is_some_and(|to| to <= span.from);
-        let from = if is_empty { Peer::HIGHEST } else { span.from };
-        let to = span.to.filter(|_| !is_empty).unwrap_or(Peer::HIGHEST);
-        let mut own =
-            (self.own_hash != 0 && span.contains(self.me)).then_some((self.me, self.own_hash));
-        let others = self.peers.range(from..=to).take_while(move |(peer, _)| span.contains(**peer));
-        let others = others
-            .filter(|(_, member)| member.hash != 0)
-            .map(|(peer, member)| (*peer, member.hash));
-        let mut others = others.peekable();
-        std::iter::from_fn(move || match (own, others.peek()) {
-            (Some((me, _)), Some((peer, _))) if *peer < me => others.next(),
-            (Some(_), _) => own.take(),
-            (None, _) => others.next(),
-        })
+        let below = |slots: &[Slot], end: Peer| slots.partition_point(|slot| slot.peer < end);
+        let slots = &self.peers[below(&self.peers, span.from)..];
+        let slots = span.to.map_or(slots, |to| &slots[..below(slots, to)]);
+        let (lower, higher) = slots.split_at(below(slots, self.me));
+        let own = span.contains(self.me).then_some((self.me, self.own_hash));
+        let hashed = |slot: &Slot| (slot.peer, slot.hash);
+        let all = lower.iter().map(hashed).chain(own).chain(higher.iter().map(hashed));
+        all.filter(|(_, hash)| *hash != 0)
     }
 
     /// The next end of a TTL in the copy of a map.
