@@ -328,3 +328,23 @@ fn isolated_member_that_forgets_its_peers_removes_nobody() {
     let is_forgotten = |event: &Event| matches!(event, Event::PeerForgotten { .. });
     assert_eq!(nodes.iter().map(|at| net.count(*at, is_forgotten)).sum::<usize>(), 0);
 }
+
+/// The members end before they know each other, so most of them never have a live watcher.
+#[test]
+fn short_lived_members_do_not_stay_alive() {
+    for size in [1, 3] {
+        let mut net = Net::new(70);
+        let lasting = net.cluster(size, config());
+        for batch in 0..sized(6, 20) {
+            let passing: Vec<Peer> = (0..25).map(|_| net.join(config(), &lasting)).collect();
+            net.run_for(ms([5, 30, 300][batch % 3]));
+            passing.iter().step_by(2).for_each(|peer| net.leave(*peer));
+            passing.iter().for_each(|peer| net.crash(*peer));
+        }
+        assert!(net.listed(lasting[0], PeerState::Alive).len() > 25);
+        net.run_for(secs(45));
+        for at in &lasting {
+            assert_eq!(net.listed(*at, PeerState::Alive).len(), size - 1, "{size} lasting members");
+        }
+    }
+}

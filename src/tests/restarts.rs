@@ -1,7 +1,7 @@
 //! Tests of members that leave or fail, and return.
 
 use crate::tests::common::{Net, config, ms, secs, sized};
-use crate::{Config, Peer, Value};
+use crate::{Config, Event, Peer, Value};
 
 fn have(net: &Net, nodes: &[Peer], owner: Peer, key: &str) -> usize {
     nodes.iter().filter(|at| **at != owner && net.get(**at, owner, key).is_some()).count()
@@ -79,5 +79,19 @@ fn changes_just_before_leaving_reach_all() {
         for n in 0..5 {
             assert_eq!(have(&net, &nodes, leaving, &format!("large {n}")), 9, "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn quick_restart_after_a_long_run_is_no_failure() {
+    let mut net = Net::new(912);
+    let nodes = net.cluster(5, config());
+    net.run_for(secs(600));
+    net.crash(nodes[1]);
+    net.run_for(ms(100));
+    net.restart(nodes[1]);
+    net.run_for(secs(30));
+    for at in nodes {
+        assert_eq!(net.count(at, |event| matches!(event, Event::PeerFailed { .. })), 0);
     }
 }
