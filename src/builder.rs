@@ -112,7 +112,7 @@ impl Builder {
         self
     }
 
-    /// Sets the number of members to which a rumor is sent at once: [`Config::fanout`].
+    /// Sets the number of random members that receive a wave of rumors: [`Config::fanout`].
     #[must_use]
     pub fn fanout(mut self, fanout: usize) -> Self {
         self.config.fanout = fanout;

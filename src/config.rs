@@ -57,7 +57,8 @@ pub struct Config {
     /// an interval below that. Idle traffic and CPU time are inversely proportional to it. Changes
     /// of keys do not wait for it.
     pub interval: Duration,
-    /// The fan-out: the number of members to which a rumor is sent at once, 1 to 16. Default 3.
+    /// The fan-out: the number of random members that receive a wave of rumors, 1 to 16. Default 3.
+    /// Every second wave goes to the three watchers of the node instead.
     pub fanout: usize,
     /// The settings of failure detection.
     pub detector: DetectorConfig,

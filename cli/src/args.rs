@@ -303,7 +303,7 @@ pub struct AgentArgs {
         default_value = "1s"
     )]
     pub interval: Duration,
-    /// The number of members that receive a change at once, 1 to 16.
+    /// The number of random members that receive a wave of rumors, 1 to 16.
     #[arg(long, env = "GRAPEVINE_FANOUT", value_name = "N", default_value_t = 3)]
     pub fanout: usize,
     /// The suspicion level at which a peer counts as failed, 0.5 to 100.
