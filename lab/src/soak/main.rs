@@ -45,8 +45,8 @@ const PERIOD: Duration = Duration::from_secs(10);
 const LEAST_READINGS: usize = 4;
 /// The time-out for an agreement during a halt. It usually takes as long as keys live.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The time between two actions of the load. The memory depends on their rate, so it has to stay the
-/// same while other programs use the CPU.
+/// The time between two actions of the load. The memory depends on their rate, so it has to stay
+/// the same while other programs use the CPU.
 const PAUSE: Duration = Duration::from_millis(5);
 /// The delay that the load makes up for. A halt is longer.
 const MAX_DELAY: Duration = Duration::from_millis(500);
