@@ -255,8 +255,8 @@ fn an_error_reaches_the_caller_as_the_handler_gave_it() {
         let failing =
             move |_: AnyMessage| -> Result<(), Failure> { Err(Failure::new(code, "mine")) };
         provider.add(("cmd:own", json!({"code": code})), failing).unwrap();
+        finds(&caller, &format!("cmd:own,code:'{code}'"));
     }
-    finds(&caller, "cmd:own,code:overloaded");
     for service in [&caller, &provider] {
         let failure = |message: &str| match service.act::<Value>(message) {
             Err(ActError::Failed(failure)) => failure,

@@ -106,7 +106,8 @@ pub fn caller_and_provider(settings: ServiceBuilder) -> (Service, Service) {
     (caller, provider)
 }
 
-/// Waits until `caller` knows a provider of this action.
+/// Waits until `caller` knows a provider of this action. It then also knows the actions that the
+/// provider added earlier, but maybe not the later ones.
 pub fn finds(caller: &Service, pattern: &str) {
     assert!(caller.wait_for(pattern, LONG), "{pattern}: {:?}", caller.services());
 }
