@@ -118,6 +118,8 @@ struct Leaving {
     /// The ids of the rumors that report it.
     ids: Vec<u32>,
     confirmed: usize,
+    /// Whether it was reported to every live member.
+    has_informed_all: bool,
 }
 
 /// Limits on how often something is logged or done.

@@ -129,6 +129,18 @@ impl Core {
         self.next_heartbeat = now + (self.config.interval / 10).min(MAX_ANNOUNCEMENT_PAUSE);
     }
 
+    /// If this node and the sender of a rumor are both leaving, informs all live members, once.
+    /// When most of a cluster leaves, a sample may contain no member that stays.
+    fn announce_leave_to_all(&mut self, now: Instant, sender: Peer, out: &mut Output) {
+        if let Some(leaving) = &mut self.leaving
+            && !leaving.has_informed_all
+            && self.members.get(sender).is_some_and(|member| member.state() == PeerState::Left)
+        {
+            leaving.has_informed_all = true;
+            self.announce_leave(now, usize::MAX, out);
+        }
+    }
+
     /// Appends the changes of a member after version `from`. Returns `false` if not all of them
     /// fit: receivers then request the rest.
     fn put_changes(
@@ -239,21 +251,28 @@ impl Core {
             _ => new.iter().for_each(|peer| self.rumors.add(now, *peer, 0)),
         }
         if rumor.id != 0 && !self.awaits_last_changes(sender.peer, &records) {
-            // Rates are shared only if the rumor is new here, so that a repeated one changes
-            // nothing.
-            let Rates { wanted, permitted } = rumor.rates;
-            let rate_change = match new_records {
-                0 => 0,
-                _ => self.flow.share(self.write_rate.get(now), wanted as f64, permitted as f64)
-                    as i64,
-            };
-            self.send(
-                &sender.path.bare(),
-                &Message::Ack(Ack { id: rumor.id, new_records, rate_change }),
-                out,
-            );
+            self.confirm(now, &sender.path, rumor, new_records, out);
         }
+        self.announce_leave_to_all(now, sender.peer, out);
         Ok(())
+    }
+
+    /// Confirms a rumor. `new_records` has a bit for each of its records that was new here.
+    fn confirm(
+        &mut self,
+        now: Instant,
+        path: &Path,
+        rumor: &Rumor<'_>,
+        new_records: u64,
+        out: &mut Output,
+    ) {
+        // Rates are shared only if the rumor is new here, so that a repeated one changes nothing.
+        let Rates { wanted, permitted } = rumor.rates;
+        let rate_change = match new_records {
+            0 => 0,
+            _ => self.flow.share(self.write_rate.get(now), wanted as f64, permitted as f64) as i64,
+        };
+        self.send(&path.bare(), &Message::Ack(Ack { id: rumor.id, new_records, rate_change }), out);
     }
 
     /// Whether the sender of a rumor with these records is leaving, and this node still lacks a

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::sim::{Faults, Sim};
 use crate::tests::common::{ms, secs};
-use crate::{Config, Event, EventFilter, Limits, Peer, Value};
+use crate::{Config, Event, EventFilter, Limits, Peer, PeerState, Value};
 
 type Story = Result<(), Box<dyn Error>>;
 
@@ -224,31 +224,52 @@ fn reserved_keys_cannot_be_set_or_deleted() {
     is_reserved(sim.start(config));
 }
 
+/// Lets nodes leave, `pause` apart. Each stops as soon as it may. Returns those that still wait for
+/// confirmations a second after the last one has left.
+fn leave_all(sim: &mut Sim, nodes: &[Peer], pause: Duration) -> Result<Vec<Peer>, Box<dyn Error>> {
+    let mut running = nodes.to_vec();
+    let mut stop_confirmed = |sim: &mut Sim| {
+        running.retain(|node| {
+            let has_ended = sim.node(*node).is_some_and(|node| node.is_leave_confirmed());
+            if has_ended {
+                sim.crash(*node);
+            }
+            !has_ended
+        });
+    };
+    for node in nodes {
+        sim.leave(*node)?;
+        sim.run_for(pause)?;
+        stop_confirmed(sim);
+    }
+    for _ in 0..1_000 {
+        sim.run_for(ms(1))?;
+        stop_confirmed(sim);
+    }
+    Ok(running)
+}
+
 /// Each of them would wait in vain for the others to confirm its farewell.
 #[test]
 fn nodes_that_leave_together_do_not_wait_for_each_other() -> Story {
     for (size, pause) in [(3, 0), (10, 0), (30, 0), (10, 1), (60, 1), (10, 50)] {
         let (mut sim, nodes) = cluster(21, size)?;
-        let mut running = nodes.clone();
-        let end = |sim: &mut Sim, running: &mut Vec<Peer>| {
-            running.retain(|node| {
-                let has_ended = sim.node(*node).is_some_and(|node| node.is_leave_confirmed());
-                if has_ended {
-                    sim.crash(*node);
-                }
-                !has_ended
-            });
-        };
-        for node in &nodes {
-            sim.leave(*node)?;
-            sim.run_for(ms(pause))?;
-            end(&mut sim, &mut running);
+        let waiting = leave_all(&mut sim, &nodes, ms(pause))?;
+        assert_eq!(waiting, [], "of {size} that leave {pause} ms apart");
+    }
+    Ok(())
+}
+
+#[test]
+fn nodes_that_leave_together_inform_the_few_that_stay() -> Story {
+    for (stay, micros) in [(1, 0), (1, 200), (3, 0)] {
+        let (mut sim, nodes) = cluster(21, 50)?;
+        let (staying, leaving) = nodes.split_at(stay);
+        assert_eq!(leave_all(&mut sim, leaving, Duration::from_micros(micros))?, []);
+        for node in staying {
+            let left = sim.node(*node).unwrap().members().in_state(PeerState::Left).len();
+            assert_eq!(left, leaving.len(), "{stay} stay, the others leave {micros} µs apart");
         }
-        for _ in 0..1_000 {
-            sim.run_for(ms(1))?;
-            end(&mut sim, &mut running);
-        }
-        assert_eq!(running, [], "of {size} that leave {pause} ms apart");
     }
     Ok(())
 }
