@@ -8,7 +8,7 @@ use crate::instant::Instant;
 use crate::node::{Core, Leaving, Output};
 use crate::peer::{Peer, PeerInfo, PeerState};
 use crate::state::{Map, Record, Status};
-use crate::value::{Key, RESERVED_PREFIX, Value, is_listed};
+use crate::value::{Key, RESERVED_PREFIX, Value};
 
 /// The bytes that flow control adds for each write, about as many as in a datagram.
 const WRITE_OVERHEAD: usize = 16;
@@ -276,9 +276,7 @@ impl Core {
             last_heartbeat: self.last_heartbeat(now, peer),
             phi: self.watchers.phi(awake, peer),
             version: progress.max_version,
-            keys: self.map(peer).map_or(0, |map| {
-                map.readable("", now).filter(|(key, ..)| is_listed(key, "")).count()
-            }),
+            keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
             bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),
             bytes_received: member.map_or(0, |member| member.contact.bytes_received),
             software: software.to_string(),
@@ -319,7 +317,8 @@ impl Core {
     }
 
     fn is_full_of_tombstones(&self, key: &str, value: &Value) -> bool {
-        let (keys, bytes) = self.members.own().map().size_with(key, value.as_bytes().len());
+        let map = self.members.own().map();
+        let (keys, bytes) = map.size_with(key, map.get(key), value.as_bytes().len());
         keys > 2 * self.config.limits.keys || bytes > 2 * self.config.limits.map_bytes
     }
 }

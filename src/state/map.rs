@@ -8,7 +8,7 @@ use std::time::Duration;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
-use crate::value::{Key, Value};
+use crate::value::{Key, RESERVED_PREFIX, Value};
 
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -102,7 +102,7 @@ impl Entry {
         hasher.finish()
     }
 
-    fn bytes(&self, key: &Key) -> usize {
+    fn bytes(&self, key: &str) -> usize {
         key.len() + self.content.size() + Map::ENTRY_OVERHEAD
     }
 }
@@ -123,6 +123,8 @@ pub struct Map {
     /// All values with a deadline.
     by_deadline: BTreeSet<(Instant, Key)>,
     bytes: usize,
+    /// The number of entries with a value.
+    values: usize,
     /// The number and the size of the tombstones.
     tombstones: (usize, usize),
     stale: usize,
@@ -149,6 +151,7 @@ impl Map {
         by_version: BTreeMap::new(),
         by_deadline: BTreeSet::new(),
         bytes: 0,
+        values: 0,
         tombstones: (0, 0),
         stale: 0,
         sum: 0,
@@ -176,6 +179,13 @@ impl Map {
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(prefix))
             .filter_map(move |(key, entry)| Some((key, entry, entry.readable(now)?)))
+    }
+
+    /// The number of readable values, without those of reserved keys. It takes no pass over the
+    /// map, because programs ask for it often, and for every member.
+    pub fn listed_len(&self, now: Instant) -> usize {
+        let overdue = self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
+        self.values - overdue.count() - self.readable(RESERVED_PREFIX, now).count()
     }
 
     /// Confirmed entries with a version above `version`, in the order of their versions.
@@ -258,12 +268,16 @@ impl Map {
         self.by_deadline.first().map(|(deadline, _)| *deadline)
     }
 
-    /// The numbers of keys and bytes with this entry added.
-    pub(crate) fn size_with(&self, key: &str, value_bytes: usize) -> (usize, usize) {
-        let replaced = [self.entries.get_key_value(key), self.awaited.get_key_value(key)];
-        let replaced = replaced.into_iter().flatten();
+    /// The numbers of keys and bytes with this entry added. `held` is the result of [`Map::get`].
+    pub(crate) fn size_with(
+        &self,
+        key: &str,
+        held: Option<&Entry>,
+        value_bytes: usize,
+    ) -> (usize, usize) {
+        let replaced = held.into_iter().chain(self.awaited.get(key));
         let (old_keys, old_bytes) =
-            replaced.fold((0, 0), |(n, bytes), (key, entry)| (n + 1, bytes + entry.bytes(key)));
+            replaced.fold((0, 0), |(n, bytes), entry| (n + 1, bytes + entry.bytes(key)));
         (
             self.len() + 1 - old_keys,
             self.bytes - old_bytes + key.len() + value_bytes + Map::ENTRY_OVERHEAD,
@@ -277,9 +291,10 @@ impl Map {
 
     /// [`Map::live_size`] with this entry added.
     pub(crate) fn live_size_with(&self, key: &str, value_bytes: usize) -> (usize, usize) {
-        let (keys, bytes) = self.size_with(key, value_bytes);
-        let replaced = self.entries.get_key_value(key).filter(|(_, entry)| entry.is_tombstone());
-        let replaced = replaced.map_or((0, 0), |(key, entry)| (1, entry.bytes(key)));
+        let held = self.get(key);
+        let (keys, bytes) = self.size_with(key, held, value_bytes);
+        let replaced = held.filter(|entry| entry.is_tombstone());
+        let replaced = replaced.map_or((0, 0), |entry| (1, entry.bytes(key)));
         (keys + replaced.0 - self.tombstones.0, bytes + replaced.1 - self.tombstones.1)
     }
 
@@ -445,6 +460,7 @@ impl Map {
     }
 
     fn index(&mut self, key: &Key, entry: &Entry) {
+        self.values += usize::from(matches!(entry.content, Content::Value(_)));
         if entry.stale {
             self.stale += 1;
             self.has_stale_of_this_run |= entry.version > 0;
@@ -462,6 +478,7 @@ impl Map {
     }
 
     fn unindex(&mut self, key: &Key, entry: &Entry) {
+        self.values -= usize::from(matches!(entry.content, Content::Value(_)));
         if entry.stale {
             self.stale -= 1;
             self.has_stale_of_this_run &= self.stale > 0;
@@ -484,6 +501,7 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
+    use crate::value::is_listed;
 
     impl Map {
         /// Checks the indexes and sums against the entries.
@@ -537,7 +555,7 @@ mod tests {
         let mut map = Map::default();
         let mut version = 0u64;
         for _ in 0..3_000 {
-            let key = Key::from(["a", "b", "c", "d", "e", "f"][rng.usize(..6)]);
+            let key = Key::from(["a", "b", "c", "d", "e", "grapevine/f"][rng.usize(..6)]);
             match rng.u8(..20) {
                 0 => map.mark_stale(),
                 1 => map.mark_old_run_stale(),
@@ -567,6 +585,9 @@ mod tests {
                 }
             }
             map.check();
+            let now = Instant::from_micros(version);
+            let listed = map.readable("", now).filter(|(key, ..)| is_listed(key, ""));
+            assert_eq!(map.listed_len(now), listed.count());
         }
     }
 }

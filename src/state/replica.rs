@@ -316,7 +316,8 @@ impl Replica {
         changed: &mut impl FnMut(Change),
         refused: &mut impl FnMut(Refusal),
     ) {
-        let is_older = self.map.get(&entry.key).is_some_and(|held| held.version > entry.version);
+        let held = self.map.get(&entry.key).cloned();
+        let is_older = held.as_ref().is_some_and(|held| held.version > entry.version);
         if is_older && self.progress.max_version < self.map.owner_version {
             // The sender has an older entry of this key than the stale one here, so the owner has
             // overwritten it. Readers keep the stale one until the current entry arrives.
@@ -334,7 +335,7 @@ impl Replica {
         let on_the_way = entry.version < self.map.owner_version || !self.map.has_all_values();
         let maps = if on_the_way { 4 } else { 2 };
         let full = |map: &Map| {
-            let (keys, bytes) = map.size_with(&entry.key, size);
+            let (keys, bytes) = map.size_with(&entry.key, held.as_ref(), size);
             if collected {
                 None
             } else if keys > maps * limits.keys || bytes > maps * limits.map_bytes {
@@ -361,14 +362,14 @@ impl Replica {
         }
         let DeltaEntry { key, version, mut content, ttl } = entry;
         let mut deadline = ttl.map(|ttl| now + ttl);
-        let old = self.map.get(&key).filter(|old| old.version == version);
+        let old = held.filter(|old| old.version == version);
         let confirms = old.is_some();
         if let Some(old) = old {
             // A transfer repeats this version. Its TTL is not extended, and an expired entry stays
             // expired.
             deadline = [deadline, old.deadline].into_iter().flatten().min();
             if !matches!(old.content, Content::Value(_)) || matches!(content, Content::Awaited(_)) {
-                content = old.content.clone();
+                content = old.content;
             }
         }
         if deadline.is_some_and(|deadline| deadline <= now) {
