@@ -4,9 +4,8 @@
 use std::net::SocketAddr;
 
 use crate::instant::Instant;
-use crate::node::fetch::Missing;
 use crate::node::paths::{Path, Sender};
-use crate::node::spread::MAX_RECORDS;
+use crate::node::spread::{FollowUp, MAX_RECORDS};
 use crate::node::{Core, Output};
 use crate::peer::Peer;
 use crate::reconcile::describe;
@@ -88,7 +87,7 @@ impl Core {
         if !parts.are_well_formed() {
             return Err(Refusal::Malformed);
         }
-        let (mut different, mut missing) = (Vec::with_capacity(MAX_RECORDS), Missing::default());
+        let (mut different, mut follow_up) = (Vec::with_capacity(MAX_RECORDS), FollowUp::default());
         let mut theirs = Vec::with_capacity(MAX_RECORDS);
         let mut newer = Vec::with_capacity(MAX_RECORDS);
         for (span, part) in parts.flatten() {
@@ -104,14 +103,14 @@ impl Core {
                         sender,
                         span,
                         &theirs,
-                        (&mut newer, &mut missing),
+                        (&mut newer, &mut follow_up),
                         out,
                     );
                 }
             }
         }
         self.answer(sender, newer, different, out);
-        self.request(now, sender.path, missing, out);
+        self.request(now, sender.path, follow_up.missing, out);
         Ok(())
     }
 
@@ -123,7 +122,7 @@ impl Core {
         sender: &Sender,
         span: Span,
         theirs: &[Record],
-        (newer, missing): (&mut Vec<(Record, Option<Peer>)>, &mut Missing),
+        (newer, follow_up): (&mut Vec<(Record, Option<Peer>)>, &mut FollowUp),
         out: &mut Output,
     ) {
         let mut new = Vec::with_capacity(MAX_RECORDS);
@@ -133,9 +132,9 @@ impl Core {
                 new.push(record.peer);
             }
             if learnt.lacks_entries {
-                missing.add(record.peer);
+                follow_up.missing.add(record.peer);
             }
-            self.resolve_conflict(now, sender, record, learnt, missing, out);
+            self.resolve_conflict(now, sender, record, learnt, follow_up, out);
         }
         self.introduce(now, &new);
         let known = |peer: Peer| {

@@ -23,6 +23,25 @@ pub(super) const MAX_RECORDS: usize = 64;
 const BUDGET_PERIOD: Duration = Duration::from_secs(1);
 /// The longest time between two announcements of a node that leaves.
 const MAX_ANNOUNCEMENT_PAUSE: Duration = Duration::from_millis(100);
+/// The most doubtful reports of one message that are passed on.
+const MAX_PASSED_ON: usize = 16;
+
+/// What the records of one message lead to.
+#[derive(Debug, Default)]
+pub(super) struct FollowUp {
+    pub(super) missing: Missing,
+    /// The members to which a doubtful report was passed on.
+    passed_on: Vec<Peer>,
+}
+
+impl FollowUp {
+    /// Allows one report for each of a few members, so that one datagram cannot cause many.
+    fn may_pass_on(&mut self, peer: Peer) -> bool {
+        let is_allowed = self.passed_on.len() < MAX_PASSED_ON && !self.passed_on.contains(&peer);
+        self.passed_on.extend(is_allowed.then_some(peer));
+        is_allowed
+    }
+}
 
 impl Core {
     /// Sends the next wave of rumors if it is due.
@@ -214,7 +233,7 @@ impl Core {
             return Err(Refusal::Malformed);
         }
         let (mut new_records, mut new) = (0, Vec::with_capacity(MAX_RECORDS));
-        let (mut missing, mut outdated) = (Missing::default(), Vec::new());
+        let (mut follow_up, mut outdated) = (FollowUp::default(), Vec::new());
         for (n, record) in records.iter().enumerate() {
             let learnt = self.learn(now, record, sender, out);
             if learnt.is_new_run {
@@ -223,7 +242,7 @@ impl Core {
             if learnt.is_new {
                 new_records |= 1_u64.checked_shl(n as u32).unwrap_or(0);
             }
-            self.resolve_conflict(now, sender, record, learnt, &mut missing, out);
+            self.resolve_conflict(now, sender, record, learnt, &mut follow_up, out);
             // The sender missed a change of status, or has a wrong copy of this node's map.
             let is_outdated = |mine: &Record| {
                 mine.is_later_than(record)
@@ -234,7 +253,7 @@ impl Core {
             outdated.extend(self.members.record(record.peer).filter(is_outdated));
         }
         self.correct(&sender.path, &outdated, out);
-        self.apply_deltas(now, sender, rumor.deltas(base), None, &mut missing, out);
+        self.apply_deltas(now, sender, rumor.deltas(base), None, &mut follow_up.missing, out);
         for record in &records {
             let member = self.members.get(record.peer);
             if member.is_some_and(|member| {
@@ -242,10 +261,10 @@ impl Core {
                     && member.generation() == record.progress.generation
                     && member.progress().is_behind(&record.progress)
             }) {
-                missing.add(record.peer);
+                follow_up.missing.add(record.peer);
             }
         }
-        self.request(now, sender.path, missing, out);
+        self.request(now, sender.path, follow_up.missing, out);
         match rumor.id {
             0 => self.introduce(now, &new),
             _ => new.iter().for_each(|peer| self.rumors.add(now, *peer, 0)),
@@ -294,7 +313,7 @@ impl Core {
         sender: &Sender,
         record: &Record,
         learnt: Learnt,
-        missing: &mut Missing,
+        follow_up: &mut FollowUp,
         out: &mut Output,
     ) {
         let interval = self.config.interval;
@@ -304,7 +323,7 @@ impl Core {
             self.fetch_values(now, sender.path, out);
             return;
         }
-        if learnt.is_doubtful
+        if learnt.is_doubtful && follow_up.may_pass_on(record.peer)
             || learnt.is_impossible && self.limits.questions.allows(now, interval, 4)
         {
             let path = self.path_to(now, record.peer.addr());
@@ -328,7 +347,7 @@ impl Core {
             self.members.change(record.peer, |member| {
                 member.change_copy(|copy| copy.refetch(record.progress.max_version))
             });
-            missing.add(record.peer);
+            follow_up.missing.add(record.peer);
         } else {
             // Only the owner knows which copy is right, and whether it has ever reached the version
             // that this one waits for. It answers with its own record.

@@ -336,6 +336,28 @@ fn malformed_and_forged_datagrams_change_nothing() {
     heals(net, peers, "lines");
 }
 
+/// A doubtful report is passed on to the member that it is about.
+#[test]
+fn many_reports_in_one_datagram_cause_few_datagrams() {
+    let forger = Forger::new();
+    for victims in [1, 50] {
+        // Each victim is introduced, reported as failed, and removed from the live members again.
+        let reports = (0..50).flat_map(|n| {
+            let victim = peer(&format!("10.1.1.{}:80", 1 + n % victims));
+            [PeerState::Alive, PeerState::Failed, PeerState::Left].map(|state| Record {
+                status: Status::new(0, state),
+                ..record(victim, START_MS + n, 1)
+            })
+        });
+        let reports: Vec<Record> = reports.collect();
+        let (mut net, [_, b, _]) = three();
+        let sent = net.hand(b, forger.addr(), &forger.rumor(&reports));
+        let is_report = |record: &Record| record.status.state() == PeerState::Failed;
+        let passed_on = sent.iter().filter(|(_, bytes)| records(bytes).iter().any(is_report));
+        assert_eq!(passed_on.count() as u64, victims.min(16));
+    }
+}
+
 #[test]
 fn no_message_of_another_cluster_is_used() {
     let (mut net, peers) = three();

@@ -88,6 +88,8 @@ pub fn of_a_datagram(node: &Core, now: Instant, before: &Before, datagram: &[u8]
     let datagrams = out.datagrams().count();
     // The credit of a request, the answers to a comparison, probes of new members, and rumors.
     let most = limits.transfer_datagrams + 1 + 16 + 32 + 2 * node.config().fanout;
+    // A node that leaves may also inform all live members.
+    let most = most + if node.has_left() { node.members().len() } else { 0 };
     assert!(datagrams <= most, "{datagrams} datagrams for one");
     // Each event takes at least a byte of the datagram, or removes an entry.
     let events = out.events.len();
