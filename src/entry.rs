@@ -3,7 +3,7 @@
 use crate::instant::Instant;
 use crate::node::Core;
 use crate::peer::{Peer, PeerState};
-use crate::state::Entry;
+use crate::protocol::state::Entry;
 use crate::value::{Key, Value, is_listed};
 
 /// A key of a member with its value, and what the node knows about them.

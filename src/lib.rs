@@ -58,10 +58,7 @@ mod stats;
 mod detector;
 mod config;
 #[cfg_attr(not(feature = "sim"), allow(dead_code))]
-mod state;
-// Protocol.
-#[cfg_attr(not(feature = "sim"), allow(dead_code))]
-mod wire;
+mod protocol;
 mod flow;
 mod reconcile;
 // Core.
@@ -118,7 +115,10 @@ pub mod fuzzing;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{detector::*, flow::*, node::*, reconcile::*, state::*, stats::*, wire::*};
+    pub use crate::{
+        detector::*, flow::*, node::*, protocol::state::*, protocol::wire::*, reconcile::*,
+        stats::*,
+    };
 }
 
 /// Compiles the program in the README.

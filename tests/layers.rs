@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules that receive the time, an RNG and datagrams from their caller, and the types that
 /// they share.
-const CORE: [&str; 14] = [
+const CORE: [&str; 13] = [
     "instant",
     "msgpack",
     "peer",
@@ -17,8 +17,7 @@ const CORE: [&str; 14] = [
     "stats",
     "detector",
     "config",
-    "state",
-    "wire",
+    "protocol",
     "flow",
     "reconcile",
     "node",

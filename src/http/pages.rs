@@ -12,8 +12,8 @@ use crate::handle::Node;
 use crate::http::history::{History, Recorded};
 use crate::http::metrics;
 use crate::peer::{Peer, PeerInfo, PeerState};
+use crate::protocol::state::Members;
 use crate::service::{Pattern, Service};
-use crate::state::Members;
 use crate::sync::{self, Mutex};
 use crate::value::is_listed;
 

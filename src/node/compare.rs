@@ -8,10 +8,10 @@ use crate::node::paths::{Path, Sender};
 use crate::node::spread::{FollowUp, MAX_RECORDS};
 use crate::node::{Core, Output};
 use crate::peer::Peer;
+use crate::protocol::state::{Record, Span};
+use crate::protocol::wire::{Compare, Message, PART_BYTES, Part, Retry, put_sum};
 use crate::reconcile::describe;
-use crate::state::{Record, Span};
 use crate::stats::Refusal;
-use crate::wire::{Compare, Message, PART_BYTES, Part, Retry, put_sum};
 
 /// The size of a compare message without its parts, at most.
 const MESSAGE_BYTES: usize = 5 + 20 + 3;

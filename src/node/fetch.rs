@@ -11,17 +11,19 @@ use crate::node::membership::event_of;
 use crate::node::paths::{Path, Sender};
 use crate::node::{Core, Output};
 use crate::peer::{Peer, PeerState};
-use crate::reconcile::{
-    Early, Packed, Partial, Passes, Target, Transfer, deepest_first, pack_owner, waiting_entries,
+use crate::protocol::state::{
+    Applied, Contact, Content, Delta, DeltaEntry, Progress, Record, Replica,
 };
-use crate::state::{Applied, Contact, Content, Delta, DeltaEntry, Progress, Record, Replica};
-use crate::stats::Refusal;
-use crate::value::Value;
-use crate::wire::{
+use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, Deltas, Digest, DigestMessage, End, Entries, Fetch,
     Fragment, Message, OwnerDelta, Piece, SAFE_DATAGRAM, WireContent, WireEntry, put_digest,
     put_range,
 };
+use crate::reconcile::{
+    Early, Packed, Partial, Passes, Target, Transfer, deepest_first, pack_owner, waiting_entries,
+};
+use crate::stats::Refusal;
+use crate::value::Value;
 
 /// The size of a delta, digest, fetch or piece message without its sequence, at most.
 const MESSAGE_BYTES: usize = 5 + 3 + 3 + 20 + 9 + 9 + 3;

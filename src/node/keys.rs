@@ -6,7 +6,7 @@ use log::Level;
 
 use crate::keyring::{KeyId, Keyring, SecretKeyInfo};
 use crate::node::{Core, Output};
-use crate::wire::Seal;
+use crate::protocol::wire::Seal;
 
 impl Core {
     /// The keyring. `None` without encryption.

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::node::{Core, Leaving, Output};
 use crate::peer::{Peer, PeerInfo, PeerState};
-use crate::state::{Map, Record, Status};
+use crate::protocol::state::{Map, Record, Status};
 use crate::value::{Key, RESERVED_PREFIX, Value};
 
 /// The bytes that flow control adds for each write, about as many as in a datagram.

@@ -11,7 +11,7 @@ use crate::instant::Instant;
 use crate::node::paths::Sender;
 use crate::node::{Core, Output};
 use crate::peer::{Peer, PeerState};
-use crate::state::{Change, OwnMap, Record, Status};
+use crate::protocol::state::{Change, OwnMap, Record, Status};
 use crate::stats::Refusal;
 
 /// A wall clock before 2020 was never set, and may show the same time at each start. In

@@ -52,10 +52,10 @@ use crate::error::Error;
 use crate::flow::{Flow, FlowConfig};
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::{Members, OwnMap};
+use crate::protocol::wire::Seal;
 use crate::reconcile::{Rumors, Transfers};
-use crate::state::{Members, OwnMap};
 use crate::stats::{Refusal, Stats};
-use crate::wire::Seal;
 
 use clock::{AwakeClock, Limiter};
 use local::WriteRate;

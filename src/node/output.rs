@@ -8,7 +8,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::event::Event;
-use crate::wire::{HEAD_BYTES, NO_KEY, SEALED_ENVELOPE_BYTES, Seal};
+use crate::protocol::wire::{HEAD_BYTES, NO_KEY, SEALED_ENVELOPE_BYTES, Seal};
 
 /// Datagrams to send, events to publish, names to resolve and lines for the log. Reuse an output,
 /// because it keeps its buffers.

@@ -68,7 +68,7 @@ fn epoch(now: Instant) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Path {
     pub(super) to: SocketAddr,
-    /// The [hash](crate::wire::run_hash) of the run there. 0 if it is unknown.
+    /// The [hash](crate::protocol::wire::run_hash) of the run there. 0 if it is unknown.
     pub(super) receiver: u32,
     /// The token that validates this node there.
     pub(super) echo: Option<NonZeroU32>,

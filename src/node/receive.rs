@@ -8,9 +8,9 @@ use crate::instant::Instant;
 use crate::node::paths::{Path, Sender};
 use crate::node::{Core, Output};
 use crate::peer::Peer;
-use crate::state::{Progress, Record};
+use crate::protocol::state::{Progress, Record};
+use crate::protocol::wire::{Header, Message, Opened, run_hash};
 use crate::stats::Refusal;
-use crate::wire::{Header, Message, Opened, run_hash};
 
 impl Core {
     /// Processes a datagram that arrived from `from`.

@@ -8,8 +8,8 @@ use crate::instant::Instant;
 use crate::node::paths::Path;
 use crate::node::{Core, Output};
 use crate::peer::Peer;
+use crate::protocol::wire::{Header, Message, NO_KEY, SAFE_DATAGRAM, run_hash};
 use crate::stats::Refusal;
-use crate::wire::{Header, Message, NO_KEY, SAFE_DATAGRAM, run_hash};
 
 impl Core {
     /// The path to a peer, or to an address of which nothing is known.

@@ -8,10 +8,10 @@ use crate::node::membership::Learnt;
 use crate::node::paths::{Path, Sender};
 use crate::node::{Core, Output};
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::{Member, Progress, Record};
+use crate::protocol::wire::{Ack, Digest, Message, RECORD_BYTES, Rates, Rumor, put_record};
 use crate::reconcile::{Packed, pack_owner};
-use crate::state::{Member, Progress, Record};
 use crate::stats::Refusal;
-use crate::wire::{Ack, Digest, Message, RECORD_BYTES, Rates, Rumor, put_record};
 use fastrand::Rng;
 
 /// The size of a rumor message without its sequences, at most.

@@ -8,7 +8,7 @@ use log::Level;
 use crate::instant::Instant;
 use crate::node::{Core, Output};
 use crate::peer::{Peer, PeerState};
-use crate::wire::Message;
+use crate::protocol::wire::Message;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use crate::node::spread::sample;
 use crate::node::watchers::{Check, watchers_of};
 use crate::node::{Core, Output};
 use crate::peer::{Peer, PeerState};
-use crate::state::Member;
-use crate::wire::{Heartbeat, Message, Probe, Report};
+use crate::protocol::state::Member;
+use crate::protocol::wire::{Heartbeat, Message, Probe, Report};
 
 /// The number of members that are asked about a silent one in addition to its watchers. They probe
 /// it for this node, as in SWIM (Das et al. 2002, section 3.1). Their answers also show this node

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use fastrand::Rng;
 
 use crate::instant::Instant;
-use crate::state::{Map, Members, Offer};
-use crate::wire::{DELTA_HEAD_BYTES, Digest, ENTRY_HEAD_BYTES, put_delta, put_entry};
+use crate::protocol::state::{Map, Members, Offer};
+use crate::protocol::wire::{DELTA_HEAD_BYTES, Digest, ENTRY_HEAD_BYTES, put_delta, put_entry};
 
 /// Owners are ranked by their waiting entries, counted up to this number: a datagram holds no more
 /// small ones.

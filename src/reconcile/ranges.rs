@@ -3,8 +3,8 @@
 //!
 //! The cost is proportional to the number of differences, and not to that of the members.
 
-use crate::state::{Members, Span};
-use crate::wire::{PART_BYTES, RECORD_BYTES, put_list, put_record, put_sum};
+use crate::protocol::state::{Members, Span};
+use crate::protocol::wire::{PART_BYTES, RECORD_BYTES, put_list, put_record, put_sum};
 
 /// A range with fewer members than this is not divided further: their records take about as much as
 /// the sums of the parts.
@@ -49,8 +49,8 @@ mod tests {
     use super::*;
     use crate::instant::Instant;
     use crate::peer::Peer;
-    use crate::state::{OwnMap, Progress, Record, Software, Status};
-    use crate::wire::{Part, Parts};
+    use crate::protocol::state::{OwnMap, Progress, Record, Software, Status};
+    use crate::protocol::wire::{Part, Parts};
 
     fn members(others: u16) -> Members {
         let peer = |port: u16| Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)));

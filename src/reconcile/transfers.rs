@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::peer::Peer;
-use crate::state::{Delta, Progress};
-use crate::wire::{End, Fragment, SAFE_DATAGRAM};
+use crate::protocol::state::{Delta, Progress};
+use crate::protocol::wire::{End, Fragment, SAFE_DATAGRAM};
 
 /// The most transfers at once.
 const MAX_TRANSFERS: usize = 8;

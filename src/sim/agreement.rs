@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::node::Core;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::Entry;
 use crate::sim::Sim;
 use crate::sim::host::Host;
-use crate::state::Entry;
 use crate::value::{Key, Value};
 
 impl Sim {

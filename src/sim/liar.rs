@@ -10,16 +10,16 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
-use crate::sim::clock::START_MS;
-use crate::sim::draws::{Draws, Purpose};
-use crate::sim::intruder::{Intruder, Outbox};
-use crate::state::{Content, Delta, Entry, Progress, Record, Software, Status};
-use crate::value::{Key, Value};
-use crate::wire::{
+use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
+use crate::protocol::wire::{
     Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
     Heartbeat, Message, NO_KEY, Opened, Part, Piece, Rates, Report, Rumor, Seal, put_delta,
     put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
 };
+use crate::sim::clock::START_MS;
+use crate::sim::draws::{Draws, Purpose};
+use crate::sim::intruder::{Intruder, Outbox};
+use crate::value::{Key, Value};
 
 /// The time between two false claims.
 const EVERY: Duration = Duration::from_millis(150);

@@ -8,8 +8,8 @@ use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
 use crate::peer::Peer;
+use crate::protocol::wire::Message;
 use crate::sim::Sim;
-use crate::wire::Message;
 
 #[derive(Default)]
 pub(super) struct Trace {

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant as Clock};
 
 use crate::instant::Instant;
 use crate::node::{Core, Output};
-use crate::state::{Delta, Progress, Record};
+use crate::protocol::state::{Delta, Progress, Record};
+use crate::protocol::wire::{DeltaMessage, Message, run_hash};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{self, Forger, peer, whole};
 use crate::tests::common::ms;
 use crate::tests::common::net::START_MS;
-use crate::wire::{DeltaMessage, Message, run_hash};
 use crate::{Config, Peer};
 
 /// The numbers of keys in a large copy, near the limit, and in a small one.

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use crate::config::Limits;
 use crate::node::{Core, Output};
-use crate::state::{Delta, Record, Status};
+use crate::protocol::state::{Delta, Record, Status};
+use crate::protocol::wire::{Message, run_hash};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{Forger, delta, peer, record};
 use crate::tests::common::net::START_MS;
 use crate::tests::common::{Net, config, ms, secs};
-use crate::wire::{Message, run_hash};
 use crate::{Config, Error, Event, Peer, PeerState, Value};
 
 const YEAR_MS: i64 = 365 * 86_400_000;

@@ -5,12 +5,12 @@ use std::net::UdpSocket;
 use crate::builder::Builder;
 use crate::event::Event;
 use crate::handle::Node;
-use crate::state::Delta;
+use crate::protocol::state::Delta;
+use crate::protocol::wire::{DeltaMessage, Header, Message, run_hash};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{Forger, digests, peer, record, whole};
 use crate::tests::common::keyed::{is_keyed, keyring, opened, sealed};
 use crate::tests::common::{LONG, ms, until};
-use crate::wire::{DeltaMessage, Header, Message, run_hash};
 
 fn quick() -> Builder {
     let builder = Node::builder().interval(ms(100));

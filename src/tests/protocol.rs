@@ -8,14 +8,14 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::peer::{Peer, PeerState};
-use crate::state::{Delta, OwnMap, Progress, Record, Software, Status};
-use crate::stats::Refusal;
-use crate::value::Value;
-use crate::wire::{
+use crate::protocol::state::{Delta, OwnMap, Progress, Record, Software, Status};
+use crate::protocol::wire::{
     Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
     Heartbeat, Message, Opened, Piece, Probe, Rates, Report, Retry, Rumor, Seal, put_delta,
     put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
 };
+use crate::stats::Refusal;
+use crate::value::Value;
 
 const GENERATION: u64 = 1_760_000_000_000;
 
@@ -203,7 +203,7 @@ fn altered(offset: usize, to: u8) -> Refusal {
     let mut datagram = vectors()["digest"].clone();
     datagram[offset] = to;
     let end = datagram.len() - 4;
-    let checksum = crate::wire::checksum(&datagram[..end]);
+    let checksum = crate::protocol::wire::checksum(&datagram[..end]);
     datagram[end..].copy_from_slice(&checksum);
     Message::decode(&datagram).unwrap_err()
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
+use crate::protocol::state::{Change, Content, Delta, DeltaEntry, Progress, Replica};
+use crate::protocol::wire::Digest;
 use crate::reconcile::{Packed, pack_owner};
 use crate::sim::{Faults, Scope};
-use crate::state::{Change, Content, Delta, DeltaEntry, Progress, Replica};
 use crate::tests::common::{Net, config, ms, secs};
 use crate::value::Key;
-use crate::wire::Digest;
 use crate::{Config, Event, Peer, Value};
 
 const DELAY: Duration = ms(50);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::state::{Software, Status};
+use crate::protocol::state::{Software, Status};
 use crate::{Config, Error};
 
 #[test]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::{Content, Entry, Progress};
 use crate::sim::checker::history::{Run, Write, find};
 use crate::sim::checker::view::{Held, View};
 use crate::sim::checker::{Broken, Cause, Rule, Truth, ensure};
-use crate::state::{Content, Entry, Progress};
 use crate::value::{Key, Value};
 
 /// The maps that one process has shown so far, by their owners.

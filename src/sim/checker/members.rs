@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::Status;
 use crate::sim::checker::view::{Seen, View};
 use crate::sim::checker::{Broken, Rule, Truth, ensure};
-use crate::state::Status;
 
 /// The shortest silence before a failure, in intervals. Time-outs take at least two, of which a
 /// short pause may hide a part.

@@ -10,8 +10,8 @@ use super::*;
 use crate::config::Config;
 use crate::event::Event;
 use crate::peer::PeerState;
+use crate::protocol::state::{Content, Entry, Status};
 use crate::sim::{Intruder, Liar, Outbox, Sim};
-use crate::state::{Content, Entry, Status};
 use crate::value::{Key, Value};
 
 const LONG: Duration = Duration::from_secs(3_600);

@@ -7,9 +7,9 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::node::Output;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::state::{Entry, Map, Member, OwnMap, Progress, Status};
 use crate::sim::checker::Cause;
 use crate::sim::host::Host;
-use crate::state::{Entry, Map, Member, OwnMap, Progress, Status};
 use crate::value::Key;
 
 /// A copy of the state of a node after a step.

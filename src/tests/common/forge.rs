@@ -5,13 +5,13 @@ use std::num::NonZeroU32;
 
 use crate::Peer;
 use crate::instant::Instant;
-use crate::state::{Content, Delta, Entry, Progress, Record, Software, Status};
-use crate::value::{Key, Value};
-use crate::wire::{
+use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
+use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Deltas, Digest, DigestMessage, End, Fragment, Header,
     Heartbeat, Message, Part, Rumor, WireContent, put_delta, put_digest, put_entry, put_list,
     put_record,
 };
+use crate::value::{Key, Value};
 
 /// The sender that forged datagrams claim to have.
 #[derive(Clone, Copy)]
@@ -206,7 +206,7 @@ pub fn digests(datagram: &[u8]) -> Option<(u32, Vec<Digest>)> {
 /// Recomputes the checksum after a change.
 pub fn mend(datagram: &mut [u8]) {
     if let Some(end) = datagram.len().checked_sub(4) {
-        let checksum = crate::wire::checksum(&datagram[..end]);
+        let checksum = crate::protocol::wire::checksum(&datagram[..end]);
         datagram[end..].copy_from_slice(&checksum);
     }
 }

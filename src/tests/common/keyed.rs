@@ -4,7 +4,7 @@
 //! encryption. These functions then encrypt and decrypt the datagrams between tests and nodes.
 
 use crate::keyring::{Keyring, SecretKey};
-use crate::wire::{Header, Message, NO_KEY, Opened, Seal};
+use crate::protocol::wire::{Header, Message, NO_KEY, Opened, Seal};
 
 /// Whether every cluster has a key and requires encryption.
 pub fn is_keyed() -> bool {

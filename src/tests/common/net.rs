@@ -9,10 +9,10 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::node::{Core, Output};
+use crate::protocol::state::Status;
+use crate::protocol::wire::{DeltaMessage, Fragment, Header, Message, Piece, run_hash};
 use crate::sim::Sim;
 pub use crate::sim::{Faults, START_MS};
-use crate::state::Status;
-use crate::wire::{DeltaMessage, Fragment, Header, Message, Piece, run_hash};
 use crate::{Error, Event, Peer};
 
 use super::forge::{Forger, digests};

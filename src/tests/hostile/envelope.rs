@@ -40,7 +40,10 @@ fn two_keys_may_have_the_same_byte_in_the_envelope() {
     let keyring = envelope::keyring();
     let ids: Vec<u8> = keyring
         .keys()
-        .map(|key| crate::wire::Seal::new(&crate::keyring::Keyring::new(key.clone()), "x").key_id())
+        .map(|key| {
+            crate::protocol::wire::Seal::new(&crate::keyring::Keyring::new(key.clone()), "x")
+                .key_id()
+        })
         .collect();
     assert_eq!(ids[0], ids[1], "the harness found such a pair");
 }

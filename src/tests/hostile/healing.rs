@@ -7,6 +7,7 @@ use proptest::test_runner::TestRunner;
 
 use crate::Peer;
 use crate::config::Config;
+use crate::protocol::wire::Message;
 use crate::sim::Sim;
 use crate::tests::common::{Net, ms, secs};
 use crate::tests::hostile::harness::states::Scene;
@@ -14,7 +15,6 @@ use crate::tests::hostile::harness::subject::start_at;
 use crate::tests::hostile::harness::{invariants, peer};
 use crate::tests::hostile::mutated::{mutate, mutation};
 use crate::tests::properties::cases;
-use crate::wire::Message;
 
 fn cluster() -> (Net, Vec<Peer>) {
     let mut net = Net::new(1);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::wire::Message;
+use crate::protocol::wire::Message;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::state::{Content, Delta, DeltaEntry, Entry, Progress};
+use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, Progress};
 use crate::value::{Key, Value};
 
 use crate::tests::model::holder::Holder;

@@ -6,7 +6,7 @@
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
-use crate::state::Progress;
+use crate::protocol::state::Progress;
 
 use crate::tests::model::exchange::{Answer, Fetched, Room};
 use crate::tests::model::holder::Holder;

@@ -2,7 +2,7 @@
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::state::{Change, Content, Delta, Entry, Map, Progress, Replica};
+use crate::protocol::state::{Change, Content, Delta, Entry, Map, Progress, Replica};
 use crate::value::Value;
 
 use crate::tests::model::exchange::{Answer, Fetched};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::state::{Change, OwnMap};
+use crate::protocol::state::{Change, OwnMap};
 use crate::value::{Key, Value};
 
 use crate::tests::model::rules::{Budget, KEYS, Rules, Scenario, TICK, Write};

@@ -1,6 +1,6 @@
 //! Invariants between the owner and a holder.
 
-use crate::state::{Content, Entry};
+use crate::protocol::state::{Content, Entry};
 
 use crate::tests::model::holder::Holder;
 use crate::tests::model::owner::Owner;

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter, Write as _};
 
 use crate::instant::Instant;
-use crate::state::{Content, Delta, Map, Progress};
+use crate::protocol::state::{Content, Delta, Map, Progress};
 
 use crate::tests::model::exchange::{Answer, Fetched};
 use crate::tests::model::explore::{Explorer, Payload, State, Step};

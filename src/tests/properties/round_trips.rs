@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 
-use crate::state::{Content, Delta, Entry, Progress, Record, Software, Status};
-use crate::value::{Key, Value};
-use crate::wire::{
+use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
+use crate::protocol::wire::{
     Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
     Heartbeat, Message, Piece, Probe, Rates, Report, Retry, Rumor, WireContent, put_delta,
     put_digest, put_entry, put_record,
 };
+use crate::value::{Key, Value};
 use crate::{Peer, PeerState};
 use proptest::collection::vec;
 use proptest::prelude::*;

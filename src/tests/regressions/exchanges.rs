@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::instant::Instant;
-use crate::state::{Change, OwnMap, Progress};
+use crate::protocol::state::{Change, OwnMap, Progress};
+use crate::protocol::wire::Digest;
 use crate::value::{Key, Value};
-use crate::wire::Digest;
 use crate::{Event, Peer};
 use serde::{Deserialize, Serialize};
 

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use crate::state::{Delta, Progress, Record, Status};
+use crate::protocol::state::{Delta, Progress, Record, Status};
+use crate::protocol::wire::Digest;
 use crate::stats::Refusal;
-use crate::wire::Digest;
 use crate::{Config, Event, Peer, PeerState};
 
 use crate::tests::common::forge::{

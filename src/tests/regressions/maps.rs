@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::state::Delta;
+use crate::protocol::state::Delta;
+use crate::protocol::wire::Message;
 use crate::stats::Refusal;
-use crate::wire::Message;
 use crate::{Config, Error, Event, Node, Peer, PeerState, Value};
 
 use crate::tests::common::forge::{Forger, delta, digests, peer, record, records};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::Value;
 use crate::instant::Instant;
-use crate::wire::{Message, checksum};
+use crate::protocol::wire::{Message, checksum};
 
 use super::mutation::Mutation;
 use super::peer;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::node::{Core, Output};
-use crate::state::{Content, Entry, Member, Span, Status};
+use crate::protocol::state::{Content, Entry, Member, Span, Status};
+use crate::protocol::wire::{Deltas, Message};
 use crate::value::Key;
-use crate::wire::{Deltas, Message};
 use crate::{EventKind, Peer, PeerState};
 
 /// The largest step of a generation. Claims up to 2^43 ms ahead are accepted, and a node takes a
@@ -242,7 +242,7 @@ fn of_a_copy(node: &Core, owner: Peer, member: &Member) {
             "{} and {value} bytes",
             key.len()
         );
-        bytes += key.len() + value + crate::state::Map::ENTRY_OVERHEAD;
+        bytes += key.len() + value + crate::protocol::state::Map::ENTRY_OVERHEAD;
     }
     assert_eq!(map.bytes(), bytes, "bytes of {owner}'s map");
     let confirmed: Vec<u64> = map.after(0).map(|(_, entry)| entry.version).collect();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::wire::checksum;
+use crate::protocol::wire::checksum;
 
 /// The meaning of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

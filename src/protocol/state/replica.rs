@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::state::map::{Content, Entry, Map};
-use crate::state::own::Change;
-use crate::state::progress::{Delta, DeltaEntry, Progress};
+use crate::protocol::state::map::{Content, Entry, Map};
+use crate::protocol::state::own::Change;
+use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
 use crate::stats::Refusal;
 use crate::value::{Key, Value};
 

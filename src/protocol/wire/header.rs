@@ -7,12 +7,12 @@ use siphasher::sip::SipHasher13;
 
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::stats::Refusal;
-use crate::wire::envelope::{
+use crate::protocol::wire::envelope::{
     ENVELOPE_BYTES, MAGIC, NO_KEY, PROTOCOL_VERSION, SEALED_ENVELOPE_BYTES, check, checksum,
 };
-use crate::wire::records::read_peer;
-use crate::wire::seal::Seal;
+use crate::protocol::wire::records::read_peer;
+use crate::protocol::wire::seal::Seal;
+use crate::stats::Refusal;
 
 /// The header of every message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

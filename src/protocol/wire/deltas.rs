@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::state::{Content, Delta, Entry};
+use crate::protocol::state::{Content, Delta, Entry};
+use crate::protocol::wire::records::{put_owner, read_owner, reads};
 use crate::value::Key;
-use crate::wire::records::{put_owner, read_owner, reads};
 
 /// Appends the delta of one owner. `entries` was filled by [`put_entry`]. `base` is the generation
 /// in the header of the message.

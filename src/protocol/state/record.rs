@@ -6,7 +6,7 @@ use std::hash::Hasher;
 use siphasher::sip::SipHasher13;
 
 use crate::peer::{Peer, PeerState};
-use crate::state::progress::Progress;
+use crate::protocol::state::progress::Progress;
 
 /// The status of one run of a member: an incarnation and a state.
 ///
@@ -97,7 +97,7 @@ pub struct Record {
     pub software: Software,
     /// The run of the member, and how far the sender's copy of its map is.
     pub progress: Progress,
-    /// The [sum](crate::state::Map::sum) of that copy. `None` while it is incomplete.
+    /// The [sum](crate::protocol::state::Map::sum) of that copy. `None` while it is incomplete.
     pub sum: Option<u32>,
 }
 

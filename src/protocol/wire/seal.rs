@@ -1,8 +1,8 @@
 //! The encryption of datagrams, for nodes with and without keys.
 
+use crate::protocol::wire::envelope::NO_KEY;
+use crate::protocol::wire::keys::Keys;
 use crate::stats::Refusal;
-use crate::wire::envelope::NO_KEY;
-use crate::wire::keys::Keys;
 
 /// The encryption of a node. Without keys, datagrams are sent in plain text.
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ impl Seal {
         Seal { keys: Some(Keys::new(keyring, cluster)) }
     }
 
-    /// The [`Header::key_id`](crate::wire::Header) of datagrams that this node sends.
+    /// The [`Header::key_id`](crate::protocol::wire::Header) of datagrams that this node sends.
     pub fn key_id(&self) -> u8 {
         self.keys.as_ref().map_or(NO_KEY, Keys::key_id)
     }
@@ -31,7 +31,7 @@ impl Seal {
         self.keys.as_ref().is_none_or(Keys::takes_plain)
     }
 
-    /// Encrypts a datagram that was [encoded](crate::wire::Message::encode) with this key id, and
+    /// Encrypts a datagram that was [encoded](crate::protocol::wire::Message::encode) with this key id, and
     /// appends it to `out`. A nonce must never repeat; 24 random bytes do not.
     pub fn seal(&self, datagram: &[u8], nonce: &[u8; 24], out: &mut Vec<u8>) {
         if let Some(keys) = &self.keys {

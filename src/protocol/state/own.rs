@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::instant::Instant;
-use crate::state::map::{Content, Entry, Map};
-use crate::state::progress::Progress;
+use crate::protocol::state::map::{Content, Entry, Map};
+use crate::protocol::state::progress::Progress;
 use crate::value::{Key, Value};
 
 /// A change of a key, as in [`Event`](crate::event::Event).

@@ -6,8 +6,10 @@ use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 
 use crate::keyring::{Encryption, KeyId, Keyring, overwrite_the_stack};
+use crate::protocol::wire::envelope::{
+    HEAD_BYTES, MAGIC, NO_KEY, NONCE_BYTES, PROTOCOL_VERSION, TAG_BYTES,
+};
 use crate::stats::Refusal;
-use crate::wire::envelope::{HEAD_BYTES, MAGIC, NO_KEY, NONCE_BYTES, PROTOCOL_VERSION, TAG_BYTES};
 
 /// The keys of a cluster, ready for use.
 #[derive(Clone)]

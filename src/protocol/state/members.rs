@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
-use crate::state::contact::Contact;
-use crate::state::map::Map;
-use crate::state::member::Member;
-use crate::state::own::OwnMap;
-use crate::state::progress::Progress;
-use crate::state::record::{Record, Software, Status};
+use crate::protocol::state::contact::Contact;
+use crate::protocol::state::map::Map;
+use crate::protocol::state::member::Member;
+use crate::protocol::state::own::OwnMap;
+use crate::protocol::state::progress::Progress;
+use crate::protocol::state::record::{Record, Software, Status};
 
 /// A range of addresses, in the order of [`Peer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

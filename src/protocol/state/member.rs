@@ -2,12 +2,12 @@
 
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
-use crate::state::contact::Contact;
-use crate::state::map::Map;
-use crate::state::own::Change;
-use crate::state::progress::Progress;
-use crate::state::record::{Record, Software, Status};
-use crate::state::replica::Replica;
+use crate::protocol::state::contact::Contact;
+use crate::protocol::state::map::Map;
+use crate::protocol::state::own::Change;
+use crate::protocol::state::progress::Progress;
+use crate::protocol::state::record::{Record, Software, Status};
+use crate::protocol::state::replica::Replica;
 
 static EMPTY: Map = Map::EMPTY;
 

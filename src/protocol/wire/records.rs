@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::state::{Progress, Record, Software, Span, Status};
+use crate::protocol::state::{Progress, Record, Software, Span, Status};
 
 /// Appends a member record. `base` is the generation in the header of the message.
 pub fn put_record(out: &mut Vec<u8>, record: &Record, base: u64) {

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::state::Status;
-use crate::stats::Refusal;
-use crate::wire::deltas::Deltas;
-use crate::wire::header::{Header, open};
-use crate::wire::records::{
+use crate::protocol::state::Status;
+use crate::protocol::wire::deltas::Deltas;
+use crate::protocol::wire::header::{Header, open};
+use crate::protocol::wire::records::{
     Digests, Parts, Ranges, Records, put_boundary, read_boundary, read_peer,
 };
-use crate::wire::seal::Seal;
+use crate::protocol::wire::seal::Seal;
+use crate::stats::Refusal;
 
 const HEARTBEAT: u8 = 1;
 const PROBE: u8 = 2;
@@ -32,7 +32,7 @@ pub struct Heartbeat {
     pub counter: u64,
     /// The status of the sender.
     pub status: Status,
-    /// The sender's [fingerprint](crate::state::Members::fingerprint) of all live members.
+    /// The sender's [fingerprint](crate::protocol::state::Members::fingerprint) of all live members.
     pub fingerprint: u64,
 }
 

@@ -1,10 +1,10 @@
 //! The progress of a copy of a map, and the deltas that one copy can offer to another: the ordering
 //! rule (van Renesse et al. 2008, section 3.1), and the rules for collected tombstones.
-//! [`Replica::apply`](crate::state::Replica::apply) is the receiving side.
+//! [`Replica::apply`](crate::protocol::state::Replica::apply) is the receiving side.
 
 use std::time::Duration;
 
-use crate::state::map::{Content, Entry, Map};
+use crate::protocol::state::map::{Content, Entry, Map};
 use crate::value::Key;
 
 /// The progress of a copy of an owner's map. Member records contain it (van Renesse et al. 2008,
@@ -36,7 +36,7 @@ impl Progress {
     ///    asker are below this `gc_version`. An asker that has adopted the `gc_version` is in the
     ///    middle of the transfer, and continues from its `max_version`.
     /// 3. An asker in transfer is served only by a copy whose `max_version` has reached the
-    ///    `gc_version` of the asker. [`Replica::apply`](crate::state::Replica::apply) checks this
+    ///    `gc_version` of the asker. [`Replica::apply`](crate::protocol::state::Replica::apply) checks this
     ///    too.
     /// 4. A copy in transfer offers nothing, because it does not know which keys were deleted.
     pub fn answer_from(&self, asker: &Progress) -> Option<u64> {

@@ -1,0 +1,4 @@
+//! The protocol, without I/O.
+
+pub(crate) mod state;
+pub(crate) mod wire;
