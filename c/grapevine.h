@@ -58,6 +58,7 @@ typedef struct gv_member {
     int is_self;         /* 1 if this member is the node itself, otherwise 0 */
     uint64_t generation; /* when the member started, in milliseconds since 1970 */
     uint64_t since;      /* the time since the last change of its state */
+    int suspected;       /* 1 if the member is alive, but may have failed, otherwise 0 */
 } gv_member;
 
 typedef enum gv_event_kind {
@@ -71,6 +72,7 @@ typedef enum gv_event_kind {
     GV_EXPIRE,           /* the TTL of a key has ended */
     GV_ADDRESS_CONFLICT, /* the program at `peer` uses the address of this node */
     GV_ISOLATED,         /* no datagram arrives: stop what only one member may do */
+    GV_RECONNECTED,      /* datagrams arrive again after GV_ISOLATED */
     GV_PAUSED,           /* this process did not run for `number` milliseconds */
     GV_WRONG_CLUSTER,    /* the node at `peer` belongs to another cluster */
     GV_MISSED,           /* `number` events were lost; the current state follows */

@@ -17,7 +17,7 @@ use grapevine::{EventFilter, EventKind, Node};
 fn is_primary(node: &Node, size: usize) -> bool {
     let live = node.live_peers();
     // The live peers do not include this node.
-    let has_majority = live.len() + 1 > size / 2;
+    let has_majority = live.len() + 1 > size / 2 && !node.stats().isolated;
     has_majority && live.iter().all(|peer| node.peer() < *peer)
 }
 
@@ -27,9 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let size = size.parse()?;
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
 
-    use EventKind::{Isolated, PeerAlive, PeerFailed, PeerLeft};
-    let events =
-        node.subscribe_to(EventFilter::all().kinds([PeerAlive, PeerFailed, PeerLeft, Isolated]));
+    use EventKind::{Isolated, PeerAlive, PeerFailed, PeerLeft, Reconnected};
+    let kinds = [PeerAlive, PeerFailed, PeerLeft, Isolated, Reconnected];
+    let events = node.subscribe_to(EventFilter::all().kinds(kinds));
     println!("{} is up", node.peer());
     let mut was_primary = false;
     loop {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::config::DetectorConfig;
 use crate::config::{Config, Limits};
-use crate::detector::DetectorConfig;
 use crate::error::Error;
 use crate::handle::Node;
 #[cfg(feature = "encryption")]
@@ -112,7 +112,7 @@ impl Builder {
         self
     }
 
-    /// Sets the number of random members that receive a wave of rumors: [`Config::fanout`].
+    /// Sets the number of random members that receive a rare change: [`Config::fanout`].
     #[must_use]
     pub fn fanout(mut self, fanout: usize) -> Self {
         self.config.fanout = fanout;

@@ -1,9 +1,9 @@
 //! The settings of a node.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::detector::DetectorConfig;
 use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
@@ -53,12 +53,13 @@ pub struct Config {
     /// The time between two heartbeats of a node, 10 ms to 1 h. Default 1 s. Use the same on every
     /// node.
     ///
-    /// Failures are detected one to three intervals after they happen, or up to 0.25 s later with
-    /// an interval below that. Idle traffic and CPU time are inversely proportional to it. Changes
-    /// of keys do not wait for it.
+    /// On a network without loss, failures are detected one to three intervals after they happen,
+    /// or up to 0.3 s later with an interval below that. Idle traffic and CPU time are inversely
+    /// proportional to it. Rare changes of keys are sent at once. Frequent ones are sent in batches,
+    /// every 100 ms or four times in an interval, whichever is more often.
     pub interval: Duration,
-    /// The fan-out: the number of random members that receive a wave of rumors, 1 to 16. Default 3.
-    /// Every second wave goes to the three watchers of the node instead.
+    /// The fan-out: the number of random members to which a node passes a rare change, 1 to 16.
+    /// Default 3. Its four neighbours receive every change.
     pub fanout: usize,
     /// The settings of failure detection.
     pub detector: DetectorConfig,
@@ -70,14 +71,15 @@ pub struct Config {
     /// The size of the largest datagram that this node sends, in bytes of UDP payload, 576 to
     /// 65,507. Default 1,400.
     ///
-    /// Datagrams of up to 1,152 bytes pass any path with an MTU of 1,200. Only transfers of maps
-    /// and large values use larger ones. A node notices if these get lost on the path to a peer,
-    /// and avoids them there.
+    /// Datagrams of up to 1,152 bytes pass any path with an MTU of 1,200. Only long transfers of
+    /// maps and values try larger ones, and go back to small ones if these get lost.
     pub max_datagram: usize,
-    /// The traffic of rumors in one second, or in one interval if that is shorter, in bytes;
-    /// `fanout` × `max_datagram` to 1 GiB. Default 262,144.
+    /// The send budget: the traffic of rumors in one second, or in one interval if that is shorter,
+    /// in bytes; `max_datagram` to 1 GiB. Default 262,144.
     ///
-    /// Changes that exceed it reach the other members within a few intervals.
+    /// Beyond it, owners take turns, overwritten values are skipped, and the node counts as
+    /// [overloaded](crate::stats::Stats::overloaded). Changes of membership do not wait for it.
+    /// Neither do large values and bulk writes, which receivers fetch at their own pace.
     pub rumor_bytes: usize,
     /// The limits of maps and queues.
     pub limits: Limits,
@@ -105,6 +107,42 @@ impl Default for Config {
             limits: Limits::default(),
             initial: Vec::new(),
         }
+    }
+}
+
+/// The settings of failure detection.
+///
+/// Each member sends heartbeats to a few others, its watchers. A watcher probes a member whose
+/// heartbeat is late. It reports the member as failed when the suspicion level φ reaches the
+/// threshold. φ = 8 means that a live member is silent for that long with a probability of 10⁻⁸.
+///
+/// ```
+/// use grapevine::{DetectorConfig, Node};
+///
+/// let slow_network = DetectorConfig { pause: 2.0, ..DetectorConfig::default() };
+/// let node = Node::builder().detector(slow_network).start()?;
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct DetectorConfig {
+    /// The φ at which a peer is reported as failed; 0.5 to 100, default 8.
+    ///
+    /// With a lower one, failures are detected sooner, and more peers are reported by mistake.
+    pub threshold: f64,
+    /// The additional time without a heartbeat that is tolerated, in multiples of the
+    /// [interval](crate::config::Config::interval); 0 to 1,000, default 1. It is 0.25 s at least.
+    pub pause: f64,
+    /// The time for which an [isolated](crate::event::Event::Isolated) node keeps its peers alive,
+    /// in multiples of the interval; 0 to 1,000, default 5.
+    ///
+    /// A shorter outage of the whole network causes no failure. The only survivor of a crash
+    /// reports it later by this time, unless it had just one peer.
+    pub isolation: f64,
+}
+
+impl Default for DetectorConfig {
+    fn default() -> Self {
+        DetectorConfig { threshold: 8.0, pause: 1.0, isolation: 5.0 }
     }
 }
 
@@ -178,7 +216,7 @@ impl Config {
         }
         in_range("fanout", self.fanout, 1, 16)?;
         in_range("max_datagram", self.max_datagram, 576, 65_507)?;
-        in_range("rumor_bytes", self.rumor_bytes, self.fanout * self.max_datagram, 1 << 30)?;
+        in_range("rumor_bytes", self.rumor_bytes, self.max_datagram, 1 << 30)?;
         let limits = &self.limits;
         in_range("limits.peers", limits.peers, 1, 65_536)?;
         in_range("limits.keys", limits.keys, 1, 1 << 20)?;
@@ -192,7 +230,9 @@ impl Config {
         for seed in &self.seeds {
             validate_seed(seed)?;
         }
-        self.detector.tuning().validate().map_err(|problem| invalid("detector", problem))
+        in_range("detector.threshold", self.detector.threshold, 0.5, 100.0)?;
+        in_range("detector.pause", self.detector.pause, 0.0, 1_000.0)?;
+        in_range("detector.isolation", self.detector.isolation, 0.0, 1_000.0)
     }
 
     fn validate_times(&self) -> Result<(), Error> {
@@ -237,7 +277,12 @@ fn validate_seed(seed: &str) -> Result<(), Error> {
     }
 }
 
-fn in_range(setting: &'static str, value: usize, low: usize, high: usize) -> Result<(), Error> {
+fn in_range<T: Copy + Display + PartialOrd>(
+    setting: &'static str,
+    value: T,
+    low: T,
+    high: T,
+) -> Result<(), Error> {
     if (low..=high).contains(&value) {
         Ok(())
     } else {
@@ -275,6 +320,12 @@ mod tests {
         assert!(problem(bad).contains("10 ms to 1 h"));
         let bad = Config { grace: Duration::from_secs(1), ..Config::default() };
         assert!(problem(bad).contains("10 intervals (10s)"));
+        for isolation in [f64::NAN, f64::INFINITY, -1.0] {
+            let detector = DetectorConfig { isolation, ..DetectorConfig::default() };
+            assert!(
+                problem(Config { detector, ..Config::default() }).contains("detector.isolation")
+            );
+        }
         let bad = Config { cluster: String::new(), ..Config::default() };
         assert!(problem(bad).contains("cluster"));
     }

@@ -1,8 +1,8 @@
 //! Entries of maps, as the program reads them.
 
 use crate::instant::Instant;
-use crate::node::Core;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::Core;
 use crate::protocol::state::Entry;
 use crate::value::{Key, Value, is_listed};
 

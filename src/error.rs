@@ -84,12 +84,10 @@ pub enum Error {
         /// The size of the map in bytes, counted as for the limit.
         bytes: usize,
     },
-    /// [`Node::try_set`](crate::handle::Node::try_set) was called faster than flow control permits.
-    /// The map is unchanged.
-    RateExceeded {
-        /// The permitted rate in bytes per second.
-        permitted: f64,
-        /// The time after which the call would succeed.
+    /// [`Node::try_set`](crate::handle::Node::try_set) was called while earlier changes wait to be
+    /// passed on. The map is unchanged.
+    Overloaded {
+        /// The time after which another attempt may succeed.
         retry_after: Duration,
     },
     /// The node does not know this peer.
@@ -126,7 +124,7 @@ impl Error {
             Error::ReservedKey { .. } => "reserved_key",
             Error::ValueTooLarge { .. } => "value_too_large",
             Error::MapFull { .. } => "map_full",
-            Error::RateExceeded { .. } => "rate_exceeded",
+            Error::Overloaded { .. } => "overloaded",
             Error::UnknownPeer(_) => "unknown_peer",
             Error::StillAlive(_) => "still_alive",
             Error::Stopped => "stopped",
@@ -200,10 +198,10 @@ impl fmt::Display for Error {
                      `limits.keys` or `limits.map_bytes` on every node"
                 )
             }
-            Error::RateExceeded { permitted, retry_after } => {
+            Error::Overloaded { retry_after } => {
                 write!(
                     f,
-                    "writing too fast: flow control permits {permitted:.0} bytes per second; try \
+                    "members write more than the cluster can pass on; write less, or try \
                      again in {retry_after:?}"
                 )
             }

@@ -108,15 +108,17 @@ pub enum Event {
         /// The generation of the other node.
         generation: u64,
     },
-    /// This node receives no datagram from any member. After this event it reports all peers as
-    /// failed, and they will report this node as failed.
+    /// This node receives no datagram from any member. If that lasts for
+    /// [some more intervals](crate::config::DetectorConfig::isolation), it reports all peers as
+    /// failed. They may report this node as failed before.
     ///
     /// The last member that is left after failures gets this event too: it cannot know whether the
     /// others have failed or are out of reach.
     ///
-    /// A program that acts for the whole cluster should stop doing so. [`Event::PeerAlive`] follows
-    /// when the datagrams of a member arrive again.
+    /// A program that acts for the whole cluster should stop doing so.
     Isolated,
+    /// Datagrams arrive again after [`Event::Isolated`].
+    Reconnected,
     /// This node did not run for a second or longer: it was suspended, or had no CPU time. Its
     /// peers may have reported it as failed meanwhile.
     Paused {
@@ -158,6 +160,7 @@ pub enum EventKind {
     Expire,
     AddressConflict,
     Isolated,
+    Reconnected,
     Paused,
     WrongCluster,
     Missed,
@@ -166,7 +169,7 @@ pub enum EventKind {
 
 impl EventKind {
     /// All kinds, in the order of this type.
-    pub const ALL: [EventKind; 14] = [
+    pub const ALL: [EventKind; 15] = [
         EventKind::NewPeer,
         EventKind::PeerAlive,
         EventKind::PeerFailed,
@@ -177,6 +180,7 @@ impl EventKind {
         EventKind::Expire,
         EventKind::AddressConflict,
         EventKind::Isolated,
+        EventKind::Reconnected,
         EventKind::Paused,
         EventKind::WrongCluster,
         EventKind::Missed,
@@ -196,6 +200,7 @@ impl EventKind {
             EventKind::Expire => "expire",
             EventKind::AddressConflict => "address_conflict",
             EventKind::Isolated => "isolated",
+            EventKind::Reconnected => "reconnected",
             EventKind::Paused => "paused",
             EventKind::WrongCluster => "wrong_cluster",
             EventKind::Missed => "missed",
@@ -218,6 +223,7 @@ impl Event {
             Event::Expire { .. } => EventKind::Expire,
             Event::AddressConflict { .. } => EventKind::AddressConflict,
             Event::Isolated => EventKind::Isolated,
+            Event::Reconnected => EventKind::Reconnected,
             Event::Paused { .. } => EventKind::Paused,
             Event::WrongCluster { .. } => EventKind::WrongCluster,
             Event::Missed { .. } => EventKind::Missed,

@@ -53,17 +53,10 @@ pub mod keyring;
 mod value;
 mod event;
 mod stats;
-// Data.
-#[cfg_attr(not(feature = "sim"), allow(dead_code))]
-mod detector;
 mod config;
-#[cfg_attr(not(feature = "sim"), allow(dead_code))]
-mod protocol;
-mod flow;
-mod reconcile;
 // Core.
 #[cfg_attr(not(feature = "sim"), allow(dead_code))]
-mod node;
+mod protocol;
 // Edge.
 mod sync;
 pub mod transport;
@@ -89,8 +82,7 @@ pub mod sim;
 mod tests;
 
 pub use builder::Builder;
-pub use config::{Config, Limits};
-pub use detector::DetectorConfig;
+pub use config::{Config, DetectorConfig, Limits};
 pub use entry::PeerEntry;
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
@@ -115,10 +107,7 @@ pub mod fuzzing;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{
-        detector::*, flow::*, node::*, protocol::state::*, protocol::wire::*, reconcile::*,
-        stats::*,
-    };
+    pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
 }
 
 /// Compiles the program in the README.

@@ -70,8 +70,20 @@ pub(crate) trait Write {
     fn put_int(&mut self, value: i64);
     fn put_bin(&mut self, bytes: &[u8]);
     fn put_str(&mut self, text: &str);
+    fn put_array(&mut self, fields: usize);
     fn put_nil(&mut self);
     fn put_bool(&mut self, value: bool);
+
+    fn put_uints(&mut self, values: &[u64]) {
+        values.iter().for_each(|value| self.put_uint(*value));
+    }
+
+    fn put_optional(&mut self, value: Option<u64>) {
+        match value {
+            Some(value) => self.put_uint(value),
+            None => self.put_nil(),
+        }
+    }
 }
 
 impl Write for Vec<u8> {
@@ -98,6 +110,10 @@ impl Write for Vec<u8> {
 
     fn put_str(&mut self, text: &str) {
         let _ = rmp::encode::write_str(self, text);
+    }
+
+    fn put_array(&mut self, fields: usize) {
+        let _ = rmp::encode::write_array_len(self, fields as u32);
     }
 
     fn put_nil(&mut self) {
@@ -162,6 +178,36 @@ impl<'a> Reader<'a> {
     pub(crate) fn str(&mut self) -> Result<&'a str, Malformed> {
         let len = rmp::decode::read_str_len(&mut self.rest).map_err(|_| Malformed)?;
         std::str::from_utf8(self.take(len)?).map_err(|_| Malformed)
+    }
+
+    /// Reads an array with at least `required` fields. `read` gets their number, and reads up to
+    /// `known` of them. Further ones are from a later version, and are skipped.
+    pub(crate) fn array<T>(
+        &mut self,
+        (required, known): (u32, u32),
+        read: impl FnOnce(&mut Self, u32) -> Result<T, Malformed>,
+    ) -> Result<T, Malformed> {
+        let fields = rmp::decode::read_array_len(&mut self.rest).ok();
+        let fields = fields.filter(|fields| *fields >= required).ok_or(Malformed)?;
+        let item = read(self, fields)?;
+        (known..fields).try_for_each(|_| self.skip())?;
+        Ok(item)
+    }
+
+    /// Skips nil, a boolean, an integer, a `str` or a `bin`.
+    fn skip(&mut self) -> Result<(), Malformed> {
+        match self.rest.first() {
+            Some(0xc0 | 0xc2 | 0xc3) => self.take(1).map(drop),
+            Some(0xc4..=0xc6) => self.bin().map(drop),
+            Some(0xa0..=0xbf | 0xd9..=0xdb) => self.str().map(drop),
+            Some(0xcf) => self.uint::<u64>().map(drop),
+            _ => self.int().map(drop),
+        }
+    }
+
+    /// Reads nil, or an integer that is not negative.
+    pub(crate) fn optional<T: TryFrom<u64>>(&mut self) -> Result<Option<T>, Malformed> {
+        if self.nil() { Ok(None) } else { self.uint().map(Some) }
     }
 
     /// Whether the next object is nil. If so, it is skipped.

@@ -79,6 +79,18 @@ impl Peer {
         Some(Peer::from(SocketAddr::from(addr))).filter(|peer| !peer.is_ipv4())
     }
 
+    /// The XOR of the last four bytes of two encoded addresses. `None` if earlier bytes differ.
+    pub(crate) fn difference(self, other: Peer) -> Option<u32> {
+        let ip = u16::try_from(self.ip() ^ other.ip()).ok()?;
+        Some(u32::from(ip) << 16 | u32::from(self.port ^ other.port))
+    }
+
+    /// The address that has this [difference](Peer::difference) from this one.
+    pub(crate) fn with_difference(self, difference: u32) -> Peer {
+        let ip_low = self.ip_low ^ u64::from(difference >> 16);
+        Peer { ip_low, port: self.port ^ difference as u16, ..self }
+    }
+
     fn ip(self) -> u128 {
         u128::from(self.ip_high) << 64 | u128::from(self.ip_low)
     }
@@ -192,6 +204,9 @@ pub struct PeerInfo {
     pub generation: u64,
     /// The state of the member.
     pub state: PeerState,
+    /// Whether the member is alive, but may have failed: a watcher has reported it and it may still
+    /// refute that, or this node is [isolated](crate::event::Event::Isolated).
+    pub suspected: bool,
     /// The time since the last change of the state, or since a restart.
     #[serde(rename = "since_ms", serialize_with = "milliseconds")]
     pub since: Duration,
@@ -218,6 +233,10 @@ pub struct PeerInfo {
     pub bytes_received: u64,
     /// The version of this library that the member runs, like `0.1.0`.
     pub software: String,
+    /// The lowest version of the protocol that the member speaks.
+    pub protocol_min: u8,
+    /// The highest version of the protocol that the member speaks.
+    pub protocol_max: u8,
 }
 
 /// Writes a duration in milliseconds, rounded up.

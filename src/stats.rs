@@ -247,15 +247,19 @@ pub struct Stats {
     /// The number of deltas that could not be applied at once, because an earlier one was lost or
     /// late.
     pub gaps: u64,
-    /// The number of requests for missing deltas that were repeated.
+    /// The number of rumors and requests that were repeated, because no answer arrived.
     pub retries: u64,
     /// The number of times that this node was paused, for example by a suspended process.
     pub pauses: u64,
     /// The number of events that slow subscribers lost.
     pub events_missed: u64,
-    /// The rate at which [`Node::try_set`](crate::handle::Node::try_set) may write now, in bytes
-    /// per second: from 1 KiB/s to 64 MiB/s.
-    pub permitted_rate: u64,
+    /// The current number of members whose changes wait here, to be sent or fetched.
+    pub backlog: usize,
+    /// Whether members write more than this node or its neighbours can pass on. Changes then arrive
+    /// late, and overwritten values are skipped.
+    pub overloaded: bool,
+    /// Whether this node is [isolated](crate::event::Event::Isolated).
+    pub isolated: bool,
     /// The current number of peers.
     pub peers: usize,
     /// The current number of peers that are alive.

@@ -7,21 +7,8 @@ use std::path::{Path, PathBuf};
 
 /// The modules that receive the time, an RNG and datagrams from their caller, and the types that
 /// they share.
-const CORE: [&str; 13] = [
-    "instant",
-    "msgpack",
-    "peer",
-    "keyring",
-    "value",
-    "event",
-    "stats",
-    "detector",
-    "config",
-    "protocol",
-    "flow",
-    "reconcile",
-    "node",
-];
+const CORE: [&str; 9] =
+    ["instant", "msgpack", "peer", "keyring", "value", "event", "stats", "config", "protocol"];
 
 /// A source file without its comments and tests.
 struct Source {
@@ -225,73 +212,31 @@ fn every_module_uses_only_lower_layers() {
     check_layers(&program_root().join("main.rs"), &program_sources(), 20);
 }
 
-/// The same check for a module that declares its own modules in this order.
 #[test]
-fn every_module_of_services_uses_only_lower_layers() {
-    let folder = root().join("service");
+fn every_module_of_services_and_the_protocol_uses_only_lower_layers() {
+    ["service", "protocol"].into_iter().for_each(check_inner_layers);
+}
+
+/// The same check for a module that declares its own modules in this order.
+fn check_inner_layers(module: &str) {
+    let (folder, path) = (root().join(module), format!("crate::{module}"));
     let declared = declared(&fs::read_to_string(folder.join("mod.rs")).unwrap());
     let mut seen = BTreeSet::new();
     for source in sources_in(&folder).iter().filter(|source| source.path != "mod.rs") {
         let place = |name: &str| declared.iter().position(|other| other == name);
         let mine =
             place(&source.module).unwrap_or_else(|| panic!("`{}` is not declared", source.module));
-        let mut named = after(&source.code, "crate::service");
+        let mut named = after(&source.code, &path);
         named.extend(
-            braces_after(&source.code, "crate::service::").flat_map(|list| list.split(", ")),
+            braces_after(&source.code, &format!("{path}::")).flat_map(|list| list.split(", ")),
         );
         named.retain(|name| {
             *name != "{" && *name != source.module && place(name).is_none_or(|place| place > mine)
         });
-        assert!(named.is_empty(), "service/{}: paths that lead upwards: {named:?}", source.path);
+        assert!(named.is_empty(), "{module}/{}: paths that lead upwards: {named:?}", source.path);
         seen.insert(source.module.clone());
     }
     assert_eq!(seen.len(), declared.len(), "a declared module has no file");
-}
-
-/// The files of the core's node. Each calls only those before it.
-const NODE: [&str; 14] = [
-    "clock.rs",
-    "paths.rs",
-    "watchers.rs",
-    "output.rs",
-    "send.rs",
-    "membership.rs",
-    "fetch.rs",
-    "spread.rs",
-    "compare.rs",
-    "watching.rs",
-    "keys.rs",
-    "local.rs",
-    "timers.rs",
-    "receive.rs",
-];
-
-/// All methods of the core are in one type, so paths do not show which file calls which.
-#[test]
-fn files_of_the_core_call_each_other_in_one_direction() {
-    let mut sources = sources_in(&root().join("node"));
-    sources.retain(|source| source.path != "mod.rs");
-    let place = |source: &Source| NODE.iter().position(|path| *path == source.path);
-    assert!(sources.iter().all(|source| place(source).is_some()), "a file is missing in `NODE`");
-    let functions = |source: &Source| -> Vec<String> {
-        let starts = source.code.match_indices("fn ").map(|(at, _)| &source.code[at + 3..]);
-        starts.map(|rest| rest.chars().take_while(|c| is_part_of_a_name(*c)).collect()).collect()
-    };
-    let (mut calls, mut wrong) = (0, BTreeSet::new());
-    for callee in &sources {
-        for name in functions(callee) {
-            let call = format!("self.{name}(");
-            for caller in sources.iter().filter(|caller| caller.code.contains(&call)) {
-                let is_own = functions(caller).contains(&name);
-                calls += usize::from(!is_own);
-                if !is_own && place(caller) < place(callee) {
-                    wrong.insert(format!("{} calls {name} of {}", caller.path, callee.path));
-                }
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-    assert!(calls > 50, "only {calls} calls were found: is the code still read?");
 }
 
 fn check_layers(root: &Path, sources: &[Source], least_paths: usize) {

@@ -28,6 +28,7 @@ pub struct gv_member {
     is_self: c_int,
     generation: u64,
     since: u64,
+    suspected: c_int,
 }
 
 #[unsafe(no_mangle)]
@@ -140,6 +141,7 @@ pub unsafe extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
             is_self: c_int::from(info.peer == node.peer()),
             generation: info.generation,
             since: milliseconds(info.since),
+            suspected: c_int::from(info.suspected),
         })
     })
 }

@@ -38,6 +38,7 @@ impl Settings {
             "interval" => node.interval = time(text)?,
             "fanout" => node.fanout = parse(text)?,
             "detector.threshold" => node.detector.threshold = parse(text)?,
+            "detector.isolation" => node.detector.isolation = parse(text)?,
             "detector.pause" => node.detector.pause = parse(text)?,
             "grace" => node.grace = time(text)?,
             "max_datagram" => node.max_datagram = parse(text)?,

@@ -97,7 +97,7 @@ pub enum Command {
     /// List the members of the cluster
     ///
     /// PEER      the address of the member; * marks the agent's own node
-    /// STATE     alive, failed or left
+    /// STATE     alive, suspected, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
     /// PHI       the suspicion that the member has failed, if the agent watches it
     /// VERSION   the version of its map, which rises with every change
@@ -303,7 +303,7 @@ pub struct AgentArgs {
         default_value = "1s"
     )]
     pub interval: Duration,
-    /// The number of random members that receive a wave of rumors, 1 to 16.
+    /// The number of random members that receive a rare change, 1 to 16.
     #[arg(long, env = "GRAPEVINE_FANOUT", value_name = "N", default_value_t = 3)]
     pub fanout: usize,
     /// The suspicion level at which a peer counts as failed, 0.5 to 100.
@@ -312,6 +312,9 @@ pub struct AgentArgs {
     /// The additional silence that is tolerated before a peer counts as failed, in intervals.
     #[arg(long, env = "GRAPEVINE_PAUSE", value_name = "INTERVALS", default_value_t = 1.0)]
     pub pause: f64,
+    /// How long an isolated agent keeps its peers alive, in intervals.
+    #[arg(long, env = "GRAPEVINE_ISOLATION", value_name = "INTERVALS", default_value_t = 5.0)]
+    pub isolation: f64,
     /// How long failed and left peers are remembered, 10 intervals to 30 days.
     #[arg(
         long,

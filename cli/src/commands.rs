@@ -188,6 +188,7 @@ pub fn member(member: &Value) -> Vec<Cell> {
     let text = |field: &str| member[field].as_str().unwrap_or_default();
     let number = |field: &str| member[field].as_u64().unwrap_or_default();
     let is_self = member["self"] == true;
+    let state = if member["suspected"] == true { "suspected" } else { text("state") };
     let mark = if is_self { " *" } else { "" };
     let bytes =
         |field| if is_self { Cell::right("") } else { Cell::right(plain::bytes(number(field))) };
@@ -195,7 +196,7 @@ pub fn member(member: &Value) -> Vec<Cell> {
     let since = plain::age(Duration::from_millis(number("since_ms")));
     vec![
         Cell::left(format!("{}{mark}", text("peer"))),
-        Cell::left(text("state")).styled(table::state_style(text("state"))),
+        Cell::left(state).styled(table::state_style(state)),
         // The widest texts are `999 ms` and `59 min`. At a fixed width, the columns do not move.
         Cell::right(format!("{since:>6}")),
         Cell::right(phi),

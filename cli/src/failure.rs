@@ -54,8 +54,8 @@ impl From<Error> for Failure {
 fn option(setting: &str) -> String {
     match setting {
         "seeds" => "--seed".to_owned(),
-        "detector" => "--phi or --pause".to_owned(),
-        setting => format!("--{}", setting.replace('_', "-")),
+        "detector.threshold" => "--phi".to_owned(),
+        setting => format!("--{}", setting.trim_start_matches("detector.").replace('_', "-")),
     }
 }
 

@@ -249,7 +249,7 @@ impl EventLine {
             | Event::Expire { generation, version, .. } => {
                 (line.generation, line.version) = (Some(*generation), Some(*version));
             }
-            Event::Isolated => {}
+            Event::Isolated | Event::Reconnected => {}
             Event::Paused { duration } => line.duration_ms = Some(milliseconds(*duration)),
             Event::AddressConflict { addr, generation } => {
                 (line.generation, line.addr) = (Some(*generation), Some(addr.to_string()));

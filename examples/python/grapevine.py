@@ -56,6 +56,7 @@ class Member:
     is_self: bool
     generation: int
     since: float
+    suspected: bool
 
 
 @dataclass(frozen=True)
@@ -76,7 +77,7 @@ class _Entry(ctypes.Structure):
 
 class _Member(ctypes.Structure):
     _fields_ = [("peer", c_char_p), ("state", c_int), ("is_self", c_int)]
-    _fields_ += [("generation", c_uint64), ("since", c_uint64)]
+    _fields_ += [("generation", c_uint64), ("since", c_uint64), ("suspected", c_int)]
 
 
 class _Event(ctypes.Structure):
@@ -239,7 +240,8 @@ class Node:
         """All members, this node first."""
         states = ("alive", "failed", "left")
         return [
-            Member(member.peer.decode(), states[member.state], bool(member.is_self), member.generation, member.since / 1000)
+            Member(member.peer.decode(), states[member.state], bool(member.is_self), member.generation,
+                   member.since / 1000, bool(member.suspected))
             for member in _items(_check(_lib.gv_members(self._node)))
         ]
 

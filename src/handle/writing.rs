@@ -53,23 +53,23 @@ impl Node {
         self.write(|node, now, out| node.set(now, key, value, ttl.map(|ttl| now + ttl), out))
     }
 
-    /// Sets a key, unless this node writes faster than flow control permits.
+    /// Sets a key, unless there is a backlog: most neighbours of this node are behind with earlier
+    /// changes.
     ///
-    /// Use it for bulk writes that can wait. [`Stats::permitted_rate`](crate::stats::Stats) is the
-    /// current limit. [`Node::set`] has none.
+    /// Use it for bulk writes that can wait. [`Node::set`] writes in any case.
     ///
     /// ```
     /// # use grapevine::{Error, Node};
     /// let node = Node::builder().start()?;
     /// match node.try_set("load", &0.7) {
-    ///     Err(Error::RateExceeded { retry_after, .. }) => println!("retry in {retry_after:?}"),
+    ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
     ///     other => println!("version {}", other?),
     /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set`], and [`Error::RateExceeded`].
+    /// Those of [`Node::set`], and [`Error::Overloaded`].
     pub fn try_set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
         let value = Value::encode(value)?;
         self.write(|node, now, out| node.try_set(now, key, value, None, out))

@@ -48,7 +48,7 @@ pub(super) fn write(service: &Service) -> String {
             "The deltas that were ignored because an earlier one was lost or late.",
             stats.gaps,
         ),
-        ("transfer_retries", "The requests for missing entries that were repeated.", stats.retries),
+        ("retries", "The rumors and requests that were repeated.", stats.retries),
         ("pauses", "The pauses in which this node did not run.", stats.pauses),
         ("missed_events", "The events that slow subscribers lost.", stats.events_missed),
     ];
@@ -67,8 +67,14 @@ pub(super) fn write(service: &Service) -> String {
         "The ignored datagrams, or parts of them.",
         refused,
     );
-    let help = "The rate at which flow control permits writes, in bytes per second.";
-    text.single("permitted_write_rate_bytes", "gauge", help, stats.permitted_rate);
+    let gauges = [
+        ("backlog_members", "The members whose changes wait here.", stats.backlog),
+        ("overloaded", "1 while changes come faster than they spread.", stats.overloaded.into()),
+        ("isolated", "1 while no datagram of any member arrives.", stats.isolated.into()),
+    ];
+    for (name, help, value) in gauges {
+        text.single(name, "gauge", help, value);
+    }
 
     let counters = [
         ("calls", "The calls of this program that have ended.", calls.calls),

@@ -90,6 +90,7 @@ impl Health {
         let shared = node.shared();
         shared.read(|core, _| match core.members() {
             _ if core.has_left() => Health::Leaving,
+            members if !members.alive().is_empty() && core.stats().isolated => Health::Isolated,
             members if !members.alive().is_empty() => Health::Joined,
             members if !members.in_state(PeerState::Failed).is_empty() => Health::Isolated,
             members if shared.has_other_seeds() && !has_outlived_others(members) => Health::Joining,

@@ -1,4 +1,28 @@
-//! The protocol, without I/O.
+//! The protocol, without clock, socket, thread or randomness of its own.
+//!
+//! Each mechanism is a component that owns its state and its next deadline. Components share a
+//! `Context`, and inform each other by a `Notice`. [`Core`] only routes messages, deadlines and
+//! notices.
 
+// Each module uses only those before it; see `tests/layers.rs`.
+// Shared by all components.
 pub(crate) mod state;
 pub(crate) mod wire;
+mod clock;
+mod output;
+mod path;
+mod context;
+mod ring;
+// Components.
+mod admission;
+mod maps;
+mod membership;
+pub(crate) mod detector;
+mod broadcast;
+mod anti_entropy;
+mod transfer;
+// The whole.
+mod core;
+
+pub use core::Core;
+pub use output::{LogLine, Output};

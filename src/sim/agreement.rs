@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::node::Core;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::Core;
 use crate::protocol::state::Entry;
 use crate::sim::Sim;
 use crate::sim::host::Host;

@@ -12,9 +12,9 @@ use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
 use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
 use crate::protocol::wire::{
-    Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, NO_KEY, Opened, Part, Piece, Rates, Report, Rumor, Seal, put_delta,
-    put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
+    AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
+    Heartbeat, Message, NO_KEY, Opened, Part, Piece, RecordsMessage, Report, Rumor, Seal, put_ack,
+    put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
 };
 use crate::sim::clock::START_MS;
 use crate::sim::draws::{Draws, Purpose};
@@ -117,14 +117,9 @@ impl Liar {
                 records.truncate(before);
             }
         }
-        let rumor =
-            Rumor { id: self.rng.u32(..), rates: self.rates(), records: &records, deltas: &[] };
+        let rumor = Rumor { id: self.rng.u16(..), records: &records, ..Rumor::default() };
         let datagram = self.encode(to, &Message::Rumor(rumor));
         outbox.send(to, datagram);
-    }
-
-    fn rates(&mut self) -> Rates {
-        Rates { wanted: self.number(), permitted: self.number() }
     }
 
     /// Draws a number at which arithmetic could overflow.
@@ -205,7 +200,7 @@ impl Liar {
             run.1,
         );
         put_list(&mut parts, None, &records);
-        let (id, rates, number) = (self.rng.u32(1..), self.rates(), self.number());
+        let (id, number) = (self.rng.u32(1..), self.number());
         let message = match self.rng.u8(0..6) {
             0 => Message::Digest(DigestMessage { id, limit: self.limit(), digests: &digests }),
             1 => Message::Heartbeat(Heartbeat {
@@ -215,7 +210,8 @@ impl Liar {
             }),
             2 => Message::Report(Report { peer: about.peer, counter: number, age: Duration::ZERO }),
             3 => Message::Compare(Compare { id, from: None, parts: &parts }),
-            _ => Message::Rumor(Rumor { id, rates, records: &records, deltas: &[] }),
+            4 => Message::Records(RecordsMessage { records: &records }),
+            _ => Message::Rumor(Rumor { id: id as u16, records: &records, ..Rumor::default() }),
         };
         let datagram = self.encode_as(run, to, &message);
         match self.rng.bool() {
@@ -283,7 +279,7 @@ impl Liar {
             owner_version: version.max(max_version),
         };
         let mut deltas = Vec::new();
-        put_delta(&mut deltas, about.peer, &delta, &entries, START_MS);
+        put_delta(&mut deltas, (None, about.peer), &delta, &entries, START_MS);
         let message = if self.rng.bool() {
             Message::Delta(DeltaMessage { fragment: self.fragment(request_id), deltas: &deltas })
         } else {
@@ -303,8 +299,8 @@ impl Liar {
         let mut ranges = Vec::new();
         put_range(&mut ranges, &(0..self.rng.usize(1..100_000)));
         let (id, limit, owner) = (self.rng.u32(..), self.limit(), about.peer);
-        let Progress { generation, max_version: version, .. } = about.progress;
-        let message = Fetch { id, limit, owner, generation, version, ranges: &ranges };
+        let (generation, key, value) = (about.progress.generation, "large", Default::default());
+        let message = Fetch { id, limit, owner, generation, key, value, after: 0, ranges: &ranges };
         outbox.send(to, self.encode(to, &Message::Fetch(message)));
     }
 
@@ -323,12 +319,16 @@ impl Liar {
     fn answer(&mut self, to: SocketAddr, message: &Message<'_>, outbox: &mut Outbox) {
         let mut parts = Vec::new();
         put_sum(&mut parts, None, Some(self.number()));
+        let mut acks = Vec::new();
         let answer = match message {
-            Message::Rumor(rumor) => Message::Ack(Ack {
-                id: rumor.id,
-                new_records: self.number(),
-                rate_change: self.number().cast_signed(),
-            }),
+            Message::Rumor(rumor) => {
+                put_ack(&mut acks, rumor.id, Duration::from_millis(self.number()));
+                Message::Rumor(Rumor {
+                    acks: &acks,
+                    is_behind: self.rng.bool(),
+                    ..Rumor::default()
+                })
+            }
             Message::Compare(_) => {
                 Message::Compare(Compare { id: self.rng.u32(1..), from: None, parts: &parts })
             }
@@ -395,6 +395,9 @@ impl Intruder for Liar {
                 let bytes = [0xc0; 1_000];
                 let piece = Piece {
                     fragment: self.fragment(fetch.id),
+                    value: fetch.value,
+                    version: fetch.after.saturating_add(self.number()),
+                    ttl: self.rng.bool().then(|| Duration::from_millis(self.number())),
                     offset: self.rng.usize(..2_000),
                     bytes: &bytes,
                 };

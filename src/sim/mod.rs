@@ -58,8 +58,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::node::{Core, Output};
 use crate::peer::Peer;
+use crate::protocol::{Core, Output};
 
 use checker::Checker;
 pub use checker::{Cause, Rule, Violation};

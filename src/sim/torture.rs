@@ -6,11 +6,12 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::config::{Config, Limits};
 use crate::error::Error;
-use crate::event::EventFilter;
+use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
 use crate::peer::{Peer, PeerState};
 use crate::sim::Sim;
@@ -19,7 +20,7 @@ use crate::sim::draws::{Draws, Purpose};
 use crate::sim::happened::Happened;
 use crate::sim::liar::Liar;
 use crate::sim::network::{Faults, Scope};
-use crate::sim::plan::{Comeback, Fault, Plan};
+use crate::sim::plan::{Comeback, Fault, Plan, Planned};
 use crate::sim::recorder::Recorder;
 use crate::subscription::Subscription;
 use crate::value::Value;
@@ -34,6 +35,9 @@ pub struct Torture {
     pub config: Config,
     /// The number of writes of each node per second. Default 0.5.
     pub writes_per_second: f64,
+    /// Whether each node also changes a key and renews a TTL four times a second. Default: in one
+    /// of three runs.
+    pub steady_writes: bool,
     /// The number of intervals within which all nodes must agree after the last fault. Default
     /// 150.
     pub settle_within: u32,
@@ -82,7 +86,15 @@ impl Torture {
             keyring: rng.bool().then(|| keyring(&mut rng)),
             ..Config::default()
         };
-        Torture { plan, config, writes_per_second: 0.5, settle_within: 150, record: false }
+        let steady_writes = rng.u8(..3) == 0;
+        Torture {
+            plan,
+            config,
+            steady_writes,
+            writes_per_second: 0.5,
+            settle_within: 150,
+            record: false,
+        }
     }
 }
 
@@ -91,6 +103,8 @@ const CALM: Duration = Duration::from_secs(20);
 /// All nodes are started within `STARTS`, and no fault begins before `ALL_STARTED`.
 const STARTS: Duration = Duration::from_secs(3);
 const ALL_STARTED: Duration = Duration::from_secs(4);
+/// The time after its end for which a fault still explains a failure.
+const AFTERMATH: Duration = Duration::from_secs(5);
 /// The addresses of the attackers.
 const LIAR: ([u8; 4], u16) = ([10, 66, 0, 1], 6_666);
 const RECORDER: ([u8; 4], u16) = ([10, 66, 0, 2], 6_666);
@@ -173,6 +187,7 @@ enum Action {
     EndFault(usize),
     /// A node, and the number of its write.
     Write(usize, u64),
+    SteadyWrite(usize),
 }
 
 impl<'a> Run<'a> {
@@ -197,11 +212,10 @@ impl<'a> Run<'a> {
             let start = STARTS.mul_f64(rng.f64());
             run.actions.insert((start, Action::StartNode(node)));
             run.actions.insert((start + run.pause(&mut rng), Action::Write(node, 1)));
+            run.actions.extend(torture.steady_writes.then_some((start, Action::SteadyWrite(node))));
         }
         for (index, planned) in torture.plan.faults.iter().enumerate() {
-            let begin = planned.from.max(ALL_STARTED);
-            // A fault that is planned before all nodes have started is delayed. Its length stays.
-            let end = begin + planned.until.saturating_sub(planned.from);
+            let Range { start: begin, end } = times(planned);
             if begin < torture.plan.duration {
                 run.actions.insert((begin, Action::BeginFault(index)));
                 run.actions.insert((end.min(torture.plan.duration), Action::EndFault(index)));
@@ -226,6 +240,7 @@ impl<'a> Run<'a> {
         // The nodes must agree again after further writes.
         self.until(self.sim.now() - self.start + CALM)?;
         self.sim.settle(within)?;
+        self.no_failure_is_wrong()?;
         self.subscribers_have_all_events()
     }
 
@@ -258,6 +273,12 @@ impl<'a> Run<'a> {
             Action::StartNode(node) => self.come_back(self.nodes[node], Comeback::Same),
             Action::BeginFault(index) => self.begin(index),
             Action::EndFault(index) => self.end(index),
+            Action::SteadyWrite(node) => {
+                let (at, lease) = (self.nodes[node], "x".repeat(100 + node % 2 * 1_000));
+                drop(self.sim.set(at, "time", &now));
+                drop(self.sim.set_with_ttl(at, "lease", &lease, Duration::from_secs(3)));
+                self.actions.insert((now + Duration::from_millis(250), action));
+            }
             Action::Write(node, count) => {
                 let mut rng = self.rng(node, count);
                 write(&mut self.sim, self.nodes[node], &mut rng);
@@ -389,6 +410,29 @@ impl<'a> Run<'a> {
         (cut_off, others)
     }
 
+    /// Checks that a fault of the two members, or between them, explains each reported failure.
+    fn no_failure_is_wrong(&self) -> Result<(), Violation> {
+        for (reporter, at) in self.nodes.iter().enumerate() {
+            for (time, event) in self.sim.events(*at) {
+                let Event::PeerFailed { peer, .. } = event else { continue };
+                let Ok(reported) = self.nodes.binary_search(peer) else { continue };
+                let explains = |planned: &Planned| {
+                    let Range { start, mut end } = times(planned);
+                    if let Fault::Crash(_, Comeback::OtherCluster) = planned.fault {
+                        end = self.torture.plan.duration;
+                    }
+                    (start..end + AFTERMATH).contains(&(*time - self.start))
+                        && separates(&planned.fault, [reporter, reported])
+                };
+                if !self.torture.plan.faults.iter().any(explains) {
+                    let text = format!("{event:?}, but it was healthy and within reach");
+                    return Err(Violation::new(Rule::NoWrongFailure, *time, Some(*at), text));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that the queues of stalled subscribers are bounded, and count all missed events.
     fn subscribers_have_all_events(&self) -> Result<(), Violation> {
         let limit = self.torture.config.limits.events;
@@ -407,6 +451,36 @@ impl<'a> Run<'a> {
             "{waiting} events wait, the limit is {limit}; {missed} were missed, {counted} counted"
         );
         Err(Violation::new(Rule::EventsMatchTheState, self.sim.now(), None, text))
+    }
+}
+
+/// A fault that is planned before all nodes have started is delayed. Its length stays.
+fn times(planned: &Planned) -> Range<Duration> {
+    let begin = planned.from.max(ALL_STARTED);
+    begin..begin + planned.until.saturating_sub(planned.from)
+}
+
+/// Whether a fault may keep two nodes from answering each other.
+fn separates(fault: &Fault, pair: [usize; 2]) -> bool {
+    let is_bad = |faults: &Faults| {
+        faults.loss + faults.corruption + faults.truncation + faults.reordering > 0.05
+            || faults.delay.end > Duration::from_millis(50)
+            || faults.bytes_per_second.is_some()
+    };
+    match fault {
+        Fault::Network(faults) => is_bad(faults),
+        Fault::AtNode(node, faults) => pair.contains(node) && is_bad(faults),
+        Fault::OnLink(from, to, faults) => {
+            pair.contains(from) && pair.contains(to) && is_bad(faults)
+        }
+        Fault::Cut(side) | Fault::CutOneWay(side) => {
+            side.contains(&pair[0]) != side.contains(&pair[1])
+        }
+        Fault::Crash(node, _) | Fault::Leave(node) | Fault::Pause(node) | Fault::Sleep(node) => {
+            pair.contains(node)
+        }
+        Fault::Drift(..) | Fault::StalledSubscriber(_) | Fault::Recorder => false,
+        Fault::Lies => true,
     }
 }
 

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::{Duration, Instant as Clock};
 
 use crate::instant::Instant;
-use crate::node::{Core, Output};
 use crate::protocol::state::{Delta, Progress, Record};
 use crate::protocol::wire::{DeltaMessage, Message, run_hash};
+use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{self, Forger, peer, whole};
 use crate::tests::common::ms;

@@ -316,7 +316,7 @@ fn isolated_member_that_forgets_its_peers_removes_nobody() {
     });
     net.run_for(secs(10));
     net.cut(&nodes[..1], &nodes[1..]);
-    net.run_for(secs(3));
+    net.run_for(secs(8));
     for peer in &nodes[1..] {
         assert_eq!(net.state(nodes[0], *peer), Some(PeerState::Failed));
         net.forget(nodes[0], *peer).unwrap();

@@ -4,7 +4,7 @@ use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::node::{Core, Output};
+use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::net::START_MS;
 use crate::tests::common::{Net, config, secs};

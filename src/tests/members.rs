@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use crate::config::Limits;
-use crate::node::{Core, Output};
 use crate::protocol::state::{Delta, Record, Status};
 use crate::protocol::wire::{Message, run_hash};
+use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{Forger, delta, peer, record};
 use crate::tests::common::net::START_MS;
@@ -13,21 +13,6 @@ use crate::tests::common::{Net, config, ms, secs};
 use crate::{Config, Error, Event, Peer, PeerState, Value};
 
 const YEAR_MS: i64 = 365 * 86_400_000;
-
-/// The highest write rate that a node requests within a second.
-fn wanted_rate(net: &mut Net, of: Peer) -> u64 {
-    net.tap();
-    net.set(of, "probe", &net.now().as_micros());
-    net.run_for(secs(1));
-    let rates =
-        net.tapped().into_iter().filter(|(from, ..)| *from == of).filter_map(|(_, _, datagram)| {
-            match Message::decode(&datagram) {
-                Ok((_, Message::Rumor(rumor))) => Some(rumor.rates.wanted),
-                _ => None,
-            }
-        });
-    rates.max().expect("the node sends rumors")
-}
 
 /// The wall clock may be a century off, in either direction.
 #[test]
@@ -94,31 +79,6 @@ fn map_within_the_limits_replaces_an_older_one() {
     net.run_for(secs(60));
     assert_eq!(net.get(nodes[1], nodes[0], "b"), net.get(nodes[0], nodes[0], "b"));
     assert_eq!(net.node(nodes[1]).stats().refused.get(Refusal::MapFull), 0);
-}
-
-/// The wanted rate falls when a node stops writing. A refused write that is repeated does not raise
-/// it.
-#[test]
-fn wanted_rate_follows_the_writes() {
-    let mut net = Net::new(6);
-    let nodes = net.cluster(2, config());
-    for n in 0..100 {
-        net.set(nodes[0], "k", &format!("{n}{}", "x".repeat(1_000)));
-        net.run_for(ms(100));
-    }
-    assert!(wanted_rate(&mut net, nodes[0]) > 1_000);
-    net.run_for(secs(300));
-    assert!(wanted_rate(&mut net, nodes[0]) < 10);
-    let mut refused = 0;
-    for n in 0..10_000 {
-        let value = Value::encode(&format!("{n}{}", "x".repeat(60_000))).unwrap();
-        let result = net.act(nodes[0], |node, now, out| node.try_set(now, "k", value, None, out));
-        refused += u32::from(result.is_err());
-    }
-    assert!(refused > 9_000);
-    let permitted = net.node(nodes[0]).permitted_rate();
-    let wanted = wanted_rate(&mut net, nodes[0]) as f64;
-    assert!(wanted < 2.0 * permitted, "{wanted} wanted, {permitted} permitted");
 }
 
 #[test]
@@ -522,7 +482,7 @@ fn full_table_accepts_newcomers() {
 fn generations_differ_if_the_clock_was_never_set() {
     let generation = |unix_ms, seed| {
         let start = crate::instant::Instant::ZERO;
-        crate::node::Core::new(config(), peer("10.0.0.1:9"), start, unix_ms, seed)
+        crate::protocol::Core::new(config(), peer("10.0.0.1:9"), start, unix_ms, seed)
             .unwrap()
             .generation()
     };

@@ -10,14 +10,15 @@ use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::peer::{Peer, PeerState};
 use crate::protocol::state::{Delta, OwnMap, Progress, Record, Software, Status};
 use crate::protocol::wire::{
-    Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, Opened, Piece, Probe, Rates, Report, Retry, Rumor, Seal, put_delta,
-    put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
+    AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
+    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor, Seal, put_ack,
+    put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
 };
 use crate::stats::Refusal;
 use crate::value::Value;
 
 const GENERATION: u64 = 1_760_000_000_000;
+const SOFTWARE: Software = Software { version: [1, 2, 3], protocols: [1, 1] };
 
 fn peer(text: &str) -> Peer {
     text.parse().unwrap()
@@ -48,14 +49,14 @@ fn own_map() -> OwnMap {
 }
 
 fn own_record() -> Record {
-    let (status, software) = (Status::ALIVE, Software([1, 2, 3]));
+    let (status, software) = (Status::ALIVE, SOFTWARE);
     let (progress, sum) = (own_map().progress(), Some(own_map().map().sum()));
     Record { peer: peer("127.0.0.1:9000"), status, software, progress, sum }
 }
 
 fn other_record() -> Record {
     let progress = Progress { generation: GENERATION - 5000, max_version: 300, gc_version: 12 };
-    let (status, software) = (Status::new(2, PeerState::Alive), Software([1, 2, 3]));
+    let (status, software) = (Status::new(2, PeerState::Alive), SOFTWARE);
     Record { peer: peer("[2001:db8::1]:9001"), status, software, progress, sum: None }
 }
 
@@ -69,7 +70,7 @@ fn entries() -> Vec<u8> {
 }
 
 /// Encodes the messages of the document, by their names there.
-fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
+pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let mut vectors = BTreeMap::new();
     let mut add = |name, message: Message<'_>| {
         let mut out = Vec::new();
@@ -94,10 +95,12 @@ fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_record(&mut records, &other_record(), GENERATION);
     let delta = Delta { generation: GENERATION, from: 0, to: 6, gc_version: 0, owner_version: 6 };
     let mut deltas = Vec::new();
-    put_delta(&mut deltas, peer("127.0.0.1:9000"), &delta, &entries(), GENERATION);
-    let rates = Rates { wanted: 0, permitted: 1_048_576 };
-    add("rumor", Message::Rumor(Rumor { id: 3, rates, records: &records, deltas: &deltas }));
-    add("ack", Message::Ack(Ack { id: 3, new_records: 0b10, rate_change: -500 }));
+    put_delta(&mut deltas, (None, peer("127.0.0.1:9000")), &delta, &entries(), GENERATION);
+    let mut acks = Vec::new();
+    put_ack(&mut acks, 300, Duration::from_millis(40));
+    let rumor = Rumor { id: 3, is_behind: false, acks: &acks, records: &records, deltas: &deltas };
+    add("rumor", Message::Rumor(rumor));
+    add("records", Message::Records(RecordsMessage { records: &records }));
 
     let mut parts = Vec::new();
     let mut own = Vec::new();
@@ -115,6 +118,7 @@ fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_digest(&mut digests, &Digest { owner: other, progress, until: 0 }, GENERATION);
     let fragment = Fragment { id: 9, sequence: 0, end: End::Complete };
     add("delta", Message::Delta(DeltaMessage { fragment, deltas: &deltas }));
+    let value = own_map().map().get("large").unwrap().value_id();
     let mut ranges = Vec::new();
     put_range(&mut ranges, &(1_000..2_500));
     put_range(&mut ranges, &(59_000..60_000));
@@ -127,12 +131,24 @@ fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
             limit,
             owner,
             generation: GENERATION,
-            version: 6,
+            key: "large",
+            value,
+            after: 5,
             ranges: &ranges,
         }),
     );
     let fragment = Fragment { id: 10, sequence: 2, end: End::No };
-    add("piece", Message::Piece(Piece { fragment, offset: 59_000, bytes: &[1, 2, 3] }));
+    add(
+        "piece",
+        Message::Piece(Piece {
+            fragment,
+            value,
+            version: 6,
+            ttl: None,
+            offset: 59_000,
+            bytes: &[1, 2, 3],
+        }),
+    );
     add("retry", Message::Retry(Retry { id: 9 }));
     let digest = Message::Digest(DigestMessage { id: 9, limit, digests: &digests });
     add("digest", digest);

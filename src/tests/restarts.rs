@@ -1,5 +1,6 @@
 //! Tests of members that leave or fail, and return.
 
+use crate::tests::common::forge::{Forger, record};
 use crate::tests::common::{Net, config, ms, secs, sized};
 use crate::{Config, Event, Peer, Value};
 
@@ -27,7 +28,7 @@ fn last_large_values_of_a_member_delay_nobody() {
     net.crash(ending);
     net.run_for(secs(10));
     let missing =
-        |at: &&Peer| net.node(**at).members().record(ending).is_some_and(|copy| copy.sum.is_none());
+        |at: &&Peer| net.node(**at).map(ending).is_some_and(|copy| !copy.has_all_values());
     let others: Vec<Peer> = nodes.iter().copied().filter(|at| *at != ending).collect();
     assert!(others.iter().any(|at| missing(&at)), "the values were lost with their owner");
     net.set(living, "large", &"y".repeat(3_000));
@@ -94,4 +95,17 @@ fn quick_restart_after_a_long_run_is_no_failure() {
     for at in nodes {
         assert_eq!(net.count(at, |event| matches!(event, Event::PeerFailed { .. })), 0);
     }
+}
+
+/// Each of the two refuses the datagrams of the other one as those of a former generation.
+#[test]
+fn members_that_remember_later_generations_of_each_other_meet() {
+    let mut net = Net::new(913);
+    let nodes = net.cluster(2, config());
+    net.run_for(secs(5));
+    for (at, of) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
+        let later = record(of, net.node(of).generation() + 1_000, 1);
+        net.hand(at, Forger::new().addr(), &Forger::new().rumor(&[later]));
+    }
+    assert!(net.run_until(secs(10), Net::agrees).is_some());
 }

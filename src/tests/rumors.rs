@@ -101,16 +101,14 @@ fn steady_writer_sends_only_new_changes() {
     let mut net = Net::new(6);
     let nodes = net.cluster(20, config());
     net.run_for(secs(5));
-    let (sent, permitted) =
-        (net.node(nodes[0]).stats().bytes_sent, net.node(nodes[0]).permitted_rate());
+    let sent = net.node(nodes[0]).stats().bytes_sent;
     let changes = sized(300, 1_000);
     for n in 0..changes {
         net.set(nodes[0], &format!("k{}", n % 100), &format!("{n:050}"));
         net.run_for(ms(10));
     }
     let sent = (net.node(nodes[0]).stats().bytes_sent - sent) / changes;
-    assert!(sent < 1_000, "{sent} bytes for each change of 60 bytes");
-    assert!(net.node(nodes[0]).permitted_rate() >= permitted);
+    assert!(sent < 400, "{sent} bytes for each change of 60 bytes");
 }
 
 /// The value is not in the rumor, so each member has to fetch it.
@@ -161,10 +159,59 @@ fn newcomer_spreads_no_older_maps() {
     }
     net.run_for(secs(10));
     let newcomer = net.join(config(), &peers[..1]);
-    let permitted = net.node(newcomer).permitted_rate();
+
     net.run_for(secs(5));
     let node = net.node(newcomer);
     assert!(peers.iter().all(|peer| net.get(newcomer, *peer, "service/web").is_some()));
-    assert!(node.permitted_rate() >= permitted, "{} bytes/s", node.permitted_rate());
     assert!(node.stats().bytes_sent < 20_000, "{} bytes", node.stats().bytes_sent);
+}
+
+/// With this interval, anti-entropy comes too late to help.
+#[test]
+fn lost_rumor_is_sent_again() {
+    let mut net = Net::new(10);
+    let nodes = net.cluster(3, Config { interval: secs(60), ..config() });
+    net.run_for(secs(200));
+    net.isolate(nodes[0]);
+    net.set(nodes[0], "k", &1);
+    net.heal();
+    assert!(net.run_until(ms(200), Net::agrees).is_some());
+}
+
+#[test]
+fn change_reaches_a_hundred_members_within_300_ms_at_30_percent_loss() {
+    let mut net = Net::new(11);
+    let nodes = net.cluster(100, config());
+    net.run_for(secs(5));
+    net.faults().loss = 0.3;
+    let times = times(&mut net, &nodes, sized(10, 300));
+    println!("median {:?}, the slowest {:?}", times[times.len() / 2], &times[times.len() - 5..]);
+    assert!(times[times.len() * 98 / 100] <= ms(300), "{times:?}");
+}
+
+#[test]
+fn several_writes_in_a_row_wait_for_no_batch() {
+    let mut net = Net::new(12);
+    let nodes = net.cluster(30, config());
+    net.run_for(secs(5));
+    (0..10).for_each(|n| _ = net.set(nodes[0], &format!("k{n}"), &n));
+    net.run_for(ms(15));
+    assert_eq!(net.disagreement(), None);
+}
+
+/// Most neighbours of the four writers have crashed, and are not detected yet.
+#[test]
+fn members_without_neighbours_still_exchange_changes() {
+    let mut net = Net::new(13);
+    let nodes = net.cluster(20, Config { interval: secs(300), ..config() });
+    net.run_for(secs(900));
+    nodes[4..].iter().for_each(|node| net.crash(*node));
+    for n in 0..100 {
+        nodes[..4].iter().for_each(|node| _ = net.set(*node, "k", &n));
+        net.run_for(ms(50));
+    }
+    for (at, owner) in (0..16).map(|n| (nodes[n / 4], nodes[n % 4])) {
+        let held: Option<u32> = net.get(at, owner, "k").and_then(|value| value.parse().ok());
+        assert!(held > Some(50), "{at} has {held:?} of {owner}");
+    }
 }

@@ -6,7 +6,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::protocol::state::{Change, Content, Delta, DeltaEntry, Progress, Replica};
 use crate::protocol::wire::Digest;
-use crate::reconcile::{Packed, pack_owner};
+use crate::protocol::wire::{Packed, Packer};
 use crate::sim::{Faults, Scope};
 use crate::tests::common::{Net, config, ms, secs};
 use crate::value::Key;
@@ -192,22 +192,14 @@ fn large_value_replaces_the_old_one_at_once() {
 }
 
 #[test]
-fn small_path_mtu_is_detected() {
-    for mtu in [1_200, 1_280] {
-        let mut net = Net::new(12);
-        net.faults_in(1, Scope::Everywhere, Faults { largest: Some(mtu - 48), ..Faults::NONE });
-        let peers = net.cluster(3, config());
-        assert!(net.run_until(secs(2), Net::agrees).is_some(), "they join");
-        for n in 0..5 {
-            let (time, _) = transfer(&mut net, peers[0], peers[1], &format!("key{n}"), 5_000);
-            assert!(time < ms(500), "{time:?}");
-        }
-        // The MTU is known now. Only new attempts with large datagrams may lose some.
-        let lost = net.happened().lost;
-        for n in 5..10 {
-            transfer(&mut net, peers[0], peers[1], &format!("key{n}"), 5_000);
-        }
-        assert!(net.happened().lost - lost <= 4, "{} more lost", net.happened().lost - lost);
+fn long_transfer_passes_a_path_with_a_small_mtu() {
+    for mtu in [1_200, 1_240] {
+        let (mut net, owner, at) = pair(Faults { largest: Some(mtu - 48), ..Faults::NONE });
+        transfer(&mut net, owner, at, "short", 60_000);
+        assert_eq!(net.happened().lost, 0);
+        (0..2_000).for_each(|n| _ = net.set(owner, &format!("key{n}"), &"x".repeat(100)));
+        assert!(net.run_until(ms(200), Net::agrees).is_some());
+        assert!(net.happened().lost > 0, "large datagrams were tried");
     }
 }
 
@@ -267,10 +259,9 @@ fn requested_range_may_end_before_it_starts() {
     let now = net.local(peers[0]);
     let progress = Progress { max_version: 5, ..net.node(peers[0]).members().own().progress() };
     for until in [1, 5, 6] {
-        let (mut out, mut digest) = (Vec::new(), Digest { owner: peers[0], progress, until });
-        let buffers = (&mut out, &mut Vec::new());
+        let mut digest = Digest { owner: peers[0], progress, until };
         let members = net.node(peers[0]).members();
-        assert_eq!(pack_owner(members, now, &mut digest, (1_200, 1_200), buffers, 1), Packed::All);
+        assert_eq!(Packer::new(1_200, false).put(members, now, &mut digest, 0), Packed::All);
         assert_eq!(digest.progress.max_version, until.max(5));
     }
 }
@@ -312,4 +303,32 @@ fn another_value_under_the_same_version_is_an_update() {
     });
     let updates: Vec<String> = updates.collect();
     assert_eq!(updates, ["\"truth\"", "\"lie\""]);
+}
+
+/// The server answers with a newer value than the one that the reader knows of.
+#[test]
+fn large_value_does_not_overtake_earlier_changes() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    let read = |net: &Net, key| net.get(at, owner, key)?.trim_matches('"').parse::<u32>().ok();
+    for n in 0..300 {
+        net.set(owner, "small", &n);
+        net.set(owner, "large", &format!("{n:03000}"));
+        net.run_for(ms(10));
+        assert!(read(&net, "large") <= read(&net, "small"));
+    }
+    assert!(read(&net, "large") > Some(250), "{:?}", read(&net, "large"));
+}
+
+/// The answer waits in the socket until the TTL has ended, and no tombstone follows.
+#[test]
+fn answer_that_waited_in_a_pause_does_not_extend_a_ttl() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    (0..20).for_each(|n| _ = net.set_with_ttl(owner, &format!("k{n}"), &"x".repeat(500), secs(5)));
+    net.run_for(ms(120));
+    net.crash(owner);
+    net.pause(at);
+    net.run_for(secs(10));
+    net.resume(at);
+    net.run_for(ms(10));
+    assert_eq!(net.get(at, owner, "k19"), None);
 }

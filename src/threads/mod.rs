@@ -12,7 +12,7 @@ use std::time::{Duration, Instant as Clock};
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::node::{Core, Output};
+use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
 

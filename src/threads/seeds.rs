@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Weak};
 use std::time::Instant as Clock;
 
-use crate::node::Output;
+use crate::protocol::Output;
 use crate::sync::{self, AtomicBool, Mutex, Ordering, thread};
 use crate::threads::{LOG_PAUSE, STACK_BYTES, Shared};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::node::{Core, Output};
+use crate::protocol::{Core, Output};
 use crate::stats::Stats;
 use crate::subscription::Subscribers;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};

@@ -1,7 +1,6 @@
 //! Advertised addresses without a service, providers with invalid answers, and malformed
 //! advertisements.
 
-use std::hash::Hasher;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -248,6 +247,14 @@ struct ForgingTransport(UdpTransport);
 const OWN: &[u8] = b"grapevine_service";
 const RESERVED: &[u8] = b"grapevine/service";
 
+fn replace(datagram: &mut [u8], old: &[u8], new: &[u8]) {
+    while let Some(at) = datagram.windows(old.len()).position(|bytes| bytes == old) {
+        datagram[at..at + old.len()].copy_from_slice(new);
+        let (content, checksum) = datagram.split_at_mut(datagram.len() - 4);
+        checksum.copy_from_slice(&(SipHasher13::new().hash(content) as u32).to_be_bytes());
+    }
+}
+
 impl Transport for ForgingTransport {
     fn local_addr(&self) -> SocketAddr {
         self.0.local_addr()
@@ -259,18 +266,15 @@ impl Transport for ForgingTransport {
 
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         let mut changed = datagram.to_vec();
-        while let Some(at) = changed.windows(OWN.len()).position(|bytes| bytes == OWN) {
-            changed[at..at + OWN.len()].copy_from_slice(RESERVED);
-        }
-        let end = changed.len() - 4;
-        let mut checksum = SipHasher13::new();
-        checksum.write(&changed[..end]);
-        changed[end..].copy_from_slice(&(checksum.finish() as u32).to_be_bytes());
+        replace(&mut changed, OWN, RESERVED);
         self.0.send(to, &changed)
     }
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
-        self.0.receive(buffer)
+        let received = self.0.receive(buffer)?;
+        // Requests for large values name the key too.
+        received.inspect(|(len, _)| replace(&mut buffer[..*len], RESERVED, OWN));
+        Ok(received)
     }
 
     fn interrupt(&self) {

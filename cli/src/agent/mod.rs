@@ -225,7 +225,11 @@ fn builder(args: &AgentArgs, bind: &str) -> Result<Builder, Failure> {
         .fanout(args.fanout)
         .grace(args.grace)
         .limits(Limits { events: EVENTS_WAITING, ..Limits::default() })
-        .detector(DetectorConfig { threshold: args.phi, pause: args.pause });
+        .detector(DetectorConfig {
+            threshold: args.phi,
+            pause: args.pause,
+            isolation: args.isolation,
+        });
     if let Some(advertise) = args.advertise.as_deref().filter(|advertise| !advertise.is_empty()) {
         builder = builder.advertise(advertise);
     }

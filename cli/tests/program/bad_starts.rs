@@ -72,7 +72,7 @@ fn unreadable_values_are_refused() {
 #[test]
 fn settings_out_of_range_are_refused() {
     let hook = ["--on-event", "true"];
-    let cases: [(&[&str], &str); 20] = [
+    let cases: [(&[&str], &str); 21] = [
         (&["--bind", "nonsense"], "--bind: expected ADDRESS:PORT, like 127.0.0.1:9000"),
         (&["--bind", "127.0.0.1:99999"], "--bind: "),
         (&["--bind", "127.0.0.1"], "--bind: "),
@@ -85,8 +85,9 @@ fn settings_out_of_range_are_refused() {
         (&["--cluster", ""], "--cluster: "),
         (&["--interval", "1ms"], "--interval: 1ms is not in the range 10 ms to 1 h"),
         (&["--fanout", "0"], "--fanout: 0 is not in the range 1 to 16"),
-        (&["--phi", "0"], "--phi or --pause: "),
-        (&["--pause", "nan"], "--phi or --pause: "),
+        (&["--phi", "0"], "--phi: "),
+        (&["--pause", "nan"], "--pause: "),
+        (&["--isolation", "1001"], "--isolation: 1001 is not in the range 0 to 1000"),
         (&["--grace", "1ms"], "--grace: "),
         (&["--set", "colour"], "--set colour: it has no `=`; write KEY=VALUE, like colour=red"),
         (&[hook[0], hook[1], "--on-event-jobs", "0"], "--on-event-jobs 0: the range is 1 to 64"),

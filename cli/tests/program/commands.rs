@@ -203,9 +203,7 @@ fn counters_are_listed() {
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     };
     assert_eq!((count("peers"), count("alive"), count("own_keys")), (1, 1, 1));
-    for name in
-        ["datagrams_sent", "bytes_sent", "datagrams_received", "bytes_received", "permitted_rate"]
-    {
+    for name in ["datagrams_sent", "bytes_sent", "datagrams_received", "bytes_received"] {
         assert!(count(name) > 0, "{name}\n{out}");
     }
 }

@@ -98,8 +98,9 @@ fn options_override_variables() {
     for (variable, bad, option, good, named) in [
         ("GRAPEVINE_INTERVAL", "1ms", "--interval", "50ms", "--interval"),
         ("GRAPEVINE_FANOUT", "0", "--fanout", "3", "--fanout"),
-        ("GRAPEVINE_PHI", "0.1", "--phi", "8", "--phi or --pause"),
-        ("GRAPEVINE_PAUSE", "-1", "--pause", "20", "--phi or --pause"),
+        ("GRAPEVINE_PHI", "0.1", "--phi", "8", "--phi"),
+        ("GRAPEVINE_PAUSE", "-1", "--pause", "20", "--pause"),
+        ("GRAPEVINE_ISOLATION", "-1", "--isolation", "0", "--isolation"),
         ("GRAPEVINE_GRACE", "1ms", "--grace", "1h", "--grace"),
         ("GRAPEVINE_SEED", "nobody", "--seed", "127.0.0.1:1", "--seed"),
         ("GRAPEVINE_ADVERTISE", "nobody", "--advertise", "127.0.0.1:0", "--advertise"),

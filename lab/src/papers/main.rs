@@ -11,6 +11,7 @@
 //! ```
 
 mod detection;
+mod flow;
 mod gossip;
 mod plot;
 mod rates;

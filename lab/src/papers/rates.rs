@@ -6,10 +6,10 @@ use std::collections::BinaryHeap;
 
 use fastrand::Rng;
 use grapevine::Error;
-use grapevine::internals::{Flow, FlowConfig};
 use plotters::prelude::SeriesLabelPosition::UpperRight;
 use rayon::prelude::*;
 
+use crate::flow::{Flow, FlowConfig};
 use crate::gossip::{Order, Participants};
 use crate::plot::{self, COLOURS, Series};
 use crate::report::{Figure, mean};

@@ -13,6 +13,7 @@ const EVENTS = {
   peer_forgotten: 'is forgotten', update: 'set', delete: 'deleted', expire: 'expired',
   service_offered: 'offers', service_changed: 'now offers', service_withdrawn: 'no longer offers',
   isolated: 'This node is isolated', paused: 'This node was paused', address_conflict: 'Address conflict',
+  reconnected: 'This node is no longer isolated',
   wrong_cluster: 'Wrong cluster', missed: 'Missed', stopped: 'The node has stopped',
 };
 const KEYS = ['update', 'delete', 'expire'];
@@ -81,9 +82,10 @@ function drawMembers() {
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;
     if (sign.textContent !== SIGNS[member.state]) sign.textContent = SIGNS[member.state];
-    text.textContent = isOther ? `${member.state}, ${member.software}` : member.state;
+    const label = member.suspected ? 'suspected' : member.state;
+    text.textContent = isOther ? `${label}, ${member.software}` : label;
     more.textContent = `${self}version ${member.software}, ${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
-    button.title = `${member.state}, ${more.textContent}`;
+    button.title = `${label}, ${more.textContent}`;
     return item;
   });
   if (items.length !== list.children.length || items.some((item, n) => item !== list.children[n])) {

@@ -15,23 +15,10 @@ pub struct Contact {
     pub requests: Window,
     /// The requests that came from elsewhere, for example through NAT.
     pub elsewhere: Option<Box<Window>>,
-    /// How often only small datagrams have arrived from the peer since the last large one.
-    pub lost_large: u8,
     /// The UDP payload sent to the peer, in bytes.
     pub bytes_sent: u64,
     /// The UDP payload received from the peer, in bytes.
     pub bytes_received: u64,
-}
-
-impl Contact {
-    /// The value of `lost_large` from which on the path to a peer counts as too small for large
-    /// datagrams. Losses for other reasons rarely follow one another.
-    pub const SMALL_PATH: u8 = 3;
-
-    /// Whether large datagrams do not pass the path to the peer.
-    pub fn has_small_path(&self) -> bool {
-        self.lost_large >= Contact::SMALL_PATH
-    }
 }
 
 /// A replay window: which of the last 33 numbered requests have arrived.

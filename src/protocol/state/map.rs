@@ -1,110 +1,19 @@
 //! The entries of one owner, by key, version and deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::Hasher;
 use std::ops::Bound;
-use std::time::Duration;
-
-use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
+use crate::protocol::state::entry::{Content, Entry};
 use crate::value::{Key, RESERVED_PREFIX, Value};
 
-/// The content of an entry.
+/// An entry whose value has not arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Content {
-    /// A value.
-    Value(Value),
-    /// A value of this size in bytes that has not arrived yet. It is too large for a datagram, and
-    /// is fetched separately, so that later entries do not wait for it.
-    Awaited(usize),
-    /// A tombstone: the owner deleted the key.
-    Deleted,
-    /// The TTL has ended: a tombstone of the owner, or an entry whose deadline has passed here.
-    Expired,
-}
-
-impl Content {
-    /// The size of the value in bytes. 0 without a value.
-    pub fn size(&self) -> usize {
-        match self {
-            Content::Value(value) => value.as_bytes().len(),
-            Content::Awaited(size) => *size,
-            Content::Deleted | Content::Expired => 0,
-        }
-    }
-}
-
-/// An entry of a map.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry {
-    /// The version that the owner gave to this write.
-    pub version: u64,
-    /// The value or tombstone.
-    pub content: Content,
-    /// The end of the TTL on this node's clock. `None` without a TTL.
-    pub deadline: Option<Instant>,
-    /// Whether the entry is stale: it is from before a transfer of the whole map that has not
-    /// confirmed it yet. It is readable, but not offered to other members.
-    pub(crate) stale: bool,
-}
-
-impl Entry {
-    /// An entry that is confirmed.
-    pub fn new(version: u64, content: Content, deadline: Option<Instant>) -> Self {
-        Entry { version, content, deadline, stale: false }
-    }
-
-    /// The value, if it has arrived and its TTL has not ended. The TTL has ended at the deadline
-    /// itself.
-    pub fn readable(&self, now: Instant) -> Option<&Value> {
-        match &self.content {
-            Content::Value(value) if self.deadline.is_none_or(|deadline| now < deadline) => {
-                Some(value)
-            }
-            _ => None,
-        }
-    }
-
-    /// The time until the TTL ends. `None` without a TTL. It is rounded up to milliseconds, as in
-    /// datagrams, so that it is 0 only when the TTL has ended.
-    pub fn ttl(&self, now: Instant) -> Option<Duration> {
-        self.deadline.map(|deadline| {
-            let left = (deadline - now).as_micros().div_ceil(1000);
-            Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
-        })
-    }
-
-    /// Whether it is a tombstone of the owner, and not an entry that expired by this node's clock.
-    fn is_tombstone(&self) -> bool {
-        match self.content {
-            Content::Value(_) | Content::Awaited(_) => false,
-            Content::Deleted => true,
-            Content::Expired => self.deadline.is_none(),
-        }
-    }
-
-    /// The hash of the entry as the owner wrote it. It does not depend on whether the TTL has ended
-    /// here.
-    fn hash(&self, key: &Key) -> u64 {
-        let mut hasher = SipHasher13::new();
-        hasher.write(&self.version.to_le_bytes());
-        hasher.write(key.as_bytes());
-        // No key contains this byte, so it marks the end of the key.
-        hasher.write_u8(0xff);
-        match &self.content {
-            Content::Value(value) if self.deadline.is_none() => {
-                hasher.write_u8(1);
-                hasher.write(value.as_bytes());
-            }
-            _ => hasher.write_u8(if self.is_tombstone() { 0 } else { 2 }),
-        }
-        hasher.finish()
-    }
-
-    fn bytes(&self, key: &str) -> usize {
-        key.len() + self.content.size() + Map::ENTRY_OVERHEAD
-    }
+pub struct Awaited {
+    /// The latest entry of the key.
+    pub entry: Entry,
+    /// Values of the key with a higher version than this are newer than all that readers saw.
+    pub after: u64,
 }
 
 /// The entries of one owner with their indexes.
@@ -113,9 +22,7 @@ pub struct Map {
     entries: BTreeMap<Key, Entry>,
     /// The entries whose values have not arrived. Their old values stay in `entries` as stale
     /// entries.
-    awaited: BTreeMap<Key, Entry>,
-    /// The versions of the awaited entries whose values no member seems to have.
-    given_up: BTreeSet<u64>,
+    awaited: BTreeMap<Key, Awaited>,
     /// The number of old values that stay until the new ones arrive.
     replaced_later: usize,
     /// All entries except stale ones, including awaited ones.
@@ -138,15 +45,10 @@ pub struct Map {
 }
 
 impl Map {
-    /// The memory that an entry takes beside its key and value, as limits count it. Measured: 150
-    /// to 230 bytes.
-    pub const ENTRY_OVERHEAD: usize = 200;
-
     /// An empty map at version 1 of its owner.
     pub(crate) const EMPTY: Map = Map {
         entries: BTreeMap::new(),
         awaited: BTreeMap::new(),
-        given_up: BTreeSet::new(),
         replaced_later: 0,
         by_version: BTreeMap::new(),
         by_deadline: BTreeSet::new(),
@@ -191,37 +93,32 @@ impl Map {
     /// Confirmed entries with a version above `version`, in the order of their versions.
     pub fn after(&self, version: u64) -> impl Iterator<Item = (&Key, &Entry)> {
         let versions = self.by_version.range((Bound::Excluded(version), Bound::Unbounded));
-        versions.filter_map(|(version, key)| Some((key, self.confirmed(*version, key)?)))
+        versions.filter_map(|(_, key)| Some((key, self.latest(key)?)))
     }
 
     /// The confirmed entry with this version.
     pub fn at(&self, version: u64) -> Option<&Entry> {
-        self.confirmed(version, self.by_version.get(&version)?)
+        self.latest(self.by_version.get(&version)?)
     }
 
-    fn confirmed(&self, version: u64, key: &Key) -> Option<&Entry> {
-        let entry = self.entries.get(key).filter(|entry| entry.version == version);
-        entry.or_else(|| self.awaited.get(key))
+    fn latest(&self, key: &str) -> Option<&Entry> {
+        self.awaits(key).map(|awaited| &awaited.entry).or_else(|| self.get(key))
     }
 
     /// The entries whose values have not arrived yet, in the order of their keys.
     pub fn awaited(&self) -> impl Iterator<Item = (&Key, &Entry)> {
-        self.awaited.iter()
+        self.awaited.iter().map(|(key, awaited)| (key, &awaited.entry))
     }
 
-    /// Whether there are values that other members may have.
-    pub fn is_waiting(&self) -> bool {
-        self.awaited.len() > self.given_up.len()
+    /// The keys whose values have not arrived: those after `last`, and then the others.
+    pub fn awaited_after(&self, last: &str) -> impl Iterator<Item = (&Key, &Awaited)> + use<'_> {
+        let later = self.awaited.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
+        later.chain(&self.awaited).take(self.awaited.len())
     }
 
-    /// Whether the value with this version is missing.
-    pub fn awaits(&self, version: u64) -> bool {
-        self.at(version).is_some_and(|entry| matches!(entry.content, Content::Awaited(_)))
-    }
-
-    /// Whether no member seems to have the value with this version.
-    pub fn has_given_up(&self, version: u64) -> bool {
-        self.given_up.contains(&version)
+    /// The entry of a key, if its value has not arrived.
+    pub fn awaits(&self, key: &str) -> Option<&Awaited> {
+        self.awaited.get(key)
     }
 
     /// Whether all values have arrived.
@@ -239,7 +136,7 @@ impl Map {
         self.len() == 0
     }
 
-    /// The size in bytes: key + value + [`Map::ENTRY_OVERHEAD`] for each entry.
+    /// The size in bytes: key + value + [`Entry::OVERHEAD`] for each entry.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -248,7 +145,7 @@ impl Map {
     /// (wrapping) of the hashes of all entries.
     ///
     /// A hash is SipHash-1-3 with a zero key over the version (8 bytes, little-endian), the key,
-    /// 255, and 1 with the value, or 2 for a value with a TTL, or 0 for a tombstone.
+    /// 255, and 1 with the hash of the value, or 2 for a value with a TTL, or 0 for a tombstone.
     pub fn sum(&self) -> u32 {
         self.sum as u32
     }
@@ -275,12 +172,12 @@ impl Map {
         held: Option<&Entry>,
         value_bytes: usize,
     ) -> (usize, usize) {
-        let replaced = held.into_iter().chain(self.awaited.get(key));
+        let replaced = held.into_iter().chain(self.awaits(key).map(|awaited| &awaited.entry));
         let (old_keys, old_bytes) =
             replaced.fold((0, 0), |(n, bytes), entry| (n + 1, bytes + entry.bytes(key)));
         (
             self.len() + 1 - old_keys,
-            self.bytes - old_bytes + key.len() + value_bytes + Map::ENTRY_OVERHEAD,
+            self.bytes - old_bytes + key.len() + value_bytes + Entry::OVERHEAD,
         )
     }
 
@@ -299,14 +196,16 @@ impl Map {
     }
 
     /// Inserts an entry, and returns the one that it replaces.
-    pub(crate) fn insert(&mut self, key: &Key, entry: Entry) -> Option<Entry> {
+    pub(crate) fn insert(&mut self, key: &Key, mut entry: Entry) -> Option<Entry> {
         let old = self.remove(key);
+        entry.is_renewal = old.as_ref().is_some_and(|old| old.value_id() == entry.value_id());
         self.put(key, entry);
         old
     }
 
     /// Adds an entry whose value has not arrived. The old value stays readable until then.
     pub(crate) fn insert_awaited(&mut self, key: &Key, entry: Entry) {
+        let after = self.awaits(key).map_or(entry.version.saturating_sub(1), |old| old.after);
         match self.remove(key) {
             Some(old) if matches!(old.content, Content::Value(_)) => {
                 self.put(key, Entry { stale: true, ..old });
@@ -316,15 +215,26 @@ impl Map {
         }
         self.bytes += entry.bytes(key);
         self.by_version.insert(entry.version, key.clone());
-        self.awaited.insert(key.clone(), entry);
+        self.sum = self.sum.wrapping_add(entry.hash(key));
+        self.awaited.insert(key.clone(), Awaited { entry, after });
+    }
+
+    /// Replaces the old value of an awaited key by a newer one, which the owner has overwritten
+    /// as well.
+    pub(crate) fn insert_interim(&mut self, key: &Key, entry: Entry) {
+        let Some(awaited) = self.awaited.get_mut(key) else { return };
+        awaited.after = entry.version;
+        self.take(key);
+        self.put(key, Entry { stale: true, ..entry });
+        self.replaced_later += 1;
     }
 
     /// Removes a key. Returns its entry, but not one whose value has not arrived.
     pub(crate) fn remove(&mut self, key: &str) -> Option<Entry> {
-        if let Some((key, entry)) = self.awaited.remove_entry(key) {
+        if let Some((key, Awaited { entry, .. })) = self.awaited.remove_entry(key) {
             self.bytes -= entry.bytes(&key);
             self.by_version.remove(&entry.version);
-            self.given_up.remove(&entry.version);
+            self.sum = self.sum.wrapping_sub(entry.hash(&key));
             self.replaced_later -= usize::from(self.entries.contains_key(&key));
         }
         self.take(key)
@@ -354,7 +264,7 @@ impl Map {
         let key = key.clone();
         let old = self.take(&key)?;
         if !self.awaited.contains_key(&key) {
-            self.put(&key, Entry { content: Content::Expired, ..old.clone() });
+            self.put(&key, Entry { content: Content::Expired, value_hash: 0, ..old });
         }
         Some((key, old))
     }
@@ -402,23 +312,10 @@ impl Map {
         self.stale = self.entries.len();
     }
 
-    /// Stops waiting for a value, because no member seems to have it.
-    pub(crate) fn give_up(&mut self, version: u64) {
-        if self.awaits(version) {
-            self.given_up.insert(version);
-        }
-    }
-
-    /// Waits for all missing values again.
-    pub(crate) fn reset_given_up(&mut self) {
-        self.given_up.clear();
-    }
-
     fn drop_awaited(&mut self) {
-        for (key, entry) in std::mem::take(&mut self.awaited) {
+        for (key, Awaited { entry, .. }) in std::mem::take(&mut self.awaited) {
             self.bytes -= entry.bytes(&key);
         }
-        self.given_up.clear();
         self.replaced_later = 0;
     }
 
@@ -501,13 +398,16 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
+    use crate::protocol::state::ValueId;
     use crate::value::is_listed;
 
     impl Map {
         /// Checks the indexes and sums against the entries.
         fn check(&self) {
             let confirmed = || self.entries.iter().filter(|(_, entry)| !entry.stale);
-            let sum = confirmed().fold(0u64, |sum, (key, entry)| sum.wrapping_add(entry.hash(key)));
+            let sum = confirmed()
+                .chain(self.awaited())
+                .fold(0u64, |sum, (key, entry)| sum.wrapping_add(entry.hash(key)));
             assert_eq!(self.sum, sum);
             assert_eq!(self.stale, self.entries.len() - confirmed().count());
             let tombstones = self.entries.iter().filter(|(_, entry)| entry.is_tombstone());
@@ -515,11 +415,11 @@ mod tests {
             assert_eq!(self.tombstones, sizes.fold((0, 0), |(n, sum), size| (n + 1, sum + size)));
             let replaced = self.awaited.keys().filter(|key| self.entries.contains_key(*key));
             assert_eq!(self.replaced_later, replaced.count());
-            assert!(self.given_up.iter().all(|version| self.awaits(*version)));
-            let all = self.entries.iter().chain(&self.awaited);
+
+            let all = self.entries.iter().chain(self.awaited());
             assert_eq!(self.bytes, all.map(|(key, entry)| entry.bytes(key)).sum::<usize>());
             let by_version =
-                confirmed().chain(&self.awaited).map(|(key, entry)| (entry.version, key.clone()));
+                confirmed().chain(self.awaited()).map(|(key, entry)| (entry.version, key.clone()));
             assert_eq!(self.by_version, by_version.collect());
             let values =
                 self.entries.iter().filter(|(_, entry)| matches!(entry.content, Content::Value(_)));
@@ -563,13 +463,19 @@ mod tests {
                 3 => map.drop_tombstones(0, version.saturating_sub(rng.u64(..5))),
                 4 => drop(map.remove(&key)),
                 5 => drop(map.expire_next(Instant::from_micros(version))),
-                7 => map.give_up(version.saturating_sub(rng.u64(..3))),
-                8 => map.reset_given_up(),
+                7 | 8 => {
+                    let value = Content::Value(Value::from_bytes([rng.u8(..)]));
+                    map.insert_interim(&key, Entry::new(version, value, None));
+                }
                 6 => {
                     version += 1;
                     map.insert_awaited(
                         &key,
-                        Entry::new(version, Content::Awaited(rng.usize(..9)), None),
+                        Entry::new(
+                            version,
+                            Content::Awaited(ValueId { size: rng.usize(..9), hash: 1 }),
+                            None,
+                        ),
                     );
                 }
                 _ => {

@@ -73,33 +73,20 @@ impl Member {
         self.reported.unwrap_or(self.status.state())
     }
 
+    /// Whether a member has reported the peer as failed, and it may still refute that.
+    pub fn is_suspected(&self) -> bool {
+        self.reported == Some(PeerState::Alive)
+    }
+
     /// The time of the last change of state, or of the last restart.
     pub fn since(&self) -> Instant {
         self.since
     }
 
-    /// The software that the peer runs.
-    pub fn software(&self) -> Software {
-        self.software
-    }
-
-    /// Changes the status.
-    pub fn set_status(&mut self, now: Instant, status: Status) {
-        self.change_state(now, status, status.state());
-    }
-
-    /// Reports another state than that of the status, until the next change of status or sign of
-    /// life. A forgotten peer loses its map.
-    pub fn report(&mut self, now: Instant, state: PeerState) {
-        self.change_state(now, self.status, state);
-    }
-
-    /// Changes the status, and reports `state` instead of that of the status.
+    /// Changes the status, and the state that this node reports. A forgotten peer loses its map.
     pub fn change_state(&mut self, now: Instant, status: Status, state: PeerState) {
         if state != self.state() {
             self.since = now;
-            // Large values that nobody had before may be available now.
-            self.copy.iter_mut().for_each(|copy| copy.reset_given_up());
         }
         self.status = status;
         self.reported = Some(state).filter(|state| *state != status.state());

@@ -82,7 +82,7 @@ impl Outline {
             hash: slot.hash,
             deadline: map.next_deadline(),
             bytes: map.bytes(),
-            is_awaiting: map.is_waiting(),
+            is_awaiting: !map.has_all_values(),
         }
     }
 }
@@ -152,6 +152,22 @@ impl Members {
         Some(&self.peers[self.search(peer).ok()?].member)
     }
 
+    /// The state of a peer, as this node reports it.
+    pub fn state(&self, peer: Peer) -> Option<PeerState> {
+        self.get(peer).map(Member::state)
+    }
+
+    /// Whether this node reports a peer as alive.
+    pub fn is_alive(&self, peer: Peer) -> bool {
+        self.state(peer) == Some(PeerState::Alive)
+    }
+
+    /// A peer with this generation, unless it is forgotten.
+    pub fn of_generation(&self, peer: Peer, generation: u64) -> Option<&Member> {
+        let member = self.get(peer).filter(|member| member.generation() == generation)?;
+        (member.state() != PeerState::Forgotten).then_some(member)
+    }
+
     /// The index of a peer, or else the index at which it belongs.
     fn search(&self, peer: Peer) -> Result<usize, usize> {
         self.peers.binary_search_by_key(&peer, |slot| slot.peer)
@@ -187,7 +203,8 @@ impl Members {
         if owner == self.me {
             return Some((self.own.progress(), self.own.map(), self.own.progress().max_version));
         }
-        self.get(owner).map(|member| (member.progress(), member.map(), member.last_servable()))
+        let member = self.get(owner).filter(|member| member.state() != PeerState::Forgotten);
+        member.map(|member| (member.progress(), member.map(), member.last_servable()))
     }
 
     /// The peers in this state, in the order in which they came into it.
@@ -200,10 +217,25 @@ impl Members {
         self.in_state(PeerState::Alive)
     }
 
+    /// The peers that have left or failed.
+    pub fn ended(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.in_state(PeerState::Left).iter().chain(self.in_state(PeerState::Failed)).copied()
+    }
+
+    /// Whether a peer that is not alive here counts as failed only because this node was isolated.
+    pub fn is_out_of_reach(&self, peer: Peer) -> bool {
+        self.get(peer).is_some_and(|member| member.status().state() == PeerState::Alive)
+    }
+
+    /// Whether a record shows a copy of this node's map that has all versions, and yet differs.
+    pub fn is_wrong_copy(&self, record: &Record) -> bool {
+        (record.peer, record.progress) == (self.me, self.own.progress())
+            && record.sum != Some(self.own.map().sum())
+    }
+
     /// The peer that is removed for a new one at the limit.
     pub fn replaceable(&self) -> Option<Peer> {
-        let states = [PeerState::Forgotten, PeerState::Left, PeerState::Failed];
-        states.into_iter().find_map(|state| self.in_state(state).first().copied())
+        self.in_state(PeerState::Forgotten).iter().copied().chain(self.ended()).next()
     }
 
     /// The contact data of a peer.
@@ -298,10 +330,9 @@ impl Members {
         self.deadlines.first().copied()
     }
 
-    /// The peers with large values that have not arrived, in the order of their addresses,
-    /// beginning at `start`.
-    pub fn awaiting(&self, start: Peer) -> impl Iterator<Item = Peer> + '_ {
-        self.awaiting.range(start..).chain(self.awaiting.range(..start)).copied()
+    /// The peers with large values that have not arrived.
+    pub fn awaiting(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.awaiting.iter().copied()
     }
 
     /// The size of the copies of all maps in bytes, counted as for
@@ -361,7 +392,7 @@ mod tests {
         let (a, mut b) = (members(1, &[2, 3]), members(2, &[1, 3]));
         assert_eq!(a.fingerprint(), b.fingerprint());
         b.change(peer(3), |member| {
-            member.set_status(Instant::ZERO, Status::new(1, PeerState::Alive))
+            member.change_state(Instant::ZERO, Status::new(1, PeerState::Alive), PeerState::Alive)
         });
         assert_ne!(a.fingerprint(), b.fingerprint());
     }
@@ -393,7 +424,7 @@ mod tests {
                         PeerState::Forgotten,
                     ];
                     let status = Status::new(0, states[rng.usize(0..4)]);
-                    members.change(one, |member| member.set_status(now, status));
+                    members.change(one, |member| member.change_state(now, status, status.state()));
                 }
             }
             assert_eq!(members.fingerprint(), members.sum(Span::ALL));

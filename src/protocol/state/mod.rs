@@ -4,6 +4,7 @@
 //! which they apply [`Delta`]s. [`Progress`] decides what one copy can get from another.
 
 mod contact;
+mod entry;
 mod map;
 mod member;
 mod members;
@@ -13,10 +14,11 @@ mod record;
 mod replica;
 
 pub use contact::{Contact, Window};
-pub use map::{Content, Entry, Map};
+pub use entry::{Content, Entry, ValueId};
+pub use map::{Awaited, Map};
 pub use member::Member;
 pub use members::{Members, Span};
 pub use own::{Change, OwnMap};
 pub use progress::{Delta, DeltaEntry, Offer, Progress};
-pub use record::{Record, Software, Status};
+pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::instant::Instant;
-use crate::protocol::state::map::{Content, Entry, Map};
+use crate::protocol::state::entry::{Content, Entry};
+use crate::protocol::state::map::Map;
 use crate::protocol::state::progress::Progress;
 use crate::value::{Key, Value};
 

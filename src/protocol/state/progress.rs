@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use crate::protocol::state::map::{Content, Entry, Map};
+use crate::protocol::state::entry::{Content, Entry};
+use crate::protocol::state::map::Map;
 use crate::value::Key;
 
 /// The progress of a copy of an owner's map. Member records contain it (van Renesse et al. 2008,
@@ -80,6 +81,11 @@ pub struct Delta {
 }
 
 impl Delta {
+    /// The progress that the owner is known to have reached.
+    pub fn owner_progress(&self) -> Progress {
+        Progress { max_version: self.owner_version, ..self.progress() }
+    }
+
     /// The progress of a copy after this delta.
     pub fn progress(&self) -> Progress {
         Progress { generation: self.generation, max_version: self.to, gc_version: self.gc_version }

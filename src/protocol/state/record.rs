@@ -63,9 +63,17 @@ impl Status {
     }
 }
 
-/// The version of this library that a member runs.
+/// The version of the protocol that this library speaks.
+pub const PROTOCOL_VERSION: u8 = 1;
+
+/// The software that a member runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Software(pub [u8; 3]);
+pub struct Software {
+    /// The version of the library: major, minor, patch.
+    pub version: [u8; 3],
+    /// The lowest and the highest version of the protocol that it speaks.
+    pub protocols: [u8; 2],
+}
 
 impl Software {
     /// The version of this library.
@@ -75,13 +83,14 @@ impl Software {
             env!("CARGO_PKG_VERSION_MINOR"),
             env!("CARGO_PKG_VERSION_PATCH"),
         ];
-        Software(version.map(|number| number.parse().unwrap_or(u8::MAX)))
+        let version = version.map(|number| number.parse().unwrap_or(u8::MAX));
+        Software { version, protocols: [PROTOCOL_VERSION; 2] }
     }
 }
 
 impl fmt::Display for Software {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [major, minor, patch] = self.0;
+        let [major, minor, patch] = self.version;
         write!(f, "{major}.{minor}.{patch}")
     }
 }
@@ -108,20 +117,20 @@ impl Record {
         (self.progress.generation, self.status) > (other.progress.generation, other.status)
     }
 
-    /// The hash that the record adds to a fingerprint. Equal records have equal hashes.
+    /// The hash that the record adds to a fingerprint; see docs/PROTOCOL.md.
     ///
-    /// SipHash-1-3 with a zero key over the address as in datagrams, and then, as 8 bytes in
-    /// little-endian order each, generation, status, `max_version`, `gc_version` and sum (2³²
-    /// without one).
+    /// Its lower half covers only the address, the generation and the status. So the lower halves
+    /// of two fingerprints are equal if their nodes agree on the members, whatever these write.
     pub fn hash(&self) -> u64 {
+        let Progress { generation, max_version, gc_version } = self.progress;
         let mut hasher = SipHasher13::new();
         hasher.write(&self.peer.to_wire());
-        let Progress { generation, max_version, gc_version } = self.progress;
-        let sum = self.sum.map_or(1 << 32, u64::from);
-        for number in [generation, self.status.to_wire(), max_version, gc_version, sum] {
-            hasher.write(&number.to_le_bytes());
-        }
-        hasher.finish()
+        let mut add = |numbers: &[u64]| {
+            numbers.iter().for_each(|number| hasher.write(&number.to_le_bytes()));
+            u64::from(hasher.finish() as u32)
+        };
+        let lower = add(&[generation, self.status.to_wire()]);
+        add(&[max_version, gc_version, self.sum.map_or(1 << 32, u64::from)]) << 32 | lower
     }
 }
 

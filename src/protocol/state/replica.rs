@@ -1,18 +1,14 @@
 //! A copy of the map of a peer. Deltas move it forward, and readers see no entry vanish and return
 //! meanwhile.
 
-use std::time::Duration;
-
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::protocol::state::map::{Content, Entry, Map};
+use crate::protocol::state::entry::{Content, Entry};
+use crate::protocol::state::map::{Awaited, Map};
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
 use crate::stats::Refusal;
-use crate::value::{Key, Value};
-
-/// The shortest time between two attempts to fetch large values that were given up.
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
+use crate::value::Key;
 
 /// A copy of the map of a peer.
 ///
@@ -27,8 +23,6 @@ pub struct Replica {
     skipped: Option<Skipped>,
     /// Whether the map was fetched again because of entries over a limit.
     has_refetched: bool,
-    /// When large values that were given up were requested again.
-    retried: Option<Instant>,
 }
 
 /// The entries that a copy has skipped.
@@ -82,7 +76,6 @@ impl Replica {
     /// this number of bytes is free.
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
         !self.progress.in_transfer()
-            && !self.map.is_waiting()
             && self.skipped.is_none_or(|skipped| match skipped.lacking {
                 // The skipped entries are over another limit. Fetching them again helps only if
                 // they were forged, so try it once.
@@ -92,12 +85,11 @@ impl Replica {
     }
 
     /// The [sum](Map::sum) of a complete copy: one with all entries up to the version that the
-    /// owner is known to have reached.
+    /// owner is known to have reached. Large values may still be on their way.
     pub fn sum(&self) -> Option<u32> {
         let is_complete = self.progress.max_version >= self.map.owner_version.max(1)
             && !self.progress.in_transfer()
-            && !self.map.has_stale()
-            && self.map.has_all_values()
+            && !self.map.has_unconfirmed()
             && self.skipped.is_none();
         is_complete.then(|| self.map.sum())
     }
@@ -107,7 +99,6 @@ impl Replica {
     /// until the transfer ends.
     pub fn refetch(&mut self, max_version: u64) {
         self.has_refetched |= self.skipped.is_some_and(|skipped| skipped.lacking == 0);
-        self.retried = None;
         if self.sum().is_none() {
             self.map.mark_stale();
         } else {
@@ -129,7 +120,7 @@ impl Replica {
         self.map.mark_old_run_stale();
         self.progress = Progress { generation, max_version: 0, gc_version: 0 };
         self.skipped = None;
-        (self.has_refetched, self.retried) = (false, None);
+        self.has_refetched = false;
     }
 
     /// Starts a later run of the owner. `sent` is the progress of the copy that the sender has.
@@ -172,47 +163,37 @@ impl Replica {
         if self.progress == held { Applied::Nothing } else { Applied::Forward }
     }
 
-    /// Adds the value of an [awaited](Content::Awaited) entry, unless the entry was overwritten
-    /// meanwhile, or has another size.
+    /// Adds a fetched value of a key that is [awaited](Content::Awaited).
+    ///
+    /// If the owner has overwritten the value meanwhile, it becomes readable as a stale entry. So
+    /// readers get values of a key that changes faster than they can be fetched.
     pub fn take_value(
         &mut self,
         now: Instant,
-        version: u64,
-        value: Value,
+        key: &Key,
+        fetched: Entry,
         limits: &Limits,
         mut changed: impl FnMut(Change),
         mut refused: impl FnMut(Refusal),
     ) {
-        let size = value.as_bytes().len();
-        let is_it = |(_, entry): &(&Key, &Entry)| {
-            entry.version == version && entry.content == Content::Awaited(size)
-        };
-        let Some((key, entry)) = self.map.awaited().find(is_it) else { return };
-        let (key, ttl) = (key.clone(), entry.deadline.map(|deadline| deadline - now));
-        let entry = DeltaEntry { key, version, content: Content::Value(value), ttl };
-        self.take(now, entry, limits, &mut changed, &mut refused);
-    }
-
-    /// Stops waiting for a large value, because no member seems to have it.
-    pub fn give_up(&mut self, version: u64) {
-        self.map.give_up(version);
-    }
-
-    /// Waits again for all values that are missing.
-    pub fn reset_given_up(&mut self) {
-        self.map.reset_given_up();
-    }
-
-    /// [`Replica::reset_given_up`], at most every 30 s. Returns `false` if no value is missing, or
-    /// this did not help. The map has to be fetched again then: perhaps the entries were forged.
-    pub fn retry_values(&mut self, now: Instant) -> bool {
-        let may_help = !self.map.has_all_values()
-            && self.retried.is_none_or(|retried| now - retried >= RETRY_PAUSE);
-        if may_help {
-            self.retried = Some(now);
-            self.map.reset_given_up();
+        let Some(Awaited { entry: latest, after }) = self.map.awaits(key) else { return };
+        let (key, Entry { version, deadline, .. }) = (key.clone(), fetched.clone());
+        if fetched.value_id() == latest.value_id() || version == latest.version {
+            let ttl = latest.deadline.map(|deadline| deadline - now);
+            let entry = DeltaEntry { key, version: latest.version, content: fetched.content, ttl };
+            return self.take(now, entry, limits, &mut changed, &mut refused);
         }
-        may_help
+        let most = limits.total_bytes.min(limits.map_bytes.saturating_mul(4));
+        let fits =
+            self.map.len() < 4 * limits.keys && self.map.bytes() + fetched.bytes(&key) <= most;
+        if fits
+            && *after < version
+            && version < latest.version
+            && let Some(value) = fetched.readable(now).cloned()
+        {
+            self.map.insert_interim(&key, fetched);
+            changed(Change::Update { key, value, version, deadline });
+        }
     }
 
     /// Ends a transfer, because a complete copy with the same progress has the same entries.
@@ -362,13 +343,19 @@ impl Replica {
         }
         let DeltaEntry { key, version, mut content, ttl } = entry;
         let mut deadline = ttl.map(|ttl| now + ttl);
+        if let Some(held) =
+            held.as_ref().filter(|held| content == Content::Awaited(held.value_id()))
+        {
+            // The value is here already, for example because only its TTL has changed.
+            content = held.content.clone();
+        }
         let old = held.filter(|old| old.version == version);
         let confirms = old.is_some();
         if let Some(old) = old {
             // A transfer repeats this version. Its TTL is not extended, and an expired entry stays
             // expired.
             deadline = [deadline, old.deadline].into_iter().flatten().min();
-            if !matches!(old.content, Content::Value(_)) || matches!(content, Content::Awaited(_)) {
+            if !matches!(old.content, Content::Value(_)) {
                 content = old.content;
             }
         }
@@ -408,7 +395,7 @@ impl Replica {
         refused: &mut impl FnMut(Refusal),
     ) {
         let lacking = match reason {
-            Refusal::MemoryFull => entry.key.len() + entry.content.size() + Map::ENTRY_OVERHEAD,
+            Refusal::MemoryFull => entry.key.len() + entry.content.size() + Entry::OVERHEAD,
             _ => 0,
         };
         let before = self.skipped.unwrap_or(Skipped { lowest: entry.version, lacking });

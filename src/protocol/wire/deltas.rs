@@ -5,26 +5,43 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::protocol::state::{Content, Delta, Entry};
-use crate::protocol::wire::records::{put_owner, read_owner, reads};
-use crate::value::Key;
+use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, ValueId};
+use crate::protocol::wire::records::{millis, read_peer, reads};
+use crate::value::{Key, Value};
 
-/// Appends the delta of one owner. `entries` was filled by [`put_entry`]. `base` is the generation
-/// in the header of the message.
-pub fn put_delta(out: &mut Vec<u8>, owner: Peer, delta: &Delta, entries: &[u8], base: u64) {
-    put_owner(out, owner, delta.generation, base);
+/// Appends the delta of one owner. `previous` is the owner of the delta before it, `entries` was
+/// filled by [`put_entry`], and `base` is the generation in the header of the message.
+pub fn put_delta(
+    out: &mut Vec<u8>,
+    (previous, owner): (Option<Peer>, Peer),
+    delta: &Delta,
+    entries: &[u8],
+    base: u64,
+) {
+    let last = [delta.to - delta.from, delta.gc_version, delta.owner_version - delta.to];
+    let last = without_defaults(&last, &[1, 0, 0]);
+    out.put_array(4 + last.len());
+    match previous.and_then(|previous| previous.difference(owner)) {
+        Some(difference) => out.put_uint(difference.into()),
+        None => out.put_bin(&owner.to_wire()),
+    }
+    out.put_int(delta.generation.wrapping_sub(base).cast_signed());
     out.put_uint(delta.from);
-    out.put_uint(delta.to - delta.from);
-    out.put_uint(delta.owner_version - delta.to);
-    out.put_uint(delta.gc_version);
     out.put_bin(entries);
+    out.put_uints(last);
+}
+
+/// Leaves out the fields at the end that have their default values.
+fn without_defaults<'a, T: PartialEq>(fields: &'a [T], defaults: &[T]) -> &'a [T] {
+    let last = fields.iter().zip(defaults).rposition(|(field, default)| field != default);
+    &fields[..last.map_or(0, |last| last + 1)]
 }
 
 /// The largest size of a delta without its entries.
-pub(crate) const DELTA_HEAD_BYTES: usize = 20 + 9 + 4 * 9 + 3;
+pub(super) const DELTA_HEAD_BYTES: usize = 1 + 20 + 9 + 4 * 9 + 3;
 
 /// Appends an entry to those of one owner. `previous` is the version of the entry before it, or the
-/// `from` of the delta for the first one. Without `is_whole`, only the size of the value is sent.
+/// `from` of the delta for the first one. Without `is_whole`, only the id of the value is sent.
 pub fn put_entry(
     out: &mut Vec<u8>,
     key: &Key,
@@ -33,27 +50,30 @@ pub fn put_entry(
     now: Instant,
     is_whole: bool,
 ) {
+    let content = match &entry.content {
+        Content::Deleted => WireContent::Deleted,
+        Content::Expired => WireContent::Expired,
+        _ if entry.deadline.is_some_and(|deadline| deadline <= now) => WireContent::Expired,
+        Content::Value(value) if is_whole => WireContent::Value(value.as_bytes()),
+        _ => WireContent::Awaited(entry.value_id()),
+    };
+    let hash = matches!(content, WireContent::Awaited(_)).then(|| entry.value_id().hash);
+    let last = [Some(entry.version.saturating_sub(previous)), entry.ttl(now).map(millis), hash];
+    let last = without_defaults(&last, &[Some(1), None, None]);
+    out.put_array(2 + last.len());
     out.put_str(key);
-    out.put_uint(entry.version.saturating_sub(previous));
-    match entry.ttl(now) {
-        Some(ttl) => out.put_uint(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-        None => out.put_nil(),
+    match content {
+        WireContent::Value(bytes) => out.put_bin(bytes),
+        WireContent::Awaited(id) => out.put_uint(id.size as u64),
+        WireContent::Deleted => out.put_nil(),
+        WireContent::Expired => out.put_bool(true),
     }
-    match (&entry.content, entry.deadline) {
-        (Content::Value(_) | Content::Awaited(_), Some(deadline)) if deadline <= now => {
-            out.put_bool(true)
-        }
-        (Content::Value(value), _) if is_whole => out.put_bin(value.as_bytes()),
-        (content @ (Content::Value(_) | Content::Awaited(_)), _) => {
-            out.put_uint(content.size() as u64)
-        }
-        (Content::Deleted, _) => out.put_nil(),
-        (Content::Expired, _) => out.put_bool(true),
-    }
+    last.iter().for_each(|field| out.put_optional(*field));
 }
 
-/// The largest size of an entry without key and value: lengths 3 + 5, version and TTL 9 each.
-pub(crate) const ENTRY_HEAD_BYTES: usize = 26;
+/// The largest size of an entry without key and value: array 1, lengths 3 each, version and TTL 9
+/// each.
+pub(super) const ENTRY_HEAD_BYTES: usize = 25;
 
 /// The delta of one owner, as received.
 #[derive(Clone, Debug)]
@@ -71,11 +91,12 @@ pub struct OwnerDelta<'a> {
 pub struct Deltas<'a> {
     reader: Reader<'a>,
     base: u64,
+    previous: Option<Peer>,
 }
 
 impl<'a> Deltas<'a> {
     pub(crate) fn new(bytes: &'a [u8], base: u64) -> Self {
-        Deltas { reader: Reader::new(bytes), base }
+        Deltas { reader: Reader::new(bytes), base, previous: None }
     }
 
     /// Whether all deltas and entries can be read.
@@ -84,16 +105,21 @@ impl<'a> Deltas<'a> {
     }
 
     fn read(&mut self) -> Result<OwnerDelta<'a>, Malformed> {
-        let (owner, generation) = read_owner(&mut self.reader, self.base)?;
-        let from: u64 = self.reader.uint()?;
-        let to: u64 = from.checked_add(self.reader.uint()?).ok_or(Malformed)?;
-        let owner_version = to.checked_add(self.reader.uint()?).ok_or(Malformed)?;
-        let gc_version = self.reader.uint()?;
-        let entries = Entries::new(self.reader.bin()?, from);
-        Ok(OwnerDelta {
-            owner,
-            delta: Delta { generation, from, to, gc_version, owner_version },
-            entries,
+        self.reader.array((4, 7), |reader, fields| {
+            let owner = match self.previous {
+                Some(previous) if !reader.at_bin() => previous.with_difference(reader.uint()?),
+                _ => read_peer(reader)?,
+            };
+            self.previous = Some(owner);
+            let generation = self.base.wrapping_add(reader.int()?.cast_unsigned());
+            let from: u64 = reader.uint()?;
+            let entries = Entries::new(reader.bin()?, from);
+            let mut field = |n, default| if n < fields { reader.uint() } else { Ok(default) };
+            let to = from.checked_add(field(4, 1)?).ok_or(Malformed)?;
+            let gc_version = field(5, 0)?;
+            let owner_version = to.checked_add(field(6, 0)?).ok_or(Malformed)?;
+            let delta = Delta { generation, from, to, gc_version, owner_version };
+            Ok(OwnerDelta { owner, delta, entries })
         })
     }
 }
@@ -113,6 +139,20 @@ pub struct WireEntry<'a> {
     pub content: WireContent<'a>,
 }
 
+impl WireEntry<'_> {
+    /// Copies the entry out of its datagram, which arrived `age` ago.
+    pub fn to_entry(self, age: Duration) -> DeltaEntry {
+        let content = match self.content {
+            WireContent::Value(bytes) => Content::Value(Value::from_bytes(bytes)),
+            WireContent::Awaited(id) => Content::Awaited(id),
+            WireContent::Deleted => Content::Deleted,
+            WireContent::Expired => Content::Expired,
+        };
+        let ttl = self.ttl.map(|ttl| ttl.saturating_sub(age));
+        DeltaEntry { key: self.key.into(), version: self.version, content, ttl }
+    }
+}
+
 /// The content of an entry, as received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WireContent<'a> {
@@ -122,8 +162,8 @@ pub enum WireContent<'a> {
     Deleted,
     /// A value whose TTL has ended.
     Expired,
-    /// The size of a value that is fetched separately.
-    Awaited(usize),
+    /// A value that the receiver has already, or fetches separately.
+    Awaited(ValueId),
 }
 
 /// Reads the entries of one owner, and ends after the first malformed one.
@@ -145,22 +185,26 @@ impl<'a> Entries<'a> {
     }
 
     fn read(&mut self) -> Result<WireEntry<'a>, Malformed> {
-        let reader = &mut self.reader;
-        let key = reader.str()?;
-        let step = reader.uint()?;
-        let version = self.previous.checked_add(step).filter(|_| step > 0).ok_or(Malformed)?;
-        self.previous = version;
-        let ttl = if reader.nil() { None } else { Some(Duration::from_millis(reader.uint()?)) };
-        let content = if reader.nil() {
-            WireContent::Deleted
-        } else if reader.true_() {
-            WireContent::Expired
-        } else if reader.at_bin() {
-            WireContent::Value(reader.bin()?)
-        } else {
-            WireContent::Awaited(Some(reader.uint()?).filter(|size| *size > 0).ok_or(Malformed)?)
-        };
-        Ok(WireEntry { key, version, ttl, content })
+        self.reader.array((2, 5), |reader, fields| {
+            let key = reader.str()?;
+            let mut content = if reader.nil() {
+                WireContent::Deleted
+            } else if reader.true_() {
+                WireContent::Expired
+            } else if reader.at_bin() {
+                WireContent::Value(reader.bin()?)
+            } else {
+                WireContent::Awaited(ValueId { size: reader.uint()?, hash: 0 })
+            };
+            let mut field = |n| if n < fields { reader.optional() } else { Ok(None) };
+            let (step, ttl, hash) = (field(2)?.unwrap_or(1), field(3)?, field(4)?);
+            if let WireContent::Awaited(id) = &mut content {
+                id.hash = hash.filter(|_| id.size > 0).ok_or(Malformed)?;
+            }
+            let version = self.previous.checked_add(step).filter(|_| step > 0).ok_or(Malformed)?;
+            self.previous = version;
+            Ok(WireEntry { key, version, ttl: ttl.map(Duration::from_millis), content })
+        })
     }
 }
 

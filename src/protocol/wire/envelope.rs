@@ -4,10 +4,8 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
+pub(super) use crate::protocol::state::PROTOCOL_VERSION;
 use crate::stats::Refusal;
-
-/// The version of the protocol that this library speaks.
-pub const PROTOCOL_VERSION: u8 = 1;
 
 /// The size of a datagram that passes any path with an MTU of 1,200 bytes, over IPv4 or IPv6.
 pub const SAFE_DATAGRAM: usize = 1_152;

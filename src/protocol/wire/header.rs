@@ -45,8 +45,9 @@ impl Header<'_> {
         out.put_bin(&self.sender.to_wire());
         out.put_uint(self.generation);
         out.put_uint(u64::from(self.receiver));
-        put_optional(out, self.echo);
-        put_optional(out, self.token);
+        for token in [self.echo, self.token] {
+            out.put_optional(token.map(|token| token.get().into()));
+        }
     }
 
     /// Ends the datagram that [`Header::begin`] began at `start`: adds the checksum of a plain one.
@@ -74,7 +75,7 @@ pub(super) fn open<'a>(
     datagram: &'a [u8],
     seal: &Seal,
     buffer: Option<&'a mut Vec<u8>>,
-) -> Result<(u8, Header<'a>, Reader<'a>, Option<usize>), Refusal> {
+) -> Result<(u64, Header<'a>, Reader<'a>, Option<usize>), Refusal> {
     if datagram.len() < ENVELOPE_BYTES || datagram[..2] != MAGIC {
         return Err(Refusal::UnknownProtocol);
     }
@@ -104,7 +105,7 @@ pub fn run_hash(peer: Peer, generation: u64) -> u32 {
     (hasher.finish() as u32).max(1)
 }
 
-fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u8, Header<'a>), Malformed> {
+fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u64, Header<'a>), Malformed> {
     let kind = reader.uint()?;
     let header = Header {
         key_id,
@@ -119,16 +120,6 @@ fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u8, Header<'a
     if key_id != NO_KEY && !header.cluster.is_empty() { Err(Malformed) } else { Ok((kind, header)) }
 }
 
-fn put_optional(out: &mut Vec<u8>, value: Option<NonZeroU32>) {
-    match value {
-        Some(value) => out.put_uint(u64::from(value.get())),
-        None => out.put_nil(),
-    }
-}
-
 fn read_optional(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
-    if reader.nil() {
-        return Ok(None);
-    }
-    NonZeroU32::new(reader.uint()?).map(Some).ok_or(Malformed)
+    reader.optional()?.map(|token| NonZeroU32::new(token).ok_or(Malformed)).transpose()
 }

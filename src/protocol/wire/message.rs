@@ -4,26 +4,18 @@ use std::time::Duration;
 
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
-use crate::protocol::state::Status;
+use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
 use crate::protocol::wire::header::{Header, open};
 use crate::protocol::wire::records::{
-    Digests, Parts, Ranges, Records, put_boundary, read_boundary, read_peer,
+    Acks, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary, read_peer,
 };
 use crate::protocol::wire::seal::Seal;
 use crate::stats::Refusal;
 
-const HEARTBEAT: u8 = 1;
-const PROBE: u8 = 2;
-const REPORT: u8 = 3;
-const RUMOR: u8 = 4;
-const ACK: u8 = 5;
-const COMPARE: u8 = 6;
-const DIGEST: u8 = 7;
-const DELTA: u8 = 8;
-const FETCH: u8 = 9;
-const PIECE: u8 = 10;
-const RETRY: u8 = 11;
+/// The size of the fields of any message without its sequences, acks and key, at most. A fetch has
+/// the most: id 5, limit 6, owner 20, two numbers and a hash 27, size 5, two lengths 6.
+pub const FIELD_BYTES: usize = 69;
 
 /// Sent to the watchers of a member once in an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,37 +47,26 @@ pub struct Report {
     pub age: Duration,
 }
 
-/// The rates of flow control, in bytes per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rates {
-    /// The rate at which the sender wants to write.
-    pub wanted: u64,
-    /// The rate at which it may write.
-    pub permitted: u64,
-}
-
-/// Changes of members, with what they wrote if it fits.
+/// Changes that the receiver passes on, and acks of its own rumors.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rumor<'a> {
-    /// Returned by the [`Ack`]. 0 if none is expected.
-    pub id: u32,
-    /// For flow control.
-    pub rates: Rates,
-    /// The records of the members, 64 at most.
+    /// Returned by an ack. 0 if none is expected.
+    pub id: u16,
+    /// Whether the sender cannot fetch changes as fast as they are made.
+    pub is_behind: bool,
+    /// The rumors of the receiver that have arrived.
+    pub acks: &'a [u8],
+    /// The records of members whose status has changed.
     pub records: &'a [u8],
-    /// The latest changes of their maps.
+    /// The changes of maps.
     pub deltas: &'a [u8],
 }
 
-/// Confirms a rumor.
+/// Member records for one receiver. It answers outdated ones with its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ack {
-    /// The id of the rumor.
-    pub id: u32,
-    /// The records that were new to the receiver: bit n stands for the record n.
-    pub new_records: u64,
-    /// The change of the permitted rate of the rumor's sender, in bytes per second.
-    pub rate_change: i64,
+pub struct RecordsMessage<'a> {
+    /// The records.
+    pub records: &'a [u8],
 }
 
 /// Compares the records of live members in a range of addresses.
@@ -150,8 +131,12 @@ pub struct Fetch<'a> {
     pub owner: Peer,
     /// The run of the owner.
     pub generation: u64,
-    /// The version of the value.
-    pub version: u64,
+    /// The key of the value.
+    pub key: &'a str,
+    /// The value that `ranges` refer to.
+    pub value: ValueId,
+    /// A receiver without that value may send another one, if its version is above this.
+    pub after: u64,
     /// The ranges of bytes that are missing.
     pub ranges: &'a [u8],
 }
@@ -161,9 +146,16 @@ pub struct Fetch<'a> {
 pub struct Piece<'a> {
     /// The answer that it belongs to.
     pub fragment: Fragment,
+    /// The value that the bytes belong to.
+    pub value: ValueId,
+    /// Its version.
+    pub version: u64,
+    /// The time until its TTL ends. `None` without a TTL.
+    pub ttl: Option<Duration>,
     /// The index of the first byte in the value.
     pub offset: usize,
-    /// Some bytes of the value. None if the sender does not have it.
+    /// Some bytes of the value. None if the sender does not have it; with [`End::No`], it sends
+    /// the value as soon as it has it.
     pub bytes: &'a [u8],
 }
 
@@ -205,7 +197,7 @@ pub enum Message<'a> {
     Probe(Probe),
     Report(Report),
     Rumor(Rumor<'a>),
-    Ack(Ack),
+    Records(RecordsMessage<'a>),
     Compare(Compare<'a>),
     Digest(DigestMessage<'a>),
     Delta(DeltaMessage<'a>),
@@ -218,59 +210,50 @@ impl<'a> Message<'a> {
     /// Appends the datagram to `out`. One with a key id is [sealed](Seal::seal) before it is sent.
     pub fn encode(&self, header: &Header<'_>, out: &mut Vec<u8>) {
         let start = out.len();
-        header.begin(self.kind(), out);
-        match self {
+        header.begin(self.kind().0, out);
+        match *self {
             Message::Heartbeat(Heartbeat { counter, status, fingerprint }) => {
-                [*counter, status.to_wire(), *fingerprint]
-                    .into_iter()
-                    .for_each(|number| out.put_uint(number));
+                out.put_uints(&[counter, status.to_wire(), fingerprint]);
             }
             Message::Probe(Probe { peer }) => out.put_bin(&peer.to_wire()),
             Message::Report(Report { peer, counter, age }) => {
                 out.put_bin(&peer.to_wire());
-                out.put_uint(*counter);
-                out.put_uint(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+                out.put_uints(&[counter, millis(age)]);
             }
-            Message::Rumor(Rumor { id, rates, records, deltas }) => {
-                [u64::from(*id), rates.wanted, rates.permitted]
-                    .into_iter()
-                    .for_each(|number| out.put_uint(number));
-                out.put_bin(records);
-                out.put_bin(deltas);
+            Message::Rumor(Rumor { id, is_behind, acks, records, deltas }) => {
+                out.put_uints(&[id.into(), is_behind.into()]);
+                [acks, records, deltas].into_iter().for_each(|sequence| out.put_bin(sequence));
             }
-            Message::Ack(Ack { id, new_records, rate_change }) => {
-                out.put_uint(u64::from(*id));
-                out.put_uint(*new_records);
-                out.put_int(*rate_change);
-            }
+            Message::Records(RecordsMessage { records }) => out.put_bin(records),
             Message::Compare(Compare { id, from, parts }) => {
-                out.put_uint(u64::from(*id));
-                put_boundary(out, *from);
+                out.put_uint(id.into());
+                put_boundary(out, from);
                 out.put_bin(parts);
             }
             Message::Digest(DigestMessage { id, limit, digests }) => {
-                out.put_uint(u64::from(*id));
-                limit.put(out);
+                out.put_uints(&[id.into(), limit.datagrams.into(), limit.size.into()]);
                 out.put_bin(digests);
             }
             Message::Delta(DeltaMessage { fragment, deltas }) => {
                 fragment.put(out);
                 out.put_bin(deltas);
             }
-            Message::Fetch(Fetch { id, limit, owner, generation, version, ranges }) => {
-                out.put_uint(u64::from(*id));
-                limit.put(out);
+            Message::Fetch(Fetch { id, limit, owner, generation, key, value, after, ranges }) => {
+                out.put_uints(&[id.into(), limit.datagrams.into(), limit.size.into()]);
                 out.put_bin(&owner.to_wire());
-                out.put_uint(*generation);
-                out.put_uint(*version);
+                out.put_uint(generation);
+                out.put_str(key);
+                out.put_uints(&[value.size as u64, value.hash, after]);
                 out.put_bin(ranges);
             }
-            Message::Piece(Piece { fragment, offset, bytes }) => {
+            Message::Piece(Piece { fragment, value, version, ttl, offset, bytes }) => {
                 fragment.put(out);
-                out.put_uint(*offset as u64);
+                out.put_uints(&[value.size as u64, value.hash, version]);
+                out.put_optional(ttl.map(millis));
+                out.put_uint(offset as u64);
                 out.put_bin(bytes);
             }
-            Message::Retry(Retry { id }) => out.put_uint(u64::from(*id)),
+            Message::Retry(Retry { id }) => out.put_uint(id.into()),
         }
         header.finish(start, out);
     }
@@ -298,62 +281,73 @@ impl<'a> Message<'a> {
         Message::read(kind, reader).map(|message| Opened { header, message, key })
     }
 
-    fn read(kind: u8, mut reader: Reader<'a>) -> Result<Message<'a>, Refusal> {
-        match Message::read_fields(kind, &mut reader) {
-            Some(Ok(message)) if reader.is_empty() => Ok(message),
-            Some(_) => Err(Refusal::Malformed),
-            None => Err(Refusal::UnknownKind),
+    /// Reads the fields that this version knows. Further ones are from a later version.
+    fn read(kind: u64, mut reader: Reader<'a>) -> Result<Message<'a>, Refusal> {
+        let reader = &mut reader;
+        let message = match kind {
+            1 => Heartbeat::read(reader).map(Message::Heartbeat),
+            2 => read_peer(reader).map(|peer| Message::Probe(Probe { peer })),
+            3 => Report::read(reader).map(Message::Report),
+            4 => Rumor::read(reader).map(Message::Rumor),
+            5 => reader.bin().map(|records| Message::Records(RecordsMessage { records })),
+            6 => Compare::read(reader).map(Message::Compare),
+            7 => DigestMessage::read(reader).map(Message::Digest),
+            8 => DeltaMessage::read(reader).map(Message::Delta),
+            9 => Fetch::read(reader).map(Message::Fetch),
+            10 => Piece::read(reader).map(Message::Piece),
+            11 => reader.uint().map(|id| Message::Retry(Retry { id })),
+            _ => return Err(Refusal::UnknownKind),
+        };
+        message.map_err(|Malformed| Refusal::Malformed)
+    }
+
+    /// Whether all items of its sequences can be read.
+    pub fn is_well_formed(&self) -> bool {
+        match self {
+            Message::Rumor(rumor) => {
+                rumor.acks().all(|ack| ack.is_ok())
+                    && rumor.records(0).all(|record| record.is_ok())
+                    && rumor.deltas(0).are_well_formed()
+            }
+            Message::Records(message) => message.records(0).all(|record| record.is_ok()),
+            Message::Compare(compare) => compare.parts(0).are_well_formed(),
+            Message::Digest(message) => message.digests(0).all(|digest| digest.is_ok()),
+            Message::Delta(message) => message.deltas(0).are_well_formed(),
+            Message::Fetch(fetch) => fetch.ranges().all(|range| range.is_ok()),
+            _ => true,
         }
     }
 
-    fn read_fields(kind: u8, reader: &mut Reader<'a>) -> Option<Result<Message<'a>, Malformed>> {
-        Some(match kind {
-            HEARTBEAT => Heartbeat::read(reader).map(Message::Heartbeat),
-            PROBE => Probe::read(reader).map(Message::Probe),
-            REPORT => Report::read(reader).map(Message::Report),
-            RUMOR => Rumor::read(reader).map(Message::Rumor),
-            ACK => Ack::read(reader).map(Message::Ack),
-            COMPARE => Compare::read(reader).map(Message::Compare),
-            DIGEST => DigestMessage::read(reader).map(Message::Digest),
-            DELTA => DeltaMessage::read(reader).map(Message::Delta),
-            FETCH => Fetch::read(reader).map(Message::Fetch),
-            PIECE => Piece::read(reader).map(Message::Piece),
-            RETRY => reader.uint().map(|id| Message::Retry(Retry { id })),
-            _ => return None,
-        })
+    /// The id of a request, whose answer may be much larger. `None` for other messages.
+    pub fn request_id(&self) -> Option<u32> {
+        match self {
+            Message::Compare(Compare { id, .. })
+            | Message::Digest(DigestMessage { id, .. })
+            | Message::Fetch(Fetch { id, .. }) => Some(*id),
+            _ => None,
+        }
     }
 
     /// The name of the kind in lower case, for logs.
     #[cfg(any(all(test, not(shuttle)), feature = "sim"))]
     pub fn name(&self) -> &'static str {
-        match self {
-            Message::Heartbeat(_) => "heartbeat",
-            Message::Probe(_) => "probe",
-            Message::Report(_) => "report",
-            Message::Rumor(_) => "rumor",
-            Message::Ack(_) => "ack",
-            Message::Compare(_) => "compare",
-            Message::Digest(_) => "digest",
-            Message::Delta(_) => "delta",
-            Message::Fetch(_) => "fetch",
-            Message::Piece(_) => "piece",
-            Message::Retry(_) => "retry",
-        }
+        self.kind().1
     }
 
-    fn kind(&self) -> u8 {
+    /// The number of the kind in the header, and its name.
+    fn kind(&self) -> (u8, &'static str) {
         match self {
-            Message::Heartbeat(_) => HEARTBEAT,
-            Message::Probe(_) => PROBE,
-            Message::Report(_) => REPORT,
-            Message::Rumor(_) => RUMOR,
-            Message::Ack(_) => ACK,
-            Message::Compare(_) => COMPARE,
-            Message::Digest(_) => DIGEST,
-            Message::Delta(_) => DELTA,
-            Message::Fetch(_) => FETCH,
-            Message::Piece(_) => PIECE,
-            Message::Retry(_) => RETRY,
+            Message::Heartbeat(_) => (1, "heartbeat"),
+            Message::Probe(_) => (2, "probe"),
+            Message::Report(_) => (3, "report"),
+            Message::Rumor(_) => (4, "rumor"),
+            Message::Records(_) => (5, "records"),
+            Message::Compare(_) => (6, "compare"),
+            Message::Digest(_) => (7, "digest"),
+            Message::Delta(_) => (8, "delta"),
+            Message::Fetch(_) => (9, "fetch"),
+            Message::Piece(_) => (10, "piece"),
+            Message::Retry(_) => (11, "retry"),
         }
     }
 }
@@ -366,12 +360,6 @@ impl Heartbeat {
     }
 }
 
-impl Probe {
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Probe { peer: read_peer(reader)? })
-    }
-}
-
 impl Report {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (peer, counter) = (read_peer(reader)?, reader.uint()?);
@@ -380,6 +368,11 @@ impl Report {
 }
 
 impl<'a> Rumor<'a> {
+    /// The acks.
+    pub fn acks(&self) -> Acks<'a> {
+        Acks { reader: Reader::new(self.acks) }
+    }
+
     /// The records. `base` is the generation in the header.
     pub fn records(&self, base: u64) -> Records<'a> {
         Records::new(self.records, base)
@@ -391,19 +384,16 @@ impl<'a> Rumor<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (id, wanted, permitted) = (reader.uint()?, reader.uint()?, reader.uint()?);
-        Ok(Rumor {
-            id,
-            rates: Rates { wanted, permitted },
-            records: reader.bin()?,
-            deltas: reader.bin()?,
-        })
+        let (id, is_behind) = (reader.uint()?, reader.uint::<u64>()? & 1 == 1);
+        let (acks, records, deltas) = (reader.bin()?, reader.bin()?, reader.bin()?);
+        Ok(Rumor { id, is_behind, acks, records, deltas })
     }
 }
 
-impl Ack {
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Ack { id: reader.uint()?, new_records: reader.uint()?, rate_change: reader.int()? })
+impl<'a> RecordsMessage<'a> {
+    /// The records. `base` is the generation in the header.
+    pub fn records(&self, base: u64) -> Records<'a> {
+        Records::new(self.records, base)
     }
 }
 
@@ -452,8 +442,9 @@ impl<'a> Fetch<'a> {
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let (id, limit, owner) = (reader.uint()?, AnswerLimit::read(reader)?, read_peer(reader)?);
-        let (generation, version) = (reader.uint()?, reader.uint()?);
-        Ok(Fetch { id, limit, owner, generation, version, ranges: reader.bin()? })
+        let (generation, key) = (reader.uint()?, reader.str()?);
+        let (value, after) = (read_value_id(reader)?, reader.uint()?);
+        Ok(Fetch { id, limit, owner, generation, key, value, after, ranges: reader.bin()? })
     }
 }
 
@@ -461,6 +452,9 @@ impl<'a> Piece<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         Ok(Piece {
             fragment: Fragment::read(reader)?,
+            value: read_value_id(reader)?,
+            version: reader.uint()?,
+            ttl: reader.optional()?.map(Duration::from_millis),
             offset: reader.uint()?,
             bytes: reader.bin()?,
         })
@@ -468,11 +462,6 @@ impl<'a> Piece<'a> {
 }
 
 impl AnswerLimit {
-    fn put(self, out: &mut Vec<u8>) {
-        out.put_uint(u64::from(self.datagrams));
-        out.put_uint(u64::from(self.size));
-    }
-
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(AnswerLimit { datagrams: reader.uint()?, size: reader.uint()? })
     }
@@ -480,9 +469,7 @@ impl AnswerLimit {
 
 impl Fragment {
     fn put(self, out: &mut Vec<u8>) {
-        [u64::from(self.id), u64::from(self.sequence), self.end as u64]
-            .into_iter()
-            .for_each(|n| out.put_uint(n));
+        out.put_uints(&[self.id.into(), self.sequence.into(), self.end as u64]);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -495,4 +482,8 @@ impl Fragment {
         };
         Ok(Fragment { id, sequence, end })
     }
+}
+
+fn read_value_id(reader: &mut Reader<'_>) -> Result<ValueId, Malformed> {
+    Ok(ValueId { size: reader.uint()?, hash: reader.uint()? })
 }

@@ -12,24 +12,24 @@ mod keys;
 #[path = "no_keys.rs"]
 mod keys;
 mod message;
+mod pack;
 mod records;
 mod seal;
 
 pub use crate::msgpack::Malformed;
-pub(crate) use deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES};
 pub use deltas::{Deltas, Entries, OwnerDelta, WireContent, WireEntry, put_delta, put_entry};
 pub use envelope::{
-    ENVELOPE_BYTES, HEAD_BYTES, NO_KEY, PROTOCOL_VERSION, SAFE_DATAGRAM, SEALED_ENVELOPE_BYTES,
-    checksum,
+    ENVELOPE_BYTES, HEAD_BYTES, NO_KEY, SAFE_DATAGRAM, SEALED_ENVELOPE_BYTES, checksum,
 };
 pub use header::{Header, run_hash};
 pub use message::{
-    Ack, AnswerLimit, Compare, DeltaMessage, DigestMessage, End, Fetch, Fragment, Heartbeat,
-    Message, Opened, Piece, Probe, Rates, Report, Retry, Rumor,
+    AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
+    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor,
+};
+pub use pack::{Packed, Packer, deepest_first, waiting_entries};
+pub use records::{
+    Acks, Digest, Digests, Part, Parts, Ranges, Records, put_ack, put_digest, put_list, put_range,
+    put_record, put_sum,
 };
 pub(crate) use records::{DIGEST_BYTES, PART_BYTES, RECORD_BYTES};
-pub use records::{
-    Digest, Digests, Part, Parts, Ranges, Records, put_digest, put_list, put_range, put_record,
-    put_sum,
-};
 pub use seal::Seal;

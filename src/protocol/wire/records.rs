@@ -1,6 +1,7 @@
 //! Sequences in a `bin`: member records, requests for entries, and the parts of a comparison.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::peer::Peer;
@@ -8,21 +9,19 @@ use crate::protocol::state::{Progress, Record, Software, Span, Status};
 
 /// Appends a member record. `base` is the generation in the header of the message.
 pub fn put_record(out: &mut Vec<u8>, record: &Record, base: u64) {
-    let Record { peer, status, software: Software([major, minor, patch]), progress, sum } = record;
-    put_owner(out, *peer, progress.generation, base);
-    out.put_uint(status.to_wire());
-    out.put_uint(u64::from(u32::from_be_bytes([0, *major, *minor, *patch])));
-    out.put_uint(progress.max_version);
-    out.put_uint(progress.gc_version);
-    match sum {
-        Some(sum) => out.put_uint(u64::from(*sum)),
-        None => out.put_nil(),
-    }
+    let Record { peer, status, software, progress, sum } = *record;
+    let Software { version: [major, minor, patch], protocols } = software;
+    out.put_array(9);
+    put_owner(out, peer, progress.generation, base);
+    out.put_uints(&[status.to_wire(), u32::from_be_bytes([0, major, minor, patch]).into()]);
+    out.put_uints(&protocols.map(u64::from));
+    out.put_uints(&[progress.max_version, progress.gc_version]);
+    out.put_optional(sum.map(u64::from));
 }
 
-/// The largest size of a record: address 20, generation 9, status 5, software 5, versions 9 each,
-/// sum 5.
-pub(crate) const RECORD_BYTES: usize = 20 + 9 + 5 + 5 + 2 * 9 + 5;
+/// The largest size of a record: array 1, address 20, generation 9, status 5, software 9, versions
+/// 9 each, sum 5.
+pub(crate) const RECORD_BYTES: usize = 1 + 20 + 9 + 5 + 9 + 2 * 9 + 5;
 
 /// Reads member records, and ends after the first malformed one.
 #[derive(Clone, Debug)]
@@ -37,16 +36,18 @@ impl<'a> Records<'a> {
     }
 
     fn read(&mut self) -> Result<Record, Malformed> {
-        let reader = &mut self.reader;
-        let (peer, generation) = read_owner(reader, self.base)?;
-        let status = Status::from_wire(reader.uint()?).ok_or(Malformed)?;
-        let [0, major, minor, patch] = reader.uint::<u32>()?.to_be_bytes() else {
-            return Err(Malformed);
-        };
-        let progress =
-            Progress { generation, max_version: reader.uint()?, gc_version: reader.uint()? };
-        let sum = if reader.nil() { None } else { Some(reader.uint()?) };
-        Ok(Record { peer, status, software: Software([major, minor, patch]), progress, sum })
+        self.reader.array((9, 9), |reader, _| {
+            let (peer, generation) = read_owner(reader, self.base)?;
+            let status = Status::from_wire(reader.uint()?).ok_or(Malformed)?;
+            let [0, major, minor, patch] = reader.uint::<u32>()?.to_be_bytes() else {
+                return Err(Malformed);
+            };
+            let protocols = [reader.uint()?, reader.uint()?];
+            let software = Software { version: [major, minor, patch], protocols };
+            let progress =
+                Progress { generation, max_version: reader.uint()?, gc_version: reader.uint()? };
+            Ok(Record { peer, status, software, progress, sum: reader.optional()? })
+        })
     }
 }
 
@@ -64,8 +65,7 @@ pub struct Digest {
 /// Appends a request for entries. `base` is the generation in the header of the message.
 pub fn put_digest(out: &mut Vec<u8>, digest: &Digest, base: u64) {
     put_owner(out, digest.owner, digest.progress.generation, base);
-    let numbers = [digest.progress.max_version, digest.progress.gc_version, digest.until];
-    numbers.into_iter().for_each(|number| out.put_uint(number));
+    out.put_uints(&[digest.progress.max_version, digest.progress.gc_version, digest.until]);
 }
 
 /// The largest size of a request for entries: address 20, generation 9, versions 9 each.
@@ -120,6 +120,23 @@ impl<'a> Ranges<'a> {
     }
 }
 
+/// Appends the ack of the rumor with this id, which arrived `delay` ago.
+pub fn put_ack(out: &mut Vec<u8>, id: u16, delay: Duration) {
+    out.put_uints(&[id.into(), millis(delay)]);
+}
+
+/// Reads acks with their delays, and ends after the first malformed one.
+#[derive(Clone, Debug)]
+pub struct Acks<'a> {
+    pub(super) reader: Reader<'a>,
+}
+
+impl Acks<'_> {
+    fn read(&mut self) -> Result<(u16, Duration), Malformed> {
+        Ok((self.reader.uint()?, Duration::from_millis(self.reader.uint()?)))
+    }
+}
+
 /// The records of the sender in a range of addresses, as a comparison describes them.
 #[derive(Clone, Debug)]
 pub enum Part<'a> {
@@ -134,10 +151,7 @@ pub enum Part<'a> {
 /// Appends a part that ends at `to`: `None` to skip it, or `Some` with a sum.
 pub fn put_sum(out: &mut Vec<u8>, to: Option<Peer>, sum: Option<u64>) {
     put_boundary(out, to);
-    match sum {
-        Some(sum) => out.put_uint(sum),
-        None => out.put_nil(),
-    }
+    out.put_optional(sum);
 }
 
 /// Appends a part that ends at `to` with all records in it.
@@ -220,6 +234,7 @@ macro_rules! reads {
 
 pub(super) use reads;
 
+reads!(Acks, (u16, Duration));
 reads!(Records, Record);
 reads!(Digests, Digest);
 reads!(Ranges, Range<usize>);
@@ -241,13 +256,17 @@ pub(super) fn read_peer(reader: &mut Reader<'_>) -> Result<Peer, Malformed> {
     Peer::from_wire(reader.bin()?).ok_or(Malformed)
 }
 
-pub(super) fn put_owner(out: &mut Vec<u8>, owner: Peer, generation: u64, base: u64) {
+fn put_owner(out: &mut Vec<u8>, owner: Peer, generation: u64, base: u64) {
     out.put_bin(&owner.to_wire());
     out.put_int(generation.wrapping_sub(base).cast_signed());
 }
 
-pub(super) fn read_owner(reader: &mut Reader<'_>, base: u64) -> Result<(Peer, u64), Malformed> {
+fn read_owner(reader: &mut Reader<'_>, base: u64) -> Result<(Peer, u64), Malformed> {
     let owner = read_peer(reader)?;
     let generation = base.wrapping_add(reader.int()?.cast_unsigned());
     Ok((owner, generation))
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -58,17 +58,16 @@ impl MapLog {
                 // A copy with forged entries is fetched again, and its progress then goes back.
                 copy.never_decreases(peer, held)?;
             }
-            let transit = copy.transit.max(view.transit);
-            // The TTL of a large value arrives before the value. Keep the time in transit until the
-            // value has arrived, because its TTL is checked then.
-            let is_over = held.entries.is_some() && held.awaited.is_empty();
-            copy.transit = if is_over { Duration::ZERO } else { transit };
+            copy.transit = copy.transit.max(view.transit);
             let Some(entries) = &held.entries else { continue };
+            let transit = std::mem::take(&mut copy.transit);
             copy.matches_the_events(peer, entries)?;
             // Before its map arrives, the generation of a peer may be unknown.
             if !truth.among_liars && held.progress.generation > 0 {
                 let run = truth.run(peer, held.progress.generation)?;
                 is_the_owners(view, truth, (peer, run), held, entries)?;
+                // The TTL of a large value arrives before the value, and is passed on at once.
+                let entries = entries.iter().chain(&held.awaited);
                 copy.ttls_end_on_time(view, truth, (peer, run), transit, entries)?;
             }
         }
@@ -194,16 +193,16 @@ impl Copy {
     }
 
     /// Checks each TTL once, when it arrives. Later, only clocks and suspensions change its end.
-    fn ttls_end_on_time(
+    fn ttls_end_on_time<'a>(
         &mut self,
         view: &View,
         truth: &Truth,
         (peer, run): (Peer, &Run),
         transit: Duration,
-        entries: &[(Key, Entry)],
+        entries: impl Iterator<Item = &'a (Key, Entry)>,
     ) -> Result<(), Broken> {
         let old = std::mem::take(&mut self.deadlines);
-        for (key, entry) in entries.iter().filter(|(_, entry)| !entry.stale) {
+        for (key, entry) in entries.filter(|(_, entry)| !entry.stale) {
             let ttl = (entry.version, entry.deadline);
             self.deadlines.insert(key.clone(), ttl);
             if let Some(write) = run.write_at(entry.version).filter(|_| old.get(key) != Some(&ttl))
@@ -253,7 +252,7 @@ fn is_the_owners(
         let here = find(entries, key).map(|entry| entry.version);
         let is_collected = run.is_collected(version) && (here.is_none() || has_stale);
         let is_awaited =
-            held.awaited.iter().any(|awaited| (&awaited.0, awaited.1) == (key, version));
+            held.awaited.iter().any(|awaited| (&awaited.0, awaited.1.version) == (key, version));
         ensure(
             here == Some(version) || is_collected || held.refused || is_awaited,
             Rule::NothingIsSkipped,
@@ -299,7 +298,7 @@ impl Truth {
         let (deadline, ttl) = match (&entry.content, entry.deadline, write.ttl) {
             (_, Some(_), None) => return Err("was invented".to_owned()),
             (Content::Value(_), None, Some(_)) => return Err("was lost".to_owned()),
-            (Content::Value(_), Some(deadline), Some(ttl)) => (deadline, ttl),
+            (Content::Value(_) | Content::Awaited(_), Some(deadline), Some(ttl)) => (deadline, ttl),
             _ => return Ok(()),
         };
         if deadline <= view.local {

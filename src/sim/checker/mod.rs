@@ -17,8 +17,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::node::Output;
 use crate::peer::Peer;
+use crate::protocol::Output;
 use crate::sim::host::Host;
 use history::History;
 use maps::MapLog;
@@ -50,6 +50,9 @@ pub enum Rule {
     NoNodeIsItsOwnPeer,
     /// A paused node does not report healthy peers as failed.
     PausesCauseNoFailures,
+    /// A healthy member reports no failure of a healthy member that it can reach. Only random
+    /// runs check this, because their plans say which members are healthy.
+    NoWrongFailure,
     /// The events of a node add up to its state.
     EventsMatchTheState,
     /// The number of peers, and the keys and bytes of each map, are within their limits.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::node::Output;
 use crate::peer::{Peer, PeerState};
+use crate::protocol::Output;
 use crate::protocol::state::{Entry, Map, Member, OwnMap, Progress, Status};
 use crate::sim::checker::Cause;
 use crate::sim::host::Host;
@@ -62,8 +62,8 @@ pub(super) struct Held {
     pub(super) progress: Progress,
     pub(super) keys: usize,
     pub(super) bytes: usize,
-    /// The keys of the values that have not arrived, with their versions.
-    pub(super) awaited: Vec<(Key, u64)>,
+    /// The entries whose values have not arrived.
+    pub(super) awaited: Vec<(Key, Entry)>,
     /// Whether the node has skipped an entry because of a limit, or given up on large values.
     pub(super) refused: bool,
     /// `None` if they have not changed.
@@ -114,10 +114,9 @@ impl Outline {
 
     fn of_member(member: &Member) -> Outline {
         let progress = member.progress();
-        let map = member.map();
-        let has_given_up = !map.has_all_values() && !map.is_waiting();
+
         Outline {
-            refused: member.last_servable() < progress.max_version || has_given_up,
+            refused: member.last_servable() < progress.max_version,
             ..Outline::of(member.state(), member.status(), progress, member.map())
         }
     }
@@ -128,7 +127,7 @@ impl Outline {
             progress: self.progress,
             keys: self.keys,
             bytes: self.bytes,
-            awaited: map.awaited().map(|(key, entry)| (key.clone(), entry.version)).collect(),
+            awaited: map.awaited().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
             refused: self.refused,
             entries: has_changed.then(entries),
         }

@@ -112,7 +112,7 @@ impl Forger<'_> {
             before = *version;
         }
         let mut out = Vec::new();
-        put_delta(&mut out, owner, &delta, &bytes, self.generation);
+        put_delta(&mut out, (None, owner), &delta, &bytes, self.generation);
         out
     }
 }
@@ -138,7 +138,7 @@ pub fn raw(sender: &[u8], kind: u64, body: &[u8]) -> Vec<u8> {
 
 /// The body of a rumor with these bytes for records and deltas.
 pub fn rumor_body(records: &[u8], deltas: &[u8]) -> Vec<u8> {
-    let mut body = vec![7, 0, 0];
+    let mut body = vec![7, 0, 0xc4, 0];
     rmp::encode::write_bin(&mut body, records).unwrap();
     rmp::encode::write_bin(&mut body, deltas).unwrap();
     body
@@ -181,6 +181,7 @@ pub fn records(datagram: &[u8]) -> Vec<Record> {
     let (header, message) = Message::decode(datagram).unwrap();
     match &message {
         Message::Rumor(rumor) => rumor.records(header.generation).map(Result::unwrap).collect(),
+        Message::Records(list) => list.records(header.generation).map(Result::unwrap).collect(),
         Message::Compare(compare) => {
             let parts = compare.parts(header.generation).map(Result::unwrap);
             let lists =

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::node::{Core, Output};
 use crate::protocol::state::Status;
 use crate::protocol::wire::{DeltaMessage, Fragment, Header, Message, Piece, run_hash};
+use crate::protocol::{Core, Output};
 use crate::sim::Sim;
 pub use crate::sim::{Faults, START_MS};
 use crate::{Error, Event, Peer};

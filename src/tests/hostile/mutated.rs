@@ -74,10 +74,10 @@ fn decoded_datagrams_are_encoded_as_they_were() {
         seen += 1;
     }
     let all =
-        ["ack", "compare", "delta", "fetch", "heartbeat", "piece", "retry", "rumor", "digest"];
+        ["records", "compare", "delta", "fetch", "heartbeat", "piece", "retry", "rumor", "digest"];
     let missing: Vec<_> = all.iter().filter(|kind| !kinds.contains(*kind)).collect();
     assert!(missing.is_empty(), "{missing:?} were not recorded, in {seen} datagrams");
-    assert_eq!(tables.len(), 6, "{tables:?}");
+    assert_eq!(tables.len(), 7, "{tables:?}");
 }
 
 #[test]

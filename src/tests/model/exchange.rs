@@ -20,11 +20,13 @@ pub struct Answer {
     pub entries: Vec<DeltaEntry>,
 }
 
-/// A large value in transit, which was requested by its version.
+/// A large value in transit: the awaited one, or another one of its key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Fetched {
     pub generation: u64,
+    pub key: Key,
     pub version: u64,
+    pub ttl: Option<Duration>,
     pub value: Value,
 }
 
@@ -110,17 +112,23 @@ impl Source<'_> {
 
     /// The large values that `asker` lacks and this node has.
     pub fn values(&self, asker: &Holder) -> Vec<Fetched> {
-        let (progress, map) = match self {
-            Source::Owner(owner) => (owner.own.progress(), owner.own.map()),
-            Source::Holder(holder) => (holder.replica.progress(), holder.replica.map()),
+        let (progress, map, now) = match self {
+            Source::Owner(owner) => (owner.own.progress(), owner.own.map(), owner.now()),
+            Source::Holder(holder) => {
+                (holder.replica.progress(), holder.replica.map(), holder.now())
+            }
         };
         let generation = asker.replica.progress().generation;
-        let wanted = asker.replica.map().awaited().filter(|_| progress.generation == generation);
-        let found = wanted.filter_map(|(_, awaited)| {
-            let entry = map.at(awaited.version)?;
+        let wanted =
+            asker.replica.map().awaited_after("").filter(|_| progress.generation == generation);
+        let found = wanted.filter_map(|(key, awaited)| {
+            let entry = map.get(key).filter(|entry| {
+                entry.value_id() == awaited.entry.value_id() || entry.version > awaited.after
+            })?;
+            let (key, version, ttl) = (key.clone(), entry.version, entry.ttl(now));
             match &entry.content {
                 Content::Value(value) => {
-                    Some(Fetched { generation, version: entry.version, value: value.clone() })
+                    Some(Fetched { generation, key, version, ttl, value: value.clone() })
                 }
                 _ => None,
             }
@@ -165,8 +173,7 @@ fn note<T: PartialEq>(all: &mut Vec<T>, one: T) {
 
 fn travelling(key: &Key, entry: &Entry, now: Instant, rules: &Rules) -> DeltaEntry {
     let is_large = matches!(entry.content, Content::Value(_)) && rules.is_big(key);
-    let content =
-        if is_large { Content::Awaited(entry.content.size()) } else { entry.content.clone() };
+    let content = if is_large { Content::Awaited(entry.value_id()) } else { entry.content.clone() };
     let ttl = entry.ttl(now);
     // A value whose TTL has ended is sent as expired, as on the wire.
     let ended =

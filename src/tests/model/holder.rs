@@ -96,7 +96,8 @@ impl Holder {
                 value: value.clone(),
                 version: entry.version,
                 deadline: entry.deadline,
-                confirmed: !entry.stale,
+                // A fetched value may be stale already, because a newer one is awaited.
+                confirmed: !entry.stale || self.replica.map().awaits(key).is_some(),
             })
         })
     }
@@ -234,7 +235,9 @@ impl Holder {
         let mut refused = None;
         let after = self.watched(rules, |replica, now, events| {
             let (changed, refuse) = (|change| events.push(change), |reason| refused = Some(reason));
-            replica.take_value(now, version, fetched.value.clone(), &limits, changed, refuse);
+            let deadline = fetched.ttl.map(|ttl| now + ttl);
+            let entry = Entry::new(version, Content::Value(fetched.value.clone()), deadline);
+            replica.take_value(now, &fetched.key, entry, &limits, changed, refuse);
         })?;
         refused.map_or(Ok(after), |reason| Err(format!("refused a value: {reason:?}")))
     }
@@ -304,9 +307,8 @@ impl Holder {
 /// Checks the totals of a map against its entries.
 fn check_books(map: &Map) -> Result<(), String> {
     let all = map.iter().chain(map.awaited());
-    let bytes = all
-        .map(|(key, entry)| key.len() + entry.content.size() + Map::ENTRY_OVERHEAD)
-        .sum::<usize>();
+    let bytes =
+        all.map(|(key, entry)| key.len() + entry.content.size() + Entry::OVERHEAD).sum::<usize>();
     let values = map.iter().filter(|(_, entry)| matches!(entry.content, Content::Value(_)));
     let deadline = values.filter_map(|(_, entry)| entry.deadline).min();
     let confirmed: Vec<u64> = map.after(0).map(|(_, entry)| entry.version).collect();

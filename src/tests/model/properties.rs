@@ -74,7 +74,7 @@ pub fn flicker(
 fn same_content(current: &Entry, held: &Entry) -> bool {
     let by_own_clock =
         current.deadline.is_some() && held.deadline.is_some() && held.content == Content::Expired;
-    let is_missing = held.content == Content::Awaited(current.content.size());
+    let is_missing = held.content == Content::Awaited(current.value_id());
     current.content == held.content || by_own_clock || is_missing
 }
 

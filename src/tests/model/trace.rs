@@ -62,7 +62,7 @@ impl Explorer {
                 )
             }
             Payload::Answer(answer) => answer.to_string(),
-            Payload::Value(Fetched { generation, version, value }) => {
+            Payload::Value(Fetched { generation, version, value, .. }) => {
                 format!("write {}, the value of g{generation} version {version}", write_of(value))
             }
         };

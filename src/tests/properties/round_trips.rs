@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU32;
 
-use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
+use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status, ValueId};
 use crate::protocol::wire::{
-    Ack, AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, Piece, Probe, Rates, Report, Retry, Rumor, WireContent, put_delta,
+    AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
+    Heartbeat, Message, Piece, Probe, RecordsMessage, Report, Retry, Rumor, WireContent, put_delta,
     put_digest, put_entry, put_record,
 };
 use crate::value::{Key, Value};
@@ -22,7 +22,9 @@ fn any_peer() -> impl Strategy<Value = Peer> {
         .prop_map(|(ip, port)| Peer::from(SocketAddr::from((ip, port))));
     let v6 = (any::<[u8; 16]>(), any::<u16>())
         .prop_map(|(ip, port)| Peer::from(SocketAddr::from((ip, port))));
-    prop_oneof![v4, v6]
+    let near = any::<(u8, u16)>()
+        .prop_map(|(host, port)| Peer::from(SocketAddr::from(([10, 0, 0, host], port))));
+    prop_oneof![v4, v6, near]
 }
 
 fn any_number() -> impl Strategy<Value = u64> {
@@ -51,30 +53,36 @@ proptest! {
         (echo, token) in any::<(u32, u32)>(),
         (id, sequence, datagrams, size) in any::<(u32, u16, u16, u16)>(),
         (peer, from, status) in (any_peer(), proptest::option::of(any_peer()), any_status()),
-        (counter, new_records, fingerprint, millis) in
+        (counter, hash, fingerprint, millis) in
             (any_number(), any_number(), any_number(), any_number()),
         (one, two) in (vec(any::<u8>(), 0..400), vec(any::<u8>(), 0..300)),
-        rate_change in any::<i64>(),
+        is_behind in any::<bool>(),
     ) {
         let (echo, token) = (NonZeroU32::new(echo), NonZeroU32::new(token));
         let header =
             Header { key_id: 0, cluster: &cluster, sender, generation, receiver, echo, token };
-        let rates = Rates { wanted: counter, permitted: new_records };
+        let value = ValueId { size: size.into(), hash };
         let limit = AnswerLimit { datagrams, size };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
             Message::Heartbeat(Heartbeat { counter, status, fingerprint }),
             Message::Probe(Probe { peer }),
             Message::Report(Report { peer, counter, age: ms(millis) }),
-            Message::Rumor(Rumor { id, rates, records: &one, deltas: &two }),
-            Message::Ack(Ack { id, new_records, rate_change }),
+            Message::Rumor(Rumor {
+                id: sequence, is_behind, acks: &two, records: &one, deltas: &two,
+            }),
+            Message::Records(RecordsMessage { records: &one }),
             Message::Compare(Compare { id, from, parts: &two }),
             Message::Digest(DigestMessage { id, limit, digests: &one }),
             Message::Delta(DeltaMessage { fragment, deltas: &one }),
             Message::Fetch(Fetch {
-                id, limit, owner: peer, generation, version: counter, ranges: &one,
+                id, limit, owner: peer, generation, key: &cluster, value, after: counter,
+                ranges: &one,
             }),
-            Message::Piece(Piece { fragment, offset: size.into(), bytes: &two }),
+            Message::Piece(Piece {
+                fragment, value, version: counter, ttl: is_behind.then_some(ms(millis)),
+                offset: size.into(), bytes: &two,
+            }),
             Message::Retry(Retry { id }),
         ];
         for message in messages {
@@ -88,7 +96,7 @@ proptest! {
     fn sequences_survive_encoding(
         base in any_number(),
         given in vec(
-            (any_peer(), any_status(), any::<[u8; 3]>(), any_progress(),
+            (any_peer(), any_status(), any::<([u8; 3], [u8; 2])>(), any_progress(),
                 proptest::option::of(any::<u32>())),
             0..10,
         ),
@@ -98,8 +106,8 @@ proptest! {
                 vec(any::<u8>(), 0..20)), 0..6)), 0..4),
     ) {
         let given: Vec<Record> = given.into_iter()
-            .map(|(peer, status, software, progress, sum)|
-                Record { peer, status, software: Software(software), progress, sum })
+            .map(|(peer, status, (version, protocols), progress, sum)|
+                Record { peer, status, software: Software { version, protocols }, progress, sum })
             .collect();
         let digests: Vec<Digest> = digests.into_iter()
             .map(|(owner, progress, until)| Digest { owner, progress, until }).collect();
@@ -117,7 +125,7 @@ proptest! {
                 let content = match content {
                     0 => Content::Value(Value::from_bytes(value.clone())),
                     1 => Content::Deleted,
-                    2 => Content::Awaited(value.len() + 1),
+                    2 => Content::Awaited(ValueId { size: value.len() + 1, hash: step }),
                     _ => Content::Expired,
                 };
                 let deadline = ttl.map(|ttl| now + ms(ttl + 1));
@@ -126,7 +134,8 @@ proptest! {
                 previous = entry.version;
                 written.push((key, previous, ttl.map(|ttl| ms(ttl + 1)), content));
             }
-            put_delta(&mut deltas, owner, &delta, &bytes, base);
+            let previous = expected.last().map(|(previous, _, _)| *previous);
+            put_delta(&mut deltas, (previous, owner), &delta, &bytes, base);
             expected.push((owner, delta, written));
         }
         let rumor = Rumor { records: &records, deltas: &deltas, ..Rumor::default() };

@@ -261,16 +261,16 @@ fn malformed_and_forged_datagrams_change_nothing() {
     let forger = Forger::new();
     let (sender, generation) = (&[10, 9, 9, 9, 0, 9][..], net.node(b).generation());
     let named = |name: &[u8]| {
-        let mut bytes = Vec::new();
+        let mut bytes = vec![0x99];
         rmp::encode::write_bin(&mut bytes, name).unwrap();
-        bytes.extend_from_slice(&[0, 0, 0, 1, 0, 0]);
+        bytes.extend_from_slice(&[0, 0, 0, 1, 1, 1, 0, 0]);
         raw(sender, 4, &rumor_body(&bytes, &[]))
     };
     let head = |name: &[u8], entries: &[u8]| {
-        let mut bytes = Vec::new();
+        let mut bytes = vec![0x94];
         rmp::encode::write_bin(&mut bytes, name).unwrap();
         rmp::encode::write_sint(&mut bytes, (generation - START_MS) as i64).unwrap();
-        bytes.extend_from_slice(&[0, 2, 0, 0]);
+        bytes.push(0);
         rmp::encode::write_bin(&mut bytes, entries).unwrap();
         raw(sender, 4, &rumor_body(&[], &bytes))
     };
@@ -291,7 +291,7 @@ fn malformed_and_forged_datagrams_change_nothing() {
         ("0.0.0.0 in a record", named(&[0, 0, 0, 0, 0, 9])),
         ("multicast in a record", named(&[224, 0, 0, 1, 0, 9])),
     ];
-    let own_value = [0xa1, b'k', 1, 0xc0, 0xc6, 0xff, 0xff, 0xff, 0xff];
+    let own_value = [0x92, 0xa1, b'k', 0xc6, 0xff, 0xff, 0xff, 0xff];
     let malformed = [
         ("nil for a message", raw(sender, 4, &[0xc0])),
         ("no message", raw(sender, 4, &[])),
@@ -302,13 +302,13 @@ fn malformed_and_forged_datagrams_change_nothing() {
         ("the empty name as sender", raw(b"", 4, &rumor_body(&[], &[]))),
         ("the receiver's IPv4-mapped address as sender", raw(&mapped, 4, &rumor_body(&[], &[]))),
         ("the receiver's IPv4-mapped address in a delta", head(&mapped, &[])),
-        ("a key that is no text", own(&[0xa1, 0xff, 1, 0xc0, 0xc0])),
-        ("a version that does not grow", own(&[0xa1, b'k', 0, 0xc0, 0xc0])),
-        ("a version that is text", own(&[0xa1, b'k', 0xa1, b'1', 0xc0, 0xc0])),
-        ("a key of four gigabytes", own(&[0xdb, 0xff, 0xff, 0xff, 0xff])),
+        ("a key that is no text", own(&[0x92, 0xa1, 0xff, 0xc0])),
+        ("a version that does not grow", own(&[0x93, 0xa1, b'k', 0xc0, 0])),
+        ("a version that is text", own(&[0x93, 0xa1, b'k', 0xc0, 0xa1, b'1'])),
+        ("a key of four gigabytes", own(&[0x92, 0xdb, 0xff, 0xff, 0xff, 0xff])),
         ("a value of four gigabytes", own(&own_value)),
         ("an array for a rumor", raw(sender, 4, &[0xdd, 0xff, 0xff, 0xff, 0xff])),
-        ("bytes after the message", raw(sender, 4, &[rumor_body(&[], &[]), vec![0]].concat())),
+        ("an entry of four billion fields", own(&[0xdd, 0xff, 0xff, 0xff, 0xff, 0xa0, 0xc0])),
         ("two members in the wrong order", forger.compare(1, &[second, first])),
         ("the same member twice", forger.compare(2, &[first, first])),
     ];
@@ -317,7 +317,7 @@ fn malformed_and_forged_datagrams_change_nothing() {
         ("an unknown kind", raw(sender, 99, &[]), Some(Refusal::UnknownKind)),
         ("the receiver's address as sender", as_sender, Some(Refusal::OwnMessage)),
         ("an unknown peer in a delta", forger.rumor_with(&[], &unknown), None),
-        ("the receiver's map", own(&[0xa1, b'k', 1, 0xc0, 0xc0]), Some(Refusal::OwnState)),
+        ("the receiver's map", own(&[0x92, 0xa1, b'k', 0xc0]), Some(Refusal::OwnState)),
     ];
     let refused_as = |reason| move |(name, line)| (name, line, Some(reason));
     let lines = no_protocol.into_iter().map(refused_as(Refusal::UnknownProtocol));
@@ -336,25 +336,26 @@ fn malformed_and_forged_datagrams_change_nothing() {
     heals(net, peers, "lines");
 }
 
-/// A doubtful report is passed on to the member that it is about.
+/// A report is passed on to the member that it is about, whose address may be that of a victim.
 #[test]
 fn many_reports_in_one_datagram_cause_few_datagrams() {
     let forger = Forger::new();
-    for victims in [1, 50] {
-        // Each victim is introduced, reported as failed, and removed from the live members again.
-        let reports = (0..50).flat_map(|n| {
+    for (victims, most) in [(1, 1), (100, 32)] {
+        let reports = (0..100).flat_map(|n| {
             let victim = peer(&format!("10.1.1.{}:80", 1 + n % victims));
-            [PeerState::Alive, PeerState::Failed, PeerState::Left].map(|state| Record {
+            [PeerState::Alive, PeerState::Failed].map(|state| Record {
                 status: Status::new(0, state),
                 ..record(victim, START_MS + n, 1)
             })
         });
-        let reports: Vec<Record> = reports.collect();
         let (mut net, [_, b, _]) = three();
-        let sent = net.hand(b, forger.addr(), &forger.rumor(&reports));
-        let is_report = |record: &Record| record.status.state() == PeerState::Failed;
-        let passed_on = sent.iter().filter(|(_, bytes)| records(bytes).iter().any(is_report));
-        assert_eq!(passed_on.count() as u64, victims.min(16));
+        net.tap();
+        net.hand(b, forger.addr(), &forger.rumor(&reports.collect::<Vec<_>>()));
+        net.run_for(ms(150));
+        let passed_on = net.tapped().into_iter().filter(|(from, to, bytes)| {
+            *from == b && matches!(records(bytes)[..], [record] if record.peer.addr() == *to)
+        });
+        assert_eq!(passed_on.count(), most);
     }
 }
 

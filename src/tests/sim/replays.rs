@@ -68,12 +68,7 @@ fn state(sim: &Sim, at: Peer) -> String {
         format!("{record:?}\n{address:?}\n{:?}\n", member.map())
     });
     let members: String = members.collect();
-    format!(
-        "{}\n{:?}\n{:?}\n{members}",
-        node.permitted_rate(),
-        node.members().own_record(),
-        node.members().own()
-    )
+    format!("{:?}\n{:?}\n{members}", node.members().own_record(), node.members().own())
 }
 
 /// Hands a recorded datagram to a node, from this address. Checks that the state stays the same,

@@ -6,9 +6,9 @@ use std::sync::OnceLock;
 
 use crate::instant::Instant;
 use crate::keyring::{Encryption, Keyring, SecretKey};
-use crate::node::{Core, Output};
 use crate::protocol::state::Status;
 use crate::protocol::wire::{Header, Heartbeat, Message, SEALED_ENVELOPE_BYTES, Seal, run_hash};
+use crate::protocol::{Core, Output};
 use crate::{Config, Peer};
 
 use super::{START_MS, peer};

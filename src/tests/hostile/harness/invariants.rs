@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::node::{Core, Output};
 use crate::protocol::state::{Content, Entry, Member, Span, Status};
-use crate::protocol::wire::{Deltas, Message};
+use crate::protocol::wire::Message;
+use crate::protocol::{Core, Output};
 use crate::value::Key;
 use crate::{EventKind, Peer, PeerState};
 
@@ -179,19 +179,7 @@ pub fn of_what_is_sent(node: &Core, datagram: &[u8]) {
     assert_eq!((header.cluster, header.sender), (node.config().cluster.as_str(), node.me()));
     // The node may have taken a higher generation since.
     assert!(header.generation <= node.generation());
-    let base = header.generation;
-    let deltas_are_well = |deltas: Deltas<'_>| deltas.are_well_formed();
-    let is_well = match message {
-        Message::Rumor(rumor) => {
-            rumor.records(base).all(|record| record.is_ok()) && deltas_are_well(rumor.deltas(base))
-        }
-        Message::Compare(compare) => compare.parts(base).are_well_formed(),
-        Message::Delta(delta) => deltas_are_well(delta.deltas(base)),
-        Message::Digest(digest) => digest.digests(base).all(|digest| digest.is_ok()),
-        Message::Fetch(fetch) => fetch.ranges().all(|range| range.is_ok()),
-        _ => true,
-    };
-    assert!(is_well, "the node sent a malformed {message:?}");
+    assert!(message.is_well_formed(), "the node sent a malformed {message:?}");
 }
 
 /// Limits the number of timer calls. Heartbeats, probes, rumors and repeated requests need some in
@@ -206,11 +194,6 @@ pub fn of_timers(config: &Config, passed: Duration, calls: u64) {
 /// Checks that redundant data agree.
 pub fn of_the_state(node: &Core, now: Instant) {
     let members = node.members();
-    assert!(
-        node.permitted_rate() >= 1_024.0 && node.permitted_rate() <= 67_108_864.0,
-        "{}",
-        node.permitted_rate()
-    );
     let mut bytes = 0;
     for (peer, member) in members.iter() {
         assert_eq!(peer.unreachable_because(), None, "{peer}");
@@ -242,7 +225,7 @@ fn of_a_copy(node: &Core, owner: Peer, member: &Member) {
             "{} and {value} bytes",
             key.len()
         );
-        bytes += key.len() + value + crate::protocol::state::Map::ENTRY_OVERHEAD;
+        bytes += key.len() + value + crate::protocol::state::Entry::OVERHEAD;
     }
     assert_eq!(map.bytes(), bytes, "bytes of {owner}'s map");
     let confirmed: Vec<u64> = map.after(0).map(|(_, entry)| entry.version).collect();
@@ -255,6 +238,6 @@ fn of_a_copy(node: &Core, owner: Peer, member: &Member) {
         "{owner}'s entries are beyond its maximum"
     );
     assert!(confirmed.len() == map.len() || map.has_stale(), "an entry of {owner} is in no index");
-    assert_eq!(node.members().awaiting(owner).any(|peer| peer == owner), map.is_waiting());
+    assert_eq!(node.members().awaiting().any(|peer| peer == owner), !map.has_all_values());
     assert!(member.last_servable() <= progress.max_version);
 }

@@ -106,7 +106,7 @@ impl Mutation {
             }
             Role::Content => content(number, self.other),
             Role::Token | Role::Ttl | Role::Hash if number % 3 == 0 => Value::Nil,
-            Role::Difference | Role::RateChange => Value::Int(self.number_near(old).cast_signed()),
+            Role::Difference => Value::Int(self.number_near(old).cast_signed()),
             _ => Value::Uint(self.number_near(old)),
         }
     }
@@ -194,13 +194,10 @@ impl Mutation {
                 first + count,
             )
         };
-        let numbers = [0, to, self.number >> 60, 0];
-        for (part, number) in rows[at].iter_mut().skip(2).zip(numbers) {
-            *part = Part::Field(Role::Version, Value::Uint(number));
-        }
-        if let Some(Part::Rows(_, old)) = rows[at].last_mut() {
-            *old = entries;
-        }
+        let version = |number| Part::Field(Role::Version, Value::Uint(number));
+        rows[at].truncate(2);
+        rows[at].extend([version(0), Part::Rows(Table::Entries, entries)]);
+        rows[at].extend([to, 0, self.number >> 60].map(version));
     }
 
     fn entry(&self, n: u64, step: u64) -> Vec<Part> {
@@ -208,9 +205,9 @@ impl Mutation {
         let content = content(self.number as usize / 7, self.other / 64);
         vec![
             Part::Field(Role::Key, self.key(n)),
+            Part::Field(Role::Content, content),
             Part::Field(Role::Step, Value::Uint(step)),
             Part::Field(Role::Ttl, ttl),
-            Part::Field(Role::Content, content),
         ]
     }
 
@@ -220,9 +217,10 @@ impl Mutation {
         let size = [0, 1, 600, 4_000, 4_001, 1 << 32, u64::MAX][choice % 7];
         vec![
             Part::Field(Role::Key, self.key(0)),
+            Part::Field(Role::Size, Value::Uint(size)),
             Part::Field(Role::Step, Value::Uint(step)),
             Part::Field(Role::Ttl, Value::Nil),
-            Part::Field(Role::Size, Value::Uint(size)),
+            Part::Field(Role::Hash, Value::Uint(self.number)),
         ]
     }
 
@@ -240,6 +238,7 @@ impl Mutation {
             Table::Ranges,
             Table::Entries,
             Table::Parts,
+            Table::Acks,
         ] {
             let found: Vec<Vec<Part>> = donor
                 .tables(|table| table == kind)

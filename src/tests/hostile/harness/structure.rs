@@ -15,8 +15,7 @@ pub enum Role {
     Token,
     Id,
     Boundary,
-    Rate,
-    RateChange,
+    Flags,
     Owner,
     /// The difference between a generation and the one in the header.
     Difference,
@@ -49,12 +48,20 @@ pub enum Value {
 /// The type of the rows in a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Table {
+    Acks,
     Parts,
     Records,
     Digests,
     Ranges,
     Deltas,
     Entries,
+}
+
+impl Table {
+    /// Whether each row is an array.
+    fn has_arrays(self) -> bool {
+        matches!(self, Table::Records | Table::Deltas | Table::Entries)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -181,9 +188,12 @@ fn tables<'p>(
 fn write(out: &mut Vec<u8>, part: &Part) {
     match part {
         Part::Field(_, value) => write_value(out, value),
-        Part::Rows(_, rows) => {
+        Part::Rows(table, rows) => {
             let mut bytes = Vec::new();
-            rows.iter().flatten().for_each(|part| write(&mut bytes, part));
+            for row in rows {
+                bytes.extend(table.has_arrays().then_some(0x90 + row.len() as u8));
+                row.iter().for_each(|part| write(&mut bytes, part));
+            }
             rmp::encode::write_bin(out, &bytes).expect("writing to a vector cannot fail");
         }
     }
@@ -227,14 +237,12 @@ impl<'a> Reader<'a> {
                 self.uints(&[Role::Counter, Role::Ttl])
             }
             4 => {
-                self.uints(&[Role::Id, Role::Rate, Role::Rate])?;
+                self.uints(&[Role::Id, Role::Flags])?;
+                self.rows(Table::Acks)?;
                 self.rows(Table::Records)?;
                 self.rows(Table::Deltas)
             }
-            5 => {
-                self.uints(&[Role::Id, Role::Hash])?;
-                self.int(Role::RateChange)
-            }
+            5 => self.rows(Table::Records),
             6 => {
                 self.uint(Role::Id)?;
                 self.boundary()?;
@@ -251,11 +259,16 @@ impl<'a> Reader<'a> {
             9 => {
                 self.uints(&[Role::Id, Role::Credit, Role::Size])?;
                 self.bytes(Role::Owner)?;
-                self.uints(&[Role::Generation, Role::Version])?;
+                self.uint(Role::Generation)?;
+                self.text(Role::Key)?;
+                self.uints(&[Role::Size, Role::Hash, Role::Version])?;
                 self.rows(Table::Ranges)
             }
             10 => {
-                self.uints(&[Role::Id, Role::Sequence, Role::End, Role::Size])?;
+                self.uints(&[Role::Id, Role::Sequence, Role::End])?;
+                self.uints(&[Role::Size, Role::Hash, Role::Version])?;
+                self.uint_or_nil(Role::Ttl)?;
+                self.uint(Role::Size)?;
                 self.bytes(Role::Content)
             }
             11 => self.uint(Role::Id),
@@ -264,7 +277,10 @@ impl<'a> Reader<'a> {
     }
 
     fn row(&mut self, table: Table) -> Option<()> {
+        let fields =
+            if table.has_arrays() { rmp::decode::read_array_len(&mut self.rest).ok()? } else { 0 };
         match table {
+            Table::Acks => self.uints(&[Role::Id, Role::Ttl]),
             Table::Parts => {
                 self.boundary()?;
                 match self.rest.first()? {
@@ -274,7 +290,8 @@ impl<'a> Reader<'a> {
             }
             Table::Records => {
                 self.owner()?;
-                self.uints(&[Role::Status, Role::Size, Role::Version, Role::GcVersion])?;
+                self.uints(&[Role::Status, Role::Size, Role::Size, Role::Size])?;
+                self.uints(&[Role::Version, Role::GcVersion])?;
                 self.uint_or_nil(Role::Hash)
             }
             Table::Digests => {
@@ -283,14 +300,18 @@ impl<'a> Reader<'a> {
             }
             Table::Ranges => self.uints(&[Role::Size, Role::Size]),
             Table::Deltas => {
-                self.owner()?;
-                self.uints(&[Role::Version, Role::Step, Role::Step, Role::GcVersion])?;
-                self.rows(Table::Entries)
+                match self.rest.first()? {
+                    0xc4 => self.bytes(Role::Owner)?,
+                    _ => self.uint(Role::Owner)?,
+                }
+                self.int(Role::Difference)?;
+                self.uint(Role::Version)?;
+                self.rows(Table::Entries)?;
+                self.last_fields(fields.checked_sub(4)?, [Role::Step, Role::GcVersion, Role::Step])
             }
             Table::Entries => {
                 self.text(Role::Key)?;
-                self.uint(Role::Step)?;
-                self.uint_or_nil(Role::Ttl)?;
+
                 match self.rest.first()? {
                     0xc0 => self.nil(Role::Content),
                     0xc3 => {
@@ -299,7 +320,8 @@ impl<'a> Reader<'a> {
                     }
                     0xc4..=0xc6 => self.bytes(Role::Content),
                     _ => self.uint(Role::Size),
-                }
+                }?;
+                self.last_fields(fields.checked_sub(2)?, [Role::Step, Role::Ttl, Role::Hash])
             }
         }
     }
@@ -313,6 +335,11 @@ impl<'a> Reader<'a> {
         }
         self.parts.push(Part::Rows(table, rows));
         Some(())
+    }
+
+    /// Reads so many of the fields that may be left out.
+    fn last_fields(&mut self, count: u32, roles: [Role; 3]) -> Option<()> {
+        roles.get(..count as usize)?.iter().try_for_each(|role| self.uint_or_nil(*role))
     }
 
     fn owner(&mut self) -> Option<()> {

@@ -1,0 +1,213 @@
+//! The link to one neighbour: rumors in flight, acks, and the repair of losses.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::broadcast::queue::{Item, Queue};
+use crate::protocol::context::Context;
+use crate::protocol::path::RoundTrip;
+use crate::protocol::wire::{Message, Rumor, put_ack};
+
+/// The most rumors in flight. Each time-out in a row halves it.
+const WINDOW: usize = 32;
+/// This many rumors are acked at once. It is also the window before the first ack, because the
+/// address may be that of a victim.
+const ACKS: usize = 4;
+/// After this many time-outs in a row, the waiting changes are left to anti-entropy.
+const MAX_TIMEOUTS: u32 = 5;
+/// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
+/// twice in this time.
+const BACKLOG_AFTER: Duration = Duration::from_millis(500);
+
+/// A rumor that is not acked.
+#[derive(Debug)]
+struct Sent {
+    id: u16,
+    at: Instant,
+    /// Empty once they are queued again. A late ack still measures the round trip.
+    items: Vec<Item>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) peer: Peer,
+    pub(super) queue: Queue,
+    /// The longest time for which an ack waits for the next batch.
+    ack_delay: Duration,
+    round_trip: RoundTrip,
+    sent: VecDeque<Sent>,
+    last_sent: Instant,
+    /// The number of time-outs since the last ack.
+    timeouts: u32,
+    /// The last ack or time-out. The loss of an earlier rumor is no further time-out.
+    last_outcome: Instant,
+    window: usize,
+    /// The rumors of the neighbour that are not acked yet, with the times of their arrival.
+    unacked: Vec<(u16, Instant)>,
+    /// The first batch in a row that left changes in the queue.
+    blocked_since: Option<Instant>,
+    /// The time until which the neighbour counts as behind.
+    behind_until: Instant,
+}
+
+impl Link {
+    pub(super) fn new(cx: &Context, peer: Peer, ack_delay: Duration) -> Self {
+        Link {
+            peer,
+            queue: Queue::default(),
+            ack_delay,
+            round_trip: cx.round_trip,
+            sent: VecDeque::new(),
+            last_sent: cx.now,
+            timeouts: 0,
+            last_outcome: cx.now,
+            window: ACKS,
+            unacked: Vec::new(),
+            blocked_since: None,
+            behind_until: cx.now,
+        }
+    }
+
+    /// Queues a change, unless it is one of the neighbour itself.
+    pub(super) fn add(&mut self, item: Item) {
+        let (Item::Record(member) | Item::Map(member, _)) = item;
+        if member != self.peer {
+            self.queue.add(item);
+        }
+    }
+
+    /// The changes that the neighbour has not acked.
+    pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
+        self.queue.items().chain(self.sent.iter().flat_map(|sent| sent.items.iter().copied()))
+    }
+
+    /// Whether the last rumor got no ack.
+    pub(super) fn is_silent(&self) -> bool {
+        self.timeouts > 0
+    }
+
+    /// Whether changes are made faster than this neighbour gets them.
+    pub(super) fn has_backlog(&self, now: Instant) -> bool {
+        let is_blocked = self.blocked_since.is_some_and(|since| now - since >= BACKLOG_AFTER);
+        is_blocked && self.queue.maps() > 0 && !self.is_silent() || now < self.behind_until
+    }
+
+    /// Whether the window has room for another rumor.
+    pub(super) fn is_open(&self) -> bool {
+        self.in_flight().count() < self.window
+    }
+
+    fn in_flight(&self) -> impl Iterator<Item = &Sent> {
+        self.sent.iter().filter(|sent| !sent.items.is_empty())
+    }
+
+    /// Sends the next rumor, and returns its size.
+    pub(super) fn send(&mut self, cx: &mut Context, head: Rumor<'_>, with_maps: bool) -> usize {
+        let (batch, Rumor { id, is_behind, .. }) = (self.queue.take(cx, with_maps), head);
+        let size = self.send_with_acks(cx, Rumor { id, is_behind, ..batch.rumor() });
+        if self.sent.len() == WINDOW {
+            // The window is open, so the oldest one has timed out.
+            self.sent.pop_front();
+        }
+        self.sent.push_back(Sent { id, at: cx.now, items: batch.items });
+        size
+    }
+
+    /// Notes that a batch of maps was due, and whether the send budget is used up.
+    pub(super) fn end_batch(&mut self, now: Instant, is_exhausted: bool) {
+        let is_blocked = is_exhausted || self.queue.maps() > 0;
+        self.blocked_since = self.blocked_since.or(Some(now)).filter(|_| is_blocked);
+    }
+
+    /// Sends the acks that no rumor has taken along in time.
+    pub(super) fn send_acks(&mut self, cx: &mut Context, is_behind: bool) {
+        let is_due = self.unacked.len() >= ACKS || self.ack_at().is_some_and(|due| due <= cx.now);
+        if is_due || is_behind && cx.now - self.last_sent >= BACKLOG_AFTER / 2 {
+            self.send_with_acks(cx, Rumor { is_behind, ..Rumor::default() });
+        }
+    }
+
+    fn send_with_acks(&mut self, cx: &mut Context, rumor: Rumor<'_>) -> usize {
+        let mut acks = Vec::new();
+        self.unacked.drain(..).for_each(|(id, at)| put_ack(&mut acks, id, cx.now - at));
+        self.last_sent = cx.now;
+        cx.send(&cx.path_to(self.peer), &Message::Rumor(Rumor { acks: &acks, ..rumor }))
+    }
+
+    /// Takes the acks in a rumor of the neighbour, and notes that it needs one itself.
+    pub(super) fn handle_rumor(&mut self, cx: &mut Context, rumor: &Rumor<'_>) {
+        self.unacked.extend((rumor.id != 0).then_some((rumor.id, cx.now)));
+        self.behind_until = cx.now + BACKLOG_AFTER * u32::from(rumor.is_behind);
+        for (id, delay) in rumor.acks().flatten() {
+            let index = self.sent.iter().position(|sent| sent.id == id);
+            let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { continue };
+            let sample = (cx.now - sent.at).saturating_sub(delay);
+            self.round_trip.sample(sample);
+            cx.round_trip.sample(sample);
+            (self.timeouts, self.window, self.last_outcome) = (0, WINDOW, cx.now);
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let lost_at = self.in_flight().next().map(|sent| sent.at + self.timeout());
+        lost_at.into_iter().chain(self.ack_at()).min()
+    }
+
+    /// Queues the changes again whose acks are overdue.
+    pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
+        let (now, timeout) = (cx.now, self.timeout());
+        let is_lost = |sent: &&mut Sent| !sent.items.is_empty() && sent.at + timeout <= now;
+        for sent in self.sent.iter_mut().filter(is_lost) {
+            cx.stats.retries += 1;
+            std::mem::take(&mut sent.items).into_iter().for_each(|item| self.queue.add(item));
+            if sent.at >= self.last_outcome {
+                self.timeouts = (self.timeouts + 1).min(MAX_TIMEOUTS + 1);
+                (self.window, self.last_outcome) = (self.window.div_ceil(2), now);
+            }
+            if self.timeouts > MAX_TIMEOUTS {
+                self.queue = Queue::default();
+            }
+        }
+    }
+
+    fn ack_at(&self) -> Option<Instant> {
+        self.unacked.first().map(|(_, arrived)| *arrived + self.ack_delay)
+    }
+
+    /// A single time-out is usually a random loss, so the back-off begins with the second.
+    fn timeout(&self) -> Duration {
+        (self.round_trip.timeout() + self.ack_delay) * (1 << self.timeouts.saturating_sub(1).min(3))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Queues 500 records, and sends as many as the window allows. Returns the number of rumors.
+    fn fill(cx: &mut Context, link: &mut Link) -> usize {
+        let send = |id: &u16| {
+            cx.members.alive().iter().for_each(|peer| link.add(Item::Record(*peer)));
+            link.is_open() && link.send(cx, Rumor { id: *id, ..Rumor::default() }, true) > 0
+        };
+        (1..100).take_while(send).count()
+    }
+
+    #[test]
+    fn window_opens_with_an_ack_and_closes_with_time_outs() {
+        let cx = &mut Context::with_peers(500);
+        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_millis(100));
+        assert_eq!(fill(cx, link), 4);
+        link.handle_rumor(cx, &Rumor { acks: &[1, 0, 2, 0, 3, 0, 4, 0], ..Rumor::default() });
+        let rumors = [(); 6].map(|()| {
+            let rumors = fill(cx, link);
+            cx.now = link.next_deadline().unwrap();
+            link.handle_deadline(cx);
+            rumors
+        });
+        assert_eq!(rumors, [32, 16, 8, 4, 2, 1]);
+        assert_eq!((link.items().count(), link.next_deadline()), (0, None), "it has given up");
+    }
+}

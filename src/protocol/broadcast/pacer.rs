@@ -1,0 +1,80 @@
+//! Batching: rare changes are sent at once, and frequent ones together.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+
+/// The number of times that the gap between batches doubles until it is a whole period.
+const STEPS: u32 = 7;
+/// A change is rare if there is about one in this many periods. As many may come at once.
+const RARE: u32 = 3;
+
+/// Decides when the next batch may be sent. The gap doubles with each batch up to one period, and
+/// halves with each period without one.
+#[derive(Debug)]
+pub(super) struct Pacer {
+    period: Duration,
+    step: u32,
+    next: Instant,
+    /// Moves ahead of the present while changes are frequent.
+    busy_until: Instant,
+}
+
+impl Pacer {
+    pub(super) fn new(period: Duration) -> Self {
+        Pacer { period, step: 0, next: Instant::ZERO, busy_until: Instant::ZERO }
+    }
+
+    /// The earliest time for the next batch.
+    pub(super) fn next(&self) -> Instant {
+        self.next
+    }
+
+    /// Notes a batch. `jitter`, from 0 to 1, varies the gap. Neighbours would otherwise send in step,
+    /// and each hop would take a whole period.
+    pub(super) fn sent(&mut self, now: Instant, jitter: f64) {
+        let idle = (now - self.next).div_duration_f64(self.period) as u32;
+        self.step = (self.step + 1).saturating_sub(idle).min(STEPS);
+        self.next = now + self.period.mul_f64(0.75 + jitter / 2.0) / (1 << (STEPS - self.step));
+    }
+
+    /// Counts a change, and returns whether it is a rare one.
+    pub(super) fn count_change(&mut self, now: Instant) -> bool {
+        let (is_rare, cost) = (!self.is_busy(now), self.period * RARE);
+        self.busy_until = (self.busy_until.max(now) + cost).min(now + cost * 2 * RARE);
+        is_rare
+    }
+
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
+        self.busy_until - now >= self.period * RARE * RARE
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_grow_under_load_and_shrink_after_it() {
+        let (mut pacer, mut now) = (Pacer::new(Duration::from_millis(128)), Instant::ZERO);
+        for _ in 0..2 {
+            now = now + Duration::from_secs(2);
+            let gaps = [(); 10].map(|()| {
+                pacer.sent(now, 0.5);
+                (pacer.next() - std::mem::replace(&mut now, pacer.next())).as_millis()
+            });
+            assert_eq!(gaps, [1, 2, 4, 8, 16, 32, 64, 128, 128, 128]);
+        }
+    }
+
+    #[test]
+    fn only_the_first_of_frequent_changes_are_rare() {
+        let rare = |gap_ms: u64| {
+            let mut pacer = Pacer::new(Duration::from_millis(100));
+            (0..100)
+                .filter(|n| pacer.count_change(Instant::from_micros(n * gap_ms * 1_000)))
+                .count()
+        };
+        assert_eq!([rare(0), rare(100), rare(500)], [3, 5, 100]);
+    }
+}

@@ -1,0 +1,112 @@
+//! A clock without the pauses of this node, and a limit on how often something happens.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+
+/// The shortest delay of a timer that counts as a pause of the node. Shorter ones are usual on a
+/// busy machine.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+
+/// A clock that stands still while this node is paused: stopped, swapped out, or left without CPU
+/// time.
+///
+/// Without it, a node would take its own pause for the silence of all others.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AwakeClock {
+    last_entry: Instant,
+    paused: Duration,
+    /// The end of the last long pause, on this clock.
+    resumed: Option<Instant>,
+}
+
+impl AwakeClock {
+    /// The shortest pause that matters to a program.
+    pub(super) const LONG_PAUSE: Duration = Duration::from_secs(1);
+
+    pub(super) fn new(now: Instant) -> Self {
+        AwakeClock { last_entry: now, paused: Duration::ZERO, resumed: None }
+    }
+
+    /// Notes that the node runs at `now`, and that its next timer was due at `due`. Returns the
+    /// length of the pause that just ended, if there was one.
+    pub(super) fn enter(&mut self, now: Instant, due: Instant) -> Option<Duration> {
+        let late = now - due.max(self.last_entry);
+        self.last_entry = self.last_entry.max(now);
+        let pause = (late >= MIN_PAUSE).then_some(late);
+        self.paused += pause.unwrap_or_default();
+        if late >= AwakeClock::LONG_PAUSE {
+            self.resumed = Some(self.at(now));
+        }
+        pause
+    }
+
+    /// Whether the datagrams that arrive now may have waited in the socket during a long pause.
+    pub(super) fn is_resuming(&self) -> bool {
+        self.resumed.is_some_and(|at| self.at(self.last_entry) - at < AwakeClock::LONG_PAUSE / 4)
+    }
+
+    /// The time on this clock.
+    pub(super) fn at(&self, now: Instant) -> Instant {
+        now - self.paused
+    }
+
+    /// The time at which this clock will show `awake`, if there is no further pause.
+    pub(super) fn when(&self, awake: Instant) -> Instant {
+        awake + self.paused
+    }
+}
+
+/// Allows something a few times at once, and then once in a period (the generic cell rate
+/// algorithm).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Limiter {
+    next: Instant,
+}
+
+impl Limiter {
+    pub(super) fn allows(&mut self, now: Instant, period: Duration, burst: u32) -> bool {
+        let next = self.next.max(now);
+        let is_allowed = next - now <= period * (burst - 1);
+        if is_allowed {
+            self.next = next + period;
+        }
+        is_allowed
+    }
+
+    pub(super) fn allows_once_a_minute(&mut self, now: Instant) -> bool {
+        self.allows(now, Duration::from_secs(60), 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::from_micros(millis * 1000)
+    }
+
+    #[test]
+    fn clock_stands_still_while_no_timer_runs() {
+        let mut clock = AwakeClock::new(at(0));
+        assert_eq!(clock.enter(at(1_000), at(1_000)), None);
+        assert_eq!(clock.enter(at(5_000), at(2_000)), Some(Duration::from_secs(3)));
+        assert_eq!(
+            clock.enter(at(5_001), at(2_000)),
+            None,
+            "a second timer was late for the same reason"
+        );
+        assert_eq!((clock.at(at(5_001)), clock.when(at(2_001))), (at(2_001), at(5_001)));
+        assert_eq!(clock.enter(at(6_010), at(6_000)), None, "a busy machine");
+    }
+
+    #[test]
+    fn limiter_allows_a_burst_and_then_a_rate() {
+        let mut limiter = Limiter::default();
+        let allowed: Vec<u64> = (0..100)
+            .filter(|second| limiter.allows(at(second * 1_000), Duration::from_secs(20), 3))
+            .collect();
+        assert_eq!(allowed, [0, 1, 2, 20, 40, 60, 80]);
+    }
+}

@@ -1,0 +1,246 @@
+//! The state that all components share, and their means to send, log and inform each other.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use fastrand::Rng;
+use log::Level;
+
+use crate::config::Config;
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::clock::Limiter;
+use crate::protocol::output::Output;
+use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
+use crate::protocol::state::{Members, Progress, Record};
+use crate::protocol::wire::{
+    FIELD_BYTES, Header, Message, NO_KEY, RECORD_BYTES, RecordsMessage, SAFE_DATAGRAM, Seal,
+    put_record, run_hash,
+};
+use crate::stats::{Refusal, Stats};
+
+/// A finding of one component that concerns others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Notice {
+    /// The record of a member has changed, and other members may not know that.
+    RecordChanged(Peer),
+    /// A map has changed after this version, and other members may not know that.
+    MapChanged(Peer, u64),
+    /// A peer has become alive, or is alive no longer.
+    StateChanged(Peer),
+    /// A known peer has a new generation.
+    Restarted(Peer),
+    /// A live peer was reported as failed.
+    Suspected(Peer),
+    /// This node or a peer was out of reach, and may have missed rumors.
+    Returned(Peer),
+    /// The source has more of the map of `owner`. `is_recent` if other members may lack it too.
+    MissingEntries { owner: Peer, progress: Progress, source: Path, is_recent: bool },
+    /// The source has announced large values of this owner.
+    MissingValues(Peer, Path),
+    /// A large value of this owner has arrived.
+    ValueArrived(Peer),
+    /// A member may run at this address.
+    Join(SocketAddr),
+}
+
+/// The surroundings of a component.
+#[derive(Debug)]
+pub(crate) struct Context {
+    pub(crate) config: Config,
+    pub(crate) members: Members,
+    pub(crate) now: Instant,
+    /// The time on the clock that stands still in pauses.
+    pub(crate) awake: Instant,
+    pub(crate) rng: Rng,
+    pub(crate) stats: Stats,
+    /// The round trip to any member.
+    pub(crate) round_trip: RoundTrip,
+    pub(crate) tokens: Tokens,
+    pub(crate) seal: Arc<Seal>,
+    /// The output of the present call into the core.
+    pub(crate) out: Output,
+    notices: VecDeque<Notice>,
+    last_request: u32,
+    refusal_logs: [Limiter; Refusal::ALL.len()],
+}
+
+impl Context {
+    pub(crate) fn new(config: Config, members: Members, now: Instant, mut rng: Rng) -> Self {
+        Context {
+            config,
+            members,
+            now,
+            awake: now,
+            stats: Stats::default(),
+            round_trip: RoundTrip::UNKNOWN,
+            tokens: Tokens::new(&mut rng),
+            seal: Arc::default(),
+            out: Output::new(),
+            notices: VecDeque::new(),
+            last_request: rng.u32(..),
+            refusal_logs: Default::default(),
+            rng,
+        }
+    }
+
+    pub(crate) fn me(&self) -> Peer {
+        self.members.me()
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.members.own().progress().generation
+    }
+
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        self.notices.push_back(notice);
+    }
+
+    pub(crate) fn next_notice(&mut self) -> Option<Notice> {
+        if self.notices.is_empty() {
+            // A join causes hundreds of notices at once.
+            self.notices.shrink_to(4);
+        }
+        self.notices.pop_front()
+    }
+
+    /// Whether all members can have this peer. A loopback address means another node on each host,
+    /// so either all members have one, or none.
+    pub(crate) fn can_reach(&self, peer: Peer) -> bool {
+        let is_loopback = |peer: Peer| peer.addr().ip().is_loopback();
+        peer.unreachable_because().is_none() && is_loopback(peer) == is_loopback(self.me())
+    }
+
+    /// Draws up to `count` different live peers (Floyd's algorithm).
+    pub(crate) fn sample(&mut self, count: usize) -> Vec<Peer> {
+        let peers = self.members.alive();
+        if peers.len() <= count {
+            return peers.to_vec();
+        }
+        let mut drawn = Vec::with_capacity(count);
+        for last in peers.len() - count..peers.len() {
+            let peer = peers[self.rng.usize(..=last)];
+            drawn.push(if drawn.contains(&peer) { peers[last] } else { peer });
+        }
+        drawn
+    }
+
+    /// The path to a peer, or to an address of which nothing is known.
+    pub(crate) fn path_to(&self, peer: Peer) -> Path {
+        let (to, member) = (peer.addr(), self.members.get(peer));
+        let is_validated = member.is_some_and(|member| self.now < member.contact.validated_until);
+        Path {
+            to,
+            receiver: member.map_or(0, |member| run_hash(peer, member.generation())),
+            echo: member.and_then(|member| member.contact.token),
+            token: (!is_validated).then(|| self.tokens.give(self.now, to)),
+            is_validated,
+        }
+    }
+
+    /// The path for requests to the sender of a datagram. A source address that is not validated
+    /// may be that of a victim.
+    pub(crate) fn source(&self, sender: &Sender) -> Path {
+        if sender.path.is_validated { sender.path } else { self.path_to(sender.peer) }
+    }
+
+    /// Sends a message, and returns the size of the datagram.
+    pub(crate) fn send(&mut self, path: &Path, message: &Message<'_>) -> usize {
+        let Path { to, receiver, echo, token, .. } = *path;
+        let header =
+            Header { receiver, echo, token, ..header(&self.config, &self.members, &self.seal) };
+        let sent = self.out.datagram(to, &self.seal, |bytes| message.encode(&header, bytes));
+        self.stats.datagrams_sent += 1;
+        self.stats.bytes_sent += sent as u64;
+        if let Some(contact) = self.members.contact_mut(Peer::from(to)) {
+            contact.bytes_sent += sent as u64;
+        }
+        sent
+    }
+
+    /// Sends as many of the records as fit into a datagram, and returns their number.
+    pub(crate) fn send_records(
+        &mut self,
+        path: &Path,
+        records: impl IntoIterator<Item = Record>,
+    ) -> usize {
+        let (mut bytes, mut count) = (Vec::new(), 0);
+        for record in records {
+            bytes.reserve_exact(self.room() - bytes.len());
+            put_record(&mut bytes, &record, self.generation());
+            count += 1;
+            if bytes.len() + RECORD_BYTES > self.room() {
+                break;
+            }
+        }
+        if count > 0 {
+            self.send(path, &Message::Records(RecordsMessage { records: &bytes }));
+        }
+        count
+    }
+
+    /// The room for the sequences of a message that passes any path, in bytes.
+    pub(crate) fn room(&self) -> usize {
+        self.room_in(SAFE_DATAGRAM)
+    }
+
+    /// The room for the sequences of a message in a datagram of at most this size.
+    pub(crate) fn room_in(&self, size: usize) -> usize {
+        let header = header(&self.config, &self.members, &self.seal).bytes();
+        size.min(self.config.max_datagram).saturating_sub(header + FIELD_BYTES)
+    }
+
+    /// The id of the next request. Ids rise, so that receivers recognise repeated requests.
+    pub(crate) fn next_request(&mut self) -> u32 {
+        self.last_request = self.last_request.wrapping_add(1).max(1);
+        self.last_request
+    }
+
+    /// Counts a refusal, and logs it at most once a minute for each reason.
+    pub(crate) fn refuse(&mut self, reason: Refusal, from: SocketAddr) {
+        let (count, name) = (self.stats.refused.count(reason), reason.as_str());
+        if self.refusal_logs[reason as usize].allows_once_a_minute(self.now) {
+            let level = if reason.is_usual() { Level::Debug } else { Level::Warn };
+            let text = format!("refused a datagram of {from}: {reason} ({name}: {count} so far)");
+            self.out.log(level, text);
+        }
+    }
+}
+
+/// The header of this node's datagrams, without the fields of a path.
+fn header<'a>(config: &'a Config, members: &Members, seal: &Seal) -> Header<'a> {
+    let (key_id, generation) = (seal.key_id(), members.own().progress().generation);
+    let cluster = if key_id == NO_KEY { config.cluster.as_str() } else { "" };
+    let sender = members.me();
+    Header { key_id, cluster, sender, generation, receiver: 0, echo: None, token: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::state::OwnMap;
+
+    impl Context {
+        /// The context of a node with this number of live peers, for tests of components.
+        pub(crate) fn with_peers(count: u16) -> Context {
+            let peer = |port| Peer::from(SocketAddr::from(([127, 0, 0, 1], port)));
+            let mut members = Members::new(peer(9_000), OwnMap::new(1));
+            for port in 1..=count {
+                members.insert(Instant::ZERO, &Record { peer: peer(port), ..members.own_record() });
+            }
+            Context::new(Config::default(), members, Instant::ZERO, Rng::with_seed(7))
+        }
+    }
+
+    #[test]
+    fn samples_are_different_and_even() {
+        let (mut cx, mut counts) = (Context::with_peers(20), [0; 20]);
+        for _ in 0..20_000 {
+            let drawn: std::collections::BTreeSet<Peer> = cx.sample(3).into_iter().collect();
+            assert_eq!(drawn.len(), 3);
+            drawn.iter().for_each(|peer| counts[usize::from(peer.addr().port()) - 1] += 1);
+        }
+        assert!(counts.iter().all(|count| (2_700..3_300).contains(count)), "{counts:?}");
+    }
+}

@@ -1,0 +1,303 @@
+//! The calls of the program: writing the map, reading all maps, leaving.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::instant::Instant;
+#[cfg(feature = "encryption")]
+use crate::keyring::{Keyring, SecretKeyInfo};
+use crate::peer::{Peer, PeerInfo, PeerState};
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::core::Core;
+use crate::protocol::output::Output;
+use crate::protocol::state::{Map, Members, Record};
+#[cfg(feature = "encryption")]
+use crate::protocol::wire::Seal;
+use crate::protocol::{maps, membership};
+use crate::stats::Stats;
+use crate::value::{RESERVED_PREFIX, Value};
+
+impl Core {
+    /// The identity of this node.
+    pub fn me(&self) -> Peer {
+        self.cx.me()
+    }
+
+    /// The generation of this node: the milliseconds since 1970 at its start, or higher if others
+    /// knew a later one.
+    pub fn generation(&self) -> u64 {
+        self.cx.generation()
+    }
+
+    /// Whether this node has left.
+    pub fn has_left(&self) -> bool {
+        self.broadcast.has_left()
+    }
+
+    /// The settings.
+    pub fn config(&self) -> &Config {
+        &self.cx.config
+    }
+
+    /// All members with their records and maps.
+    pub fn members(&self) -> &Members {
+        &self.cx.members
+    }
+
+    /// The counters, except those of the sockets and subscriptions.
+    pub fn stats(&self) -> Stats {
+        let (members, now) = (self.members(), self.cx.now);
+        Stats {
+            peers: members.len() - members.in_state(PeerState::Forgotten).len(),
+            alive: members.alive().len(),
+            own_keys: members.own().map().len(),
+            backlog: self.broadcast.backlog().max(self.transfers.backlog()),
+            overloaded: self.broadcast.retry_after(now).is_some() || self.transfers.is_behind(now),
+            isolated: self.isolation.is_isolated(),
+            ..self.cx.stats
+        }
+    }
+
+    /// Takes the addresses that the name of a seed was resolved to, and contacts the new ones.
+    pub fn seed_resolved(
+        &mut self,
+        now: Instant,
+        index: usize,
+        addrs: &[SocketAddr],
+        out: &mut Output,
+    ) {
+        self.step(now, out, |core| core.seeds.resolved(&mut core.cx, index, addrs));
+    }
+
+    /// Sets a key of this node, until `deadline` if there is one. Returns its version, which stays
+    /// the same if the key already has this value.
+    ///
+    /// # Errors
+    /// [`Error::ReservedKey`], [`Error::KeyTooLong`], [`Error::ValueTooLarge`], [`Error::MapFull`],
+    /// and [`Error::Stopped`] after [`Core::leave`].
+    pub fn set(
+        &mut self,
+        now: Instant,
+        key: &str,
+        value: Value,
+        deadline: Option<Instant>,
+        out: &mut Output,
+    ) -> Result<u64, Error> {
+        check_not_reserved(key)?;
+        self.set_any(now, key, value, deadline, out)
+    }
+
+    /// [`Core::set`] for all keys, reserved ones included.
+    pub(crate) fn set_any(
+        &mut self,
+        now: Instant,
+        key: &str,
+        value: Value,
+        deadline: Option<Instant>,
+        out: &mut Output,
+    ) -> Result<u64, Error> {
+        self.unless_left(now, out, |cx| maps::set(cx, key, value, deadline))?
+    }
+
+    /// [`Core::set`], unless most neighbours are behind with earlier changes.
+    ///
+    /// # Errors
+    /// Those of [`Core::set`], and [`Error::Overloaded`].
+    pub fn try_set(
+        &mut self,
+        now: Instant,
+        key: &str,
+        value: Value,
+        deadline: Option<Instant>,
+        out: &mut Output,
+    ) -> Result<u64, Error> {
+        check_not_reserved(key)?;
+        match self.broadcast.retry_after(now) {
+            Some(retry_after) => Err(Error::Overloaded { retry_after }),
+            None => self.set_any(now, key, value, deadline, out),
+        }
+    }
+
+    /// Deletes a key of this node. Returns the version of the deletion, and `None` if there was no
+    /// such key.
+    ///
+    /// # Errors
+    /// [`Error::ReservedKey`], and [`Error::Stopped`] after [`Core::leave`].
+    pub fn delete(
+        &mut self,
+        now: Instant,
+        key: &str,
+        out: &mut Output,
+    ) -> Result<Option<u64>, Error> {
+        check_not_reserved(key)?;
+        self.delete_any(now, key, out)
+    }
+
+    /// [`Core::delete`] for all keys, reserved ones included.
+    pub(crate) fn delete_any(
+        &mut self,
+        now: Instant,
+        key: &str,
+        out: &mut Output,
+    ) -> Result<Option<u64>, Error> {
+        self.unless_left(now, out, |cx| maps::delete(cx, key))
+    }
+
+    /// Contacts an address like a seed. Addresses that no member can have are ignored.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] after [`Core::leave`].
+    pub fn contact(
+        &mut self,
+        now: Instant,
+        addr: SocketAddr,
+        out: &mut Output,
+    ) -> Result<(), Error> {
+        self.unless_left(now, out, |cx| {
+            if Peer::from(addr).unreachable_because().is_none() {
+                cx.notify(Notice::Join(addr));
+            }
+        })
+    }
+
+    /// Removes a peer that is not alive, on all members.
+    ///
+    /// # Errors
+    /// [`Error::UnknownPeer`], and [`Error::StillAlive`], also for this node itself.
+    pub fn forget(&mut self, now: Instant, peer: Peer, out: &mut Output) -> Result<(), Error> {
+        if peer == self.me() || self.members().is_alive(peer) {
+            return Err(Error::StillAlive(peer));
+        }
+        let member =
+            self.members().get(peer).filter(|member| member.state() != PeerState::Forgotten);
+        let status = member.ok_or(Error::UnknownPeer(peer))?.status().with(PeerState::Forgotten);
+        self.step(now, out, |Core { cx, .. }| match cx.members.is_out_of_reach(peer) {
+            true => membership::report(cx, peer, PeerState::Forgotten, None),
+            false => membership::set_status(cx, peer, status),
+        });
+        Ok(())
+    }
+
+    /// Leaves the cluster. The node reports this to a few members at each [`Core::next_gossip`],
+    /// until [`Core::is_leave_confirmed`].
+    pub fn leave(&mut self, now: Instant, out: &mut Output) {
+        self.step(now, out, |core| core.broadcast.leave(&mut core.cx));
+    }
+
+    /// Whether enough confirmations have arrived that this node leaves. The members that sent them
+    /// inform the others. Several may come from the same member.
+    pub fn is_leave_confirmed(&self) -> bool {
+        let listeners = match self.members().is_empty() {
+            // A node that has answered may list this node already. It has to learn that this node
+            // leaves, or it would report a failure.
+            true => usize::from(self.anti_entropy.is_introduced()),
+            false => self.members().alive().len(),
+        };
+        self.broadcast.is_leave_confirmed(listeners)
+    }
+
+    /// The map of a member, which may be this node. `None` for an unknown one.
+    pub fn map(&self, peer: Peer) -> Option<&Map> {
+        self.members().map_to_serve(peer).map(|(_, map, _)| map)
+    }
+
+    /// The state of a member with details. The member may be this node.
+    pub fn peer(&self, now: Instant, peer: Peer) -> Option<PeerInfo> {
+        let Record { progress, status, software, .. } = self.members().record(peer)?;
+        let member = self.members().get(peer);
+        let state = member.map_or(status.state(), |member| member.state());
+        if state == PeerState::Forgotten {
+            return None;
+        }
+        let awake = self.clock.at(now);
+        Some(PeerInfo {
+            peer,
+            generation: progress.generation,
+            state,
+            suspected: state == PeerState::Alive
+                && member
+                    .is_some_and(|member| member.is_suspected() || self.isolation.is_isolated()),
+            since: now - member.map_or(self.seeds.started(), |member| member.since()),
+            last_heartbeat: self.last_heartbeat(now, peer),
+            phi: self.watchers.phi(awake, peer),
+            version: progress.max_version,
+            keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
+            bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),
+            bytes_received: member.map_or(0, |member| member.contact.bytes_received),
+            software: software.to_string(),
+            protocol_min: software.protocols[0],
+            protocol_max: software.protocols[1],
+        })
+    }
+
+    /// The time since the last heartbeat of a peer, if this node watches it.
+    pub fn last_heartbeat(&self, now: Instant, peer: Peer) -> Option<Duration> {
+        self.watchers.last_heartbeat(peer).map(|(_, at)| self.clock.at(now) - at)
+    }
+
+    /// All peers with their states, in the order of their addresses.
+    pub fn peers(&self) -> impl Iterator<Item = (Peer, PeerState)> + '_ {
+        let peers = self.members().iter().map(|(peer, member)| (peer, member.state()));
+        peers.filter(|(_, state)| *state != PeerState::Forgotten)
+    }
+
+    fn unless_left<R>(
+        &mut self,
+        now: Instant,
+        out: &mut Output,
+        call: impl FnOnce(&mut Context) -> R,
+    ) -> Result<R, Error> {
+        if self.has_left() {
+            return Err(Error::Stopped);
+        }
+        Ok(self.step(now, out, |core| call(&mut core.cx)))
+    }
+}
+
+#[cfg(feature = "encryption")]
+impl Core {
+    /// The keyring. `None` without encryption.
+    pub fn keyring(&self) -> Option<&Keyring> {
+        self.cx.config.keyring.as_ref()
+    }
+
+    /// Replaces the keyring. `None` turns encryption off.
+    pub fn set_keyring(&mut self, keyring: Option<Keyring>) {
+        let seal = keyring
+            .as_ref()
+            .map_or(Seal::NONE, |keyring| Seal::new(keyring, &self.cx.config.cluster));
+        self.admission.set_keyring(keyring.as_ref());
+        // Allocate the buffer now, so that forged datagrams cannot cause allocations.
+        self.opened.reserve(self.cx.config.max_datagram);
+        self.cx.seal = seal.into();
+        self.cx.config.keyring = keyring;
+    }
+
+    /// [`Core::set_keyring`] with a line in the log.
+    pub(crate) fn change_keyring(&mut self, keyring: Option<Keyring>, out: &mut Output) {
+        self.set_keyring(keyring);
+        let text = match self.keyring() {
+            None => "the keyring was removed: encryption is off".to_owned(),
+            Some(keyring) => {
+                let ids: Vec<String> = keyring.keys().map(|key| key.id().to_string()).collect();
+                let (ids, mode) = (ids.join(", "), keyring.encryption());
+                format!("the keyring has changed: {ids} (encryption: {mode})")
+            }
+        };
+        out.log(log::Level::Info, text);
+    }
+
+    /// The keys with their counters, the primary key first.
+    pub fn secret_keys(&self) -> impl Iterator<Item = SecretKeyInfo> + '_ {
+        self.admission.secret_keys()
+    }
+}
+
+fn check_not_reserved(key: &str) -> Result<(), Error> {
+    if key.starts_with(RESERVED_PREFIX) {
+        return Err(Error::ReservedKey { key: key.to_owned(), prefix: RESERVED_PREFIX });
+    }
+    Ok(())
+}

@@ -1,0 +1,383 @@
+//! One member of a cluster, as a state machine that routes messages, deadlines and notices to its
+//! components.
+//!
+//! Three methods do the work in the background. In a running node each is called by a thread of its
+//! own, and in the simulator on virtual time:
+//!
+//! 1. [`Core::handle_datagram`] when a datagram has arrived;
+//! 2. [`Core::gossip`] at [`Core::next_gossip`]: heartbeats, rumors, repeated requests;
+//! 3. [`Core::detect`] at [`Core::next_detect`]: failures, TTLs, the grace period.
+//!
+//! The calls of the program, such as [`Core::set`], are in `calls`. All of them fill an [`Output`]:
+//! its events are published in their order, and then its datagrams are sent.
+
+mod calls;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::admission::Admission;
+use crate::protocol::anti_entropy::{self, AntiEntropy};
+use crate::protocol::broadcast::{Broadcast, Item};
+use crate::protocol::clock::AwakeClock;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::detector::{Isolation, Suspicions, Watchers};
+use crate::protocol::maps;
+use crate::protocol::membership::{self, Refutation, Seeds};
+use crate::protocol::output::Output;
+use crate::protocol::path::Sender;
+use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
+use crate::protocol::transfer::{Server, Transfers};
+use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
+use crate::stats::Refusal;
+
+/// The most new members in one comparison that start rumors. If there are more, this node itself
+/// has just joined.
+const MAX_NEW: usize = 8;
+
+/// One member of a cluster, without its surroundings.
+#[derive(Debug)]
+pub struct Core {
+    cx: Context,
+    clock: AwakeClock,
+    admission: Admission,
+    seeds: Seeds,
+    refutation: Refutation,
+    watchers: Watchers,
+    suspicions: Suspicions,
+    isolation: Isolation,
+    broadcast: Broadcast,
+    anti_entropy: AntiEntropy,
+    transfers: Transfers,
+    server: Server,
+    /// Holds a decrypted datagram.
+    opened: Vec<u8>,
+}
+
+impl Core {
+    /// Creates a node with the identity `me`, which starts at `now`. `unix_ms` is the wall clock in
+    /// milliseconds since 1970. `seed` is that of the RNG.
+    ///
+    /// Seeds are contacted once [`Core::seed_resolved`] has their addresses.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if a setting is out of its range or `me` cannot be reached. Those of
+    /// [`Core::set`] for an initial key.
+    pub fn new(
+        config: Config,
+        me: Peer,
+        now: Instant,
+        unix_ms: u64,
+        seed: u64,
+    ) -> Result<Core, Error> {
+        config.validate()?;
+        if let Some(reason) = me.unreachable_because() {
+            let problem = format!(
+                "peers cannot reach this node at {me}: {reason}; set `advertise` to another address"
+            );
+            return Err(Error::Config { setting: "advertise", problem });
+        }
+        let mut rng = Rng::with_seed(seed);
+        let own = OwnMap::new(membership::first_generation(unix_ms, &mut rng));
+        let mut cx = Context::new(config, Members::new(me, own), now, rng);
+        let mut core = Core {
+            clock: AwakeClock::new(now),
+            admission: Admission::default(),
+            seeds: Seeds::new(&cx),
+            refutation: Refutation::default(),
+            watchers: Watchers::new(&mut cx),
+            suspicions: Suspicions::default(),
+            isolation: Isolation::default(),
+            broadcast: Broadcast::new(&mut cx),
+            anti_entropy: AntiEntropy::default(),
+            transfers: Transfers::default(),
+            server: Server::default(),
+            opened: Vec::new(),
+            cx,
+        };
+        #[cfg(feature = "encryption")]
+        core.set_keyring(core.cx.config.keyring.clone());
+        for (key, value) in core.cx.config.initial.clone() {
+            core.set(now, &key, value, None, &mut Output::new())?;
+        }
+        Ok(core)
+    }
+
+    /// The time at which [`Core::gossip`] has something to do.
+    pub fn next_gossip(&self) -> Instant {
+        let heartbeat = (!self.has_left()).then(|| self.watchers.next_heartbeat());
+        let deadlines = [
+            heartbeat,
+            self.seeds.next_deadline(),
+            self.broadcast.next_deadline(),
+            self.transfers.next_deadline(),
+        ];
+        if self.is_leave_confirmed() { Instant::MAX } else { earliest(deadlines) }
+    }
+
+    /// Does the work that is due: heartbeats, joining, rumors, repeated requests. Call it at
+    /// [`Core::next_gossip`]; an earlier or later call does no harm.
+    pub fn gossip(&mut self, now: Instant, out: &mut Output) {
+        self.step(now, out, |core| {
+            let cx = &mut core.cx;
+            core.seeds.handle_deadline(cx);
+            if now >= core.watchers.next_heartbeat() && !core.broadcast.has_left() {
+                core.watchers.beat(cx);
+                core.seeds.handle_interval(cx);
+                let substitute =
+                    core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
+                core.anti_entropy.handle_interval(cx, substitute);
+                core.transfers.handle_interval(cx);
+                core.server.handle_interval(now);
+            }
+        });
+    }
+
+    /// The time at which [`Core::detect`] has something to do.
+    pub fn next_detect(&self) -> Instant {
+        let awake = earliest([self.watchers.next_deadline(), self.next_failure()]);
+        let check = (!self.has_left()).then(|| self.clock.when(awake));
+        let forgotten = membership::next_forgotten(&self.cx).map(|(due, _)| due);
+        earliest([check, forgotten, maps::next_deadline(&self.cx)])
+    }
+
+    /// Suspicions stand still while this node is isolated, because no refutation can reach it.
+    fn next_failure(&self) -> Option<Instant> {
+        match self.isolation.is_isolated() {
+            true => self.isolation.next_deadline(),
+            false => self.suspicions.next_deadline(),
+        }
+    }
+
+    /// Whether [`Core::detect`] may report a peer now. If so, process all waiting datagrams before
+    /// you call it: a heartbeat or a refutation may be among them.
+    pub fn suspects(&mut self, now: Instant, out: &mut Output) -> bool {
+        self.step(now, out, |core| {
+            let is_due = core.next_failure().is_some_and(|due| due <= core.cx.awake);
+            !core.has_left() && (is_due || core.watchers.may_report(core.cx.awake))
+        })
+    }
+
+    /// Asks all silent peers again, because the system has dropped datagrams that arrived here.
+    pub fn probe_again(&mut self) {
+        if self.isolation.excuses_silence(&self.cx) {
+            self.watchers.probe_again();
+            self.suspicions.ask_again();
+        }
+    }
+
+    /// Does the work that is due: probes, failures, and the ends of TTLs and grace periods. Call it
+    /// at [`Core::next_detect`]; an earlier or later call does no harm.
+    pub fn detect(&mut self, now: Instant, out: &mut Output) {
+        self.step(now, out, |core| {
+            let cx = &mut core.cx;
+            maps::expire(cx);
+            membership::forget_old_peers(cx);
+            if core.broadcast.has_left() {
+                return;
+            }
+            core.watchers.handle_deadline(cx, &mut core.isolation);
+            if core.isolation.is_isolated() {
+                return core.isolation.handle_deadline(cx);
+            }
+            // A new report must replace the suspicion that an earlier one has left behind.
+            core.route_notices();
+            let may_miss = |peer| core.broadcast.may_miss(now, peer);
+            for peer in core.suspicions.handle_deadline(&mut core.cx, may_miss) {
+                core.watchers.failed(&mut core.cx, peer);
+            }
+        });
+    }
+
+    /// Processes a datagram that arrived from `from`.
+    pub fn handle_datagram(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        datagram: &[u8],
+        out: &mut Output,
+    ) {
+        self.step(now, out, |core| {
+            core.cx.stats.datagrams_received += 1;
+            core.cx.stats.bytes_received += datagram.len() as u64;
+            let mut buffer = std::mem::take(&mut core.opened);
+            let opened = Message::open(datagram, &core.cx.seal, &mut buffer);
+            if let Err(reason) = opened.and_then(|opened| core.admit(from, &opened, datagram.len()))
+            {
+                core.cx.refuse(reason, from);
+            }
+            core.opened = buffer;
+        });
+    }
+
+    fn admit(&mut self, from: SocketAddr, opened: &Opened<'_>, size: usize) -> Result<(), Refusal> {
+        let cx = &mut self.cx;
+        let Some(sender) = self.admission.admit(cx, from, opened, size)? else { return Ok(()) };
+        if sender.peer == cx.me() {
+            // Another node has the same address.
+            let claim = Progress { generation: sender.generation, ..Progress::default() };
+            self.refutation.check(cx, from, claim, Status::ALIVE);
+            return Err(Refusal::OwnMessage);
+        }
+        if self.isolation.hear(cx, sender.peer) {
+            self.watchers.probe_again();
+            self.suspicions.ask_again();
+        }
+        membership::free_memory(cx);
+        let result = self.route_message(&sender, &opened.message);
+        if sender.is_stranger
+            && let Some(contact) = self.cx.members.contact_mut(sender.peer)
+        {
+            // The message has added its sender as a peer.
+            contact.token = contact.token.or(opened.header.token);
+        }
+        result
+    }
+
+    fn route_message(&mut self, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
+        let (cx, peer, base) = (&mut self.cx, sender.peer, sender.generation);
+        match message {
+            Message::Heartbeat(heartbeat) => {
+                if membership::heartbeat(cx, sender, heartbeat.status) {
+                    self.watchers.handle_heartbeat(cx, peer, heartbeat.counter);
+                    let is_busy = self.broadcast.is_busy(cx.now);
+                    self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
+                }
+            }
+            Message::Probe(probe) => self.watchers.handle_probe(cx, sender, probe.peer),
+            Message::Report(report) => self.watchers.handle_report(cx, sender, report),
+            Message::Rumor(rumor) => self.route_rumor(sender, rumor),
+            Message::Records(message) => {
+                let records: Vec<Record> = message.records(base).flatten().collect();
+                self.route_records(sender, &records, false);
+                membership::correct(&mut self.cx, sender, &records);
+            }
+            Message::Compare(compare) => {
+                let mut records = Vec::new();
+                for (_, part) in compare.parts(base).flatten() {
+                    if let Part::Records(list) = part {
+                        records.extend(list.flatten());
+                    }
+                }
+                self.route_records(sender, &records, false);
+                anti_entropy::answer(&mut self.cx, sender, compare, &records);
+            }
+            Message::Digest(message) => Server::handle_digests(cx, sender, message),
+            Message::Delta(message) => {
+                self.transfers.handle_delta(cx, sender, message)?;
+                self.route_notices();
+                self.broadcast.skip(&self.cx, peer, message.deltas(base));
+            }
+            Message::Fetch(fetch) => self.server.handle_fetch(cx, sender, fetch, &self.transfers),
+            Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
+            Message::Retry(Retry { id }) => {
+                let repeated = self.transfers.handle_retry(cx, sender, *id);
+                repeated.or_else(|_| self.anti_entropy.handle_retry(cx, sender, *id))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn route_rumor(&mut self, sender: &Sender, rumor: &Rumor<'_>) {
+        let records: Vec<Record> = rumor.records(sender.generation).flatten().collect();
+        self.route_records(sender, &records, true);
+        let (source, cx) = (self.cx.source(sender), &mut self.cx);
+        membership::correct(cx, sender, &records);
+        for part in rumor.deltas(sender.generation).flatten() {
+            if part.owner == cx.me() {
+                self.refutation.check_delta(cx, sender.from, &part);
+            } else if !self.clock.is_resuming() {
+                // After a pause, TTLs may have run out in the socket. The entries are fetched then.
+                maps::apply(cx, &source, &part, Duration::ZERO, true);
+            }
+            self.transfers.fetch_entries(cx, part.owner, part.delta.owner_progress(), source, true);
+        }
+        self.route_notices();
+        self.broadcast.handle_rumor(&mut self.cx, sender, rumor);
+    }
+
+    fn route_records(&mut self, sender: &Sender, records: &[Record], is_rumor: bool) {
+        let cx = &mut self.cx;
+        let unknown = records.iter().filter(|record| cx.members.get(record.peer).is_none());
+        let are_recent = is_rumor || unknown.count() <= MAX_NEW;
+        for record in records {
+            if record.peer == cx.me() {
+                self.refutation.check(cx, sender.from, record.progress, record.status);
+                continue;
+            }
+            match membership::apply(cx, record) {
+                Ok(true) if are_recent => cx.notify(Notice::RecordChanged(record.peer)),
+                Ok(_) => {}
+                Err(reason) => cx.refuse(reason, sender.from),
+            }
+            self.anti_entropy.check_map(cx, sender, record, are_recent);
+        }
+    }
+
+    fn route_notices(&mut self) {
+        let cx = &mut self.cx;
+        while let Some(notice) = cx.next_notice() {
+            match notice {
+                Notice::RecordChanged(peer) => self.broadcast.add(cx, Item::Record(peer)),
+                Notice::MapChanged(owner, from) => self.broadcast.add(cx, Item::Map(owner, from)),
+                Notice::StateChanged(peer) => {
+                    self.watchers.state_changed(cx, peer);
+                    self.broadcast.state_changed(cx, peer);
+                }
+                Notice::Restarted(peer) => self.watchers.restarted(cx, peer),
+                Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
+                Notice::Returned(peer) => {
+                    self.watchers.refuted(cx, peer);
+                    self.anti_entropy.catch_up();
+                }
+                Notice::MissingEntries { owner, progress, source, is_recent } => {
+                    self.transfers.fetch_entries(cx, owner, progress, source, is_recent);
+                }
+                Notice::MissingValues(owner, source) => {
+                    self.transfers.fetch_values(cx, owner, source)
+                }
+                Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
+                Notice::Join(addr) => self.anti_entropy.join(cx, addr),
+            }
+        }
+    }
+
+    /// Runs one call into the core: notices a pause before it, and sends all that is due after it.
+    fn step<R>(&mut self, now: Instant, out: &mut Output, call: impl FnOnce(&mut Core) -> R) -> R {
+        self.enter(now, out);
+        let result = call(self);
+        self.finish(out);
+        result
+    }
+
+    fn enter(&mut self, now: Instant, out: &mut Output) {
+        let pause = self.clock.enter(now, self.next_gossip().min(self.next_detect()));
+        std::mem::swap(&mut self.cx.out, out);
+        (self.cx.now, self.cx.awake) = (now, self.clock.at(now));
+        self.cx.stats.pauses += u64::from(pause.is_some());
+        if let Some(pause) = pause.filter(|pause| *pause >= AwakeClock::LONG_PAUSE) {
+            self.cx.out.paused(pause);
+            self.transfers.resume();
+            self.anti_entropy.catch_up();
+        }
+    }
+
+    fn finish(&mut self, out: &mut Output) {
+        self.route_notices();
+        self.transfers.flush(&mut self.cx);
+        self.route_notices();
+        let is_behind = self.transfers.is_behind(self.cx.now);
+        self.broadcast.flush(&mut self.cx, is_behind);
+        std::mem::swap(&mut self.cx.out, out);
+    }
+}
+
+fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Instant {
+    deadlines.into_iter().flatten().min().unwrap_or(Instant::MAX)
+}

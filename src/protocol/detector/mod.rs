@@ -1,0 +1,17 @@
+//! Failure detection, in three stages.
+//!
+//! 1. The `watchers` of a member judge its heartbeats by `phi`, probe it, and report it.
+//! 2. The report begins a `suspicion` on all members. Programs see a failure only if the member
+//!    does not refute it in time.
+//! 3. A node in `isolation` cannot judge anybody. It keeps its view for a while.
+
+mod gauss;
+mod isolation;
+mod phi;
+mod suspicion;
+mod tuning;
+mod watchers;
+
+pub use phi::{Detector, Judge};
+pub use tuning::{Distribution, Tuning};
+pub(super) use {isolation::Isolation, suspicion::Suspicions, watchers::Watchers};

@@ -1,0 +1,174 @@
+//! The φ accrual failure detector: how sure a watcher is that a peer has stopped.
+//!
+//! After Hayashibara, Défago, Yared and Katayama, "The φ Accrual Failure Detector" (2004). A window
+//! of intervals between heartbeats gives a mean and a standard deviation, and these give φ = −log10
+//! P(a live peer is silent for so long).
+//!
+//! The caller measures time on a clock that stands still while its own node is paused. Otherwise it
+//! would take its own pause for the silence of others.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::f64::consts::LN_10;
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::protocol::detector::gauss;
+use crate::protocol::detector::tuning::{Distribution, Tuning};
+
+/// The rule by which a node judges its peers: a valid [`Tuning`] for one expected interval.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Judge {
+    distribution: Distribution,
+    /// The threshold, in standard deviations above the mean (normal) or in means (exponential).
+    reach: f64,
+    window: usize,
+    min_std_dev_ratio: f64,
+    max_sample: f64,
+    /// The fields below are times in microseconds.
+    expected: f64,
+    pause: f64,
+    max_std_dev: f64,
+}
+
+impl Judge {
+    /// Creates the rule for peers that send a heartbeat every `interval`.
+    pub fn new(tuning: &Tuning, interval: Duration) -> Self {
+        let expected = micros(interval).max(1) as f64;
+        Judge {
+            distribution: tuning.distribution,
+            reach: match tuning.distribution {
+                Distribution::Normal => gauss::z_of(tuning.threshold),
+                Distribution::Exponential => tuning.threshold * LN_10,
+            },
+            window: tuning.window.max(2),
+            min_std_dev_ratio: tuning.min_std_dev_ratio,
+            max_sample: tuning.max_sample,
+            expected,
+            pause: tuning.pause * expected,
+            max_std_dev: tuning.max_std_dev * expected,
+        }
+    }
+}
+
+/// The intervals between the heartbeats of one peer. All methods take the [`Judge`] of the node.
+#[derive(Clone, Debug, Default)]
+pub struct Detector {
+    /// Intervals in microseconds.
+    window: VecDeque<u32>,
+    sum: u64,
+    sum_of_squares: u128,
+    /// The last sign of life.
+    last: Option<Instant>,
+    last_heartbeat: Option<Instant>,
+}
+
+impl Detector {
+    /// Notes a heartbeat that was sent or received at `at`.
+    ///
+    /// The first one starts the window with two likely intervals. An interval beyond `max_sample`
+    /// was an outage, and is left out.
+    pub fn heartbeat(&mut self, at: Instant, judge: &Judge) {
+        if self.window.is_empty() {
+            for factor in [1.0 - LIKELY_DEVIATION, 1.0 + LIKELY_DEVIATION] {
+                self.record(judge.expected * factor, judge);
+            }
+        }
+        if let Some(last) = self.last_heartbeat {
+            let interval = micros(at - last) as f64;
+            if interval <= judge.max_sample * self.moments().0.max(judge.expected) {
+                self.record(interval, judge);
+            }
+        }
+        self.last_heartbeat = Some(at);
+        self.alive(at);
+    }
+
+    /// Notes a sign of life between two heartbeats, which says nothing about their rhythm.
+    pub fn alive(&mut self, at: Instant) {
+        self.last = self.last.max(Some(at));
+    }
+
+    /// Leaves the time until the next heartbeat out of the window, because it was an outage.
+    pub fn skip_interval(&mut self) {
+        self.last_heartbeat = None;
+    }
+
+    /// φ at `now`: 1 means that a live peer is silent for so long once in 10 intervals, 8 once in
+    /// 100 million. It is never negative, infinite or NaN; 0 before the first heartbeat.
+    pub fn phi(&self, now: Instant, judge: &Judge) -> f64 {
+        let Some(last) = self.last else { return 0.0 };
+        let silence = micros(now - last) as f64;
+        let (mean, std_dev) = self.limited_moments(judge);
+        match judge.distribution {
+            Distribution::Normal => gauss::phi_of((silence - mean - judge.pause) / std_dev),
+            Distribution::Exponential => (silence - judge.pause).max(0.0) / mean / LN_10,
+        }
+    }
+
+    /// The silence after which φ reaches the threshold.
+    pub fn timeout(&self, judge: &Judge) -> Duration {
+        let (mean, std_dev) = self.limited_moments(judge);
+        let timeout = match judge.distribution {
+            Distribution::Normal => mean + judge.pause + judge.reach * std_dev,
+            Distribution::Exponential => judge.pause + judge.reach * mean,
+        };
+        Duration::from_micros(timeout.ceil() as u64)
+    }
+
+    /// The time at which φ reaches the threshold if the peer stays silent. `None` before the first
+    /// heartbeat.
+    pub fn suspect_at(&self, judge: &Judge) -> Option<Instant> {
+        self.last.map(|last| last + self.timeout(judge))
+    }
+
+    /// The time of the last sign of life.
+    pub fn last(&self) -> Option<Instant> {
+        self.last
+    }
+
+    fn record(&mut self, interval: f64, judge: &Judge) {
+        if self.window.len() >= judge.window {
+            let oldest = self.window.pop_front().map_or(0, u64::from);
+            self.sum -= oldest;
+            self.sum_of_squares -= u128::from(oldest * oldest);
+        }
+        // A cast from a float saturates: 71 minutes are the longest interval.
+        let interval = interval as u32;
+        self.window.push_back(interval);
+        self.sum += u64::from(interval);
+        self.sum_of_squares += u128::from(u64::from(interval).pow(2));
+    }
+
+    /// Mean and standard deviation of the window, in microseconds. The sums are integers, so that
+    /// no error adds up.
+    fn moments(&self) -> (f64, f64) {
+        let count = self.window.len().max(1) as f64;
+        let spread = self.window.len() as u128 * self.sum_of_squares - u128::from(self.sum).pow(2);
+        (self.sum as f64 / count, libm::sqrt(spread as f64) / count)
+    }
+
+    /// The same within the limits of the rule. Neither is 0.
+    fn limited_moments(&self, judge: &Judge) -> (f64, f64) {
+        let (mean, std_dev) = match self.window.is_empty() {
+            true => (judge.expected, judge.expected * LIKELY_DEVIATION),
+            false => self.moments(),
+        };
+        (
+            mean.max(1.0),
+            std_dev.min(judge.max_std_dev).max(judge.min_std_dev_ratio * mean).max(MIN_STD_DEV),
+        )
+    }
+}
+
+/// The standard deviation of the first two intervals, as a fraction of their mean. Akka uses the
+/// same.
+const LIKELY_DEVIATION: f64 = 0.25;
+/// The smallest standard deviation in microseconds: φ divides by it.
+const MIN_STD_DEV: f64 = 1.0;
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,180 @@
+//! Changes of maps with their events and notices: writes, deltas, and the ends of TTLs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::config::Limits;
+use crate::error::Error;
+use crate::event::Event;
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::path::Path;
+use crate::protocol::state::{Applied, Change, Entry, OwnMap, Replica};
+use crate::protocol::wire::OwnerDelta;
+use crate::value::{Key, Value};
+
+/// Sets a key of this node, and returns its version.
+pub(super) fn set(
+    cx: &mut Context,
+    key: &str,
+    value: Value,
+    deadline: Option<Instant>,
+) -> Result<u64, Error> {
+    expire(cx);
+    let (limits, len) = (cx.config.limits, value.as_bytes().len());
+    if key.len() > limits.key_bytes {
+        return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
+    }
+    if len > limits.value_bytes {
+        return Err(Error::ValueTooLarge { len, limit: limits.value_bytes });
+    }
+    let (keys, bytes) = cx.members.own().map().live_size_with(key, len);
+    if keys > limits.keys || bytes > limits.map_bytes {
+        let (keys, bytes) = cx.members.own().map().live_size();
+        return Err(Error::MapFull { keys, bytes });
+    }
+    // Tombstones may take as much space as the keys. The oldest are dropped early if there are
+    // more. Members that have not received them then fetch the whole map.
+    let is_full = |own: &OwnMap| {
+        let (keys, bytes) = own.map().size_with(key, own.map().get(key), len);
+        keys > 2 * limits.keys || bytes > 2 * limits.map_bytes
+    };
+    while is_full(cx.members.own()) && cx.members.change_own(OwnMap::collect_half) {}
+    write(cx, |own, _| own.set(&key.into(), value, deadline));
+    let version = cx.members.own().map().get(key).map_or(0, |entry| entry.version);
+    // The deadline may have passed already.
+    expire(cx);
+    Ok(version)
+}
+
+/// Deletes a key of this node, and returns the version of the deletion.
+pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
+    expire(cx);
+    write(cx, |own, now| own.delete(now, key)).then(|| cx.members.own().progress().max_version)
+}
+
+/// Returns whether the map of this node has changed.
+fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
+    let from = cx.members.own().progress().max_version;
+    let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
+    cx.out.events.push(event_of(cx.me(), cx.generation(), change));
+    cx.notify(Notice::MapChanged(cx.me(), from));
+    true
+}
+
+/// Applies a delta that arrived from `source`, `age` ago. `is_recent` if other members may lack it.
+pub(super) fn apply(
+    cx: &mut Context,
+    source: &Path,
+    part: &OwnerDelta<'_>,
+    age: Duration,
+    is_recent: bool,
+) -> Applied {
+    let (owner, delta, now) = (part.owner, &part.delta, cx.now);
+    // A new generation begins with a record.
+    let member = cx.members.of_generation(owner, delta.generation);
+    let Some(held) = member.map(|member| member.progress()) else { return Applied::Nothing };
+    if delta.owner_version <= held.max_version && delta.gc_version <= held.gc_version {
+        // Most changes arrive twice.
+        return Applied::Nothing;
+    }
+    let (limits, mut refused) = (limits_for(cx, owner), Vec::new());
+    let entries = part.entries.clone().flatten().map(|entry| entry.to_entry(age));
+    let (mut applied, mut has_all_values) = (Applied::Nothing, true);
+    change_copy(cx, owner, |copy, changed| {
+        applied = copy.apply(now, delta, entries, &limits, changed, |reason| refused.push(reason));
+        has_all_values = copy.map().has_all_values();
+    });
+    refused.into_iter().for_each(|reason| cx.refuse(reason, source.to));
+    cx.stats.gaps += u64::from(applied == Applied::Gap);
+    if applied == Applied::Forward && is_recent {
+        cx.notify(Notice::MapChanged(owner, held.max_version));
+    }
+    if applied == Applied::Forward && !has_all_values {
+        cx.notify(Notice::MissingValues(owner, *source));
+    }
+    applied
+}
+
+/// Stores a large value that was fetched.
+pub(super) fn store_value(
+    cx: &mut Context,
+    from: SocketAddr,
+    owner: Peer,
+    key: &Key,
+    entry: Entry,
+) {
+    let (now, limits, mut refused) = (cx.now, limits_for(cx, owner), None);
+    change_copy(cx, owner, |copy, changed| {
+        copy.take_value(now, key, entry, &limits, changed, |reason| refused = Some(reason));
+    });
+    refused.into_iter().for_each(|reason| cx.refuse(reason, from));
+    cx.notify(Notice::ValueArrived(owner));
+}
+
+/// Changes the copy of a map. The second argument of `change` publishes an event.
+pub(super) fn change_copy(
+    cx: &mut Context,
+    owner: Peer,
+    change: impl FnOnce(&mut Replica, &mut dyn FnMut(Change)),
+) {
+    cx.members.change(owner, |member| {
+        let generation = member.generation();
+        let mut changed = |change| cx.out.events.push(event_of(owner, generation, change));
+        member.change_copy(|copy| change(copy, &mut changed));
+    });
+}
+
+/// The limits of a copy. `total_bytes` is the part of the memory for all maps that it may use.
+fn limits_for(cx: &Context, owner: Peer) -> Limits {
+    let bytes = cx.members.get(owner).map_or(0, |member| member.map().bytes());
+    let left = cx.config.limits.total_bytes.saturating_sub(cx.members.copied_bytes());
+    Limits { total_bytes: bytes.saturating_add(left), ..cx.config.limits }
+}
+
+/// Whether less than an eighth of the memory for all maps would be free with this many bytes more.
+pub(super) fn is_short_of_memory(cx: &Context, more: usize) -> bool {
+    let limit = cx.config.limits.total_bytes;
+    cx.members.copied_bytes().saturating_add(more) > limit - limit / 8
+}
+
+/// The time at which [`expire`] has something to do.
+pub(super) fn next_deadline(cx: &Context) -> Option<Instant> {
+    let copied = cx.members.next_deadline().map(|(deadline, _)| deadline);
+    let own = cx.members.own().map().next_deadline();
+    [own, copied, next_collection(cx)].into_iter().flatten().min()
+}
+
+/// Ends the TTLs that are due in all maps, and drops old tombstones.
+pub(super) fn expire(cx: &mut Context) {
+    let now = cx.now;
+    while cx.members.own().map().next_deadline().is_some_and(|deadline| deadline <= now) {
+        write(cx, OwnMap::expire_next);
+    }
+    while let Some((_, owner)) = cx.members.next_deadline().filter(|(due, _)| *due <= now) {
+        change_copy(cx, owner, |copy, changed| copy.expire_next(now).into_iter().for_each(changed));
+    }
+    if next_collection(cx).is_some_and(|due| due <= now) {
+        cx.members.change_own(|own| own.collect(now - cx.config.grace));
+    }
+}
+
+/// Collections are rare, because each makes copies that are further behind fetch the whole map. So
+/// all tombstones older than the grace period are dropped together, once in a grace period.
+fn next_collection(cx: &Context) -> Option<Instant> {
+    cx.members.own().oldest_tombstone().map(|made| made + cx.config.grace * 2)
+}
+
+/// The event that reports a change in the map of a member.
+pub(super) fn event_of(peer: Peer, generation: u64, change: Change) -> Event {
+    match change {
+        Change::Update { key, value, version, deadline } => {
+            Event::Update { peer, generation, key, value, version, deadline }
+        }
+        Change::Delete { key, version } => Event::Delete { peer, generation, key, version },
+        Change::Expire { key, value, version, deadline } => {
+            Event::Expire { peer, generation, key, value, version, deadline }
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Membership: the effects of member records on the states of peers.
+
+mod refutation;
+mod seeds;
+
+use crate::event::Event;
+use crate::instant::Instant;
+use crate::peer::{Peer, PeerState};
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::maps::{event_of, is_short_of_memory};
+use crate::protocol::path::Sender;
+use crate::protocol::state::{Record, Status};
+use crate::stats::Refusal;
+
+use refutation::MAX_GENERATION_JUMP;
+pub(super) use refutation::{Refutation, first_generation};
+pub(super) use seeds::Seeds;
+
+/// Applies the record of a peer. Returns whether it introduced the peer, or a restart of it.
+pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> {
+    let (peer, status, generation) = (record.peer, record.status, record.progress.generation);
+    let (member, is_alive) = (cx.members.get(peer), status.state() == PeerState::Alive);
+    let known = member.map_or(0, |member| member.generation());
+    if generation > known.max(cx.generation()).saturating_add(MAX_GENERATION_JUMP) {
+        return Err(Refusal::FutureGeneration);
+    }
+    let Some(member) = member else {
+        // Only members that are alive are added.
+        return if is_alive { add(cx, record).map(|()| true) } else { Ok(false) };
+    };
+    let is_back =
+        is_alive && member.state() == PeerState::Forgotten && member.is_changed_by(status);
+    let is_new = generation > known || generation == known && is_back;
+    if is_new {
+        restart(cx, record);
+    } else if generation == known {
+        set_status(cx, peer, status);
+    }
+    Ok(is_new)
+}
+
+/// Applies the status in a heartbeat. Returns whether the heartbeat counts as a sign of life.
+pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bool {
+    match cx.members.get(sender.peer).filter(|_| !sender.is_stranger) {
+        Some(member) if status < member.status() => {
+            // The sender does not know that it was reported as failed.
+            cx.send_records(&sender.path, [member.record(sender.peer)]);
+        }
+        Some(member) if member.state() != PeerState::Forgotten => {
+            set_status(cx, sender.peer, status);
+            return true;
+        }
+        _ => cx.notify(Notice::Join(sender.from)),
+    }
+    false
+}
+
+/// Answers outdated records: the sender missed a change of status or the last entries of a member
+/// that has ended, or has a wrong copy of this node's map.
+pub(super) fn correct(cx: &mut Context, sender: &Sender, records: &[Record]) {
+    let later = records.iter().filter_map(|theirs| {
+        let mine = cx.members.record(theirs.peer)?;
+        let has_more =
+            matches!(cx.members.state(mine.peer), Some(PeerState::Failed | PeerState::Left))
+                && mine.status == theirs.status
+                && mine.progress.max_version > theirs.progress.max_version
+                && theirs.progress.is_behind(&mine.progress);
+        (mine.is_later_than(theirs) || has_more || cx.members.is_wrong_copy(theirs)).then_some(mine)
+    });
+    cx.send_records(&sender.path, later.collect::<Vec<_>>());
+}
+
+fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
+    if !cx.can_reach(record.peer) {
+        return Err(Refusal::BadAddress);
+    }
+    if cx.members.len() >= cx.config.limits.peers {
+        let replaced = cx.members.replaceable().ok_or(Refusal::TooManyPeers)?;
+        report(cx, replaced, PeerState::Forgotten, None);
+        cx.members.remove(replaced);
+    }
+    cx.members.insert(cx.now, record);
+    let (peer, generation) = (record.peer, record.progress.generation);
+    cx.out.events.push(Event::NewPeer { peer, generation });
+    publish(cx, peer, None);
+    if cx.members.alive().len() == 1 {
+        // No other member has received what this node wrote while it was joining.
+        cx.notify(Notice::RecordChanged(cx.me()));
+    }
+    Ok(())
+}
+
+/// Starts a later generation of a peer, or restores a peer that was forgotten by mistake.
+fn restart(cx: &mut Context, record: &Record) {
+    let (peer, generation) = (record.peer, record.progress.generation);
+    cx.out.events.push(Event::NewPeer { peer, generation });
+    let state = state_after(cx, peer, record.status);
+    cx.members.change(peer, |member| {
+        // If the new map is empty, the old entries disappear at once.
+        let changed = |change| cx.out.events.push(event_of(peer, generation, change));
+        member.begin_run(cx.now, record, changed);
+        member.change_state(cx.now, record.status, state);
+    });
+    publish(cx, peer, None);
+    cx.notify(Notice::Restarted(peer));
+}
+
+/// Changes the status of a peer if the new one is higher, or confirms that it is alive.
+pub(super) fn set_status(cx: &mut Context, peer: Peer, status: Status) {
+    let member = cx.members.get(peer).filter(|member| member.is_changed_by(status));
+    let Some((old, before)) = member.map(|member| (member.status(), member.state())) else {
+        return;
+    };
+    let state = match before {
+        // Its status still rises, so that no record with a lower one brings it back.
+        PeerState::Forgotten => before,
+        _ => state_after(cx, peer, status),
+    };
+    cx.members.change(peer, |member| member.change_state(cx.now, status, state));
+    if state != before {
+        publish(cx, peer, None);
+    }
+    if status != old {
+        cx.notify(Notice::RecordChanged(peer));
+    }
+    if status.state() == PeerState::Alive {
+        cx.notify(Notice::Returned(peer));
+    }
+}
+
+/// The state to report for a new status. *Failed* and *forgotten* are claims of other members, so
+/// they only begin the suspicion of a live peer.
+fn state_after(cx: &mut Context, peer: Peer, status: Status) -> PeerState {
+    match status.state() {
+        PeerState::Failed | PeerState::Forgotten if cx.members.is_alive(peer) => {
+            cx.notify(Notice::Suspected(peer));
+            PeerState::Alive
+        }
+        state => state,
+    }
+}
+
+/// Reports a state to the program. The status that other members receive stays as it is.
+pub(super) fn report(cx: &mut Context, peer: Peer, state: PeerState, phi: Option<f64>) {
+    if cx.members.state(peer) != Some(state) {
+        cx.members.change(peer, |member| member.change_state(cx.now, member.status(), state));
+        publish(cx, peer, phi);
+    }
+}
+
+fn publish(cx: &mut Context, peer: Peer, phi: Option<f64>) {
+    let Some(member) = cx.members.get(peer) else { return };
+    let generation = member.generation();
+    cx.out.events.push(match member.state() {
+        PeerState::Alive => Event::PeerAlive { peer, generation },
+        PeerState::Failed => Event::PeerFailed { peer, generation, phi },
+        PeerState::Left => Event::PeerLeft { peer, generation },
+        PeerState::Forgotten => Event::PeerForgotten { peer, generation },
+    });
+    cx.notify(Notice::StateChanged(peer));
+}
+
+/// The next peer whose grace period ends, and when.
+pub(super) fn next_forgotten(cx: &Context) -> Option<(Instant, Peer)> {
+    let oldest =
+        [PeerState::Failed, PeerState::Left].map(|state| cx.members.in_state(state).first());
+    let due = |peer: &Peer| Some((cx.members.get(*peer)?.since() + cx.config.grace, *peer));
+    oldest.into_iter().flatten().filter_map(due).min()
+}
+
+/// Forgets the peers whose grace period has ended.
+pub(super) fn forget_old_peers(cx: &mut Context) {
+    while let Some((_, peer)) = next_forgotten(cx).filter(|(due, _)| *due <= cx.now) {
+        report(cx, peer, PeerState::Forgotten, None);
+    }
+}
+
+/// Forgets peers that left or failed while memory is short, so that there is some for the maps of
+/// live peers.
+pub(super) fn free_memory(cx: &mut Context) {
+    while is_short_of_memory(cx, 0) {
+        let Some(peer) = cx.members.ended().find(|peer| !cx.members.is_out_of_reach(*peer)) else {
+            return;
+        };
+        report(cx, peer, PeerState::Forgotten, None);
+    }
+}

@@ -1,0 +1,147 @@
+//! The results of a call into the core.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::event::Event;
+use crate::protocol::wire::{HEAD_BYTES, NO_KEY, SEALED_ENVELOPE_BYTES, Seal};
+
+/// Datagrams to send, events to publish, names to resolve and lines for the log. Reuse an output,
+/// because it keeps its buffers.
+#[derive(Debug, Default)]
+pub struct Output {
+    bytes: Vec<u8>,
+    sealed: Vec<u8>,
+    datagrams: Vec<Outgoing>,
+    /// The events, in their order.
+    pub events: Vec<Event>,
+    /// Indexes of seeds whose names should be resolved, for
+    /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
+    pub resolve: Vec<usize>,
+    /// Lines for the log. Write them when no lock is held, because a logger may run any code.
+    pub log: Vec<LogLine>,
+}
+
+/// A datagram in one of the buffers.
+#[derive(Debug)]
+struct Outgoing {
+    to: SocketAddr,
+    range: Range<usize>,
+    form: Form,
+}
+
+#[derive(Debug)]
+enum Form {
+    /// Ready to send, in `bytes`.
+    Plain,
+    /// Plain text in `bytes`, to be encrypted with this before it is sent.
+    Unsealed(Arc<Seal>),
+    /// Encrypted and ready to send, in `sealed`.
+    Sealed,
+}
+
+/// A line for the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLine {
+    /// The level.
+    pub level: Level,
+    /// The text.
+    pub text: String,
+}
+
+impl Output {
+    /// Creates an empty output.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The datagrams to send, with their destinations. Those that need encryption are left out
+    /// until they are [sealed](Output::seal).
+    pub fn datagrams(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
+        self.datagrams.iter().filter_map(|datagram| {
+            let bytes = match datagram.form {
+                Form::Plain => &self.bytes,
+                Form::Sealed => &self.sealed,
+                Form::Unsealed(_) => return None,
+            };
+            Some((datagram.to, &bytes[datagram.range.clone()]))
+        })
+    }
+
+    /// Encrypts the datagrams that need it. `fill` provides a nonce for each: 24 bytes that never
+    /// repeat, such as random bytes of the system. Call this when no lock is held.
+    ///
+    /// # Errors
+    /// Those of `fill`. The remaining datagrams then stay out of [`Output::datagrams`].
+    pub fn seal<E>(
+        &mut self,
+        mut fill: impl FnMut(&mut [u8; 24]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for datagram in &mut self.datagrams {
+            if let Form::Unsealed(seal) = &datagram.form {
+                let mut nonce = [0; 24];
+                fill(&mut nonce)?;
+                let start = self.sealed.len();
+                seal.seal(&self.bytes[datagram.range.clone()], &nonce, &mut self.sealed);
+                (datagram.range, datagram.form) = (start..self.sealed.len(), Form::Sealed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes everything, but keeps the buffers.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.sealed.clear();
+        self.datagrams.clear();
+        self.events.clear();
+        self.resolve.clear();
+        self.log.clear();
+    }
+
+    /// Whether there is nothing to do.
+    pub fn is_empty(&self) -> bool {
+        self.datagrams.is_empty()
+            && self.events.is_empty()
+            && self.resolve.is_empty()
+            && self.log.is_empty()
+    }
+
+    /// Adds the datagram that `write` appends. It is encrypted later if `seal` has a key. Returns
+    /// its final size.
+    pub(super) fn datagram(
+        &mut self,
+        to: SocketAddr,
+        seal: &Arc<Seal>,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> usize {
+        let start = self.bytes.len();
+        write(&mut self.bytes);
+        let range = start..self.bytes.len();
+        let (form, more) = match seal.key_id() {
+            NO_KEY => (Form::Plain, 0),
+            // `write` has written the head already.
+            _ => (Form::Unsealed(seal.clone()), SEALED_ENVELOPE_BYTES - HEAD_BYTES),
+        };
+        let size = range.len() + more;
+        self.datagrams.push(Outgoing { to, range, form });
+        size
+    }
+
+    /// Reports that this node was paused.
+    pub(super) fn paused(&mut self, duration: Duration) {
+        self.events.push(Event::Paused { duration });
+        let text = format!(
+            "this node was paused for {duration:.1?}; others may have reported it as failed"
+        );
+        self.log(Level::Warn, text);
+    }
+
+    pub(super) fn log(&mut self, level: Level, text: String) {
+        self.log.push(LogLine { level, text });
+    }
+}

@@ -1,0 +1,104 @@
+//! Address validation: an address receives only small datagrams until a node there has returned a
+//! token (RFC 9000, section 8.1). A forged sender address therefore cannot direct much traffic at a
+//! victim.
+//!
+//! Each side gives the other a token, which only a receiver at that address can return. Tokens are
+//! computed and not stored: a keyed hash of the address and the hour.
+
+mod round_trip;
+
+use std::hash::Hasher;
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use fastrand::Rng;
+use siphasher::sip::SipHasher13;
+
+use crate::instant::Instant;
+use crate::peer::Peer;
+
+pub(super) use round_trip::RoundTrip;
+
+/// A token is valid in the hour in which it was given, and in the next one.
+const EPOCH_MICROS: u64 = 3_600_000_000;
+/// A peer receives its next token this long before the last one ends.
+const OVERLAP: Duration = Duration::from_secs(1800);
+
+/// Computes the tokens of a node.
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    secret: (u64, u64),
+}
+
+impl Tokens {
+    pub(crate) fn new(rng: &mut Rng) -> Self {
+        Tokens { secret: (rng.u64(..), rng.u64(..)) }
+    }
+
+    /// The token for a receiver at this address.
+    pub(crate) fn give(&self, now: Instant, addr: SocketAddr) -> NonZeroU32 {
+        self.of(epoch(now), addr)
+    }
+
+    /// Checks a token that came back from `addr`. Returns the time until which the address counts
+    /// as validated, and needs no new token. `None` if the token is wrong or too old.
+    pub(crate) fn validate(
+        &self,
+        now: Instant,
+        addr: SocketAddr,
+        token: NonZeroU32,
+    ) -> Option<Instant> {
+        let epoch = epoch(now);
+        let given = [epoch, epoch.saturating_sub(1)]
+            .into_iter()
+            .find(|epoch| token == self.of(*epoch, addr))?;
+        Some(Instant::from_micros((given + 2).saturating_mul(EPOCH_MICROS)) - OVERLAP)
+    }
+
+    fn of(&self, epoch: u64, addr: SocketAddr) -> NonZeroU32 {
+        let mut hasher = SipHasher13::new_with_keys(self.secret.0, self.secret.1);
+        hasher.write(&Peer::from(addr).to_wire());
+        hasher.write_u64(epoch);
+        NonZeroU32::new(hasher.finish() as u32).unwrap_or(NonZeroU32::MIN)
+    }
+}
+
+fn epoch(now: Instant) -> u64 {
+    now.as_micros() / EPOCH_MICROS
+}
+
+/// An address, with the header fields of datagrams to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Path {
+    pub(crate) to: SocketAddr,
+    /// The [hash](crate::protocol::wire::run_hash) of the run there. 0 if it is unknown.
+    pub(crate) receiver: u32,
+    /// The token that validates this node there.
+    pub(crate) echo: Option<NonZeroU32>,
+    /// A new token for the receiver.
+    pub(crate) token: Option<NonZeroU32>,
+    /// Whether the address is validated, so that large datagrams may be sent there.
+    pub(crate) is_validated: bool,
+}
+
+impl Path {
+    /// The same without tokens, for datagrams that need no answer.
+    pub(crate) fn bare(self) -> Path {
+        Path { echo: None, token: None, ..self }
+    }
+}
+
+/// The sender of a datagram that was made for this run of the node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sender {
+    pub(crate) peer: Peer,
+    pub(crate) generation: u64,
+    pub(crate) from: SocketAddr,
+    /// The path for answers.
+    pub(crate) path: Path,
+    /// The size of the datagram in bytes.
+    pub(crate) size: usize,
+    /// Whether this node did not list the sender, or listed another generation of it.
+    pub(crate) is_stranger: bool,
+}

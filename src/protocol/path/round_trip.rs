@@ -1,0 +1,53 @@
+//! The estimate of a round trip.
+
+use std::time::Duration;
+
+/// An answer counts as lost when it is late by this time or more, however steady round trips are.
+const MIN_LATENESS: Duration = Duration::from_millis(20);
+/// The longest sample. The answer may have waited in the socket while this machine was paused.
+const MAX_SAMPLE: Duration = Duration::from_secs(1);
+
+/// The time from a message to its answer, smoothed, and its mean deviation (RFC 6298, section 2).
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundTrip {
+    mean: Duration,
+    deviation: Duration,
+}
+
+impl RoundTrip {
+    /// Before the first sample.
+    pub(crate) const UNKNOWN: RoundTrip =
+        RoundTrip { mean: Duration::ZERO, deviation: Duration::from_millis(50) };
+
+    pub(crate) fn sample(&mut self, sample: Duration) {
+        let sample = sample.min(MAX_SAMPLE);
+        if self.mean.is_zero() {
+            *self = RoundTrip { mean: sample, deviation: sample / 2 };
+            return;
+        }
+        self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
+        self.mean = (self.mean * 7 + sample) / 8;
+    }
+
+    pub(crate) fn mean(&self) -> Duration {
+        self.mean
+    }
+
+    /// The time after which an answer counts as lost.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.mean + (self.deviation * 4).clamp(MIN_LATENESS, MAX_SAMPLE / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_does_not_count_as_a_round_trip() {
+        let mut round_trip = RoundTrip::UNKNOWN;
+        round_trip.sample(Duration::from_secs(3_600));
+        (0..40).for_each(|_| round_trip.sample(Duration::from_millis(100)));
+        assert!((120..150).contains(&round_trip.timeout().as_millis()), "{round_trip:?}");
+    }
+}

@@ -1,0 +1,159 @@
+//! The transfer of the entries that are missing in some maps: the digests and deltas of Scuttlebutt
+//! (van Renesse et al. 2008, section 3).
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::context::Context;
+use crate::protocol::maps;
+use crate::protocol::path::Path;
+use crate::protocol::state::{Applied, Delta, Progress};
+use crate::protocol::wire::{
+    AnswerLimit, DIGEST_BYTES, Digest, DigestMessage, Entries, Message, OwnerDelta, put_digest,
+};
+
+/// A delta in the reorder buffer: it arrived before those that it builds on.
+#[derive(Debug)]
+struct Buffered {
+    owner: Peer,
+    delta: Delta,
+    entries: Vec<u8>,
+    /// The TTLs of the entries count from here.
+    arrived: Instant,
+}
+
+/// Fetches entries. Deltas arrive in any order, and the next request names only the gaps.
+#[derive(Debug)]
+pub(super) struct EntriesTransfer {
+    /// The owners whose maps are incomplete, each with a version that it has reached.
+    owners: Vec<(Peer, u64)>,
+    /// Whether other members may lack the entries too.
+    is_recent: bool,
+    buffer: Vec<Buffered>,
+}
+
+impl EntriesTransfer {
+    pub(super) fn new(owners: Vec<(Peer, u64)>, is_recent: bool) -> Self {
+        EntriesTransfer { owners, is_recent, buffer: Vec::new() }
+    }
+
+    pub(super) fn owners(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.owners.iter().map(|(owner, _)| *owner)
+    }
+
+    /// The number of datagrams that the rest may take: one for each version.
+    pub(super) fn needed(&self, cx: &Context) -> usize {
+        let versions = self.owners.iter().map(|(owner, version)| {
+            version.saturating_sub(progress(cx, *owner).max_version).max(1)
+        });
+        usize::try_from(versions.fold(0, u64::saturating_add)).unwrap_or(usize::MAX)
+    }
+
+    pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
+        let mut digests = Vec::new();
+        for (n, owner) in self.owners().enumerate() {
+            let reserved = (self.owners.len() - n + 1) * DIGEST_BYTES;
+            for digest in self.digests(owner, progress(cx, owner)) {
+                // If there are too many gaps, the last digest asks for everything after it.
+                let is_last = digests.len() + reserved > cx.room();
+                let until = if is_last { 0 } else { digest.until };
+                put_digest(&mut digests, &Digest { until, ..digest }, cx.generation());
+                if is_last {
+                    break;
+                }
+            }
+        }
+        cx.send(path, &Message::Digest(DigestMessage { id, limit, digests: &digests }));
+    }
+
+    /// The requests for all entries after `progress`, except those in the buffer.
+    fn digests(&self, owner: Peer, mut progress: Progress) -> Vec<Digest> {
+        let buffered = self.buffer.iter().filter(|buffered| buffered.owner == owner);
+        let mut heads: Vec<Delta> = buffered.map(|buffered| buffered.delta).collect();
+        heads.retain(|delta| {
+            delta.generation == progress.generation && delta.from > progress.start_for(delta)
+        });
+        heads.sort_unstable_by_key(|delta| delta.from);
+        let (mut digests, mut has_last) = (Vec::new(), false);
+        for delta in heads {
+            if delta.from > progress.start_for(&delta) {
+                digests.push(Digest { owner, progress, until: delta.from });
+            }
+            (progress, has_last) = (delta.progress(), delta.to >= delta.owner_version);
+        }
+        digests.extend((!has_last).then_some(Digest { owner, progress, until: 0 }));
+        digests
+    }
+
+    /// Applies or buffers a delta. Returns whether it had anything that was missing.
+    pub(super) fn put(&mut self, cx: &mut Context, source: &Path, part: &OwnerDelta<'_>) -> bool {
+        let (owner, delta) = (part.owner, part.delta);
+        let applied = maps::apply(cx, source, part, Duration::ZERO, self.is_recent);
+        for (_, version) in self.owners.iter_mut().filter(|(other, _)| *other == owner) {
+            *version = delta.owner_version;
+        }
+        if applied == Applied::Gap {
+            return self.keep(cx, part);
+        }
+        while let Some(Buffered { delta, entries, arrived, .. }) = self.next_buffered(cx, owner) {
+            let part = OwnerDelta { owner, delta, entries: Entries::new(&entries, delta.from) };
+            maps::apply(cx, source, &part, cx.now - arrived, self.is_recent);
+        }
+        if progress(cx, owner).max_version >= delta.owner_version {
+            self.owners.retain(|(other, _)| *other != owner);
+        }
+        applied == Applied::Forward
+    }
+
+    fn keep(&mut self, cx: &Context, part: &OwnerDelta<'_>) -> bool {
+        let (owner, delta, entries) = (part.owner, part.delta, part.entries.as_bytes());
+        let is_new =
+            self.buffer.iter().all(|old| (old.owner, old.delta.from) != (owner, delta.from));
+        let fits = self.buffer.len() < cx.config.limits.transfer_datagrams
+            && entries.len() <= cx.config.max_datagram;
+        if is_new && fits {
+            self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived: cx.now });
+        }
+        is_new && fits
+    }
+
+    fn next_buffered(&mut self, cx: &Context, owner: Peer) -> Option<Buffered> {
+        let held = progress(cx, owner);
+        let is_next =
+            |next: &Buffered| next.owner == owner && next.delta.from <= held.start_for(&next.delta);
+        self.buffer.iter().position(is_next).map(|index| self.buffer.swap_remove(index))
+    }
+}
+
+fn progress(cx: &Context, owner: Peer) -> Progress {
+    cx.members.get(owner).map_or(Progress::default(), |member| member.progress())
+}
+
+#[cfg(test)]
+#[cfg(not(shuttle))]
+mod tests {
+    use super::*;
+    use crate::protocol::wire::SAFE_DATAGRAM;
+
+    #[test]
+    fn request_for_many_gaps_fits_into_a_small_datagram() {
+        let cx = &mut Context::with_peers(1);
+        let owner = cx.members.alive()[0];
+        let (path, mut transfer) =
+            (cx.path_to(owner), EntriesTransfer::new(vec![(owner, 9)], true));
+        for from in (10..9_000).step_by(10) {
+            let delta =
+                Delta { generation: 1, from, to: from + 1, gc_version: 0, owner_version: 9_000 };
+            transfer.put(cx, &path, &OwnerDelta { owner, delta, entries: Entries::new(&[], from) });
+        }
+        assert_eq!(transfer.buffer.len(), cx.config.limits.transfer_datagrams);
+        transfer.request(cx, &path, 1, AnswerLimit::default());
+        let (_, datagram) = cx.out.datagrams().next().unwrap();
+        assert!((900..=SAFE_DATAGRAM).contains(&datagram.len()), "{} bytes", datagram.len());
+        let Ok((_, Message::Digest(request))) = Message::decode(datagram) else { panic!() };
+        let digests: Vec<Digest> = request.digests(1).flatten().collect();
+        let (last, others) = digests.split_last().unwrap();
+        assert!(last.until == 0 && others.iter().all(|digest| digest.until > 0), "{digests:?}");
+    }
+}

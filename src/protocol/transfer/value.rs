@@ -1,0 +1,108 @@
+//! The transfer of one large value. Its pieces arrive in any order.
+
+use std::iter;
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use crate::instant::Instant;
+use crate::peer::Peer;
+use crate::protocol::context::Context;
+use crate::protocol::maps;
+use crate::protocol::path::Path;
+use crate::protocol::state::{Awaited, Content, Entry, ValueId};
+use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece, put_range};
+use crate::value::{Key, Value};
+
+/// The most gaps in a value.
+const MAX_GAPS: usize = 256;
+/// The size of a range of bytes in a request, at most.
+const RANGE_BYTES: usize = 10;
+
+/// A key in the map of one generation of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Name {
+    pub(super) owner: Peer,
+    pub(super) generation: u64,
+    pub(super) key: Key,
+}
+
+/// Fetches a value of a key. The server chooses which one, and the transfer then stays with it,
+/// even if the owner overwrites it.
+#[derive(Debug)]
+pub(super) struct ValueTransfer {
+    pub(super) name: Name,
+    value: ValueId,
+    /// The version of the value. Before the first piece, the version that it has to exceed.
+    version: u64,
+    deadline: Option<Instant>,
+    /// Empty before the first piece.
+    bytes: Vec<u8>,
+    missing: Vec<Range<usize>>,
+}
+
+impl ValueTransfer {
+    pub(super) fn new(name: Name, value: ValueId, version: u64) -> Self {
+        let missing = iter::once(0..value.size).collect();
+        ValueTransfer { name, value, version, deadline: None, bytes: Vec::new(), missing }
+    }
+
+    /// The number of datagrams that the rest takes.
+    pub(super) fn needed(&self, cx: &Context) -> usize {
+        self.missing.iter().map(|range| range.len().div_ceil(cx.room())).sum()
+    }
+
+    pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
+        let Name { owner, generation, ref key } = self.name;
+        let mut ranges = Vec::new();
+        let most = cx.room().saturating_sub(key.len()) / RANGE_BYTES;
+        self.missing.iter().take(most).for_each(|range| put_range(&mut ranges, range));
+        let (value, after, ranges) = (self.value, self.version, &ranges[..]);
+        let fetch = Fetch { id, limit, owner, generation, key, value, after, ranges };
+        cx.send(path, &Message::Fetch(fetch));
+    }
+
+    /// Adds a piece. Returns whether any of its bytes was missing.
+    pub(super) fn put(&mut self, cx: &Context, piece: &Piece<'_>) -> bool {
+        let (start, end) = (piece.offset, piece.offset.saturating_add(piece.bytes.len()));
+        let is_usable = piece.value == self.value || piece.version > self.version;
+        if !is_usable || end > piece.value.size || piece.value.size > cx.config.limits.value_bytes {
+            return false;
+        }
+        if piece.value != self.value || self.bytes.is_empty() {
+            *self = ValueTransfer::new(self.name.clone(), piece.value, piece.version);
+            self.deadline = piece.ttl.map(|ttl| cx.now + ttl);
+            self.bytes = vec![0; piece.value.size];
+        }
+        let around =
+            |gap: &Range<usize>| [gap.start..gap.end.min(start), gap.start.max(end)..gap.end];
+        let gaps: Vec<_> =
+            self.missing.iter().flat_map(around).filter(|gap| !gap.is_empty()).collect();
+        if gaps == self.missing || gaps.len() > MAX_GAPS {
+            return false;
+        }
+        self.bytes[start..end].copy_from_slice(piece.bytes);
+        self.missing = gaps;
+        true
+    }
+
+    /// The version of the value, once all of it has arrived.
+    pub(super) fn complete_version(&self) -> Option<u64> {
+        self.missing.is_empty().then_some(self.version)
+    }
+
+    /// Stores the value if possible, and returns whether the transfer has ended. A value that is
+    /// newer than its entry here waits, so that readers do not see it before earlier changes.
+    pub(super) fn finish(&mut self, cx: &mut Context, from: SocketAddr) -> bool {
+        let member = cx.members.of_generation(self.name.owner, self.name.generation);
+        let awaited = member.and_then(|member| member.map().awaits(&self.name.key));
+        let Some(Awaited { entry, .. }) = awaited else { return true };
+        let is_due = self.value == entry.value_id() || self.version <= entry.version;
+        if !is_due || !self.missing.is_empty() {
+            return false;
+        }
+        let value = Content::Value(Value::from_bytes(std::mem::take(&mut self.bytes)));
+        let entry = Entry::new(self.version, value, self.deadline);
+        maps::store_value(cx, from, self.name.owner, &self.name.key, entry);
+        true
+    }
+}

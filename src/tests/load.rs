@@ -1,0 +1,185 @@
+//! Tests of clusters in which all members write, within their budgets and beyond.
+
+use std::time::Duration;
+
+use crate::protocol::wire::Message;
+use crate::sim::{Faults, Scope, Sim};
+use crate::tests::common::{ms, secs};
+use crate::{Config, Error, Event, Limits, Peer, PeerState, Value};
+
+/// A settled cluster with this one-way delay. The invariant checker would take too long here.
+fn cluster(size: usize, delay_ms: u64, config: Config) -> (Sim, Vec<Peer>) {
+    let mut sim = Sim::new(1);
+    sim.faults().delay = ms(delay_ms) + ms(1) / 10..ms(delay_ms) + ms(1) / 2;
+    let nodes = sim.cluster(size, config).unwrap();
+    sim.run_for(secs(15)).unwrap();
+    (sim, nodes)
+}
+
+/// Each writer sets its key once in a round, to the time in milliseconds with this width.
+fn write(sim: &mut Sim, writers: &[Peer], width: usize, round: Duration, rounds: u32) {
+    for writer in (0..rounds).flat_map(|_| writers) {
+        let value = format!("{:0width$}", sim.now().as_micros() / 1_000);
+        sim.set_with_ttl(*writer, "load", &value, secs(5)).unwrap();
+        sim.run_for(round / writers.len() as u32).unwrap();
+    }
+}
+
+/// The age of the oldest value of a writer that any reader has.
+fn staleness(sim: &Sim, readers: &[Peer], writers: &[Peer]) -> Duration {
+    let written =
+        |at: Peer, owner: Peer| sim.get(at, owner, "load")?.trim_matches('"').parse().ok();
+    let all = readers.iter().flat_map(|at| writers.iter().map(|owner| written(*at, *owner)));
+    ms(sim.now().as_micros() / 1_000 - all.min().flatten().unwrap_or(0))
+}
+
+/// The bytes and datagrams that a member sends in a second of `phase`.
+fn traffic(sim: &mut Sim, phase: impl FnOnce(&mut Sim)) -> (usize, usize) {
+    let start = sim.now();
+    sim.tap();
+    phase(sim);
+    let (sent, each) =
+        (sim.tapped(), (sim.now() - start).as_secs_f64() * sim.running().len() as f64);
+    let bytes: usize = sent.iter().map(|(.., bytes)| bytes.len()).sum();
+    ((bytes as f64 / each) as usize, (sent.len() as f64 / each) as usize)
+}
+
+fn is_refused(sim: &mut Sim, at: Peer, key: &str, size: usize) -> bool {
+    let value = Value::encode(&format!("{:0size$}", sim.now().as_micros())).unwrap();
+    let result = sim.act(at, |node, now, out| node.try_set(now, key, value, None, out)).unwrap();
+    matches!(result, Err(Error::Overloaded { .. }))
+}
+
+fn overloaded(sim: &Sim, nodes: &[Peer]) -> usize {
+    let stats = nodes.iter().map(|at| sim.node(*at).unwrap().stats());
+    stats.filter(|stats| stats.overloaded && stats.backlog > 0).count()
+}
+
+#[test]
+fn each_change_arrives_twice_in_few_datagrams_and_soon() {
+    let (mut sim, nodes) = cluster(100, 0, Config::default());
+    write(&mut sim, &nodes, 8, secs(1), 2);
+    nodes.iter().for_each(|at| drop(sim.take_events(*at)));
+    let (bytes, datagrams) = traffic(&mut sim, |sim| write(sim, &nodes, 8, secs(1), 3));
+    assert!(bytes < 9_200 && datagrams < 45, "{bytes} bytes in {datagrams} datagrams");
+    let delay = |(at, event): &(crate::Instant, Event)| match event {
+        Event::Update { value, .. } => {
+            at.as_micros() / 1_000 - value.decode::<String>().unwrap().parse::<u64>().unwrap()
+        }
+        other => panic!("{other:?}"),
+    };
+    let mut delays: Vec<u64> = nodes.iter().flat_map(|at| sim.events(*at)).map(delay).collect();
+    delays.sort_unstable();
+    let p99 = delays[delays.len() * 99 / 100];
+    assert!(p99 <= 310 && overloaded(&sim, &nodes) == 0, "{p99} ms");
+}
+
+#[test]
+fn renewal_costs_as_little_as_a_small_key() {
+    let [small, medium, large] = [8, 800, 1_100].map(|size| {
+        let (mut sim, nodes) = cluster(20, 50, Config::default());
+        let renew = |sim: &mut Sim| {
+            for node in nodes.iter().cycle().take(60) {
+                sim.set_with_ttl(*node, "service", &"x".repeat(size), secs(3)).unwrap();
+                sim.run_for(ms(50)).unwrap();
+            }
+        };
+        renew(&mut sim);
+        traffic(&mut sim, renew).0
+    });
+    assert!(medium.max(large) < small * 11 / 10, "{small}, {medium} and {large} bytes");
+}
+
+/// Without a budget, each member would send 32 kB/s.
+#[test]
+fn owners_take_turns_beyond_the_send_budget() {
+    let (mut sim, nodes) = cluster(20, 0, Config { rumor_bytes: 8_000, ..Config::default() });
+    sim.record();
+    write(&mut sim, &nodes, 50, ms(100), 30);
+    let (bytes, _) = traffic(&mut sim, |sim| {
+        for _ in 0..10 {
+            write(sim, &nodes, 50, ms(100), 5);
+            let staleness = staleness(sim, &nodes, &nodes);
+            assert!(staleness < secs(2), "{staleness:?}");
+        }
+    });
+    assert!((7_500..9_500).contains(&bytes), "{bytes} bytes");
+    assert!(overloaded(&sim, &nodes) > 15 && sim.recorded().contains("overloaded: "));
+    assert!(nodes.iter().filter(|at| is_refused(&mut sim, **at, "k", 8)).count() > 15);
+
+    // Records wait neither for the budget nor for a batch of maps.
+    let new = sim.join(Config::default(), &nodes[..1]).unwrap();
+    sim.run_for(ms(20)).unwrap();
+    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(PeerState::Alive)));
+
+    sim.run_for(secs(3)).unwrap();
+    assert!(overloaded(&sim, &nodes) == 0 && !is_refused(&mut sim, nodes[0], "k", 8));
+}
+
+/// 12 datagrams in a round trip carry 120 kB/s, and 450 kB/s are written.
+#[test]
+fn owners_of_large_values_take_turns_beyond_the_window() {
+    let limits = Limits { transfer_datagrams: 16, ..Limits::default() };
+    let (mut sim, nodes) = cluster(16, 50, Config { limits, ..Config::default() });
+    write(&mut sim, &nodes, 3_000, ms(100), 50);
+    let (bytes, _) = traffic(&mut sim, |sim| write(sim, &nodes, 3_000, ms(100), 50));
+    let staleness = staleness(&sim, &nodes, &nodes);
+    assert!(bytes > 80_000 && staleness < secs(4), "{bytes} bytes, {staleness:?}");
+}
+
+/// Each version takes several requests, and is overwritten long before.
+#[test]
+fn transfer_finishes_although_its_value_is_overwritten() {
+    let limits = Limits { transfer_datagrams: 8, ..Limits::default() };
+    let (mut sim, nodes) = cluster(2, 50, Config { limits, ..Config::default() });
+    write(&mut sim, &nodes[..1], 20_000, ms(20), 200);
+    let staleness = staleness(&sim, &nodes, &nodes[..1]);
+    assert!(staleness < secs(1), "{staleness:?}");
+}
+
+#[test]
+fn try_set_accepts_all_that_the_cluster_passes_on() {
+    let (mut sim, nodes) = cluster(10, 0, Config::default());
+    // Neither a slow member nor a crashed one holds up a writer.
+    sim.faults_in(
+        1,
+        Scope::Node(nodes[8]),
+        Faults { bytes_per_second: Some(5_000), ..Faults::NONE },
+    );
+    sim.crash(nodes[9]);
+    for n in 0..4_000 {
+        assert!(!is_refused(&mut sim, nodes[n % 8], &format!("k{n}"), 8), "write {n}");
+        sim.run_for(ms(1)).unwrap();
+    }
+}
+
+/// The writer sends only the ids of its values, so the backlog is at the readers.
+#[test]
+fn try_set_slows_down_to_the_pace_of_the_readers() {
+    let (mut sim, nodes) = cluster(3, 0, Config::default());
+    sim.faults().bytes_per_second = Some(100_000);
+    for n in 0..400 {
+        is_refused(&mut sim, nodes[0], &format!("k{n}"), 20_000);
+        sim.run_for(ms(50)).unwrap();
+    }
+    let copy = sim.node(nodes[1]).unwrap().map(nodes[0]).unwrap();
+    let (arrived, missing) = (copy.iter().count(), copy.awaited().count());
+    assert!(arrived > 60 && missing < 30, "{arrived} have arrived, {missing} are missing");
+}
+
+/// Fingerprints always differ then, and say nothing about the missed change.
+#[test]
+fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
+    let (mut sim, nodes) = cluster(10, 0, Config::default());
+    sim.faults_in(1, Scope::Node(nodes[0]), Faults { largest: Some(500), ..Faults::NONE });
+    sim.set(nodes[0], "once", &"x".repeat(600)).unwrap();
+    write(&mut sim, &nodes[1..], 8, ms(200), 60);
+    sim.calm();
+    sim.tap();
+    write(&mut sim, &nodes[1..], 8, ms(200), 150);
+    assert!(nodes.iter().all(|at| sim.get(*at, nodes[0], "once").is_some()));
+    let is_comparison =
+        |bytes: &[u8]| matches!(Message::decode(bytes), Ok((_, Message::Compare(_))));
+    let comparisons = sim.tapped().iter().filter(|(.., bytes)| is_comparison(bytes)).count();
+    assert!(comparisons < 100, "{comparisons} in 300 intervals of members");
+}
