@@ -29,7 +29,7 @@ const TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/peers");
 #[derive(Parser)]
 struct Options {
     /// Only these rows of the table, as in 1,3
-    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..=13))]
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..=14))]
     rows: Vec<u8>,
     /// Take a tenth of the samples
     #[arg(long)]
@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         println!("nothing measured; run it with: cargo bench -p grapevine-lab --bench cluster");
         return ExitCode::SUCCESS;
     }
-    let rows = if options.rows.is_empty() { (1..=13).collect() } else { options.rows.clone() };
+    let rows = if options.rows.is_empty() { (1..=14).collect() } else { options.rows.clone() };
     println!(
         "| row | | chitchat 0.13 | Grapevine | unit | target | |\n|---|---|---|---|---|---|---|"
     );
@@ -129,7 +129,32 @@ impl Table {
                 self.line("crates that it depends on", &both, "crates", "", AtMost(25.0));
             }
             12 => self.keys(),
-            _ => self.large_values(),
+            13 => self.large_values(),
+            _ => self.busy(),
+        }
+    }
+
+    fn busy(&mut self) {
+        let line = "busy --interval-ms 1000 --keys 0 --seconds";
+        let [default, ours] = self.both(line, [40; 2]);
+        let compressed = self.run("chitchat-v1", line, 40);
+        for (what, field, unit, target) in [
+            ("traffic per node", "kb_per_s", "kB/s", AtMost(7.5)),
+            ("datagrams per node", "datagrams_per_s", "1/s", AtMost(60.0)),
+            ("CPU per node", "cpu_millicores", "millicores", OfPeer(1.0)),
+            ("median delay", "p50_ms", "ms", Target::None),
+            ("p99 of the delay", "p99_ms", "ms", AtMost(300.0)),
+        ] {
+            // Each figure of chitchat is that of its better wire format.
+            let best =
+                [&default, &compressed].into_iter().filter_map(|report| report[field].as_f64());
+            let figures = [best.reduce(f64::min), ours[field].as_f64()];
+            self.print(
+                &format!("100 nodes write once a second, 1 s: {what}"),
+                figures,
+                unit,
+                target,
+            );
         }
     }
 

@@ -149,6 +149,19 @@ impl Cluster for ChitchatCluster {
         self.nodes.iter().any(|node| node.live.borrow().contains_key(run))
     }
 
+    fn write(&self, node: usize, key: &str, value: &str) -> Outcome<()> {
+        let writer = &self.nodes[node].handle;
+        self.runtime
+            .block_on(writer.with_chitchat(|chitchat| chitchat.self_node_state().set(key, value)));
+        Ok(())
+    }
+
+    fn read(&self, node: usize, owner: usize, key: &str) -> Option<String> {
+        self.runtime.block_on(self.nodes[node].handle.with_chitchat(|chitchat| {
+            chitchat.node_state(&self.nodes[owner].id)?.get(key).map(str::to_owned)
+        }))
+    }
+
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()> {
         let is_first = lock(&self.last_value).value.is_empty();
         *lock(&self.last_value) = LastValue {
@@ -166,10 +179,8 @@ impl Cluster for ChitchatCluster {
                 };
                 handle.chitchat().lock().await.subscribe_event("", listener).forever();
             }
-            let writer = &self.nodes[node].handle;
-            writer.with_chitchat(|chitchat| chitchat.self_node_state().set(key, value)).await;
         });
-        Ok(())
+        self.write(node, key, value)
     }
 
     fn all_have_value(&mut self) -> bool {

@@ -114,6 +114,14 @@ impl Cluster for GrapevineCluster {
         })
     }
 
+    fn write(&self, node: usize, key: &str, value: &str) -> Outcome<()> {
+        Ok(self.nodes[node].node.set(key, value).map(drop)?)
+    }
+
+    fn read(&self, node: usize, owner: usize, key: &str) -> Option<String> {
+        self.nodes[node].node.get_from(self.nodes[owner].node.peer(), key)?.decode().ok()
+    }
+
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()> {
         if self.updates.is_empty() {
             let updates = EventFilter::all().kinds([EventKind::Update]);

@@ -69,6 +69,8 @@ enum Library {
 enum Scenario {
     /// The start of a cluster, and its cost without changes
     Idle,
+    /// The cost and the delay while each node writes once a second
+    Busy,
     /// The time until all nodes have a new value
     Spread,
     /// The time until a new node has all keys
@@ -110,6 +112,7 @@ fn measure<C: Cluster>(
 ) -> Outcome<Value> {
     match settings.scenario {
         Scenario::Idle => scenarios::idle(settings, create(settings)?),
+        Scenario::Busy => scenarios::busy(settings, create(settings)?),
         Scenario::Spread => scenarios::spread(settings, create(settings)?),
         Scenario::Newcomer => scenarios::newcomer(settings, create),
         Scenario::Detect => scenarios::detect(settings, create(settings)?),

@@ -42,6 +42,10 @@ pub trait Cluster {
     /// Whether any node lists this run as alive.
     fn anyone_lists(&self, run: &Self::Run) -> bool;
     /// Sets a key of a node.
+    fn write(&self, node: usize, key: &str, value: &str) -> Outcome<()>;
+    /// The value that a node has of the key of another one.
+    fn read(&self, node: usize, owner: usize, key: &str) -> Option<String>;
+    /// Sets a key of a node, and begins to wait for the value.
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()>;
     /// Whether all nodes have received the last value that was [`set`](Self::set).
     fn all_have_value(&mut self) -> bool;
@@ -85,6 +89,53 @@ pub fn idle(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
         "gb_of_all": resident / 1e9,
         "false_failures": cluster.false_failures(),
         "dropped_by_kernel": cluster.dropped_by_kernel(),
+    }))
+}
+
+/// Measures the cost of a cluster in which each node changes a small key once a second, and then
+/// the time until a random reader has a change. Reading would distort the cost.
+pub fn busy(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
+    start_all(settings, &mut cluster)?;
+    settle(settings);
+    let (nodes, seconds, start) = (settings.nodes, settings.seconds as usize, Instant::now());
+    let mut writes = 0..;
+    let mut next_write = || {
+        let n: usize = writes.next().unwrap_or_default();
+        let due = start + Duration::from_secs(n as u64) / nodes as u32;
+        sleep(due.saturating_duration_since(Instant::now()));
+        let value = format!("{n:08}");
+        cluster.write(n % nodes, "load", &value).map(|()| (n % nodes, value))
+    };
+    (0..3 * nodes).try_for_each(|_| next_write().map(drop))?;
+
+    let (sent, before) = (cluster.sent(), Usage::read());
+    (0..seconds * nodes).try_for_each(|_| next_write().map(drop))?;
+    let (after, sent_later) = (Usage::read(), cluster.sent());
+
+    let (mut waiting, mut delays, deadline) = (Vec::new(), Vec::new(), Instant::now() + TIME_LIMIT);
+    while delays.len() < seconds * nodes {
+        let (owner, value) = next_write()?;
+        if waiting.len() + delays.len() < seconds * nodes {
+            let reader = (owner + fastrand::usize(1..nodes)) % nodes;
+            waiting.push((reader, owner, Some(value), Instant::now()));
+        }
+        let arrived = waiting.extract_if(.., |(reader, owner, value, _)| {
+            cluster.read(*reader, *owner, "load") >= *value
+        });
+        delays.extend(arrived.map(|(.., written)| written.elapsed()));
+        if Instant::now() > deadline {
+            return Err(format!("{} changes have not arrived", waiting.len()).into());
+        }
+    }
+    delays.sort_unstable();
+    let delay = |percent: usize| delays.get(delays.len() * percent / 100).map(Duration::as_millis);
+    let node_seconds = (after.at - before.at).as_secs_f64() * nodes as f64;
+    Ok(json!({
+        "cpu_millicores": (after.cpu - before.cpu).as_secs_f64() * 1e3 / node_seconds,
+        "datagrams_per_s": (sent_later.0 - sent.0) as f64 / node_seconds,
+        "kb_per_s": (sent_later.1 - sent.1) as f64 / 1e3 / node_seconds,
+        "p50_ms": delay(50),
+        "p99_ms": delay(99),
     }))
 }
 

@@ -1,0 +1,75 @@
+//! A mass start, a rolling restart, and members that are replaced by new ones.
+
+use std::collections::HashSet;
+
+use grapevine::{Config, Event, Value};
+
+use crate::Settings;
+use crate::net::{MS, Net, SECOND, index};
+
+/// The least that describes a member: its address, generation, status and version.
+const RECORD: usize = 16;
+
+pub fn run(settings: Settings) {
+    let n = settings.number("n", 200) as usize;
+    let entry = |key| (format!("key{key}"), Value::encode(&"x".repeat(32)).unwrap());
+    let initial: Vec<_> = (0..settings.number("keys", 10)).map(entry).collect();
+    let member = RECORD + initial.iter().map(|(k, v)| k.len() + v.as_bytes().len()).sum::<usize>();
+    let config = Config { initial, ..Config::default() };
+    let (steps, every) = (settings.number("steps", 10) as usize, settings.number("every", 1_000));
+    println!("{}", settings.0);
+
+    let mut net = Net::new(settings);
+    for node in 0..n {
+        net.start(node, config.clone());
+        net.run_for(SECOND / n as u64);
+    }
+    report(&mut net, "start within 1 s", n * (n - 1) * member);
+
+    // All receive the old record and the new member. The new member receives all others.
+    let floor = steps * (n - 1) * (RECORD + 2 * member);
+    for node in 1..=steps {
+        net.call(node, |core, now, out| core.leave(now, out));
+        net.run_for(every * MS / 2);
+        net.start(node, config.clone());
+        net.run_for(every * MS / 2);
+    }
+    report(&mut net, "leave and restart", floor);
+
+    for node in 1..=steps {
+        net.nodes[node] = None;
+        net.start(net.nodes.len(), config.clone());
+        net.run_for(every * MS);
+    }
+    report(&mut net, "crash and replace", floor);
+}
+
+fn report(net: &mut Net, what: &str, floor: usize) {
+    let agreed = net.settle();
+    // Rumors go on after all agree. Count them until the traffic is below 1 kB/s for each node.
+    let n = net.nodes.iter().flatten().count() as f64;
+    for _ in 0..60 {
+        let before = net.traffic.bytes;
+        net.run_for(SECOND);
+        if ((net.traffic.bytes - before) as f64) < 1e3 * n {
+            break;
+        }
+    }
+    let failed = net.events.drain(..).filter_map(|(.., event)| match event {
+        Event::PeerFailed { peer, .. } if net.nodes[index(peer)].is_some() => Some(peer),
+        _ => None,
+    });
+    let failed = failed.collect::<HashSet<_>>().len();
+    let traffic = std::mem::take(&mut net.traffic);
+    let bytes = traffic.bytes as f64;
+    println!(
+        "  {what:17}: {:.1} MB = {:.1} x floor, {:.0} datagrams a node; all agree {agreed:.1} s \
+         later; seed {:.1} MB = {:.1} x average; {failed} live members failed;{}",
+        bytes / 1e6,
+        bytes / floor as f64,
+        traffic.datagrams as f64 / n,
+        traffic.seed_bytes as f64 / 1e6,
+        traffic.seed_bytes as f64 / (2.0 * bytes / n),
+        traffic.shares(),
+    );
+}

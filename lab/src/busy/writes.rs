@@ -1,0 +1,185 @@
+//! Members that write all the time.
+//!
+//! Two further members do not write. When the measurement begins, one of them crashes, and the
+//! other one sets a single key.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use grapevine::{Config, Event, Value};
+
+use crate::net::{MS, Net, SECOND, Traffic, index};
+use crate::{Settings, cpu};
+
+/// A change cannot be smaller than its key, its value, and this for the owner and the version.
+const OWNER_AND_VERSION: usize = 8;
+
+pub fn table(rows: &[&str]) {
+    println!(
+        "{:42}    kB/s  floor  ratio dgram/s  p50 ms  p99 ms  mcores  set ms crash ms \
+         false expired",
+        "for each node"
+    );
+    rows.iter().for_each(|row| Run::new(Settings(row)).measure());
+}
+
+struct Run<'a> {
+    settings: Settings<'a>,
+    net: Net,
+    /// The next write of each writer, the earliest first.
+    due: VecDeque<(u64, usize)>,
+    /// For each writer, the times of its versions from 2 on.
+    written: Vec<Vec<u64>>,
+    /// For each reader and writer, the number of these versions that the reader has or has skipped.
+    seen: Vec<Vec<usize>>,
+    counts: Counts,
+}
+
+#[derive(Default)]
+struct Counts {
+    floor: usize,
+    changes: u64,
+    refused: u64,
+    lags_ms: Vec<u32>,
+    single_key_seen: Vec<u64>,
+    crash_seen: Vec<u64>,
+    false_failures: u64,
+    expired: u64,
+}
+
+impl<'a> Run<'a> {
+    fn new(settings: Settings<'a>) -> Self {
+        let n = settings.number("n", 50) as usize;
+        let mut config = Config::default();
+        config.rumor_bytes = settings.number("budget", config.rumor_bytes as u64) as usize;
+        config.fanout = settings.number("fanout", config.fanout as u64) as usize;
+        let mut net = Net::new(settings);
+        (0..n + 2).for_each(|node| net.start(node, config.clone()));
+        net.settle();
+        net.run_for(15 * SECOND);
+        net.events.clear();
+        let every = settings.number("every", 1_000) * MS;
+        let writers = 0..settings.number("writers", n as u64) as usize;
+        let mut due: Vec<_> = writers.map(|node| (net.now + net.rng.u64(..every), node)).collect();
+        due.sort_unstable();
+        let (written, seen) = (vec![Vec::new(); n], vec![vec![0; n]; n]);
+        Run { settings, net, due: due.into(), written, seen, counts: Counts::default() }
+    }
+
+    fn write(&mut self, node: usize) {
+        let settings = self.settings;
+        let count = self.written[node].len() as u64;
+        let key = match settings.number("keys", 1) {
+            1 => "load".to_owned(),
+            keys => format!("k{:05}", count % keys),
+        };
+        let content = if settings.has("same") { 0 } else { count };
+        let width = settings.number("size", 8) as usize;
+        let value = Value::encode(&format!("{content:0width$}")).unwrap();
+        let size = key.len() + value.as_bytes().len() + OWNER_AND_VERSION;
+        let ttl = Some(Duration::from_millis(settings.number("ttl", 0))).filter(|t| !t.is_zero());
+        let version = self.net.call(node, |core, now, out| match settings.has("try") {
+            true => core.try_set(now, &key, value, None, out),
+            false => core.set(now, &key, value, ttl.map(|ttl| now + ttl), out),
+        });
+        match version {
+            Some(Ok(version)) if version == count + 2 => {
+                self.written[node].push(self.net.now);
+                self.counts.floor += size;
+                self.counts.changes += 1;
+            }
+            Some(Ok(_)) => {}
+            _ => self.counts.refused += 1,
+        }
+    }
+
+    fn run_for(&mut self, time: u64) {
+        let (end, every) = (self.net.now + time, self.settings.number("every", 1_000) * MS);
+        while let Some((at, node)) = self.due.front().copied().filter(|(at, _)| *at < end) {
+            self.due.pop_front();
+            self.due.push_back((at + every, node));
+            self.net.run_for(at - self.net.now);
+            (0..self.settings.number("burst", 1)).for_each(|_| self.write(node));
+            self.read_events();
+        }
+        self.net.run_for(end - self.net.now);
+        self.read_events();
+    }
+
+    fn read_events(&mut self) {
+        let (n, counts) = (self.written.len(), &mut self.counts);
+        for (at, reader, event) in self.net.events.drain(..).filter(|(_, reader, _)| *reader < n) {
+            let Some(owner) = event.peer().map(index) else { continue };
+            match event {
+                Event::Update { .. } if owner == n => counts.single_key_seen.push(at),
+                Event::Update { version, .. } if owner != reader => {
+                    let seen = &mut self.seen[reader][owner];
+                    let new = self.written[owner].get(*seen..version as usize - 1).unwrap_or(&[]);
+                    counts.lags_ms.extend(new.iter().map(|written| ((at - written) / MS) as u32));
+                    *seen += new.len();
+                }
+                Event::PeerFailed { .. } if owner == n + 1 => counts.crash_seen.push(at),
+                Event::PeerFailed { .. } => counts.false_failures += 1,
+                Event::Expire { .. } => counts.expired += 1,
+                _ => {}
+            }
+        }
+    }
+
+    /// Writes that have not arrived at the end count with their age so far.
+    fn count_unseen(&mut self) {
+        for (reader, seen) in self.seen.iter().enumerate() {
+            for owner in (0..seen.len()).filter(|owner| *owner != reader) {
+                let unseen = self.written[owner][seen[owner]..].iter();
+                self.counts.lags_ms.extend(unseen.map(|at| ((self.net.now - at) / MS) as u32));
+            }
+        }
+    }
+
+    fn measure(mut self) {
+        let (n, seconds) = (self.written.len(), self.settings.number("for", 5));
+        self.run_for(self.settings.number("warm", 2) * SECOND);
+        (self.counts, self.net.traffic) = (Counts::default(), Traffic::default());
+        let (start, cpu_before) = (self.net.now, cpu());
+        self.net.nodes[n + 1] = None;
+        let value = Value::encode("on").unwrap();
+        self.net.call(n, |core, now, out| core.set(now, "switch", value, None, out));
+        self.run_for(seconds * SECOND);
+        let cpu = (cpu() - cpu_before).as_secs_f64();
+        self.count_unseen();
+
+        let (counts, traffic) = (&mut self.counts, &self.net.traffic);
+        counts.lags_ms.sort_unstable();
+        let lag = |percent| *counts.lags_ms.get(counts.lags_ms.len() * percent / 100).unwrap_or(&0);
+        let each = |total: f64| total / (n + 1) as f64 / seconds as f64;
+        let (bytes, floor) = (each(traffic.bytes as f64), each((counts.floor * n) as f64));
+        let until_all = |times: &[u64]| match times.get(n - 1) {
+            Some(last) => ((last - start) / MS).to_string(),
+            None => format!("{}%", times.len() * 100 / n),
+        };
+        println!(
+            "{:42} {:7.1} {:6.2} {:>6} {:7.0} {:7} {:7} {:7.2} {:>7} {:>8} {:5} {:7}",
+            self.settings.0,
+            bytes / 1e3,
+            floor / 1e3,
+            if floor > 0.0 { format!("{:.1}", bytes / floor) } else { "–".to_owned() },
+            each(traffic.datagrams as f64),
+            lag(50),
+            lag(99),
+            each(cpu * 1e3),
+            until_all(&counts.single_key_seen),
+            until_all(&counts.crash_seen),
+            counts.false_failures,
+            counts.expired,
+        );
+        if self.settings.has("kinds") {
+            let copies = traffic.entries as f64 / (counts.changes * n as u64) as f64;
+            println!(
+                "    {copies:.1} copies of a change;{}; {} warnings; {} writes refused",
+                traffic.shares(),
+                self.net.warnings,
+                counts.refused,
+            );
+        }
+    }
+}
