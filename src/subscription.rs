@@ -198,6 +198,18 @@ impl<E: Published> Subscription<E> {
         Ok(self.readiness.get_or_init(|| new).clone())
     }
 
+    /// Discards the waiting events except the newest, which may be the last of all. Returns their
+    /// number.
+    ///
+    /// Call it after [`Event::Missed`], before you read the whole state again. A queue that stays
+    /// full overflows again with the next event.
+    pub fn skip_waiting(&self) -> u64 {
+        let older = std::iter::from_fn(|| {
+            (self.receiver.len() > 1).then(|| self.receiver.try_recv().ok())?
+        });
+        older.take(self.receiver.len()).count() as u64 + self.missed()
+    }
+
     /// Waits for each event in turn. The iterator ends after the last event.
     pub fn iter(&self) -> impl Iterator<Item = E> + '_ {
         std::iter::from_fn(|| self.recv())

@@ -107,7 +107,12 @@ impl Watch {
             if change.is_some() {
                 return change;
             }
-            self.update(&self.events.try_recv()?);
+            let event = self.events.try_recv()?;
+            self.update(&event);
+            if let Event::Missed { .. } = event {
+                // The queue may overflow again during each search of all entries.
+                break;
+            }
         }
         self.next_found()
     }
@@ -166,6 +171,7 @@ impl Watch {
                 (view.reported_of(peer), found)
             }
             _ if matches!(event, Event::Missed { .. }) => {
+                self.events.skip_waiting();
                 let found = node.read(|node, now| PeerEntry::live(node, now, &self.prefix));
                 (view.reported.keys().cloned().collect(), found)
             }

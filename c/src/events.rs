@@ -60,10 +60,13 @@ impl Events {
         if let Some(known) = self.state().pop_front() {
             return Some(known);
         }
-        let event = match timeout {
+        let mut event = match timeout {
             0 => self.subscription.try_recv(),
             _ => self.subscription.recv_timeout(duration(timeout)),
         };
+        if let Some(Event::Missed { count }) = &mut event {
+            *count += self.subscription.skip_waiting();
+        }
         event.inspect(|event| self.add_state_after(event))
     }
 

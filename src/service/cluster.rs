@@ -80,6 +80,7 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
             recv(shared.ended) -> _ => return,
         };
         if events.missed() > 0 {
+            events.skip_waiting();
             shared.directory.refresh_all(node);
         }
         match event {

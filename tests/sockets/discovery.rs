@@ -139,3 +139,19 @@ fn events_without_a_change_do_not_extend_a_time_out() {
     node.stop();
     writing.join().unwrap();
 }
+
+/// Each further overflow would cost a search of all entries.
+#[test]
+fn watch_that_has_overflowed_has_room_again() {
+    let _others = with_others();
+    let limits = Limits { events: 16, ..Limits::default() };
+    let node = Builder::from(Config { limits, ..Config::default() }).start().unwrap();
+    let watch = node.watch(PREFIX);
+    let write = |values: std::ops::Range<u32>| values.for_each(|n| _ = node.set("service/web", &n));
+    write(0..20);
+    assert!(matches!(watch.try_recv(), Some(Change::Added(_))));
+    write(20..30);
+    assert_eq!(node.stats().events_missed, 4);
+    let Some(Change::Updated(entry)) = watch.try_recv() else { panic!("no update") };
+    assert_eq!(entry.value.to_string(), "29");
+}
