@@ -69,6 +69,7 @@ fn run_steps(options: &Options, screen: &mut Screen) -> Result<(), String> {
         set_key(&cluster, screen)?,
         set_key_with_ttl(&cluster, screen)?,
         restart_with_another_map(&mut cluster, screen)?,
+        all_write(&cluster, screen)?,
     ];
     let (left, step) = leave(&mut cluster, screen)?;
     steps.push(step);
@@ -114,6 +115,38 @@ fn set_key(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let times = cluster.everywhere_after(screen, &title, set, read)?;
     screen.tick();
     Ok(Step::new("key set", times))
+}
+
+/// Frequent changes travel in batches, so the number of datagrams stays small.
+fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
+    const ROUNDS: u32 = 10;
+    let nodes = || cluster.members.iter().map(|member| &member.node);
+    let sent = || {
+        nodes()
+            .map(Node::stats)
+            .fold((0, 0), |sum, stats| (sum.0 + stats.datagrams_sent, sum.1 + stats.bytes_sent))
+    };
+    let (start, before, count) = (Instant::now(), sent(), cluster.members.len() as u32);
+    for round in 1..=ROUNDS {
+        for node in nodes() {
+            thread::sleep(Duration::from_millis(200) / count);
+            node.set("load", &round.to_string()).map_err(|error| error.to_string())?;
+        }
+    }
+    let (node_seconds, after) = (start.elapsed().as_secs_f64() * f64::from(count), sent());
+    let last = ROUNDS.to_string();
+    let has_all = |node: &Node| {
+        nodes().try_for_each(|owner| sees_value(node, owner.peer(), "load", Some(&last)))
+    };
+    let title = "all nodes write five times a second: every node keeps up";
+    let times = cluster.everywhere_since(screen, title, Instant::now(), has_all)?;
+    screen.tick();
+    let datagrams = (after.0 - before.0) as f64 / node_seconds;
+    let kilobytes = (after.1 - before.1) as f64 / 1e3 / node_seconds;
+    screen.print(&format!(
+        "  meanwhile each sent {datagrams:.0} datagrams and {kilobytes:.1} kB per second"
+    ));
+    Ok(Step::new("all write", times).note("after the last write"))
 }
 
 /// Nodes send each other the remaining time, so each has a deadline on its own clock.
