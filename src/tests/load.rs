@@ -90,6 +90,22 @@ fn renewal_costs_as_little_as_a_small_key() {
     assert!(medium.max(large) < small * 11 / 10, "{small}, {medium} and {large} bytes");
 }
 
+/// The first versions take several TTLs to spread, so many copies expire.
+#[test]
+fn renewals_recover_from_an_overload() {
+    let (mut sim, nodes) = cluster(30, 0, Config { rumor_bytes: 5_000, ..Config::default() });
+    let mut expiries_in = |seconds: usize| {
+        for node in nodes.iter().cycle().take(30 * seconds) {
+            sim.set_with_ttl(*node, "service", &"x".repeat(800), secs(3)).unwrap();
+            sim.run_for(secs(1) / 30).unwrap();
+        }
+        let events = nodes.iter().flat_map(|at| sim.take_events(*at));
+        events.filter(|(_, event)| matches!(event, Event::Expire { .. })).count()
+    };
+    assert!(expiries_in(25) > 0);
+    assert_eq!(expiries_in(5), 0);
+}
+
 /// Without a budget, each member would send 32 kB/s.
 #[test]
 fn owners_take_turns_beyond_the_send_budget() {

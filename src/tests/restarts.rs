@@ -109,3 +109,19 @@ fn members_that_remember_later_generations_of_each_other_meet() {
     }
     assert!(net.run_until(secs(10), Net::agrees).is_some());
 }
+
+/// The node knows the present generation of its seed, and its address counts as validated. But the
+/// seed does not know the node, so it needs a token to answer.
+#[test]
+fn peer_that_is_not_alive_is_contacted_with_a_token() {
+    let mut net = Net::new(1);
+    let nodes = net.cluster(2, config());
+    net.run_for(secs(5));
+    net.crash(nodes[0]);
+    net.run_for(secs(5));
+    net.tap();
+    net.act(nodes[1], |node, now, out| node.contact(now, nodes[0].addr(), out)).unwrap();
+    let (_, _, datagram) = net.tapped().remove(0);
+    let opened = crate::tests::common::keyed::opened(&datagram, "grapevine");
+    assert!(crate::protocol::wire::Message::decode(&opened).unwrap().0.token.is_some());
+}

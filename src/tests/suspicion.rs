@@ -132,3 +132,25 @@ fn leave_and_forget_reach_members_that_were_away() {
         }
     }
 }
+
+/// The suspect is out of reach of the member that has the report, and no member asks it yet.
+#[test]
+fn neighbours_pass_a_report_to_the_suspect_at_once() {
+    let (mut net, nodes) = settled(3, config());
+    net.cut(&nodes[..1], &nodes[1..2]);
+    report(&mut net, nodes[1], nodes[0]);
+    net.run_for(ms(20));
+    assert!(!is_suspected(&net, nodes[1], nodes[0]));
+}
+
+/// The cluster has formed on a fast network, and has sent no rumor since.
+#[test]
+fn suspicion_follows_the_round_trip_in_a_quiet_cluster() {
+    let (mut net, nodes) = settled(3, config());
+    net.faults().delay = ms(150)..ms(151);
+    net.cut(&nodes[..1], &nodes[1..2]);
+    net.run_for(secs(60));
+    report(&mut net, nodes[1], nodes[0]);
+    net.run_for(secs(2));
+    assert_eq!(net.take_events(nodes[1]), []);
+}

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -23,6 +23,7 @@ struct Faulty {
     error_is_due: AtomicBool,
     errors_in_a_row: AtomicBool,
     refuse_to_send: AtomicBool,
+    lost_interruptions: AtomicU32,
     panic_in: Mutex<Option<&'static str>>,
 }
 
@@ -34,6 +35,7 @@ impl Faulty {
             error_is_due: AtomicBool::new(true),
             errors_in_a_row: AtomicBool::new(false),
             refuse_to_send: AtomicBool::new(false),
+            lost_interruptions: AtomicU32::new(0),
             panic_in: Mutex::new(None),
         })
     }
@@ -87,7 +89,12 @@ impl Transport for Faulty {
     }
 
     fn interrupt(&self) {
-        self.udp.interrupt();
+        // An interruption is a datagram too.
+        if self.refuse_to_send.load(Ordering::SeqCst) {
+            self.lost_interruptions.fetch_add(1, Ordering::SeqCst);
+        } else {
+            self.udp.interrupt();
+        }
     }
 }
 
@@ -169,6 +176,22 @@ fn send_errors_are_counted_and_survived() {
     faulty.refuse_to_send.store(false, Ordering::SeqCst);
     node.set("after", "all").unwrap();
     arrives(&other, &node, "after", "\"all\"");
+}
+
+/// A socket whose IPv6 address was removed cannot interrupt itself. The detector then waits a
+/// second each time that it asks the receiver to drain the socket.
+#[test]
+fn node_that_loses_its_address_reports_its_peers() {
+    let _others = with_others();
+    let faulty = Faulty::new(&[]);
+    let node = faulty.start(Vec::new());
+    let others = [join(&node), join(&node), join(&node)];
+    all_alive(&[&node, &others[0], &others[1], &others[2]]);
+    faulty.refuse_to_send.store(true, Ordering::SeqCst);
+    drop(others);
+    assert!(node.wait_until(LONG, |node| node.live_peers().is_empty()));
+    let waits = faulty.lost_interruptions.load(Ordering::SeqCst);
+    assert!(waits <= 10, "the detector has waited {waits} times");
 }
 
 #[test]

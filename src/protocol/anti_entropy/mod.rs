@@ -64,7 +64,12 @@ impl AntiEntropy {
     /// Contacts an address of which this node may know nothing. A node there answers with a retry.
     pub(super) fn join(&mut self, cx: &mut Context, to: SocketAddr) {
         if Peer::from(to) != cx.me() {
-            self.compare(cx, &Path { to, is_validated: false, ..cx.path_to(to.into()) });
+            let mut path = Path { is_validated: false, ..cx.path_to(to.into()) };
+            if !cx.members.is_alive(to.into()) {
+                // It may have returned a token without knowing this node, and so without keeping it.
+                path.token = Some(cx.tokens.give(cx.now, to));
+            }
+            self.compare(cx, &path);
         }
     }
 

@@ -70,10 +70,16 @@ impl Link {
         }
     }
 
-    /// Queues a change, unless it is one of the neighbour itself.
-    pub(super) fn add(&mut self, item: Item) {
-        let (Item::Record(member) | Item::Map(member, _)) = item;
-        if member != self.peer {
+    /// Queues a change. Of its own changes, the neighbour needs only the report that it has failed.
+    pub(super) fn add(&mut self, cx: &Context, item: Item) {
+        let is_needed = match item {
+            Item::Record(peer) if peer == self.peer => {
+                cx.members.get(peer).is_some_and(|member| member.is_suspected())
+            }
+            Item::Record(_) => true,
+            Item::Map(owner, _) => owner != self.peer,
+        };
+        if is_needed {
             self.queue.add(item);
         }
     }
@@ -189,7 +195,7 @@ mod tests {
     /// Queues 500 records, and sends as many as the window allows. Returns the number of rumors.
     fn fill(cx: &mut Context, link: &mut Link) -> usize {
         let send = |id: &u16| {
-            cx.members.alive().iter().for_each(|peer| link.add(Item::Record(*peer)));
+            cx.members.alive().iter().for_each(|peer| link.add(cx, Item::Record(*peer)));
             link.is_open() && link.send(cx, Rumor { id: *id, ..Rumor::default() }, true) > 0
         };
         (1..100).take_while(send).count()

@@ -80,7 +80,7 @@ impl Broadcast {
         for peer in neighbours {
             if self.link(peer).is_none() {
                 let mut link = Link::new(cx, peer, self.period * 5 / 4);
-                old.iter().flat_map(Link::items).for_each(|item| link.add(item));
+                old.iter().flat_map(Link::items).for_each(|item| link.add(cx, item));
                 self.links.push(link);
             }
         }
@@ -96,7 +96,7 @@ impl Broadcast {
             // A member that joins later compares all records.
             return;
         }
-        self.links.iter_mut().for_each(|link| link.add(item));
+        self.links.iter_mut().for_each(|link| link.add(cx, item));
         let pacer = if let Item::Record(_) = item { &mut self.records } else { &mut self.maps };
         if pacer.count_change(cx.now) || self.is_cut_off() {
             self.shortcuts.add(item);
@@ -161,11 +161,13 @@ impl Broadcast {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let open = || self.links.iter().filter(|link| link.is_open());
         let records = open().any(|link| link.queue.has_records()).then(|| self.records.next());
-        let maps =
-            open().any(|link| link.queue.maps() > 0).then(|| self.maps.next().max(self.budget_at));
+        // In a busy cluster the next change is certain. Expecting it saves waking a thread twice.
+        let is_expected = self.maps.is_busy(now) && now < self.maps.next();
+        let maps = (is_expected || open().any(|link| link.queue.maps() > 0))
+            .then(|| self.maps.next().max(self.budget_at));
         let leave = self.leave.as_ref().map(Leave::next_deadline);
         let links = self.links.iter().map(Link::next_deadline);
         links.chain([records, maps, leave]).flatten().min()

@@ -115,7 +115,7 @@ impl Core {
         let deadlines = [
             heartbeat,
             self.seeds.next_deadline(),
-            self.broadcast.next_deadline(),
+            self.broadcast.next_deadline(self.cx.now),
             self.transfers.next_deadline(),
         ];
         if self.is_leave_confirmed() { Instant::MAX } else { earliest(deadlines) }
@@ -160,7 +160,10 @@ impl Core {
     pub fn suspects(&mut self, now: Instant, out: &mut Output) -> bool {
         self.step(now, out, |core| {
             let is_due = core.next_failure().is_some_and(|due| due <= core.cx.awake);
-            !core.has_left() && (is_due || core.watchers.may_report(core.cx.awake))
+            // An isolated node keeps probing, but reports nobody before its deadline.
+            let may_report =
+                !core.isolation.is_isolated() && core.watchers.may_report(core.cx.awake);
+            !core.has_left() && (is_due || may_report)
         })
     }
 

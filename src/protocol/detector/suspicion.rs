@@ -1,8 +1,8 @@
 //! Suspicion: a member that is reported as failed gets time to refute that, before programs see it
 //! (SWIM: Das, Gupta, Motivala 2002, section 4.2).
 //!
-//! A suspicion has three rounds. A few members send the report to the suspect between them, and the
-//! others receive its refutation as a rumor. A node that may miss rumors asks the suspect itself.
+//! A suspicion has three rounds. Its neighbours and a few other members send the report to the
+//! suspect, and all receive its refutation as a rumor. A node that may miss rumors asks too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -65,6 +65,8 @@ struct Probes {
     unheard: u8,
     /// Another watcher has received no later heartbeat either.
     is_confirmed: bool,
+    /// The time at which other members were first asked, until one of them answers.
+    asked_others: Option<Instant>,
 }
 
 /// Sends heartbeats, and watches those of others. Silence is measured on the clock that stands
@@ -220,11 +222,15 @@ impl Watchers {
 
     /// A later heartbeat than the one known here is a sign of life. Otherwise the report of another
     /// watcher confirms the silence.
-    pub(crate) fn handle_report(&mut self, cx: &Context, sender: &Sender, report: &Report) {
+    pub(crate) fn handle_report(&mut self, cx: &mut Context, sender: &Sender, report: &Report) {
         let (Report { peer, counter, .. }, at) = (*report, cx.awake - report.age);
         let is_probed = |watched: &&mut Watched| watched.peer == peer && watched.probes.count > 0;
         let Some(watched) = self.watched.iter_mut().find(is_probed) else { return };
         watched.probes.is_confirmed |= counter > 0;
+        // The length of a suspicion depends on it, and a quiet cluster has no other samples.
+        if let Some(asked) = watched.probes.asked_others.take() {
+            cx.round_trip.sample(cx.awake - asked);
+        }
         // A heartbeat from before `since` belongs to an earlier generation.
         if at > watched.since {
             self.sign_of_life(peer, counter, at, Some(sender.peer));
@@ -294,13 +300,16 @@ impl Watchers {
             if cx.awake < self.timeouts.due(watched) {
                 continue;
             }
-            let (peer, Probes { last, count, unheard, is_confirmed }) =
-                (watched.peer, watched.probes);
+            let (peer, probes) = (watched.peer, watched.probes);
+            let Probes { last, count, unheard, is_confirmed, .. } = probes;
             let has_heard = count == 0 || isolation.has_heard_since(last);
             let unheard = if has_heard { 0 } else { unheard.saturating_add(1) };
             let is_late = cx.awake >= self.timeouts.reports_at(watched);
             watched.probes =
-                Probes { last: cx.awake, count: count.saturating_add(1), unheard, is_confirmed };
+                Probes { last: cx.awake, count: count.saturating_add(1), unheard, ..probes };
+            if count == 1 {
+                watched.probes.asked_others = Some(cx.awake);
+            }
             let mut receivers = vec![peer];
             if count > 0 {
                 receivers.extend(Ring::new(0, peer, WATCHERS, cx.members.alive()).successors());

@@ -54,7 +54,8 @@ pub struct Entry {
     /// Whether the entry is stale: it is from before a transfer of the whole map that has not
     /// confirmed it yet. It is readable, but not offered to other members.
     pub(crate) stale: bool,
-    /// Whether the entry before it had the same value, so that only the TTL has changed.
+    /// Whether the entry before it had or announced the same value. Rumors then have only its id,
+    /// even after the value has expired here: whole values would keep a cluster overloaded.
     pub(crate) is_renewal: bool,
     pub(super) value_hash: u64,
 }

@@ -197,8 +197,8 @@ impl Map {
 
     /// Inserts an entry, and returns the one that it replaces.
     pub(crate) fn insert(&mut self, key: &Key, mut entry: Entry) -> Option<Entry> {
+        entry.is_renewal = self.latest(key).is_some_and(|old| old.value_id() == entry.value_id());
         let old = self.remove(key);
-        entry.is_renewal = old.as_ref().is_some_and(|old| old.value_id() == entry.value_id());
         self.put(key, entry);
         old
     }

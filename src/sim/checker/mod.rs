@@ -156,6 +156,9 @@ struct Delays {
 struct Process {
     run: u64,
     steps: u64,
+    /// The number of deltas that arrived too early, and their longest time in transit. A later
+    /// datagram applies them.
+    gaps: (u64, Duration),
     outlines: Outlines,
     maps: MapLog,
     members: MemberLog,
@@ -207,7 +210,12 @@ impl Checker {
         process.steps += 1;
         let all = process.steps % FULL_CHECK_EVERY == 1;
         let delays = &mut self.truth.delays;
-        let transit = std::mem::take(&mut delays.last);
+        let transit = std::mem::take(&mut delays.last).max(process.gaps.1);
+        match host.node.as_ref().map(|node| node.stats()) {
+            Some(stats) if stats.gaps > process.gaps.0 => process.gaps = (stats.gaps, transit),
+            Some(stats) if stats.backlog > 0 => {}
+            _ => process.gaps.1 = Duration::ZERO,
+        }
         let Some(mut view) = View::of((now, cause), host, out, all, &mut process.outlines) else {
             return Ok(());
         };

@@ -123,7 +123,7 @@ fn change_arrives_before_the_next_interval() {
         let both =
             |other: &Node| ["a", "b"].iter().all(|key| other.get_from(node.peer(), key).is_some());
         assert!(other.wait_until(secs(600), both));
-        // Waves of rumors are a tenth of an interval apart. The second change may need another.
+        // The second change may wait for the next batch.
         assert!(elapsed() - began <= ms(200), "it took {:?}", elapsed() - began);
         for setter in setters {
             setter.join().unwrap();
