@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The kernel of {{ $labels.instance }} drops datagrams"
           description: "The host is overloaded, or `net.core.rmem_max` is too low."
+      - alert: GrapevineOverloaded
+        expr: avg_over_time(grapevine_overloaded[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot pass on changes as fast as they are made"
+          description: "Changes arrive late, and TTLs may end. Write less, or raise `rumor_bytes`."
       - alert: GrapevineCallsFail
         expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
         for: 5m
