@@ -186,7 +186,13 @@ fn try_set_slows_down_to_the_pace_of_the_readers() {
 /// Fingerprints always differ then, and say nothing about the missed change.
 #[test]
 fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
-    let (mut sim, nodes) = cluster(10, 0, Config::default());
+    // Members also compare with their seeds, so these have none.
+    let mut sim = Sim::new(1);
+    let nodes: Vec<Peer> = (0..10).map(|_| sim.start(Config::default()).unwrap()).collect();
+    for node in &nodes[1..] {
+        sim.act(*node, |node, now, out| node.contact(now, nodes[0].addr(), out)).unwrap().unwrap();
+    }
+    sim.run_for(secs(15)).unwrap();
     sim.faults_in(1, Scope::Node(nodes[0]), Faults { largest: Some(500), ..Faults::NONE });
     sim.set(nodes[0], "once", &"x".repeat(600)).unwrap();
     write(&mut sim, &nodes[1..], 8, ms(200), 60);
@@ -198,4 +204,29 @@ fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
         |bytes: &[u8]| matches!(Message::decode(bytes), Ok((_, Message::Compare(_))));
     let comparisons = sim.tapped().iter().filter(|(.., bytes)| is_comparison(bytes)).count();
     assert!(comparisons < 100, "{comparisons} in 300 intervals of members");
+}
+
+/// The one that it reaches is neither its neighbour nor its watcher, in most of these cases.
+#[test]
+fn member_that_reaches_only_one_other_keeps_getting_changes() {
+    for bridge in 1..5 {
+        let (mut sim, nodes) = cluster(30, 0, Config::default());
+        let (leaf, writers) = (&nodes[29..], &nodes[5..15]);
+        let others: Vec<Peer> = nodes.iter().copied().filter(|at| *at != nodes[bridge]).collect();
+        sim.cut(leaf, &others);
+        sim.set(leaf[0], "k", &1).unwrap();
+        write(&mut sim, writers, 8, ms(500), 10);
+        let staleness = staleness(&sim, leaf, writers);
+        assert!(staleness < secs(2), "{staleness:?} over {bridge}");
+    }
+}
+
+/// A member serves a value as soon as it has arrived there, without another request.
+#[test]
+fn large_value_crosses_each_member_in_half_a_round_trip() {
+    let (mut sim, nodes) = cluster(50, 50, Config::default());
+    sim.set(nodes[7], "large", &"x".repeat(5_000)).unwrap();
+    let has_arrived = |sim: &Sim| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());
+    let time = sim.run_until(secs(5), has_arrived).unwrap().unwrap();
+    assert!(time < ms(360), "{time:?}");
 }

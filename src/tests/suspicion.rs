@@ -154,3 +154,16 @@ fn suspicion_follows_the_round_trip_in_a_quiet_cluster() {
     net.run_for(secs(2));
     assert_eq!(net.take_events(nodes[1]), []);
 }
+
+#[test]
+fn suspect_is_asked_again_after_the_system_has_dropped_datagrams() {
+    let (mut net, nodes) = settled(3, config());
+    net.isolate(nodes[1]);
+    report(&mut net, nodes[1], nodes[0]);
+    net.run_for(ms(280));
+    net.act(nodes[1], |node, _, _| node.probe_again());
+    net.run_for(ms(50));
+    net.heal();
+    net.run_for(secs(1));
+    assert_eq!(net.take_events(nodes[1]), []);
+}

@@ -7,7 +7,7 @@ use crate::{Verdict, check, sized};
 
 #[test]
 fn crash_is_known_to_all_of_50_within_3_s() {
-    check(|seed| detection(lan(seed, 50), 15.0, sized(11, 30), [2.2, 3.0]));
+    check(|seed| detection(lan(seed, 50), 15.0, sized(11, 30), [2.0, 3.0]));
 }
 
 #[test]

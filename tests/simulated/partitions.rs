@@ -68,6 +68,16 @@ fn zone_that_bridges_two_others_causes_no_wrong_failures() {
     });
 }
 
+/// Watchers remember the member that has reached both sides. Without that, they send 2.3 kB/s.
+#[test]
+fn bridge_is_asked_first() {
+    let mut w = lan(1, 21);
+    let (near, far) = w.split(10);
+    w.sim.cut(&near[1..], &far);
+    let rate = w.traffic(|w| w.run(60.0));
+    assert!(rate < 1.8, "{rate} kB/s");
+}
+
 /// `count` members are cut off together, for each of these times.
 fn partition(mut w: World, count: usize, times: &[f64]) -> Verdict {
     let (near, far) = w.split(count);

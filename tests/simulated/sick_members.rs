@@ -144,7 +144,9 @@ fn stopped(mut w: World, count: usize, stop: f64, go: f64, rounds: usize) -> Ver
     w.run(5.0);
     let at_sick = w.tally.at_sick;
     let seen = format!("{at_sick} at the slow members, {:.1} flaps in {rounds} rounds", w.flaps());
-    w.verdict(at_sick == 0, seen)
+    // Watchers wait longer for a member that has refuted their reports.
+    let is_patient = w.flaps() <= 3.0;
+    w.verdict(at_sick == 0 && is_patient, seen)
 }
 
 /// The same, but only their datagrams wait, and their timers go on (Lifeguard's anomalies).

@@ -247,3 +247,20 @@ fn is_newer(mine: &Record, theirs: &Record) -> bool {
             && (mine.progress.max_version > theirs.progress.max_version
                 || mine.progress.gc_version > theirs.progress.gc_version)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_cluster_compares_its_maps_rarely() {
+        let (cx, mut anti_entropy) = (&mut Context::with_peers(1), AntiEntropy::default());
+        for _ in 0..200 {
+            cx.now = cx.now + cx.config.interval;
+            anti_entropy.handle_interval(cx, None);
+            let (peer, fingerprint) = (cx.members.alive()[0], cx.members.fingerprint() ^ 1 << 40);
+            anti_entropy.handle_heartbeat(cx, peer, fingerprint, true);
+        }
+        assert!((8..=22).contains(&cx.stats.datagrams_sent), "{}", cx.stats.datagrams_sent);
+    }
+}

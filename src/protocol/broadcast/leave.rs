@@ -84,3 +84,24 @@ pub(super) fn awaits_last_changes(cx: &Context, sender: &Sender, rumor: &Rumor<'
         !member.map().has_all_values() || member.progress().is_behind(&record.progress)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::membership;
+
+    #[test]
+    fn all_members_are_informed_once_if_another_one_leaves_too() {
+        let (cx, mut leave) = (&mut Context::with_peers(100), Leave::new(Instant::ZERO));
+        let peer = cx.members.alive()[0];
+        membership::report(cx, peer, PeerState::Left, None);
+        let (from, path) = (peer.addr(), cx.path_to(peer));
+        let sender = Sender { peer, generation: 1, from, path, size: 0, is_stranger: false };
+        let sent = [(); 3].map(|()| {
+            leave.announce(cx, Instant::MAX, || 1);
+            leave.handle_rumor(cx, &sender, &Rumor::default());
+            std::mem::take(&mut cx.stats.datagrams_sent)
+        });
+        assert_eq!(sent, [16, 99, 0]);
+    }
+}

@@ -390,3 +390,21 @@ fn lacks(cx: &Context, owner: Peer, progress: &Progress) -> bool {
     let member = cx.members.of_generation(owner, progress.generation);
     member.is_some_and(|member| member.progress().is_behind(progress))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::state::ValueId;
+
+    #[test]
+    fn large_values_leave_room_for_entries() {
+        let (cx, mut transfers) = (&mut Context::with_peers(1), Transfers::default());
+        let owner = cx.members.alive()[0];
+        while transfers.free(cx, true) > 0 {
+            let name = Name { owner, generation: 1, key: "large".into() };
+            let value = ValueTransfer::new(name, ValueId { size: 60_000, hash: 1 }, 0);
+            transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);
+        }
+        assert_eq!(transfers.free(cx, false), cx.config.limits.transfer_datagrams / 4);
+    }
+}
