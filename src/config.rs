@@ -11,7 +11,7 @@ use crate::value::Value;
 
 /// The settings of a node.
 ///
-/// [`Node::builder`](crate::handle::Node::builder) sets the common ones. For the others, start from
+/// [`Node::builder`](crate::node::Node::builder) sets the common ones. For the others, start from
 /// a `Config`:
 ///
 /// ```
@@ -46,7 +46,7 @@ pub struct Config {
     /// The pre-shared keys of the cluster. Default: none, and datagrams are not encrypted.
     ///
     /// With a keyring, gossip and the calls of services are encrypted and authenticated. Datagrams
-    /// that fail authentication are dropped. [`KeyFile`](crate::key_file::KeyFile) reads keys from
+    /// that fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from
     /// a file.
     #[cfg(feature = "encryption")]
     pub keyring: Option<Keyring>,

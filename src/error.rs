@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::peer::Peer;
+use crate::member::Peer;
 
 /// An error of this library. Invalid datagrams are not errors: [`Stats`](crate::stats::Stats)
 /// counts them.
@@ -36,7 +36,7 @@ pub enum Error {
         /// The reason, and what to do. It never contains any part of the file.
         problem: String,
     },
-    /// A thread could not be started. If [`Builder::start`](crate::builder::Builder::start) returns
+    /// A thread could not be started. If [`Builder::start`](crate::node::builder::Builder::start) returns
     /// this, the node was not started.
     Thread(io::Error),
     /// A value cannot be encoded: its `Serialize` implementation failed, or it is nested too
@@ -84,7 +84,7 @@ pub enum Error {
         /// The size of the map in bytes, counted as for the limit.
         bytes: usize,
     },
-    /// [`Node::try_set`](crate::handle::Node::try_set) was called while earlier changes wait to be
+    /// [`Node::try_set`](crate::node::Node::try_set) was called while earlier changes wait to be
     /// passed on. The map is unchanged.
     Overloaded {
         /// The time after which another attempt may succeed.
@@ -92,7 +92,7 @@ pub enum Error {
     },
     /// The node does not know this peer.
     UnknownPeer(Peer),
-    /// [`Node::forget`](crate::handle::Node::forget) was called for a member that is alive, or for
+    /// [`Node::forget`](crate::node::Node::forget) was called for a member that is alive, or for
     /// the node itself.
     StillAlive(Peer),
     /// The node has left or was stopped. Its last state can still be read.

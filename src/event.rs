@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::value::{Key, Value, is_listed};
 
 /// An event: a change of a member, of a key, or of the node itself.
@@ -50,7 +50,7 @@ pub enum Event {
         generation: u64,
     },
     /// A peer and its map were removed, after the grace period or by
-    /// [`Node::forget`](crate::handle::Node::forget).
+    /// [`Node::forget`](crate::node::Node::forget).
     PeerForgotten {
         /// The peer.
         peer: Peer,
@@ -69,7 +69,7 @@ pub enum Event {
         value: Value,
         /// The version of the value.
         version: u64,
-        /// The end of the TTL on [this node's clock](crate::handle::Node::now). `None` if the
+        /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if the
         /// value has no TTL.
         deadline: Option<Instant>,
     },
@@ -96,7 +96,7 @@ pub enum Event {
         value: Value,
         /// The version of the expired value. 0 if the member has restarted since.
         version: u64,
-        /// The end of the TTL on [this node's clock](crate::handle::Node::now). `None` if this
+        /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if this
         /// node learned of the TTL only when it had ended.
         deadline: Option<Instant>,
     },
@@ -257,7 +257,7 @@ impl Event {
     }
 }
 
-/// Selects events for [`Node::subscribe_to`](crate::handle::Node::subscribe_to). The default is all
+/// Selects events for [`Node::subscribe_to`](crate::node::Node::subscribe_to). The default is all
 /// events, except those about the keys of this library: they start with `grapevine/`.
 ///
 /// ```

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A time on the monotonic clock of one node, in microseconds since the node started.
 ///
-/// [`Node::now`](crate::handle::Node::now) returns the current time. Times of different nodes
+/// [`Node::now`](crate::node::Node::now) returns the current time. Times of different nodes
 /// cannot be compared. In a simulation they are virtual. All arithmetic saturates.
 ///
 /// ```

@@ -26,7 +26,7 @@
 //! ```
 //!
 //! # Features
-//! - `encryption` (default): pre-shared keys, in the modules `keyring` and `key_file`.
+//! - `encryption` (default): pre-shared keys, in the module `keyring`.
 //! - `service`: call actions on other nodes, in the module `service`.
 //! - `http`: metrics, health and a page about the cluster, in the module `http`.
 //! - `sim`: test a program on a simulated cluster, in the module `sim`.
@@ -44,9 +44,10 @@
 
 // The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
 // Vocabulary.
+mod sync;
 mod instant;
 mod msgpack;
-mod peer;
+mod member;
 mod error;
 #[cfg(feature = "encryption")]
 pub mod keyring;
@@ -54,22 +55,11 @@ mod value;
 mod event;
 mod stats;
 mod config;
-// Core.
+// One member: as a state machine, on threads, and as programs see it.
 #[cfg_attr(not(feature = "sim"), allow(dead_code))]
 mod protocol;
-// Edge.
-mod sync;
-pub mod transport;
-mod pollable;
-mod subscription;
-mod threads;
-// Public API.
-mod entry;
-mod handle;
-mod watch;
-mod builder;
-#[cfg(feature = "encryption")]
-pub mod key_file;
+mod runtime;
+mod node;
 // On top.
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
 pub mod service;
@@ -81,22 +71,22 @@ pub mod sim;
 #[allow(unreachable_pub)]
 mod tests;
 
-pub use builder::Builder;
 pub use config::{Config, DetectorConfig, Limits};
-pub use entry::PeerEntry;
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use handle::Node;
 pub use instant::Instant;
-pub use peer::{Peer, PeerInfo, PeerState};
+pub use member::{Peer, PeerInfo, PeerState};
+#[cfg(feature = "encryption")]
+pub use node::KeyFileWatch;
+pub use node::{Builder, Change, Node, PeerEntry, Watch};
 #[cfg(unix)]
-pub use pollable::Pollable;
+pub use runtime::pollable::Pollable;
+pub use runtime::subscription::Subscription;
+pub use runtime::transport;
 pub use stats::{Refusal, Refused, Stats};
-pub use subscription::Subscription;
 pub use value::{Key, Value};
-pub use watch::{Change, Watch};
 
-/// The harness that the fuzz targets in `fuzz/` share with the tests.
+/// The harness that the fuzz targets in `lab/fuzz/` share with the tests.
 #[cfg(fuzzing)]
 #[doc(hidden)]
 #[path = "tests/hostile/harness/mod.rs"]

@@ -18,13 +18,13 @@ struct Fault {
 const FAULTS: [Fault; 13] = [
     Fault {
         what: "waiting ignores the change counter",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[("if *changes == seen {", "if *changes == seen || true {")],
         found_by: "change_ends_a_wait_under_every_schedule",
     },
     Fault {
         what: "waiting threads are notified before the change is made",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[
             ("        out.clear();\n", "        out.clear();\n        self.notify();\n"),
             ("        if !out.events.is_empty() {\n            self.notify();\n        }\n", ""),
@@ -33,7 +33,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "waiting threads are not notified of the stop",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        *self.changes.lock() += 1;\n        self.changed.notify_all();\n    }\n}\n",
             "    }\n}\n",
@@ -42,19 +42,19 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "a thread reads the deadline before it publishes its wake-up time",
-        file: "src/threads/mod.rs",
+        file: "src/runtime/mod.rs",
         changes: &[("        alarm.sleeps_until.store(u64::MAX, Ordering::SeqCst);\n", "")],
         found_by: "work_is_done_at_its_deadline",
     },
     Fault {
         what: "an alarm is not recorded",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[("        *self.rung.lock() = true;\n", "")],
         found_by: "alarm_wakes_its_thread_under_every_schedule",
     },
     Fault {
         what: "a thread is woken before the alarm is recorded",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        *self.rung.lock() = true;\n        self.bell.notify_one();",
             "        self.bell.notify_one();\n        *self.rung.lock() = true;",
@@ -63,7 +63,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "every call of stop publishes Stopped",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        if self.stop.swap(true, Ordering::SeqCst) {\n            return;\n        }\n",
             "        self.stop.store(true, Ordering::SeqCst);\n",
@@ -72,7 +72,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "Stopped is published twice",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        subscribers.close();\n",
             "        subscribers.publish(&Event::Stopped { panicked });\n        \
@@ -82,13 +82,13 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "threads are not joined",
-        file: "src/handle/mod.rs",
+        file: "src/node/mod.rs",
         changes: &[("            let _ = thread.join();\n", "            drop(thread);\n")],
         found_by: "start_returns_with_three_threads_and_drop_with_none",
     },
     Fault {
         what: "the receiver is not interrupted",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        self.drain.answer(u64::MAX);\n        self.transport.interrupt();\n",
             "        self.drain.answer(u64::MAX);\n",
@@ -97,7 +97,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "a dropped event is not counted",
-        file: "src/subscription.rs",
+        file: "src/runtime/subscription.rs",
         changes: &[(
             "                    subscriber.missed.fetch_add(1, Ordering::Relaxed);\n",
             "",
@@ -106,7 +106,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "a receive call answers a drain request that was made after it began",
-        file: "src/threads/mod.rs",
+        file: "src/runtime/mod.rs",
         changes: &[(
             "            Ok(None) if shared.drain.asked() != asked => \
              shared.transport.interrupt(),\n            \
@@ -117,7 +117,7 @@ const FAULTS: [Fault; 13] = [
     },
     Fault {
         what: "two locks are taken in different orders",
-        file: "src/threads/shared.rs",
+        file: "src/runtime/shared.rs",
         changes: &[(
             "        stats.events_missed = self.subscribers.lock().missed();",
             "        let subscribers = self.subscribers.lock();\n        \
@@ -133,7 +133,7 @@ const FAULTS: [Fault; 13] = [
 fn the_model_finds_every_fault_that_is_planted() {
     let copy = Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults");
     copy_source(&copy);
-    assert_eq!(found(&copy, "threads::tests::model"), None, "the model fails without a fault");
+    assert_eq!(found(&copy, "runtime::tests::model"), None, "the model fails without a fault");
     let mut missed = Vec::new();
     for fault in &FAULTS {
         let file = copy.join(fault.file);

@@ -10,7 +10,7 @@ use std::fs;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use grapevine::key_file::{self, KeyFile};
+use grapevine::keyring::{KeyFile};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::service::Service;
 use grapevine::{Error, Node};
@@ -92,7 +92,7 @@ fn have_keys() -> Vec<Needle> {
     // Invalid keys are erased, too.
     text.replace_range(20..21, "!");
     assert!(text.parse::<SecretKey>().is_err() && text[1..].parse::<SecretKey>().is_err());
-    assert!(key_file::parse(text.as_bytes()).is_err());
+    assert!(grapevine::keyring::parse(text.as_bytes()).is_err());
     text.zeroize();
 
     let folder = TempDir::new().unwrap();

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use crate::event::{Event, EventKind};
+use crate::runtime::subscription::Subscription;
 use crate::service::{Service, ServiceEvent, threads};
-use crate::subscription::Subscription;
 use crate::sync::{self, Mutex, select};
 
 /// The maximum number of events about members, and of those about keys.
@@ -152,7 +152,7 @@ fn of_service(event: &ServiceEvent) -> Option<(&'static str, Option<String>, Str
 mod tests {
     use super::*;
     use crate::event::EventFilter;
-    use crate::subscription::Subscribers;
+    use crate::runtime::subscription::Subscribers;
 
     #[test]
     fn lost_events_are_recorded() {

@@ -5,7 +5,7 @@
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
-use crate::peer::PeerState;
+use crate::member::PeerState;
 use crate::service::{Latency, Service};
 
 /// Returns the text of all metrics.

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::entry::PeerEntry;
-use crate::handle::Node;
 use crate::http::history::{History, Recorded};
 use crate::http::metrics;
-use crate::peer::{Peer, PeerInfo, PeerState};
+use crate::member::{Peer, PeerInfo, PeerState};
+use crate::node::Node;
+use crate::node::entry::PeerEntry;
 use crate::protocol::state::Members;
 use crate::service::{Pattern, Service};
 use crate::sync::{self, Mutex};

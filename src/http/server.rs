@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 use crate::error::Error;
 use crate::http::access;
 use crate::http::pages::{Pages, Response};
-use crate::service::{Service, sockets, threads};
+use crate::service::net::sockets;
+use crate::service::{Service, threads};
 use crate::sync::{self, AtomicBool, Mutex, Ordering, Receiver, Sender, bounded};
 
 /// The time limit for a request, and again for its response.

@@ -3,8 +3,10 @@
 //! Every node of a cluster needs the same keys. Datagrams that fail authentication are dropped
 //! without a reply. `docs/SECURITY.md` describes what an attacker can still do.
 
+pub(crate) mod file;
 mod secret;
 
+pub use file::{KeyFile, parse};
 pub(crate) use secret::overwrite_the_stack;
 pub use secret::{KeyId, SecretKey};
 

@@ -7,7 +7,7 @@ use crate::event::Event;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{KeyId, Keyring, SecretKeyInfo};
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};

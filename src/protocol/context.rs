@@ -9,7 +9,7 @@ use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};

@@ -7,7 +7,7 @@ use crate::config::Limits;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::Path;
 use crate::protocol::state::{Applied, Change, Entry, OwnMap, Replica};

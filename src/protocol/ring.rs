@@ -2,7 +2,7 @@
 
 use siphasher::sip::SipHasher13;
 
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::state::Members;
 
 /// The members next to one member on a ring.
@@ -71,7 +71,7 @@ fn position(ring: u64, peer: Peer) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::PeerState;
+    use crate::member::PeerState;
     use crate::protocol::context::Context;
 
     #[test]

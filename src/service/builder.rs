@@ -3,9 +3,9 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use crate::builder::Builder;
 use crate::error::Error;
-use crate::handle::Node;
+use crate::node::Node;
+use crate::node::builder::Builder;
 use crate::service::config::{ServiceConfig, config};
 use crate::service::handle::Service;
 use crate::service::pattern::{IntoPattern, Pattern};

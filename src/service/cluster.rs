@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use crate::error::Error;
 use crate::event::{Event, EventFilter, EventKind};
-use crate::handle::Node;
+use crate::node::Node;
+use crate::runtime::subscription::Subscription;
+use crate::service::client::directory::{Advertisement, KEY, PATTERNS};
 use crate::service::config::{ServiceConfig, config};
-use crate::service::directory::{Advertisement, KEY, PATTERNS};
 use crate::service::pattern::Pattern;
 use crate::service::shared::Shared;
-use crate::subscription::Subscription;
 use crate::sync::select;
 use crate::value::Value;
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::service::message::Message;
 use crate::service::pattern::Pattern;
-use crate::service::pool::Pool;
+use crate::service::server::pool::Pool;
 use crate::sync;
 
 thread_local! {

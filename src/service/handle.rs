@@ -8,20 +8,20 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
-use crate::handle::Node;
-use crate::service::actions::Action;
-use crate::service::call::Call;
+use crate::node::Node;
+use crate::runtime::subscription::Subscription;
+use crate::service::client::call::Call;
+use crate::service::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::service::cluster;
 use crate::service::config::{LONGEST, ServiceConfig, config};
-use crate::service::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::service::error::{ActError, Failure};
 use crate::service::message::IntoMessage;
 use crate::service::pattern::IntoPattern;
+use crate::service::server::actions::Action;
 use crate::service::server::{Connections, Server};
 use crate::service::shared::Shared;
 use crate::service::stats::{ServiceStats, read};
 use crate::service::threads;
-use crate::subscription::Subscription;
 use crate::sync;
 
 /// A draining service closes after this time without a call. Nodes that have not learned of it by

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 
 use crate::service::error::ActError;
 use crate::service::pattern::Pattern;
-use crate::service::text;
+use crate::service::pattern::text;
 
 /// A JSON object: the argument of an action.
 pub type Message = Map<String, Value>;

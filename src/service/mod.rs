@@ -34,57 +34,34 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-// The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
-// Common types.
-mod error;
-mod compare;
-mod json;
-mod text;
-mod pattern;
-mod message;
+// Shared by all parts.
 mod config;
-mod lock;
-mod stats;
-// Data.
-mod matcher;
-// Threads and sockets.
-pub(crate) mod threads;
-pub(crate) mod sockets;
-mod budget;
-mod keys;
-mod frames;
-mod handshake;
-mod lines;
-mod outbox;
-mod pool;
 mod context;
-mod wire;
-// Outgoing calls.
-mod connection;
-mod provider;
-mod directory;
-// Incoming calls.
-mod actions;
-mod answers;
+mod error;
+mod lock;
+mod message;
 mod shared;
-mod caller;
-mod requests;
+mod stats;
+pub(crate) mod threads;
+// The parts.
+mod pattern;
+mod seneca;
+pub(crate) mod net;
+mod client;
 mod server;
-// Programming interface.
+// The whole.
 mod cluster;
-mod attempt;
-mod call;
 mod handle;
 mod builder;
 
 pub use builder::ServiceBuilder;
-pub use call::Call;
+pub use client::call::Call;
+pub use client::directory::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;
 pub use context::Context;
-pub use directory::{ServiceEvent, ServiceInfo};
 pub use error::{ActError, Failure};
 pub use handle::Service;
-pub use json::replace_lone_surrogates;
 pub use message::{IntoMessage, Message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
+pub use seneca::json::replace_lone_surrogates;
 pub use stats::{Latency, ProviderStats, ServiceStats};

@@ -4,23 +4,23 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::handle::Node;
-use crate::service::actions::Actions;
-use crate::service::answers::Answers;
-use crate::service::budget::MemoryBudget;
-use crate::service::compare::Compared;
+use crate::node::Node;
+use crate::service::client::directory::{Directory, KEY};
 use crate::service::config::ServiceConfig;
-use crate::service::directory::{Directory, KEY};
 use crate::service::error::ActError;
-use crate::service::keys::Keys;
 use crate::service::lock::Mutex;
+use crate::service::net::budget::MemoryBudget;
+use crate::service::net::encryption::Keys;
 use crate::service::pattern::Pattern;
-use crate::service::pool::Pool;
+use crate::service::pattern::compare::Compared;
+use crate::service::seneca;
+use crate::service::server::actions::Actions;
+use crate::service::server::answers::Answers;
+use crate::service::server::pool::Pool;
 use crate::service::stats::Counters;
-use crate::service::wire;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
 
-pub(super) struct Shared {
+pub(crate) struct Shared {
     pub(super) node: Node,
     /// The address for calls from other nodes. `None` if the service does not listen.
     pub(super) addr: Option<SocketAddr>,
@@ -74,7 +74,7 @@ impl Shared {
         let (counters, keys) = (Arc::new(Counters::default()), Keys::of(&node));
         let began = (sync::now(), sync::wall_clock());
         let (name, process, version) =
-            (wire::random_name(), std::process::id(), env!("CARGO_PKG_VERSION"));
+            (seneca::random_name(), std::process::id(), env!("CARGO_PKG_VERSION"));
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
         Shared {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::{Serialize, Serializer};
 
-use crate::peer::milliseconds;
+use crate::member::milliseconds;
 use crate::service::lock::Mutex;
 use crate::sync::{AtomicU64, Ordering};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::sim::clock::EXACT;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
@@ -47,7 +47,7 @@ impl Sim {
     /// The settings may contain another `advertise` address. `bind` is ignored.
     ///
     /// # Errors
-    /// Those of [`Builder::start`](crate::builder::Builder::start) for invalid settings.
+    /// Those of [`Builder::start`](crate::node::builder::Builder::start) for invalid settings.
     pub fn start(&mut self, config: Config) -> Result<Peer, Error> {
         let mut number = self.hosts.len();
         let addr =

@@ -9,12 +9,12 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::Core;
+use crate::runtime::subscription::Subscribers;
 use crate::sim::At;
 use crate::sim::clock::{Clock, EXACT, START_MS};
 use crate::sim::network::Datagram;
-use crate::subscription::Subscribers;
 use crate::sync::Mutex;
 
 /// The size of a receive buffer in datagrams, as real nodes request it. Further ones are lost.

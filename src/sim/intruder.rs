@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::sim::Sim;
 use crate::sim::network::Datagram;
 

@@ -9,7 +9,7 @@ use fastrand::Rng;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,

@@ -58,7 +58,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::{Core, Output};
 
 use checker::Checker;

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::happened::Happened;
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::entry::PeerEntry;
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerInfo, PeerState};
+use crate::member::{Peer, PeerInfo, PeerState};
+use crate::node::entry::PeerEntry;
 use crate::protocol::{Core, Output};
+use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::sim::{Cause, Sim};
-use crate::subscription::{Subscribers, Subscription};
 use crate::value::Value;
 
 /// A node, as a simulated program uses it. [`Sim::program`] passes it.
@@ -28,7 +28,7 @@ impl At<'_> {
         self.peer
     }
 
-    /// Sets a key of the node, like [`Node::set`](crate::handle::Node::set).
+    /// Sets a key of the node, like [`Node::set`](crate::node::Node::set).
     ///
     /// # Errors
     /// Those of `Node::set`.
@@ -36,7 +36,7 @@ impl At<'_> {
         self.sim.set(self.peer, key, value)
     }
 
-    /// Sets a key that expires, like [`Node::set_with_ttl`](crate::handle::Node::set_with_ttl).
+    /// Sets a key that expires, like [`Node::set_with_ttl`](crate::node::Node::set_with_ttl).
     ///
     /// # Errors
     /// Those of `Node::set`.
@@ -49,7 +49,7 @@ impl At<'_> {
         self.sim.set_with_ttl(self.peer, key, value, ttl)
     }
 
-    /// Deletes a key of the node, like [`Node::delete`](crate::handle::Node::delete).
+    /// Deletes a key of the node, like [`Node::delete`](crate::node::Node::delete).
     ///
     /// # Errors
     /// Those of `Node::delete`.
@@ -110,7 +110,7 @@ impl Sim {
     /// Sets a key of a node, and returns the version of the value.
     ///
     /// # Errors
-    /// Those of [`Node::set`](crate::handle::Node::set).
+    /// Those of [`Node::set`](crate::node::Node::set).
     pub fn set<T: Serialize + ?Sized>(
         &mut self,
         at: Peer,
@@ -139,12 +139,12 @@ impl Sim {
     /// Deletes a key of a node.
     ///
     /// # Errors
-    /// Those of [`Node::delete`](crate::handle::Node::delete).
+    /// Those of [`Node::delete`](crate::node::Node::delete).
     pub fn delete(&mut self, at: Peer, key: &str) -> Result<Option<u64>, Error> {
         self.act(at, |node, now, out| node.delete(now, key, out))?
     }
 
-    /// Removes a peer, as [`Node::forget`](crate::handle::Node::forget) does.
+    /// Removes a peer, as [`Node::forget`](crate::node::Node::forget) does.
     ///
     /// # Errors
     /// Those of `Node::forget`.

@@ -13,7 +13,8 @@ use crate::config::{Config, Limits};
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
+use crate::runtime::subscription::Subscription;
 use crate::sim::Sim;
 use crate::sim::checker::{Rule, Violation};
 use crate::sim::draws::{Draws, Purpose};
@@ -22,7 +23,6 @@ use crate::sim::liar::Liar;
 use crate::sim::network::{Faults, Scope};
 use crate::sim::plan::{Comeback, Fault, Plan, Planned};
 use crate::sim::recorder::Recorder;
-use crate::subscription::Subscription;
 use crate::value::Value;
 
 /// A run of a [`Plan`].

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::wire::Message;
 use crate::sim::Sim;
 

@@ -2,9 +2,9 @@
 
 use std::net::UdpSocket;
 
-use crate::builder::Builder;
 use crate::event::Event;
-use crate::handle::Node;
+use crate::node::Node;
+use crate::node::builder::Builder;
 use crate::protocol::state::Delta;
 use crate::protocol::wire::{DeltaMessage, Header, Message, run_hash};
 use crate::stats::Refusal;

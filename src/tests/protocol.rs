@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::keyring::{Encryption, Keyring, SecretKey};
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Delta, OwnMap, Progress, Record, Software, Status};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,

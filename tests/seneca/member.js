@@ -5,7 +5,7 @@
 // `role:api` with each CMD: add or mcl. It prints {"peer":…} when other members can call it, and
 // ends when its input closes.
 
-const Gossip = require('../../seneca')
+const Gossip = require('../../bindings/node')
 const { seneca, print } = require('./seneca')
 
 const [options, ...cmds] = process.argv.slice(2)

@@ -15,7 +15,7 @@ const { createInterface } = require('node:readline')
 const { after, afterEach, test } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
 const assert = require('node:assert/strict')
-const Gossip = require('../../seneca')
+const Gossip = require('../../bindings/node')
 const Seneca = require('seneca-3')
 
 // A busy machine takes seconds to start a few processes.

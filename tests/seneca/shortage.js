@@ -4,7 +4,7 @@
 
 const { closeSync, openSync } = require('node:fs')
 const { setTimeout: sleep } = require('node:timers/promises')
-const Gossip = require('../../seneca')
+const Gossip = require('../../bindings/node')
 const { seneca, print } = require('./seneca')
 
 async function main() {

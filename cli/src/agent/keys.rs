@@ -4,7 +4,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::key_file::{KeyFile, KeyFileWatch};
+use grapevine::KeyFileWatch;
+use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, KeyId, Keyring, SecretKey};
 use grapevine::{Error, Node};
 use serde_json::value::RawValue;

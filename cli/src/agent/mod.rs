@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, bounded, never, select};
 use grapevine::http::HttpServer;
-use grapevine::key_file::KeyFile;
+use grapevine::keyring::KeyFile;
 use grapevine::service::{Pattern, Service};
 use grapevine::{Builder, DetectorConfig, Error, EventFilter, Limits, Node};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};

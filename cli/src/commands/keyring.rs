@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use grapevine::Error;
-use grapevine::key_file::{self, KeyFile};
+use grapevine::keyring::KeyFile;
 use grapevine::keyring::{KeyId, Keyring, SecretKey};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -84,7 +84,7 @@ fn from_input() -> Result<Keyring, Failure> {
             Err(error) => return Err(error.into()),
         }
     }
-    key_file::parse(&text[..filled]).map_err(|error| match error {
+    grapevine::keyring::parse(&text[..filled]).map_err(|error| match error {
         Error::Keyring(problem) => Failure::Failed(format!("standard input: {problem}")),
         error => error.into(),
     })

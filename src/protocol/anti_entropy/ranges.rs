@@ -54,7 +54,7 @@ pub(super) fn describe(
 mod tests {
     use super::*;
     use crate::instant::Instant;
-    use crate::peer::Peer;
+    use crate::member::Peer;
     use crate::protocol::state::{OwnMap, Progress, Record, Software, Status};
     use crate::protocol::wire::{Part, Parts};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::instant::Instant;
-use crate::peer::PeerState;
+use crate::member::PeerState;
 use crate::protocol::context::Context;
 use crate::protocol::path::Sender;
 use crate::protocol::wire::{Message, Rumor, put_record};

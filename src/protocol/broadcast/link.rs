@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::broadcast::queue::{Item, Queue};
 use crate::protocol::context::Context;
 use crate::protocol::path::RoundTrip;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::state::Progress;
 use crate::protocol::wire::{Digest, Packed, Packer, RECORD_BYTES, Rumor, put_record};

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
-use crate::peer::{Peer, PeerInfo, PeerState};
+use crate::member::{Peer, PeerInfo, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::core::Core;
 use crate::protocol::output::Output;

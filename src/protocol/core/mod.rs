@@ -21,7 +21,7 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::admission::Admission;
 use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};

@@ -5,7 +5,7 @@ use log::Level;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::membership;
 

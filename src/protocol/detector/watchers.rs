@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
 use crate::protocol::detector::isolation::Isolation;
 use crate::protocol::detector::phi::{Detector, Judge};

@@ -5,7 +5,7 @@ mod seeds;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::maps::{event_of, is_short_of_memory};
 use crate::protocol::path::Sender;

@@ -7,7 +7,7 @@ use fastrand::Rng;
 use log::Level;
 
 use crate::event::Event;
-use crate::peer::PeerState;
+use crate::member::PeerState;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::state::{Progress, Status};

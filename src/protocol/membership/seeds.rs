@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 

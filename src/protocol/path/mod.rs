@@ -16,7 +16,7 @@ use fastrand::Rng;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 
 pub(super) use round_trip::RoundTrip;
 

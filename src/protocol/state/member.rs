@@ -1,7 +1,7 @@
 //! A peer, as this node knows it.
 
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::map::Map;
 use crate::protocol::state::own::Change;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::map::Map;
 use crate::protocol::state::member::Member;

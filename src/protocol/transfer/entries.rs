@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, ValueId};

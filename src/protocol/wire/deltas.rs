@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
+use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
-use crate::peer::Peer;
 use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, ValueId};
 use crate::protocol::wire::records::{millis, read_peer, reads};
 use crate::value::{Key, Value};

@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 
 use siphasher::sip::SipHasher13;
 
+use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
-use crate::peer::Peer;
 use crate::protocol::wire::envelope::{
     ENVELOPE_BYTES, MAGIC, NO_KEY, PROTOCOL_VERSION, SEALED_ENVELOPE_BYTES, check, checksum,
 };

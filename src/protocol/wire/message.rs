@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
-use crate::peer::Peer;
 use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
 use crate::protocol::wire::header::{Header, open};

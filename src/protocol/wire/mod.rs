@@ -7,10 +7,10 @@ mod deltas;
 mod envelope;
 mod header;
 #[cfg(feature = "encryption")]
-mod keys;
+mod cipher;
 #[cfg(not(feature = "encryption"))]
-#[path = "no_keys.rs"]
-mod keys;
+#[path = "no_cipher.rs"]
+mod cipher;
 mod message;
 mod pack;
 mod records;

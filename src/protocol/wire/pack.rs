@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use fastrand::Rng;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::state::{Map, Members, Offer};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;

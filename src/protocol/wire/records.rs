@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
-use crate::peer::Peer;
 use crate::protocol::state::{Progress, Record, Software, Span, Status};
 
 /// Appends a member record. `base` is the generation in the header of the message.

@@ -1,7 +1,7 @@
 //! The encryption of datagrams, for nodes with and without keys.
 
+use crate::protocol::wire::cipher::Keys;
 use crate::protocol::wire::envelope::NO_KEY;
-use crate::protocol::wire::keys::Keys;
 use crate::stats::Refusal;
 
 /// The encryption of a node. Without keys, datagrams are sent in plain text.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::state::{Content, Entry, Progress, Status};
 use crate::sim::checker::view::View;
 use crate::sim::checker::{Broken, Cause, Delays, Rule, ensure};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Content, Entry, Progress};
 use crate::sim::checker::history::{Run, Write, find};
 use crate::sim::checker::view::{Held, View};

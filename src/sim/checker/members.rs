@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::state::Status;
 use crate::sim::checker::view::{Seen, View};
 use crate::sim::checker::{Broken, Rule, Truth, ensure};

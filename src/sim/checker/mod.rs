@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::peer::Peer;
+use crate::member::Peer;
 use crate::protocol::Output;
 use crate::sim::host::Host;
 use history::History;

@@ -9,7 +9,7 @@ use super::view::Seen;
 use super::*;
 use crate::config::Config;
 use crate::event::Event;
-use crate::peer::PeerState;
+use crate::member::PeerState;
 use crate::protocol::state::{Content, Entry, Status};
 use crate::sim::{Intruder, Liar, Outbox, Sim};
 use crate::value::{Key, Value};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::peer::{Peer, PeerState};
+use crate::member::{Peer, PeerState};
 use crate::protocol::Output;
 use crate::protocol::state::{Entry, Map, Member, OwnMap, Progress, Status};
 use crate::sim::checker::Cause;

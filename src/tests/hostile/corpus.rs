@@ -12,7 +12,7 @@ use crate::tests::hostile::harness::states::Scene;
 use crate::tests::hostile::harness::values;
 
 fn folder(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("lab/fuzz/corpus").join(target)
 }
 
 fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
@@ -58,10 +58,10 @@ fn no_value_of_the_corpus_violates_an_invariant() {
 /// Writes the inputs from which the corpus was made: real datagrams, in their order.
 /// `docs/CONTRIBUTING.md` describes the next steps.
 #[test]
-#[ignore = "writes into fuzz/seeds"]
+#[ignore = "writes into lab/fuzz/seeds"]
 fn make_the_seeds_of_the_corpus() {
     let seeds =
-        |target: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds").join(target);
+        |target: &str| Path::new(env!("CARGO_MANIFEST_DIR")).join("lab/fuzz/seeds").join(target);
     let datagrams: BTreeSet<Vec<u8>> = Scene::all().iter().flat_map(input::seeds).collect();
     write(&seeds("datagrams"), datagrams.clone());
     // Plain datagrams, their bodies to be encrypted, and bytes that alter a datagram.

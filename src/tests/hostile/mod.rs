@@ -1,5 +1,5 @@
 //! Tests with hostile datagrams: real ones that were changed field by field, and the corpus of the
-//! fuzz targets in `fuzz/`, which share the harness.
+//! fuzz targets in `lab/fuzz/`, which share the harness.
 
 mod corpus;
 mod envelope;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use grapevine::key_file::KeyFile;
+use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, SecretKey};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;

@@ -110,7 +110,7 @@ fn library_prints_no_keys() {
     let damaged = format!("{}!", &text[..43]);
     let errors = [
         damaged.parse::<SecretKey>().map(drop),
-        grapevine::key_file::parse(format!("{damaged}\n").as_bytes()).map(drop),
+        grapevine::keyring::parse(format!("{damaged}\n").as_bytes()).map(drop),
         text.parse::<grapevine::keyring::KeyId>().map(drop),
         text.parse::<Encryption>().map(drop),
         keyring.clone().remove(key.id()),

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use grapevine::key_file::KeyFile;
+use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -1,6 +1,6 @@
 //! One node in a state that a simulated cluster produced, and its invariants for any input.
 //!
-//! The tests in this folder and the fuzz targets in `fuzz/` share this module, so it depends only
+//! The tests in this folder and the fuzz targets in `lab/fuzz/` share this module, so it depends only
 //! on the library and on `tests/common`.
 #![allow(dead_code)] // Each of them uses a part of it.
 

@@ -1,0 +1,139 @@
+//! The node: from its start to its end.
+
+use std::ffi::{CString, c_char, c_int};
+use std::thread;
+use std::time::Duration;
+
+use grapevine::KeyFileWatch;
+use grapevine::keyring::KeyFile;
+use grapevine::service::{Service, ServiceBuilder};
+use grapevine::{Builder, Error, Node};
+
+use crate::boundary::{self, Handle, Problem, SignalsBlocked, duration, run, text};
+use crate::offers::Offers;
+use crate::settings::Settings;
+
+/// The time between two checks of the key file.
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time that leaving waits for calls that others have made.
+const ANSWERING_TIME: Duration = Duration::from_secs(1);
+
+/// The longest time that leaving waits for other members, which may all have failed.
+const LEAVING_TIME: Duration = Duration::from_secs(60);
+
+pub(crate) struct Started {
+    pub(crate) service: Service,
+    pub(crate) offers: Offers,
+    peer: CString,
+    _keys: Option<KeyFileWatch>,
+}
+
+pub type gv_node = Handle<Started>;
+
+impl Started {
+    pub(crate) fn node(&self) -> &Node {
+        self.service.node()
+    }
+}
+
+impl Drop for Started {
+    /// Offers and calls that were not freed would keep the node running.
+    fn drop(&mut self) {
+        // First, so that unread calls move to other members while the connections are open.
+        self.offers.close();
+        self.service.close();
+        self.node().stop();
+    }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_node {
+    run(|| {
+        let mut chosen = Settings::default();
+        let mut next = settings;
+        // SAFETY: the array has names and values in turn, and ends with NULL.
+        while !next.is_null() && !unsafe { *next }.is_null() {
+            let (name, value) = unsafe { (text("name", *next)?, *next.add(1)) };
+            if value.is_null() {
+                return Err(Problem::new("config", format!("the setting `{name}` has no value")));
+            }
+            chosen.set(name, unsafe { text(name, value) }?)?;
+            next = unsafe { next.add(2) };
+        }
+        let _blocked = SignalsBlocked::new();
+        Ok(Handle::give(start(chosen)?))
+    })
+}
+
+fn start(settings: Settings) -> Result<Started, Error> {
+    let Settings { mut node, service, key_file } = settings;
+    if let Some(file) = &key_file {
+        node.keyring = Some(file.load()?);
+    }
+    let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
+    let watch = |file: KeyFile| file.watch(service.node(), KEY_FILE_INTERVAL);
+    let keys = key_file.map(watch).transpose()?;
+    let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
+    Ok(Started { service, offers: Offers::default(), peer, _keys: keys })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
+    // SAFETY: the promises of the header.
+    run(|| Ok(unsafe { boundary::borrow(node) }?.peer.as_ptr().cast_mut()))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_join(node: *mut gv_node, timeout: c_int) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let node = unsafe { boundary::borrow(node) }?.node();
+        let has_joined = node.wait_until(duration(timeout), Node::has_joined);
+        node.check()?;
+        Ok(c_int::from(has_joined))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let started = unsafe { boundary::borrow(node) }?;
+        leave(&started.service, &started.offers, duration(timeout))?;
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let started = unsafe { boundary::borrow(node) }?;
+        let (service, offers) = (started.service.clone(), started.offers.clone());
+        service.node().check()?;
+        let _blocked = SignalsBlocked::new();
+        let leaving = thread::Builder::new().name("grapevine-leave".to_owned());
+        leaving
+            .spawn(move || leave(&service, &offers, duration(timeout)))
+            .map_err(Error::Thread)?;
+        Ok(0)
+    })
+}
+
+fn leave(service: &Service, offers: &Offers, timeout: Duration) -> Result<(), Error> {
+    if service.stats().requests > 0 {
+        // The answers of the program may still be on their way.
+        service.drain(timeout.min(ANSWERING_TIME));
+    } else {
+        service.close();
+    }
+    offers.close();
+    service.node().leave(timeout.min(LEAVING_TIME))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_close(node: *mut gv_node) {
+    // SAFETY: the promises of the header.
+    unsafe { boundary::free(node) };
+}

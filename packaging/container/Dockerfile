@@ -1,0 +1,30 @@
+# One node in a container. In the folder of the repository:
+#
+#     docker build --file packaging/container/Dockerfile --tag grapevine .
+#     docker run --init --publish 9000:9000/udp --env GRAPEVINE_ADVERTISE=10.0.0.7:9000 \
+#       --env GRAPEVINE_SEED=10.0.0.8:9000 grapevine
+#     docker exec CONTAINER grapevine members
+#
+# With pre-shared keys. The file has to belong to the container's user (65534) and have mode 600.
+# Mount its folder: a file that is mounted itself does not change when it is replaced on the host.
+#
+#     docker run … --volume /etc/grapevine:/keys \
+#       --env GRAPEVINE_KEY_FILE=/keys/cluster.keys grapevine
+#
+# `--init` reaps processes that commands of GRAPEVINE_ON_EVENT leave behind.
+FROM rust:1-slim-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo install --path cli --locked --root /grapevine
+
+FROM debian:bookworm-slim
+COPY --from=build /grapevine/bin/grapevine /usr/local/bin/
+USER nobody
+# Other hosts cannot reach the container's own address. Set GRAPEVINE_ADVERTISE to one that they can
+# reach.
+ENV GRAPEVINE_BIND=0.0.0.0:9000
+EXPOSE 9000/udp
+# On SIGTERM the agent leaves the cluster. The 10 s that Docker waits are enough for that.
+STOPSIGNAL SIGTERM
+ENTRYPOINT ["grapevine"]
+CMD ["agent"]

@@ -1,0 +1,223 @@
+//! Key files, which can be changed while the node runs.
+
+mod format;
+#[cfg(all(test, not(shuttle), unix))]
+mod tests;
+
+use std::fmt::Display;
+use std::fs::{self, File, Metadata, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use zeroize::Zeroizing;
+
+use crate::error::Error;
+use crate::keyring::Keyring;
+use crate::sync;
+
+/// The size of the largest key file.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+/// How long to wait for the lock of another program, and the time between attempts.
+const LOCK_TIME: Duration = Duration::from_secs(2);
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
+/// A file with the keys of a cluster.
+///
+/// On Unix, only the owner may have access to the file; otherwise it is refused. On other systems
+/// this is not checked.
+///
+/// A key file is a text of up to 64 KiB. Each line is a key in base64, up to 8 of them; the first
+/// one is the primary key. `#` starts a comment. One line may be `encryption accept`,
+/// `encryption send` or `encryption require`, with the meaning of
+/// [`Encryption`](crate::keyring::Encryption). The default is `require`.
+///
+/// ```no_run
+/// use grapevine::Node;
+/// use grapevine::keyring::KeyFile;
+/// use std::time::Duration;
+///
+/// let file = KeyFile::new("/etc/grapevine.keys");
+/// let node = Node::builder().keyring(file.load()?).start()?;
+/// let watch = file.watch(&node, Duration::from_secs(1))?; // until `watch` is dropped
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyFile {
+    path: PathBuf,
+}
+
+/// Parses the content of a key file that comes from elsewhere, for example from standard input.
+///
+/// # Errors
+/// [`Error::Keyring`], with the number of the invalid line.
+pub fn parse(text: &[u8]) -> Result<Keyring, Error> {
+    format::read(text).map_err(Error::Keyring)
+}
+
+impl KeyFile {
+    /// Refers to the file at `path`. The file is not opened yet.
+    pub fn new(path: impl Into<PathBuf>) -> KeyFile {
+        KeyFile { path: path.into() }
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads the keys.
+    ///
+    /// # Errors
+    /// [`Error::KeyFile`] if the file cannot be read, if other users have access to it, or if its
+    /// content is invalid.
+    pub fn load(&self) -> Result<Keyring, Error> {
+        let text = self.text().map_err(|problem| self.wrong(problem))?;
+        format::read(&text).map_err(|problem| self.wrong(problem))
+    }
+
+    /// Replaces the file atomically by one with these keys. Comments are lost.
+    ///
+    /// Only the owner has access to the new file. If the path is a symbolic link, its target is
+    /// replaced.
+    ///
+    /// # Errors
+    /// [`Error::KeyFile`] if the file cannot be written. It is then unchanged.
+    pub fn save(&self, keyring: &Keyring) -> Result<(), Error> {
+        self.replace(keyring).map(drop)
+    }
+
+    /// Creates the file with these keys. Only the owner has access to it.
+    ///
+    /// # Errors
+    /// [`Error::KeyFile`] if the file exists or cannot be written.
+    pub fn create(&self, keyring: &Keyring) -> Result<(), Error> {
+        let written = write_new(&self.path, keyring);
+        written.map(drop).map_err(|error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                self.wrong("the file exists; choose another path, or remove it first")
+            }
+            _ => self.wrong(format!("cannot write the file: {error}")),
+        })
+    }
+
+    /// Keeps other programs that change the file waiting until the result is dropped.
+    ///
+    /// The lock is on the folder, because each change replaces the file. Other users who can read
+    /// the folder may hold the lock, so there is a time-out.
+    pub(crate) fn lock(&self) -> Result<File, Error> {
+        let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
+        let folder =
+            path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let cannot = |problem: &dyn Display| {
+            self.wrong(format!("cannot lock the folder of the file: {problem}"))
+        };
+        let folder = File::open(folder).map_err(|error| cannot(&error))?;
+        let deadline = sync::now() + LOCK_TIME;
+        loop {
+            match folder.try_lock() {
+                Ok(()) => return Ok(folder),
+                Err(TryLockError::Error(error)) => return Err(cannot(&error)),
+                Err(TryLockError::WouldBlock) if sync::now() >= deadline => {
+                    return Err(cannot(&"another program holds the lock; end it, or try again"));
+                }
+                Err(TryLockError::WouldBlock) => sync::thread::sleep(LOCK_PAUSE),
+            }
+        }
+    }
+
+    /// Does what [`KeyFile::save`] does, and returns the new file.
+    pub(crate) fn replace(&self, keyring: &Keyring) -> Result<File, Error> {
+        let cannot = |error: io::Error| self.wrong(format!("cannot write the file: {error}"));
+        let path = match fs::canonicalize(&self.path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot(error)),
+            path => path.unwrap_or_else(|_| self.path.clone()),
+        };
+        let mut name = path.file_name().unwrap_or_default().to_owned();
+        name.push(format!(".{:016x}", sync::unpredictable()));
+        let beside = path.with_file_name(name);
+        let file = write_new(&beside, keyring).map_err(cannot)?;
+        fs::rename(&beside, &path).map_err(|error| {
+            let _ = fs::remove_file(&beside);
+            cannot(error)
+        })?;
+        // The rename must survive a power failure.
+        if let Some(folder) = path.parent() {
+            let _ = File::open(folder).and_then(|folder| folder.sync_all());
+        }
+        Ok(file)
+    }
+
+    fn text(&self) -> Result<Zeroizing<Vec<u8>>, String> {
+        let cannot = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                "the file does not exist; create it with `grapevine keygen --output`".to_owned()
+            }
+            _ => format!("cannot read the file: {error}"),
+        };
+        // Check before opening, because opening a pipe blocks.
+        check(&fs::metadata(&self.path).map_err(cannot)?)?;
+        let mut file = File::open(&self.path).map_err(cannot)?;
+        let metadata = file.metadata().map_err(cannot)?;
+        check(&metadata)?;
+        // One byte more detects a file that has grown. The buffer must not grow, which would leave
+        // copies.
+        let mut text = Zeroizing::new(vec![0; metadata.len() as usize + 1]);
+        let mut filled = 0;
+        while filled < text.len() {
+            match file.read(&mut text[filled..]) {
+                Ok(0) => {
+                    text.truncate(filled);
+                    return Ok(text);
+                }
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(cannot(error)),
+            }
+        }
+        Err("the file changed while it was read; try again".to_owned())
+    }
+
+    pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
+        Error::KeyFile { path: self.path.clone(), problem: problem.into() }
+    }
+}
+
+/// Checks the type, the permissions and the size of a file.
+fn check(metadata: &Metadata) -> Result<(), String> {
+    if !metadata.is_file() {
+        return Err("not a regular file".to_owned());
+    }
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::MetadataExt;
+        let mode = metadata.mode() & 0o7777;
+        // Kubernetes and systemd provide secrets as files of root that a group may read.
+        let permitted = if metadata.uid() == 0 { 0o740 } else { 0o700 };
+        if mode & 0o777 & !permitted != 0 {
+            return Err(format!(
+                "other users have access to the file (mode {mode:04o}); run `chmod 600` on it"
+            ));
+        }
+    }
+    if metadata.len() > MAX_FILE_BYTES {
+        return Err(format!(
+            "the file has {} bytes, but a key file has at most {MAX_FILE_BYTES}; check the path",
+            metadata.len()
+        ));
+    }
+    Ok(())
+}
+
+/// Creates a file to which only the owner has access. Removes it again if it cannot be written.
+fn write_new(path: &Path, keyring: &Keyring) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.open(path)?;
+    let written = file.write_all(format::write(keyring).as_bytes()).and_then(|()| file.sync_all());
+    written.map(|()| file).inspect_err(|_| {
+        let _ = fs::remove_file(path);
+    })
+}

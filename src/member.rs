@@ -1,0 +1,311 @@
+//! The identity and the state of members.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// The identity of a member: the address and port that it advertises.
+///
+/// An IPv4 address equals its IPv4-mapped IPv6 form. With serde, an identity is text.
+///
+/// ```
+/// use grapevine::Peer;
+///
+/// let peer: Peer = "127.0.0.1:9000".parse()?;
+/// assert_eq!(peer, "[::ffff:127.0.0.1]:9000".parse()?);
+/// assert_eq!(peer.to_string(), "127.0.0.1:9000");
+/// # Ok::<(), std::net::AddrParseError>(())
+/// ```
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+// 18 bytes instead of 24: a node stores the identity of each peer twice.
+#[repr(Rust, packed(2))]
+pub struct Peer {
+    // Integers are compared faster than bytes, and an idle node spends much of its time on that.
+    ip_high: u64,
+    ip_low: u64,
+    port: u16,
+}
+
+impl Peer {
+    /// Sorts before every member.
+    pub(crate) const LOWEST: Peer = Peer { ip_high: 0, ip_low: 0, port: 0 };
+
+    /// The address and port. An IPv4-mapped IPv6 address is returned as IPv4.
+    pub fn addr(&self) -> SocketAddr {
+        SocketAddr::new(Ipv6Addr::from(self.ip()).to_canonical(), self.port)
+    }
+
+    /// The reason why no member can have this address, if there is one.
+    pub(crate) fn unreachable_because(&self) -> Option<&'static str> {
+        let ip = self.addr().ip();
+        if self.port == 0 {
+            return Some("the port is 0");
+        }
+        if ip.is_unspecified() {
+            return Some("the address is unspecified");
+        }
+        if ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST) {
+            return Some("the address is multicast or broadcast");
+        }
+        match ip {
+            IpAddr::V6(v6) if v6.is_unicast_link_local() => {
+                Some("a link-local address is valid on one host only")
+            }
+            _ => None,
+        }
+    }
+
+    /// The encoding in datagrams: 6 bytes for IPv4, 18 for IPv6.
+    pub(crate) fn to_wire(self) -> PeerBytes {
+        let mut bytes = [0; 18];
+        bytes[..16].copy_from_slice(&self.ip().to_be_bytes());
+        bytes[16..].copy_from_slice(&self.port.to_be_bytes());
+        PeerBytes { bytes, start: if self.is_ipv4() { 12 } else { 0 } }
+    }
+
+    /// Decodes an address. `None` for a wrong length, or an IPv4 address in the long form.
+    pub(crate) fn from_wire(bytes: &[u8]) -> Option<Peer> {
+        if let Ok([a, b, c, d, port @ ..]) = <[u8; 6]>::try_from(bytes) {
+            let addr = (Ipv4Addr::new(a, b, c, d), u16::from_be_bytes(port));
+            return Some(Peer::from(SocketAddr::from(addr)));
+        }
+        let bytes = <[u8; 18]>::try_from(bytes).ok()?;
+        let (ip, port) = bytes.split_first_chunk::<16>()?;
+        let addr = (Ipv6Addr::from(*ip), u16::from_be_bytes([port[0], port[1]]));
+        Some(Peer::from(SocketAddr::from(addr))).filter(|peer| !peer.is_ipv4())
+    }
+
+    /// The XOR of the last four bytes of two encoded addresses. `None` if earlier bytes differ.
+    pub(crate) fn difference(self, other: Peer) -> Option<u32> {
+        let ip = u16::try_from(self.ip() ^ other.ip()).ok()?;
+        Some(u32::from(ip) << 16 | u32::from(self.port ^ other.port))
+    }
+
+    /// The address that has this [difference](Peer::difference) from this one.
+    pub(crate) fn with_difference(self, difference: u32) -> Peer {
+        let ip_low = self.ip_low ^ u64::from(difference >> 16);
+        Peer { ip_low, port: self.port ^ difference as u16, ..self }
+    }
+
+    fn ip(self) -> u128 {
+        u128::from(self.ip_high) << 64 | u128::from(self.ip_low)
+    }
+
+    fn is_ipv4(self) -> bool {
+        self.ip_high == 0 && self.ip_low >> 32 == 0xffff
+    }
+}
+
+/// An address as encoded in datagrams.
+pub(crate) struct PeerBytes {
+    bytes: [u8; 18],
+    start: usize,
+}
+
+impl std::ops::Deref for PeerBytes {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+}
+
+impl From<SocketAddr> for Peer {
+    fn from(addr: SocketAddr) -> Peer {
+        let ip = match addr.ip() {
+            IpAddr::V4(v4) => v4.to_ipv6_mapped(),
+            IpAddr::V6(v6) => v6,
+        };
+        let ip = u128::from(ip);
+        Peer { ip_high: (ip >> 64) as u64, ip_low: ip as u64, port: addr.port() }
+    }
+}
+
+impl FromStr for Peer {
+    type Err = std::net::AddrParseError;
+
+    fn from_str(text: &str) -> Result<Peer, Self::Err> {
+        text.parse::<SocketAddr>().map(Peer::from)
+    }
+}
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.addr().fmt(f)
+    }
+}
+
+impl fmt::Debug for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.addr().fmt(f)
+    }
+}
+
+impl Serialize for Peer {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Peer {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Peer, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+/// The state of a peer, as this node sees it. Members may disagree for a moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum PeerState {
+    /// The peer takes part in the cluster.
+    Alive,
+    /// The peer stopped without leaving, or cannot be reached.
+    Failed,
+    /// The peer has left the cluster.
+    Left,
+    /// The peer was removed together with its map. [`Node::peers`](crate::node::Node::peers) does
+    /// not list it.
+    Forgotten,
+}
+
+impl PeerState {
+    /// Returns the name in lower case: `alive`, `failed`, `left` or `forgotten`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            PeerState::Alive => "alive",
+            PeerState::Failed => "failed",
+            PeerState::Left => "left",
+            PeerState::Forgotten => "forgotten",
+        }
+    }
+}
+
+impl fmt::Display for PeerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The state of a member with details, as this node sees them.
+///
+/// With serde, times are whole milliseconds in the fields `since_ms` and `last_heartbeat_ms`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct PeerInfo {
+    /// The identity of the member.
+    pub peer: Peer,
+    /// The time at which the member started, in milliseconds since 1970, or higher if others knew
+    /// a later start. It rises with each restart.
+    pub generation: u64,
+    /// The state of the member.
+    pub state: PeerState,
+    /// Whether the member is alive, but may have failed: a watcher has reported it and it may still
+    /// refute that, or this node is [isolated](crate::event::Event::Isolated).
+    pub suspected: bool,
+    /// The time since the last change of the state, or since a restart.
+    #[serde(rename = "since_ms", serialize_with = "milliseconds")]
+    pub since: Duration,
+    /// The time since the last heartbeat of the member. `None` unless this node watches it.
+    ///
+    /// Each member sends heartbeats to a few others, its watchers.
+    #[serde(
+        rename = "last_heartbeat_ms",
+        serialize_with = "milliseconds_if_any",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub last_heartbeat: Option<Duration>,
+    /// The suspicion level φ. `None` unless this node watches the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub phi: Option<f64>,
+    /// The latest version of the member's map that has reached this node.
+    pub version: u64,
+    /// The number of readable keys in the member's map, as far as they have reached this node. The
+    /// keys of this library are not counted.
+    pub keys: usize,
+    /// The UDP payload that this node sent to the member, in bytes. 0 for this node itself.
+    pub bytes_sent: u64,
+    /// The UDP payload that this node received from the member, in bytes. 0 for this node itself.
+    pub bytes_received: u64,
+    /// The version of this library that the member runs, like `0.1.0`.
+    pub software: String,
+    /// The lowest version of the protocol that the member speaks.
+    pub protocol_min: u8,
+    /// The highest version of the protocol that the member speaks.
+    pub protocol_max: u8,
+}
+
+/// Writes a duration in milliseconds, rounded up.
+pub(crate) fn milliseconds<S: Serializer>(
+    time: &Duration,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(u64::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX))
+}
+
+fn milliseconds_if_any<S: Serializer>(
+    time: &Option<Duration>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    milliseconds(&time.unwrap_or_default(), serializer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_peer_has_one_spelling() {
+        let plain: Peer = "10.1.2.3:80".parse().unwrap();
+        let mapped: Peer = "[::ffff:10.1.2.3]:80".parse().unwrap();
+        assert_eq!(plain, mapped);
+        assert_eq!(plain.to_wire().len(), 6);
+        assert_eq!(Peer::from_wire(&plain.to_wire()), Some(plain));
+        let six: Peer = "[2001:db8::1]:9000".parse().unwrap();
+        assert_eq!(six.to_wire().len(), 18);
+        assert_eq!(Peer::from_wire(&six.to_wire()), Some(six));
+        assert_eq!(six.to_string(), "[2001:db8::1]:9000");
+    }
+
+    #[test]
+    fn wire_form_is_canonical() {
+        let plain: Peer = "10.1.2.3:80".parse().unwrap();
+        let long = plain.to_wire().bytes;
+        assert_eq!(
+            Peer::from_wire(&long),
+            None,
+            "a mapped address in the long form would be a second spelling"
+        );
+        for len in (0..40).filter(|len| *len != 6 && *len != 18) {
+            assert_eq!(Peer::from_wire(&vec![1; len]), None);
+        }
+    }
+
+    #[test]
+    fn unreachable_addresses_are_recognised() {
+        for bad in [
+            "0.0.0.0:1",
+            "[::]:1",
+            "1.2.3.4:0",
+            "224.0.0.1:5",
+            "255.255.255.255:5",
+            "[ff02::1]:5",
+            "[fe80::1]:5",
+        ] {
+            assert!(bad.parse::<Peer>().unwrap().unreachable_because().is_some(), "{bad}");
+        }
+        for good in ["127.0.0.1:1", "[::1]:1", "10.0.0.1:9000", "[2001:db8::1]:65535"] {
+            assert_eq!(good.parse::<Peer>().unwrap().unreachable_because(), None, "{good}");
+        }
+    }
+
+    #[test]
+    fn scope_and_flow_are_not_part_of_the_identity() {
+        let addr = SocketAddr::V6(std::net::SocketAddrV6::new(Ipv6Addr::LOCALHOST, 7, 3, 9));
+        assert_eq!(Peer::from(addr), "[::1]:7".parse().unwrap());
+    }
+}

@@ -1,0 +1,231 @@
+//! The builder of a node.
+
+use std::fmt;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::config::DetectorConfig;
+use crate::config::{Config, Limits};
+use crate::error::Error;
+#[cfg(feature = "encryption")]
+use crate::keyring::Keyring;
+use crate::node::Node;
+use crate::runtime::transport::{Transport, UdpTransport};
+use crate::value::Value;
+
+/// Configures and starts a [`Node`].
+///
+/// [`Config`] describes each setting, with its range and default. It also has settings that few
+/// programs need; `Builder::from(config)` starts from a complete `Config`.
+///
+/// ```no_run
+/// use grapevine::Node;
+/// use std::time::Duration;
+///
+/// let node = Node::builder()
+///     .bind("0.0.0.0:9000")
+///     .advertise("10.0.0.7:9000")
+///     .seed("gossip.example.org:9000")
+///     .cluster("production")
+///     .interval(Duration::from_millis(500))
+///     .initial("zone", "eu-1")
+///     .start()?;
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Default)]
+pub struct Builder {
+    config: Config,
+    transport: Option<Arc<dyn Transport>>,
+    /// The first invalid setting. [`Builder::start`] returns it.
+    error: Option<Error>,
+}
+
+impl Node {
+    /// Creates a builder with the default settings.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
+impl From<Config> for Builder {
+    fn from(config: Config) -> Builder {
+        Builder { config, ..Builder::default() }
+    }
+}
+
+impl Builder {
+    /// Sets the address of the socket: [`Config::bind`]. Port 0 selects a free port.
+    #[must_use]
+    pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
+        if let Some(addr) = self.resolve("bind", addr) {
+            self.config.bind = addr;
+        }
+        self
+    }
+
+    /// Sets the address at which the peers reach this node: [`Config::advertise`]. Port 0 stands
+    /// for the bound port.
+    #[must_use]
+    pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
+        if let Some(addr) = self.resolve("advertise", addr) {
+            self.config.advertise = Some(addr);
+        }
+        self
+    }
+
+    /// Adds a seed, `HOST:PORT`: [`Config::seeds`].
+    #[must_use]
+    pub fn seed(mut self, seed: impl Into<String>) -> Self {
+        self.config.seeds.push(seed.into());
+        self
+    }
+
+    /// Adds several seeds: [`Config::seeds`].
+    #[must_use]
+    pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
+        self.config.seeds.extend(seeds.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets the name of the cluster: [`Config::cluster`].
+    #[must_use]
+    pub fn cluster(mut self, name: impl Into<String>) -> Self {
+        self.config.cluster = name.into();
+        self
+    }
+
+    /// Turns encryption on, with these keys: [`Config::keyring`].
+    #[cfg(feature = "encryption")]
+    #[must_use]
+    pub fn keyring(mut self, keyring: Keyring) -> Self {
+        self.config.keyring = Some(keyring);
+        self
+    }
+
+    /// Sets the time between two heartbeats of a node: [`Config::interval`].
+    #[must_use]
+    pub fn interval(mut self, interval: Duration) -> Self {
+        self.config.interval = interval;
+        self
+    }
+
+    /// Sets the number of random members that receive a rare change: [`Config::fanout`].
+    #[must_use]
+    pub fn fanout(mut self, fanout: usize) -> Self {
+        self.config.fanout = fanout;
+        self
+    }
+
+    /// Configures failure detection: [`Config::detector`].
+    #[must_use]
+    pub fn detector(mut self, detector: DetectorConfig) -> Self {
+        self.config.detector = detector;
+        self
+    }
+
+    /// Sets the time for which failed peers are remembered: [`Config::grace`].
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.config.grace = grace;
+        self
+    }
+
+    /// Sets the limits of maps and queues: [`Config::limits`].
+    #[must_use]
+    pub fn limits(mut self, limits: Limits) -> Self {
+        self.config.limits = limits;
+        self
+    }
+
+    /// Sets a key of the node before it joins the cluster: [`Config::initial`].
+    #[must_use]
+    pub fn initial<T: Serialize + ?Sized>(mut self, key: impl Into<String>, value: &T) -> Self {
+        match Value::encode(value) {
+            Ok(value) => self.config.initial.push((key.into(), value)),
+            Err(error) => self = self.fail(error),
+        }
+        self
+    }
+
+    /// Sends and receives over `transport` instead of a UDP socket. [`Config::bind`] is then
+    /// ignored.
+    #[must_use]
+    pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
+        self.transport = Some(transport);
+        self
+    }
+
+    /// Makes [`Builder::start`] return this error, unless there is an earlier one.
+    pub(crate) fn fail(mut self, error: Error) -> Self {
+        self.error = self.error.or(Some(error));
+        self
+    }
+
+    /// Starts the node. Returns as soon as the socket is bound; the node joins the cluster in the
+    /// background.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid setting, [`Error::Bind`] if the address is in use, and
+    /// [`Error::Thread`]. [`Error::KeyFile`] for an unusable key file. Those of [`Node::set`] for
+    /// an initial key.
+    pub fn start(self) -> Result<Node, Error> {
+        self.start_with(|_| ()).map(|(node, ())| node)
+    }
+
+    /// Starts the node, and calls `prepare` before the node sends or receives anything.
+    ///
+    /// A subscription that is made in `prepare` receives every event. One that is made after the
+    /// start may miss the first ones, because seeds answer within a millisecond. [`Node::now`] is 0
+    /// until `prepare` returns.
+    ///
+    /// ```
+    /// use grapevine::{Event, Node};
+    ///
+    /// let seed = Node::builder().start()?;
+    /// let builder = Node::builder().seed(seed.peer().to_string());
+    /// let (node, events) = builder.start_with(Node::subscribe)?;
+    /// let first = events.recv();
+    /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.peer()));
+    /// # drop(node);
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Builder::start`]. [`Error::Stopped`] if `prepare` stopped the node.
+    pub fn start_with<R>(self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        self.config.validate()?;
+        let addr = self.config.bind;
+        let transport = match self.transport {
+            Some(transport) => transport,
+            None => {
+                Arc::new(UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?)
+            }
+        };
+        Node::start(self.config, transport, prepare)
+    }
+
+    fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
+        let problem = match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
+            Ok(Some(addr)) => return Some(addr),
+            Ok(None) => "the host name does not resolve to an address".to_owned(),
+            Err(error) => format!("expected ADDRESS:PORT, like 127.0.0.1:9000 ({error})"),
+        };
+        self.error.get_or_insert(Error::Config { setting, problem });
+        None
+    }
+}
+
+impl fmt::Debug for Builder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Builder")
+            .field("config", &self.config)
+            .field("error", &self.error)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,73 @@
+//! Entries of maps, as the program reads them.
+
+use crate::instant::Instant;
+use crate::member::{Peer, PeerState};
+use crate::protocol::Core;
+use crate::protocol::state::Entry;
+use crate::value::{Key, Value, is_listed};
+
+/// A key of a member with its value, and what the node knows about them.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct PeerEntry {
+    /// The member that owns the key.
+    pub peer: Peer,
+    /// The key.
+    pub key: Key,
+    /// The value.
+    pub value: Value,
+    /// The version of the value. Versions rise with every change of the member's map.
+    pub version: u64,
+    /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if the value
+    /// has no TTL.
+    pub deadline: Option<Instant>,
+    /// Whether the entry may be outdated: the member restarted, its map is being transferred
+    /// again, or a large new value is on its way. The version is 0 if the value is from before
+    /// the restart.
+    pub stale: bool,
+}
+
+impl PeerEntry {
+    pub(crate) fn new(peer: Peer, (key, entry, value): (&Key, &Entry, &Value)) -> Self {
+        PeerEntry {
+            peer,
+            key: key.clone(),
+            value: value.clone(),
+            version: entry.version,
+            deadline: entry.deadline,
+            stale: entry.stale,
+        }
+    }
+
+    /// The entries with this key prefix of the members that are alive, this node included, by
+    /// member and key.
+    pub(crate) fn live(node: &Core, now: Instant, prefix: &str) -> Vec<PeerEntry> {
+        let mut live: Vec<Peer> =
+            node.members().alive().iter().copied().chain([node.me()]).collect();
+        live.sort_unstable();
+        live.into_iter().flat_map(|peer| PeerEntry::live_of(node, now, peer, prefix)).collect()
+    }
+
+    /// The entries with this key prefix of one member, in the order of their keys. There are none
+    /// unless the member is alive.
+    ///
+    /// Entries from before a restart of the member are left out until it confirms them: they name
+    /// addresses and ports of a process that has ended.
+    pub(crate) fn live_of<'a>(
+        node: &'a Core,
+        now: Instant,
+        peer: Peer,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = PeerEntry> + use<'a> {
+        let state = node.members().get(peer).map(|member| member.state());
+        let is_alive = peer == node.me() || state == Some(PeerState::Alive);
+        let entries = node
+            .map(peer)
+            .filter(|_| is_alive)
+            .into_iter()
+            .flat_map(move |map| map.readable(prefix, now));
+        let confirmed = entries.filter(|(_, entry, _)| !entry.stale || entry.version > 0);
+        let confirmed = confirmed.filter(|(key, ..)| is_listed(key, prefix));
+        confirmed.map(move |entry| PeerEntry::new(peer, entry))
+    }
+}

@@ -1,0 +1,298 @@
+//! Follows the changes of a key file.
+
+use std::fmt;
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::event::EventFilter;
+use crate::keyring::Keyring;
+use crate::keyring::file::KeyFile;
+use crate::node::{Builder, Node, WeakNode};
+use crate::runtime::subscription::Subscription;
+use crate::sync::thread::{self, JoinHandle};
+use crate::sync::{AtomicBool, Mutex, Ordering};
+
+/// The shortest time between two checks of the file.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+/// Reading takes about 20 KiB; the rest is for loggers.
+const STACK_BYTES: usize = 256 << 10;
+
+impl KeyFile {
+    /// Gives `node` the keys in this file now, and again after every change of the file.
+    ///
+    /// The file is checked every `interval`, which is at least 10 ms. A change takes effect at the
+    /// second check that finds it, because the file may still be written at the first one. If the
+    /// file is invalid, the node keeps its keys, and the log says why.
+    ///
+    /// # Errors
+    /// Those of [`KeyFile::load`], and [`Error::Thread`]. [`Error::Stopped`] or
+    /// [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn watch(&self, node: &Node, interval: Duration) -> Result<KeyFileWatch, Error> {
+        KeyFileWatch::start(self.clone(), node, interval)
+    }
+}
+
+impl Builder {
+    /// Turns encryption on, with the keys in a [key file](KeyFile).
+    ///
+    /// The file is read once. Use [`KeyFile::watch`] to follow its changes.
+    #[must_use]
+    pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
+        match KeyFile::new(path).load() {
+            Ok(keyring) => self.keyring(keyring),
+            Err(error) => self.fail(error),
+        }
+    }
+}
+
+/// Keeps the keyring of a node equal to a key file. [`KeyFile::watch`] returns it.
+///
+/// The watch ends when it is dropped. It does not keep the node running.
+#[must_use = "the watch ends when it is dropped"]
+pub struct KeyFileWatch {
+    node: WeakNode,
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+    /// The process that the thread belongs to.
+    process: u32,
+}
+
+struct Shared {
+    file: KeyFile,
+    ended: AtomicBool,
+    /// Delivers only `Event::Stopped`. Ending the subscription wakes the thread.
+    stopped: Subscription,
+    /// Locked while the file is read or written and the node gets its keys.
+    seen: Mutex<Seen>,
+}
+
+/// The last known state of the file.
+struct Seen {
+    /// The state at the last check.
+    looked_at: Option<Stamp>,
+    /// The state when the keys were last read or written. `None` if reading them failed: the next
+    /// check then tries again, because the reason can disappear without a change of the file.
+    taken: Option<Stamp>,
+    /// Why the file is invalid, if it is.
+    problem: Option<String>,
+}
+
+/// Identifies one state of a file. `None` if the file does not exist.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Stamp(Option<Changed>);
+
+/// The device, the inode, the length, and the times of the last change of the content (mtime) and
+/// of the metadata (ctime). The ctime also changes with the permissions. The inode identifies a
+/// replaced file, even if its times are equal.
+#[cfg(unix)]
+type Changed = (u64, u64, u64, [i64; 4]);
+#[cfg(not(unix))]
+type Changed = (u64, Option<Duration>);
+
+#[cfg(unix)]
+fn changed(metadata: &fs::Metadata) -> Changed {
+    use std::os::unix::fs::MetadataExt;
+    (
+        metadata.dev(),
+        metadata.ino(),
+        metadata.len(),
+        [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()],
+    )
+}
+
+#[cfg(not(unix))]
+fn changed(metadata: &fs::Metadata) -> Changed {
+    let since = metadata
+        .modified()
+        .ok()
+        .and_then(|modified| modified.duration_since(std::time::UNIX_EPOCH).ok());
+    (metadata.len(), since)
+}
+
+impl Stamp {
+    fn of(file: &KeyFile) -> Stamp {
+        Stamp(fs::metadata(file.path()).ok().as_ref().map(changed))
+    }
+}
+
+impl KeyFileWatch {
+    pub(super) fn start(
+        file: KeyFile,
+        node: &Node,
+        interval: Duration,
+    ) -> Result<KeyFileWatch, Error> {
+        let interval = interval.max(MIN_INTERVAL);
+        let taken = Some(Stamp::of(&file));
+        node.set_keyring(Some(file.load()?))?;
+        let seen = Seen { looked_at: None, taken, problem: None };
+        let stopped = node.subscribe_to(EventFilter::all().kinds([]));
+        let shared = Arc::new(Shared {
+            file,
+            ended: AtomicBool::new(false),
+            stopped,
+            seen: Mutex::new(seen),
+        });
+        let (node, watched, watched_node) = (node.downgrade(), shared.clone(), node.downgrade());
+        let body = move || {
+            while watched.stopped.recv_timeout(interval).is_none()
+                && !watched.ended.load(Ordering::SeqCst)
+            {
+                let Some(node) = watched_node.upgrade() else { return };
+                let update = || node.check().and_then(|()| watched.update(&node));
+                // The watch continues after a panic of a logger.
+                if matches!(catch_unwind(AssertUnwindSafe(update)), Ok(Err(_))) {
+                    return;
+                }
+            }
+        };
+        let thread =
+            thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
+        let thread = thread.spawn(body).map_err(Error::Thread)?;
+        Ok(KeyFileWatch { node, shared, thread: Some(thread), process: std::process::id() })
+    }
+
+    /// Returns the key file.
+    pub fn file(&self) -> &KeyFile {
+        &self.shared.file
+    }
+
+    /// Applies a change of the file at once, without waiting for the next check.
+    ///
+    /// # Errors
+    /// [`Error::KeyFile`] if the file is invalid, or is being written. The node then keeps its
+    /// keys. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn reload(&self) -> Result<(), Error> {
+        let node = self.node.upgrade().ok_or(Error::Stopped)?;
+        let mut seen = self.shared.seen.lock();
+        self.shared.take_change(&node, &mut seen)?;
+        match &seen.problem {
+            Some(problem) => Err(self.shared.file.wrong(problem)),
+            None => Ok(()),
+        }
+    }
+
+    /// Changes the keyring in the file, and then that of the node.
+    ///
+    /// If `change` removes the keyring, the file stays as it is.
+    ///
+    /// # Errors
+    /// Those of `change`. [`Error::KeyFile`] if the file is invalid, cannot be written, or was
+    /// changed a moment ago. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
+    /// stopped. Nothing is changed then.
+    pub fn change<R>(
+        &self,
+        change: impl FnOnce(&mut Option<Keyring>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let node = self.node.upgrade().ok_or(Error::Stopped)?;
+        node.check()?;
+        let shared = &*self.shared;
+        let mut seen = shared.seen.lock();
+        // Other programs that change the file wait until this one is done.
+        let _locked = shared.file.lock()?;
+        shared.take_change(&node, &mut seen)?;
+        if let Some(problem) = &seen.problem {
+            return Err(shared
+                .file
+                .wrong(format!("{problem}; repair the file before you change keys")));
+        }
+        let before = node.keyring();
+        let mut keyring = before.clone();
+        let result = change(&mut keyring)?;
+        if keyring == before {
+            return Ok(result);
+        }
+        if let Some(keyring) = &keyring {
+            let written = shared.file.replace(keyring)?;
+            seen.taken = Some(Stamp(written.metadata().ok().as_ref().map(changed)));
+        }
+        node.set_keyring(keyring)?;
+        Ok(result)
+    }
+}
+
+impl Shared {
+    /// Applies the changes that another program has written since the last check.
+    fn take_change(&self, node: &Node, seen: &mut Seen) -> Result<(), Error> {
+        let now = Stamp::of(&self.file);
+        if seen.taken.as_ref() == Some(&now) {
+            return Ok(());
+        }
+        // An editor, which does not wait for the lock, may still be writing.
+        thread::sleep(MIN_INTERVAL);
+        if now != Stamp::of(&self.file) {
+            return Err(self.file.wrong("the file is being changed; try again in a moment"));
+        }
+        let loaded = self.file.load();
+        seen.taken = loaded.is_ok().then_some(now);
+        match loaded {
+            Ok(keyring) => {
+                seen.problem = None;
+                node.set_keyring(Some(keyring))
+            }
+            Err(Error::KeyFile { problem, .. }) => {
+                seen.problem = Some(problem);
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads the file if it has changed, and is unchanged since the last check.
+    fn update(&self, node: &Node) -> Result<(), Error> {
+        let mut seen = self.seen.lock();
+        let now = Stamp::of(&self.file);
+        if seen.taken.as_ref() == Some(&now) {
+            return Ok(());
+        }
+        if seen.looked_at.as_ref() != Some(&now) {
+            seen.looked_at = Some(now);
+            return Ok(());
+        }
+        let loaded = self.file.load();
+        seen.taken = loaded.is_ok().then_some(now);
+        let (problem, taken_in) = match loaded {
+            Ok(keyring) => (None, node.set_keyring(Some(keyring))),
+            Err(Error::KeyFile { problem, .. }) => (Some(problem), Ok(())),
+            Err(error) => (Some(error.to_string()), Ok(())),
+        };
+        let before = std::mem::replace(&mut seen.problem, problem.clone());
+        drop(seen);
+        let shown = self.file.path().display();
+        match (before, problem) {
+            (before, Some(problem)) if before.as_ref() != Some(&problem) => {
+                log::warn!("cannot use key file {shown}, keeping the current keys: {problem}");
+            }
+            (Some(_), None) => log::info!("key file {shown} is valid again"),
+            _ => {}
+        }
+        taken_in
+    }
+}
+
+impl fmt::Debug for KeyFileWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyFileWatch").field("file", &self.shared.file).finish_non_exhaustive()
+    }
+}
+
+impl Drop for KeyFileWatch {
+    /// Waits until the thread has ended, so that the keys no longer change.
+    fn drop(&mut self) {
+        if self.process != std::process::id() {
+            // This process was forked, and the thread is not here.
+            return;
+        }
+        self.shared.ended.store(true, Ordering::SeqCst);
+        self.shared.stopped.end();
+        // A logger may drop the watch on this thread, which must not join itself.
+        if let Some(thread) =
+            self.thread.take().filter(|thread| thread.thread().id() != thread::current().id())
+        {
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! The handle of a running node.
+
+pub(crate) mod builder;
+pub(crate) mod entry;
+#[cfg(feature = "encryption")]
+mod key_file;
+#[cfg(feature = "encryption")]
+mod keyring;
+mod reading;
+pub(crate) mod watch;
+mod writing;
+
+pub use builder::Builder;
+pub use entry::PeerEntry;
+#[cfg(feature = "encryption")]
+pub use key_file::KeyFileWatch;
+#[cfg(all(feature = "encryption", feature = "service", not(all(test, shuttle))))]
+pub(crate) use keyring::KeyWatch;
+pub use watch::{Change, Watch};
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::event::EventFilter;
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::{Core, Output};
+use crate::runtime::subscription::{Subscribers, Subscription};
+use crate::runtime::transport::Transport;
+use crate::runtime::{self, Shared};
+use crate::stats::Stats;
+use crate::sync::thread::{self, JoinHandle, ThreadId};
+use crate::sync::{self, Mutex};
+#[cfg(all(feature = "service", not(all(test, shuttle))))]
+use crate::sync::{AtomicBool, Ordering};
+#[cfg(all(feature = "service", not(all(test, shuttle))))]
+use crate::value::Value;
+
+/// A running node.
+///
+/// Clones are handles of the same node, for use on other threads. The node stops when the last
+/// handle is dropped; its peers then report it as failed. Call [`Node::leave`] first to leave the
+/// cluster.
+///
+/// ```
+/// use grapevine::Node;
+/// use std::time::Duration;
+///
+/// let first = Node::builder().start()?;
+/// let second = Node::builder().seed(first.peer().to_string()).start()?;
+///
+/// first.set("greeting", "hello")?;
+/// let has_greeting = |node: &Node| node.get_from(first.peer(), "greeting").is_some();
+/// assert!(second.wait_until(Duration::from_secs(10), has_greeting));
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone)]
+#[must_use = "the node stops when its last handle is dropped"]
+pub struct Node {
+    inner: Arc<Inner>,
+}
+
+/// A handle that does not keep the node running.
+#[cfg(feature = "encryption")]
+pub(crate) struct WeakNode(std::sync::Weak<Inner>);
+
+#[cfg(feature = "encryption")]
+impl WeakNode {
+    /// Returns the node if another handle keeps it running.
+    pub(crate) fn upgrade(&self) -> Option<Node> {
+        self.0.upgrade().map(|inner| Node { inner })
+    }
+}
+
+struct Inner {
+    shared: Arc<Shared>,
+    peer: Peer,
+    bound: SocketAddr,
+    events: usize,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+    thread_ids: OnceLock<Vec<ThreadId>>,
+    #[cfg(feature = "encryption")]
+    keys: Arc<keyring::KeyWatch>,
+    /// Whether a service publishes its actions under the reserved key of this node.
+    #[cfg(all(feature = "service", not(all(test, shuttle))))]
+    has_service: AtomicBool,
+}
+
+impl Node {
+    /// Starts a node. `prepare` is called before the node sends or receives anything. If it stops
+    /// the node, this returns [`Error::Stopped`].
+    pub(crate) fn start<R>(
+        config: Config,
+        transport: Arc<dyn Transport>,
+        prepare: impl FnOnce(&Node) -> R,
+    ) -> Result<(Node, R), Error> {
+        let bound = transport.local_addr();
+        let mut advertise = config.advertise.unwrap_or(bound);
+        if advertise.port() == 0 {
+            advertise.set_port(bound.port());
+        }
+        if !transport.can_reach(advertise) {
+            log::warn!(
+                "the advertised address {advertise} and the bound address {bound} are of different \
+                 families; peers that are bound like this node cannot reach it; use IPv4 or IPv6 \
+                 for both, or bind [::]"
+            );
+        }
+        let peer = Peer::from(advertise);
+        let events = config.limits.events;
+        #[cfg(feature = "encryption")]
+        let keys = Arc::new(keyring::KeyWatch::new(config.keyring.clone()));
+        let node =
+            Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
+        let shared = Shared::new(node, transport);
+        let inner = Inner {
+            shared,
+            peer,
+            bound,
+            events,
+            threads: Mutex::default(),
+            thread_ids: OnceLock::new(),
+            #[cfg(feature = "encryption")]
+            keys,
+            #[cfg(all(feature = "service", not(all(test, shuttle))))]
+            has_service: AtomicBool::new(false),
+        };
+        let node = Node { inner: Arc::new(inner) };
+        let prepared = prepare(&node);
+        node.check()?;
+        node.inner.shared.start_clock();
+        node.inner.shared.resolve_all();
+        let threads = runtime::start(&node.inner.shared)?;
+        node.inner
+            .thread_ids
+            .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
+        *node.inner.threads.lock() = threads;
+        log::info!("node {peer} started, bound to {bound}");
+        Ok((node, prepared))
+    }
+
+    /// Returns the identity of this node: the address that it advertises.
+    pub fn peer(&self) -> Peer {
+        self.inner.peer
+    }
+
+    /// Returns the address that the socket is bound to.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.inner.bound
+    }
+
+    /// Returns the time at which this node started, in milliseconds since 1970.
+    ///
+    /// It may rise later, if peers remember a higher generation from before a restart.
+    pub fn generation(&self) -> u64 {
+        self.with_core(|node, _| node.generation())
+    }
+
+    /// Reserves the right to publish the actions of a service. `false` if another service has it.
+    #[cfg(all(feature = "service", not(all(test, shuttle))))]
+    pub(crate) fn take_service_place(&self) -> bool {
+        !self.inner.has_service.swap(true, Ordering::SeqCst)
+    }
+
+    #[cfg(all(feature = "service", not(all(test, shuttle))))]
+    pub(crate) fn leave_service_place(&self) {
+        self.inner.has_service.store(false, Ordering::SeqCst);
+    }
+
+    /// Sets or deletes a reserved key.
+    #[cfg(all(feature = "service", not(all(test, shuttle))))]
+    pub(crate) fn publish(&self, key: &str, value: Option<Value>) -> Result<(), Error> {
+        self.write(|node, now, out| match value {
+            Some(value) => node.set_any(now, key, value, None, out).map(drop),
+            None => node.delete_any(now, key, out).map(drop),
+        })
+    }
+
+    /// Removes a peer that is not alive, together with its map, from all members.
+    ///
+    /// Without this call, that happens after the [`grace`](Config::grace) period. Call it for peers
+    /// that will not return. A peer that returns is added again.
+    ///
+    /// ```
+    /// # use grapevine::{Node, PeerState};
+    /// # let node = Node::builder().start()?;
+    /// for info in node.peers() {
+    ///     if info.state == PeerState::Failed {
+    ///         node.forget(info.peer)?;
+    ///     }
+    /// }
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::UnknownPeer`] and [`Error::StillAlive`]. [`Error::Stopped`] or
+    /// [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn forget(&self, peer: Peer) -> Result<(), Error> {
+        self.write(|node, now, out| node.forget(now, peer, out))
+    }
+
+    /// Contacts the nodes at these addresses once, like seeds.
+    ///
+    /// Use it for addresses that the program learns after the start, or remembers from an earlier
+    /// run. Nodes that answer become peers. Unreachable addresses are not an error.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let (first, second) = (Node::builder().start()?, Node::builder().start()?);
+    /// second.contact(&[first.local_addr()])?;
+    /// let knows_first = |node: &Node| node.live_peers() == [first.peer()];
+    /// assert!(second.wait_until(Duration::from_secs(5), knows_first));
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn contact(&self, addrs: &[SocketAddr]) -> Result<(), Error> {
+        let mut addrs = addrs.iter().filter(|addr| self.inner.shared.can_reach(**addr));
+        self.write(|node, now, out| addrs.try_for_each(|addr| node.contact(now, *addr, out)))
+    }
+
+    /// Subscribes to all events from now on.
+    ///
+    /// [`Builder::start_with`](crate::node::builder::Builder::start_with) subscribes before the first
+    /// event.
+    ///
+    /// ```
+    /// # use grapevine::{Event, Node};
+    /// let node = Node::builder().start()?;
+    /// let events = node.subscribe();
+    /// node.set("a", &1)?;
+    /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn subscribe(&self) -> Subscription {
+        self.subscribe_to(EventFilter::all())
+    }
+
+    /// Subscribes to the events that `filter` selects.
+    pub fn subscribe_to(&self, filter: EventFilter) -> Subscription {
+        Subscribers::subscribe(&self.inner.shared.subscribers, filter, self.inner.events)
+    }
+
+    /// The state that this handle shares with the threads of the node.
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.inner.shared
+    }
+
+    /// Waits until `condition` returns `true`, for at most `timeout`. Returns whether it did.
+    ///
+    /// `condition` is called on this thread, at once and after every event, and a last time at the
+    /// end of `timeout`. Changes that are not events, such as those of [`Node::stats`], do not wake
+    /// it. The call also returns when the node stops.
+    pub fn wait_until(&self, timeout: Duration, mut condition: impl FnMut(&Node) -> bool) -> bool {
+        self.inner.shared.wait_until(timeout, || condition(self))
+    }
+
+    /// Returns the counters of this node.
+    pub fn stats(&self) -> Stats {
+        self.inner.shared.stats()
+    }
+
+    /// Returns the time on this node's clock.
+    ///
+    /// The deadlines of entries and events are times on this clock. `deadline - node.now()` is the
+    /// time that is left.
+    pub fn now(&self) -> Instant {
+        self.inner.shared.now()
+    }
+
+    /// Returns whether this node knows a live peer.
+    ///
+    /// ```no_run
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let node = Node::builder().seed("10.0.0.1:7946").start()?;
+    /// if !node.wait_until(Duration::from_secs(10), Node::has_joined) {
+    ///     eprintln!("no seed has answered yet");
+    /// }
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn has_joined(&self) -> bool {
+        self.with_core(|node, _| !node.members().alive().is_empty())
+    }
+
+    /// Returns an error if the node has stopped.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`], or [`Error::ThreadPanicked`] if that was the reason. [`Error::Forked`]
+    /// in a process that was forked after the start of the node.
+    pub fn check(&self) -> Result<(), Error> {
+        self.inner.shared.check_running()
+    }
+
+    /// Leaves the cluster and stops the node. Its peers report it as left, not as failed.
+    ///
+    /// The call waits for at most `timeout` until enough peers have confirmed it. If all peers have
+    /// just failed, no confirmation comes, and the call takes the whole `timeout`.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let node = Node::builder().start()?;
+    /// node.leave(Duration::from_secs(5))?;
+    /// assert!(node.set("a", &1).is_err());
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::TimedOut`] if too few peers confirmed it; the node has stopped anyway.
+    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had stopped before.
+    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        self.write(|node, now, out| {
+            node.leave(now, out);
+            Ok(())
+        })?;
+        let is_confirmed =
+            self.wait_until(timeout, |node| node.with_core(|node, _| node.is_leave_confirmed()));
+        let ended =
+            if is_confirmed { Ok(()) } else { self.check().and(Err(Error::TimedOut(timeout))) };
+        self.stop();
+        ended
+    }
+
+    /// Stops the node without leaving the cluster. Its peers report it as failed.
+    ///
+    /// The last state can still be read. The socket closes when the last handle is dropped.
+    pub fn stop(&self) {
+        self.inner.stop();
+    }
+
+    /// Creates a handle that does not keep the node running.
+    #[cfg(feature = "encryption")]
+    pub(crate) fn downgrade(&self) -> WeakNode {
+        WeakNode(Arc::downgrade(&self.inner))
+    }
+
+    fn with_core<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        self.inner.shared.read(read)
+    }
+
+    fn write<R>(
+        &self,
+        act: impl FnOnce(&mut Core, Instant, &mut Output) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        self.check()?;
+        self.inner.shared.act(&mut Output::new(), act)
+    }
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("peer", &self.inner.peer).finish_non_exhaustive()
+    }
+}
+
+impl Inner {
+    fn stop(&self) {
+        if self.shared.is_forked() {
+            return;
+        }
+        self.shared.stop(None);
+        // A transport or a logger may call this on a thread of the node, which must not join
+        // itself.
+        let me = thread::current().id();
+        if self.thread_ids.get().is_some_and(|ids| ids.contains(&me)) {
+            return;
+        }
+        for thread in self.threads.lock().drain(..) {
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -1,0 +1,292 @@
+//! The live view of the cluster, as a stream of changes.
+//!
+//! An event only says which entries to look at again. The changes are the difference between those
+//! entries now and as they were last reported, so a missed event loses nothing.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant as Clock};
+
+use crate::event::{Event, EventFilter};
+use crate::member::Peer;
+use crate::node::Node;
+use crate::node::entry::PeerEntry;
+use crate::runtime::Shared;
+#[cfg(unix)]
+use crate::runtime::pollable::Pollable;
+use crate::runtime::subscription::Subscription;
+use crate::sync;
+use crate::value::Key;
+
+/// A change of the entries that [`Node::find`] returns.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Change {
+    /// The entry exists: it existed when the watch began, its key was set, or its member came back.
+    Added(PeerEntry),
+    /// The key has a new value.
+    Updated(PeerEntry),
+    /// The entry no longer exists: the key was deleted or expired, or its member failed, left or
+    /// restarted. This is the entry as it was last reported.
+    Removed(PeerEntry),
+}
+
+/// The changes of the entries with one key prefix, of all members that are alive. [`Node::watch`]
+/// returns it.
+///
+/// Changes that cancel each other out before they are read are not reported. A watch does not keep
+/// the node running.
+pub struct Watch {
+    prefix: String,
+    events: Subscription,
+    node: Weak<Shared>,
+    view: RefCell<View>,
+}
+
+impl Node {
+    /// Reports the entries that [`find`](Node::find) returns now, and then every change of them.
+    ///
+    /// ```
+    /// use grapevine::{Change, Node};
+    /// use std::collections::BTreeMap;
+    ///
+    /// let node = Node::builder().start()?;
+    /// node.set("service/web", "10.0.0.7:80")?;
+    ///
+    /// let watch = node.watch("service/web");
+    /// let mut addresses = BTreeMap::new();
+    /// # node.stop();
+    /// for change in watch.iter() {
+    ///     match change {
+    ///         Change::Added(entry) | Change::Updated(entry) => {
+    ///             addresses.insert(entry.peer, entry.value.decode::<String>()?);
+    ///         }
+    ///         Change::Removed(entry) => drop(addresses.remove(&entry.peer)),
+    ///         _ => {}
+    ///     }
+    ///     println!("web servers: {addresses:?}");
+    /// }
+    /// # assert_eq!(addresses[&node.peer()], "10.0.0.7:80");
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn watch(&self, prefix: &str) -> Watch {
+        // Subscribe before the first search, so that a change between the two is not lost.
+        let events = self.subscribe_to(EventFilter::all().key_prefix(prefix));
+        let found = self.find(prefix);
+        let mut view = View::default();
+        view.compare(Vec::new(), found);
+        Watch {
+            prefix: prefix.to_owned(),
+            events,
+            node: Arc::downgrade(self.shared()),
+            view: view.into(),
+        }
+    }
+}
+
+impl Watch {
+    /// Waits for the next change. Returns `None` after the node has stopped.
+    pub fn recv(&self) -> Option<Change> {
+        self.recv_until(None)
+    }
+
+    /// Waits for the next change, for at most `timeout`. Returns `None` if there was none, or after
+    /// the node has stopped.
+    pub fn recv_timeout(&self, timeout: Duration) -> Option<Change> {
+        self.recv_until(sync::now().checked_add(timeout))
+    }
+
+    /// Returns the next change if there is one now.
+    pub fn try_recv(&self) -> Option<Change> {
+        // Only the events that are waiting now, or a busy node could keep this call from returning.
+        // `Missed` is one more: it does not wait in the channel.
+        for _ in 0..=self.events.receiver().len() {
+            let change = self.next_found();
+            if change.is_some() {
+                return change;
+            }
+            let event = self.events.try_recv()?;
+            self.update(&event);
+            if let Event::Missed { .. } = event {
+                // The queue may overflow again during each search of all entries.
+                break;
+            }
+        }
+        self.next_found()
+    }
+
+    /// Waits for one change after the other, until the node has stopped.
+    pub fn iter(&self) -> impl Iterator<Item = Change> + '_ {
+        std::iter::from_fn(|| self.recv())
+    }
+
+    /// Adds a file descriptor that is readable while changes wait, and after the node has stopped.
+    /// It may also be readable when there are none, because they cancelled each other out.
+    ///
+    /// # Errors
+    /// Those of the system, if the process has too many open files.
+    #[cfg(unix)]
+    pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
+        let readiness = self.events.readiness()?;
+        Ok(Pollable::new(self, readiness))
+    }
+
+    fn recv_until(&self, deadline: Option<Clock>) -> Option<Change> {
+        loop {
+            let change = self.try_recv();
+            if change.is_some() {
+                return change;
+            }
+            let event =
+                match deadline.map(|deadline| deadline.saturating_duration_since(sync::now())) {
+                    None => self.events.recv(),
+                    Some(Duration::ZERO) => None,
+                    Some(left) => self.events.recv_timeout(left),
+                };
+            self.update(&event?);
+        }
+    }
+
+    fn next_found(&self) -> Option<Change> {
+        self.view.borrow_mut().changes.pop_front()
+    }
+
+    /// Searches again for the entries that an event is about.
+    fn update(&self, event: &Event) {
+        let Some(node) = self.node.upgrade() else { return };
+        let view = &mut *self.view.borrow_mut();
+        let (reported, found) = match (event.peer(), event.key()) {
+            (Some(peer), Some(key)) => {
+                let found = node.read(|node, now| PeerEntry::live_of(node, now, peer, key).next());
+                (
+                    vec![(peer, key.into())],
+                    found.filter(|entry| &*entry.key == key).into_iter().collect(),
+                )
+            }
+            (Some(peer), None) => {
+                let found = node
+                    .read(|node, now| PeerEntry::live_of(node, now, peer, &self.prefix).collect());
+                (view.reported_of(peer), found)
+            }
+            _ if matches!(event, Event::Missed { .. }) => {
+                self.events.skip_waiting();
+                let found = node.read(|node, now| PeerEntry::live(node, now, &self.prefix));
+                (view.reported.keys().cloned().collect(), found)
+            }
+            _ => return,
+        };
+        view.compare(reported, found);
+    }
+}
+
+impl fmt::Debug for Watch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").field("prefix", &self.prefix).finish_non_exhaustive()
+    }
+}
+
+/// The entries as they were last reported, and the changes that the program has not read yet.
+///
+/// `changes` is filled only when it is empty, so it never holds more than one search finds.
+#[derive(Default)]
+struct View {
+    reported: BTreeMap<(Peer, Key), PeerEntry>,
+    changes: VecDeque<Change>,
+}
+
+impl View {
+    /// The keys of the reported entries of one member.
+    fn reported_of(&self, peer: Peer) -> Vec<(Peer, Key)> {
+        let from = self.reported.range((peer, Key::from(""))..);
+        from.map(|(id, _)| id.clone()).take_while(|(other, _)| *other == peer).collect()
+    }
+
+    /// Turns the difference between the entries under `reported` and those found now into changes.
+    ///
+    /// Removals come first: an address that moved to another key is then added last.
+    fn compare(&mut self, reported: Vec<(Peer, Key)>, found: Vec<PeerEntry>) {
+        let found: BTreeMap<(Peer, Key), PeerEntry> =
+            found.into_iter().map(|entry| ((entry.peer, entry.key.clone()), entry)).collect();
+        for id in reported.iter().filter(|id| !found.contains_key(id)) {
+            self.changes.extend(self.reported.remove(id).map(Change::Removed));
+        }
+        for (id, entry) in found {
+            let change = match self.reported.get(&id) {
+                Some(old) if old.value == entry.value => continue,
+                Some(_) => Change::Updated(entry.clone()),
+                None => Change::Added(entry.clone()),
+            };
+            self.reported.insert(id, entry);
+            self.changes.push_back(change);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::value::Value;
+
+    fn entry(peer: u16, key: &str, value: u32) -> PeerEntry {
+        PeerEntry {
+            peer: Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
+            key: key.into(),
+            value: Value::encode(&value).unwrap(),
+            version: 1,
+            deadline: None,
+            stale: false,
+        }
+    }
+
+    fn ids(entries: &[PeerEntry]) -> Vec<(Peer, Key)> {
+        entries.iter().map(|entry| (entry.peer, entry.key.clone())).collect()
+    }
+
+    /// Returns the changes between two views.
+    fn changes(before: &[PeerEntry], now: &[PeerEntry]) -> Vec<Change> {
+        let mut view = View::default();
+        view.compare(Vec::new(), before.to_vec());
+        view.changes.clear();
+        view.compare(ids(before), now.to_vec());
+        assert_eq!(view.reported.into_keys().collect::<Vec<_>>(), ids(now));
+        view.changes.into()
+    }
+
+    #[test]
+    fn each_difference_is_one_change() {
+        let (a, b, c) = (entry(1, "a", 1), entry(1, "b", 1), entry(2, "a", 1));
+        let new = entry(1, "a", 2);
+        assert_eq!(
+            changes(&[], &[a.clone(), c.clone()]),
+            [Change::Added(a.clone()), Change::Added(c.clone())]
+        );
+        assert_eq!(
+            changes(&[a.clone(), c.clone()], &[new.clone(), c.clone()]),
+            [Change::Updated(new)]
+        );
+        let moved =
+            [Change::Removed(a.clone()), Change::Removed(c.clone()), Change::Added(b.clone())];
+        assert_eq!(changes(&[a, c], &[b]), moved, "removals come first");
+    }
+
+    #[test]
+    fn renewed_ttl_is_no_change() {
+        let old = entry(1, "a", 1);
+        let renewed =
+            PeerEntry { version: 2, deadline: Some(crate::instant::Instant::ZERO), ..old.clone() };
+        assert_eq!(changes(&[old], &[renewed]), []);
+    }
+
+    #[test]
+    fn entries_of_other_members_are_not_compared() {
+        let (a, b, c) = (entry(1, "a", 1), entry(2, "b", 1), entry(3, "c", 1));
+        let mut view = View::default();
+        view.compare(Vec::new(), vec![a, b.clone(), c]);
+        view.changes.clear();
+        assert_eq!(view.reported_of(b.peer), ids(std::slice::from_ref(&b)));
+        view.compare(view.reported_of(b.peer), Vec::new());
+        assert_eq!((view.reported.len(), Vec::from(view.changes)), (2, vec![Change::Removed(b)]));
+    }
+}

@@ -1,0 +1,95 @@
+//! Methods that change the map of the node.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::error::Error;
+use crate::node::Node;
+use crate::value::Value;
+
+impl Node {
+    /// Sets a key of this node, and returns the version of the value.
+    ///
+    /// The call returns before the other members have the value. Nothing is sent if the key already
+    /// has this value.
+    ///
+    /// # Errors
+    /// [`Error::Encode`], [`Error::ReservedKey`], [`Error::KeyTooLong`], [`Error::ValueTooLarge`]
+    /// and [`Error::MapFull`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
+    /// stopped.
+    pub fn set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
+        self.set_value(key, Value::encode(value)?, None)
+    }
+
+    /// Sets a key that expires on all members after `ttl`.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let node = Node::builder().start()?;
+    /// node.set_with_ttl("job/import", "running", Duration::from_millis(50))?;
+    /// assert!(node.get("job/import").is_some());
+    /// assert!(node.wait_until(Duration::from_secs(5), |node| node.get("job/import").is_none()));
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Node::set`].
+    pub fn set_with_ttl<T: Serialize + ?Sized>(
+        &self,
+        key: &str,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<u64, Error> {
+        self.set_value(key, Value::encode(value)?, Some(ttl))
+    }
+
+    /// Sets a key to a value that is already encoded, for example one of another member.
+    ///
+    /// # Errors
+    /// Those of [`Node::set`], except [`Error::Encode`].
+    pub fn set_value(&self, key: &str, value: Value, ttl: Option<Duration>) -> Result<u64, Error> {
+        self.write(|node, now, out| node.set(now, key, value, ttl.map(|ttl| now + ttl), out))
+    }
+
+    /// Sets a key, unless there is a backlog: most neighbours of this node are behind with earlier
+    /// changes.
+    ///
+    /// Use it for bulk writes that can wait. [`Node::set`] writes in any case.
+    ///
+    /// ```
+    /// # use grapevine::{Error, Node};
+    /// let node = Node::builder().start()?;
+    /// match node.try_set("load", &0.7) {
+    ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
+    ///     other => println!("version {}", other?),
+    /// }
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Node::set`], and [`Error::Overloaded`].
+    pub fn try_set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
+        let value = Value::encode(value)?;
+        self.write(|node, now, out| node.try_set(now, key, value, None, out))
+    }
+
+    /// Deletes a key of this node, and returns the version of the deletion. Returns `None` if there
+    /// was no such key.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// let node = Node::builder().initial("zone", "eu-1").start()?;
+    /// assert!(node.delete("zone")?.is_some());
+    /// assert!(node.delete("zone")?.is_none());
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::ReservedKey`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
+    /// stopped.
+    pub fn delete(&self, key: &str) -> Result<Option<u64>, Error> {
+        self.write(|node, now, out| node.delete(now, key, out))
+    }
+}

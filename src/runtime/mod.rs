@@ -1,0 +1,156 @@
+//! The three threads of a node. Each locks the core, calls one of its methods, publishes the
+//! events, unlocks it, and sends the datagrams.
+
+pub(crate) mod pollable;
+mod seeds;
+mod shared;
+pub(crate) mod subscription;
+#[cfg(test)]
+mod tests;
+pub mod transport;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::{Duration, Instant as Clock};
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::protocol::{Core, Output};
+use crate::sync::thread::{self, JoinHandle};
+use crate::sync::{self, Ordering};
+
+use shared::Alarm;
+pub(crate) use shared::Shared;
+
+/// The largest UDP datagram.
+const MAX_DATAGRAM: usize = 65_535;
+/// The core takes about 20 KiB, or 40 KiB in debug builds; the rest is for loggers.
+const STACK_BYTES: usize = 256 << 10;
+/// The back-off after the first receive error. It doubles with each further one, up to
+/// `MAX_BACKOFF`.
+const FIRST_BACKOFF: Duration = Duration::from_millis(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The shortest time between two log lines about the same problem.
+const LOG_PAUSE: Duration = Duration::from_secs(60);
+
+type ThreadBody = fn(&Arc<Shared>);
+
+/// Starts the three threads.
+pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> {
+    let threads: [(&'static str, ThreadBody); 3] = [
+        ("grapevine-receiver", receive),
+        ("grapevine-gossip", gossip),
+        ("grapevine-detector", detect),
+    ];
+    let mut handles = Vec::with_capacity(threads.len());
+    for (name, run) in threads {
+        let thread_shared = shared.clone();
+        let body = move || {
+            if catch_unwind(AssertUnwindSafe(|| run(&thread_shared))).is_err() {
+                // The logger may be what panicked, and may do so again.
+                thread_shared.stop(Some(name));
+                log::error!(
+                    "thread {name} panicked, so the node has stopped; unless your logger or \
+                     transport caused it, please report this bug"
+                );
+            }
+        };
+        match thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(body) {
+            Ok(handle) => handles.push(handle),
+            Err(error) => {
+                shared.stop(None);
+                for handle in handles {
+                    let _ = handle.join();
+                }
+                return Err(Error::Thread(error));
+            }
+        }
+    }
+    Ok(handles)
+}
+
+/// The receiver thread: processes datagrams.
+fn receive(shared: &Arc<Shared>) {
+    let mut out = Output::new();
+    let mut buffer = vec![0; MAX_DATAGRAM];
+    let mut backoff = FIRST_BACKOFF;
+    let mut last_log: Option<Clock> = None;
+    while !shared.is_stopped() {
+        let asked = shared.drain.asked();
+        match shared.transport.receive(&mut buffer) {
+            Ok(Some((len, from))) => {
+                backoff = FIRST_BACKOFF;
+                shared.act(&mut out, |node, now, out| {
+                    node.handle_datagram(now, from, &buffer[..len], out)
+                });
+            }
+            // The detector made a request to drain the socket during this call, so datagrams may
+            // still wait. Interrupt again, and answer once a later call returns `None`.
+            Ok(None) if shared.drain.asked() != asked => shared.transport.interrupt(),
+            Ok(None) => shared.drain.answer(asked),
+            Err(error) => {
+                shared.receive_errors.fetch_add(1, Ordering::Relaxed);
+                if last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
+                    last_log = Some(sync::now());
+                    log::warn!("cannot receive datagrams: {error}; will retry");
+                }
+                shared.receive_again.wait(backoff);
+                backoff = (backoff * 2).min(MAX_BACKOFF);
+            }
+        }
+    }
+}
+
+/// The gossip thread: heartbeats, rumors, repeated requests.
+fn gossip(shared: &Arc<Shared>) {
+    run_at_deadlines(shared, &shared.gossip, Core::next_gossip, Core::gossip);
+}
+
+/// The detector thread: probes and failures, expired keys, forgotten peers.
+fn detect(shared: &Arc<Shared>) {
+    run_at_deadlines(shared, &shared.detect, Core::next_detect, Core::detect);
+}
+
+fn run_at_deadlines(
+    shared: &Arc<Shared>,
+    alarm: &Alarm,
+    next: impl Fn(&Core) -> Instant,
+    mut work: impl FnMut(&mut Core, Instant, &mut Output),
+) {
+    let mut out = Output::new();
+    let is_detector = std::ptr::eq(alarm, &shared.detect);
+    loop {
+        // Publish the wake-up time before reading the deadline, so that a concurrent change wakes
+        // this thread.
+        alarm.sleeps_until.store(u64::MAX, Ordering::SeqCst);
+        let (due, interval) = shared.read(|node, _| (next(node), node.config().interval));
+        alarm.sleeps_until.store(due.as_micros(), Ordering::SeqCst);
+        let wait = due - shared.now();
+        if !wait.is_zero() {
+            // Wait for at most one interval. While the machine is suspended, the node's clock goes
+            // on, but the wait does not.
+            alarm.wait(wait.min(interval));
+        }
+        if shared.is_stopped() {
+            return;
+        }
+        if shared.now() < due {
+            continue;
+        }
+        if is_detector && shared.act(&mut out, Core::suspects) {
+            drain(shared);
+            if shared.has_lost_datagrams() {
+                shared.act(&mut out, |node, _, _| node.probe_again());
+            }
+        }
+        shared.act(&mut out, &mut work);
+    }
+}
+
+/// Waits until the receiver has processed all waiting datagrams, for at most a second. They may
+/// contain the heartbeat of a peer that would otherwise be reported as failed.
+fn drain(shared: &Arc<Shared>) {
+    let request = shared.drain.ask();
+    shared.transport.interrupt();
+    shared.drain.wait(request, Duration::from_secs(1));
+}

@@ -1,0 +1,347 @@
+//! The state that the threads and the handles of a node share.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::event::Event;
+use crate::instant::Instant;
+use crate::protocol::{Core, Output};
+use crate::runtime::seeds::SeedName;
+use crate::runtime::subscription::Subscribers;
+use crate::runtime::transport::Transport;
+use crate::stats::Stats;
+use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
+
+pub(crate) struct Shared {
+    node: Mutex<Core>,
+    pub(crate) subscribers: Arc<Mutex<Subscribers>>,
+    changes: Mutex<u64>,
+    changed: Condvar,
+    pub(super) waiters: AtomicU64,
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) seeds: Vec<SeedName>,
+    /// The uptime of the machine at the start of the node's clock.
+    start: OnceLock<Duration>,
+    /// The process that the threads of the node belong to.
+    pub(super) process: u32,
+    stop: AtomicBool,
+    panicked: Mutex<Option<&'static str>>,
+    pub(super) gossip: Alarm,
+    pub(super) detect: Alarm,
+    pub(super) drain: Drain,
+    /// Ends the back-off after a receive error when the node stops.
+    pub(super) receive_again: Alarm,
+    /// The number of dropped datagrams at the last suspicion.
+    dropped: AtomicU64,
+    send_errors: AtomicU64,
+    pub(super) receive_errors: AtomicU64,
+}
+
+/// Wakes a thread that sleeps until a deadline, if there is now an earlier one.
+///
+/// A channel would cost more CPU time: its receiver spins before it sleeps.
+#[derive(Default)]
+pub(super) struct Alarm {
+    pub(super) sleeps_until: AtomicU64,
+    rung: Mutex<bool>,
+    bell: Condvar,
+}
+
+impl Alarm {
+    /// Sleeps for `timeout`, or until the next ring. Returns at once after a ring since the last
+    /// call.
+    pub(super) fn wait(&self, timeout: Duration) {
+        let mut rung = self.rung.lock();
+        if !*rung {
+            self.bell.wait_for(&mut rung, timeout);
+        }
+        *rung = false;
+    }
+
+    pub(super) fn set(&self, due: Instant) {
+        if due.as_micros() < self.sleeps_until.load(Ordering::SeqCst) {
+            self.ring();
+        }
+    }
+
+    pub(super) fn ring(&self) {
+        *self.rung.lock() = true;
+        self.bell.notify_one();
+    }
+}
+
+/// Lets the detector wait until the receiver has processed all waiting datagrams.
+#[derive(Default)]
+pub(super) struct Drain {
+    asked: AtomicU64,
+    answered: Mutex<u64>,
+    answer: Condvar,
+}
+
+impl Drain {
+    /// The number of the last request.
+    pub(super) fn asked(&self) -> u64 {
+        self.asked.load(Ordering::SeqCst)
+    }
+
+    /// Makes a request, and returns its number.
+    pub(super) fn ask(&self) -> u64 {
+        self.asked.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    /// Answers a request and those before it.
+    pub(super) fn answer(&self, request: u64) {
+        let mut answered = self.answered.lock();
+        *answered = request.max(*answered);
+        drop(answered);
+        self.answer.notify_one();
+    }
+
+    /// Waits for the answer to a request.
+    pub(super) fn wait(&self, request: u64, timeout: Duration) {
+        let deadline = sync::now() + timeout;
+        let mut answered = self.answered.lock();
+        while *answered < request && !self.answer.wait_until(&mut answered, deadline).timed_out() {}
+    }
+}
+
+/// Counts a waiting call until it is dropped, even if the condition of the caller panics.
+struct Waiter<'a>(&'a AtomicU64);
+
+impl<'a> Waiter<'a> {
+    fn new(waiters: &'a AtomicU64) -> Self {
+        waiters.fetch_add(1, Ordering::SeqCst);
+        Waiter(waiters)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(node: Core, transport: Arc<dyn Transport>) -> Arc<Shared> {
+        Arc::new(Shared {
+            seeds: node.config().seeds.iter().map(|name| SeedName::new(name)).collect(),
+            node: Mutex::new(node),
+            subscribers: Arc::default(),
+            changes: Mutex::new(0),
+            changed: Condvar::new(),
+            waiters: AtomicU64::new(0),
+            transport,
+            start: OnceLock::new(),
+            process: std::process::id(),
+            stop: AtomicBool::new(false),
+            panicked: Mutex::new(None),
+            gossip: Alarm::default(),
+            detect: Alarm::default(),
+            drain: Drain::default(),
+            receive_again: Alarm::default(),
+            dropped: AtomicU64::new(0),
+            send_errors: AtomicU64::new(0),
+            receive_errors: AtomicU64::new(0),
+        })
+    }
+
+    /// Whether the socket can send to addresses of this family.
+    pub(crate) fn can_reach(&self, addr: SocketAddr) -> bool {
+        self.transport.can_reach(addr)
+    }
+
+    /// Starts the node's clock. Before the threads run, it must stand still: the node would take
+    /// that time for a pause.
+    pub(crate) fn start_clock(&self) {
+        self.start.get_or_init(sync::uptime);
+    }
+
+    /// The time on the node's clock.
+    pub(crate) fn now(&self) -> Instant {
+        let since = |start: &Duration| sync::uptime().saturating_sub(*start);
+        Instant::ZERO + self.start.get().map_or(Duration::ZERO, since)
+    }
+
+    /// Whether the system has dropped datagrams that arrived here since the last call.
+    pub(super) fn has_lost_datagrams(&self) -> bool {
+        let dropped = self.transport.dropped().unwrap_or(0);
+        self.dropped.swap(dropped, Ordering::Relaxed) != dropped
+    }
+
+    /// Calls `read` with the core, under the lock.
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        let node = self.node.lock();
+        read(&node, self.now())
+    }
+
+    /// Calls a method of the core and publishes its events under the lock. Sends the datagrams and
+    /// logs without it.
+    pub(crate) fn act<R>(
+        self: &Arc<Self>,
+        out: &mut Output,
+        call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
+    ) -> R {
+        out.clear();
+        let mut node = self.node.lock();
+        let result = call(&mut node, self.now(), out);
+        self.deliver(node, out);
+        result
+    }
+
+    /// Publishes the events, unlocks the core, and does the rest. It is separate from `act`, which
+    /// is compiled once for each caller.
+    fn deliver(self: &Arc<Self>, node: MutexGuard<'_, Core>, out: &mut Output) {
+        if !out.events.is_empty() {
+            let mut subscribers = self.subscribers.lock();
+            for event in &out.events {
+                subscribers.publish(event);
+            }
+        }
+        let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
+        let leaving = node.has_left();
+        drop(node);
+        if leaving {
+            // `Node::leave` waits for confirmations, which are not events.
+            self.notify();
+        }
+        if out.is_empty() {
+            self.gossip.set(next_gossip);
+            self.detect.set(next_detect);
+            return;
+        }
+        #[cfg(feature = "encryption")]
+        if let Err(error) = out.seal(sync::random) {
+            // Nothing is sent without encryption.
+            self.send_errors.fetch_add(1, Ordering::Relaxed);
+            log::error!(
+                "cannot encrypt datagrams, dropping them: \
+                 the system provides no randomness: {error}"
+            );
+        }
+        for (to, datagram) in out.datagrams() {
+            if self.transport.send(to, datagram).is_err() {
+                self.send_errors.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        self.gossip.set(next_gossip);
+        self.detect.set(next_detect);
+        if !out.events.is_empty() {
+            self.notify();
+        }
+        for line in &out.log {
+            log::log!(line.level, "{}", line.text);
+        }
+        out.events.iter().for_each(log_peer_state);
+        for index in &out.resolve {
+            self.resolve(*index);
+        }
+    }
+
+    /// The counters of the core, together with those of the threads and the transport.
+    pub(crate) fn stats(&self) -> Stats {
+        let mut stats = self.node.lock().stats();
+        stats.send_errors = self.send_errors.load(Ordering::Relaxed);
+        stats.receive_errors = self.receive_errors.load(Ordering::Relaxed);
+        stats.dropped_by_kernel = self.transport.dropped();
+        stats.events_missed = self.subscribers.lock().missed();
+        stats
+    }
+
+    /// Calls `condition` now and after every change, without a lock, until it returns true or the
+    /// time is up.
+    pub(crate) fn wait_until(
+        &self,
+        timeout: Duration,
+        mut condition: impl FnMut() -> bool,
+    ) -> bool {
+        let deadline = sync::now().checked_add(timeout);
+        let _waiter = Waiter::new(&self.waiters);
+        loop {
+            let seen = *self.changes.lock();
+            if condition() {
+                break true;
+            }
+            let mut changes = self.changes.lock();
+            if *changes == seen {
+                if self.is_stopped() {
+                    break false;
+                }
+                match deadline {
+                    Some(deadline) => drop(self.changed.wait_until(&mut changes, deadline)),
+                    None => self.changed.wait(&mut changes),
+                }
+            }
+            drop(changes);
+            // Check the time after every change: a busy node may never let the wait time out.
+            if deadline.is_some_and(|deadline| deadline <= sync::now()) {
+                break condition();
+            }
+        }
+    }
+
+    pub(super) fn notify(&self) {
+        if self.waiters.load(Ordering::SeqCst) > 0 {
+            *self.changes.lock() += 1;
+            self.changed.notify_all();
+        }
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::SeqCst)
+    }
+
+    /// Whether this process was forked after the start of the node. The threads stay in the first
+    /// one.
+    pub(crate) fn is_forked(&self) -> bool {
+        std::process::id() != self.process
+    }
+
+    /// Returns an error if the node has stopped.
+    pub(crate) fn check_running(&self) -> Result<(), Error> {
+        if self.is_forked() {
+            // A thread that is missing here may have held a lock.
+            return Err(Error::Forked);
+        }
+        match (*self.panicked.lock(), self.is_stopped()) {
+            (Some(name), _) => Err(Error::ThreadPanicked(name)),
+            (None, true) => Err(Error::Stopped),
+            (None, false) => Ok(()),
+        }
+    }
+
+    /// Stops the threads, the subscriptions and the waiting calls. Further calls have no effect.
+    pub(crate) fn stop(&self, panicked: Option<&'static str>) {
+        let mut reason = self.panicked.lock();
+        if self.stop.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        *reason = panicked;
+        drop(reason);
+        let mut subscribers = self.subscribers.lock();
+        subscribers.publish(&Event::Stopped { panicked });
+        subscribers.close();
+        drop(subscribers);
+        self.gossip.ring();
+        self.detect.ring();
+        self.receive_again.ring();
+        self.drain.answer(u64::MAX);
+        self.transport.interrupt();
+        *self.changes.lock() += 1;
+        self.changed.notify_all();
+    }
+}
+
+/// Logs an event if it changes the state of a peer.
+fn log_peer_state(event: &Event) {
+    match event {
+        Event::PeerAlive { peer, .. } => log::info!("{peer} is alive"),
+        Event::PeerFailed { peer, phi: Some(phi), .. } => {
+            log::info!("{peer} has failed (phi {phi:.1})");
+        }
+        Event::PeerFailed { peer, .. } => log::info!("{peer} has failed"),
+        Event::PeerLeft { peer, .. } => log::info!("{peer} has left"),
+        _ => {}
+    }
+}

@@ -1,0 +1,332 @@
+//! Bounded queues of events. A slow subscriber loses events, but never delays gossip.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use crate::event::{Event, EventFilter};
+#[cfg(unix)]
+use crate::runtime::pollable::Pollable;
+use crate::runtime::pollable::Readiness;
+use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
+
+/// A type of event that a [`Subscription`] delivers.
+pub trait Published: Clone {
+    /// Selects events for one subscription.
+    type Filter: std::fmt::Debug;
+
+    /// Whether the filter selects this event.
+    fn passes(&self, filter: &Self::Filter) -> bool;
+
+    /// Whether this is the last event.
+    fn is_last(&self) -> bool;
+
+    /// The event that reports `count` lost events.
+    fn missed(count: u64) -> Self;
+}
+
+impl Published for Event {
+    type Filter = EventFilter;
+
+    fn passes(&self, filter: &EventFilter) -> bool {
+        filter.selects(self)
+    }
+
+    fn is_last(&self) -> bool {
+        matches!(self, Event::Stopped { .. })
+    }
+
+    fn missed(count: u64) -> Self {
+        Event::Missed { count }
+    }
+}
+
+/// All subscriptions to one source of events.
+#[derive(Debug)]
+pub(crate) struct Subscribers<E: Published = Event> {
+    list: Vec<Subscriber<E>>,
+    missed: u64,
+    closed: bool,
+}
+
+#[derive(Debug)]
+struct Subscriber<E: Published> {
+    filter: E::Filter,
+    capacity: usize,
+    sender: Sender<E>,
+    /// Removes the oldest event when the queue is full.
+    receiver: Receiver<E>,
+    missed: Arc<AtomicU64>,
+    readiness: SharedReadiness,
+}
+
+/// Empty until the program asks for a file descriptor.
+type SharedReadiness = Arc<OnceLock<Arc<Readiness>>>;
+
+impl<E: Published> Default for Subscribers<E> {
+    fn default() -> Self {
+        Subscribers { list: Vec::new(), missed: 0, closed: false }
+    }
+}
+
+impl<E: Published> Subscribers<E> {
+    pub(crate) fn subscribe(
+        this: &Arc<Mutex<Self>>,
+        filter: E::Filter,
+        capacity: usize,
+    ) -> Subscription<E> {
+        // `publish` bounds the queue. A bounded channel would allocate 104 bytes per event at once.
+        let (sender, receiver) = unbounded();
+        let missed = Arc::new(AtomicU64::new(0));
+        let readiness = SharedReadiness::default();
+        let mut subscribers = this.lock();
+        if !subscribers.closed {
+            let (receiver, missed, readiness) =
+                (receiver.clone(), missed.clone(), readiness.clone());
+            subscribers.list.push(Subscriber {
+                filter,
+                capacity,
+                sender,
+                receiver,
+                missed,
+                readiness,
+            });
+        }
+        Subscription {
+            receiver,
+            missed,
+            readiness,
+            subscribers: Arc::downgrade(this),
+            process: std::process::id(),
+        }
+    }
+
+    /// Sends an event to the subscribers that select it. A full queue loses its oldest event.
+    pub(crate) fn publish(&mut self, event: &E) {
+        for subscriber in &self.list {
+            if !event.passes(&subscriber.filter) {
+                continue;
+            }
+            // The last event may exceed the capacity. If it replaced another event, a reader could
+            // receive `Missed` after it.
+            while !event.is_last() && subscriber.sender.len() >= subscriber.capacity {
+                if subscriber.receiver.try_recv().is_ok() {
+                    subscriber.missed.fetch_add(1, Ordering::Relaxed);
+                    self.missed += 1;
+                }
+            }
+            let _ = subscriber.sender.try_send(event.clone());
+            subscriber.readiness.get().iter().for_each(|readiness| readiness.set());
+        }
+    }
+
+    pub(crate) fn missed(&self) -> u64 {
+        self.missed
+    }
+
+    /// Ends all subscriptions, and accepts no further ones.
+    pub(crate) fn close(&mut self) {
+        self.closed = true;
+        self.end_all();
+    }
+
+    /// Ends all subscriptions. Events that are already queued can still be read.
+    pub(crate) fn end_all(&mut self) {
+        for Subscriber { sender, readiness, .. } in self.list.drain(..) {
+            // An event loop that wakes up must find the channel disconnected.
+            drop(sender);
+            readiness.get().iter().for_each(|readiness| readiness.set());
+        }
+    }
+}
+
+/// The events of a node. [`Node::subscribe`](crate::node::Node::subscribe) returns it; dropping
+/// it ends the subscription.
+///
+/// Up to [`Limits::events`](crate::config::Limits::events) events wait in a queue. When the queue
+/// is full, the oldest events are lost, and [`Event::Missed`] reports their number.
+#[derive(Debug)]
+pub struct Subscription<E: Published = Event> {
+    receiver: Receiver<E>,
+    missed: Arc<AtomicU64>,
+    readiness: SharedReadiness,
+    subscribers: Weak<Mutex<Subscribers<E>>>,
+    /// The process that subscribed.
+    process: u32,
+}
+
+impl<E: Published> Subscription<E> {
+    /// Waits for the next event. Returns `None` after the last event.
+    pub fn recv(&self) -> Option<E> {
+        self.take_missed().or_else(|| self.receiver.recv().ok())
+    }
+
+    /// Waits for the next event, for at most `timeout`. Returns `None` if there was none, or after
+    /// the last event.
+    pub fn recv_timeout(&self, timeout: Duration) -> Option<E> {
+        self.take_missed().or_else(|| self.receiver.recv_timeout(timeout).ok())
+    }
+
+    /// Returns the next event if one is waiting.
+    pub fn try_recv(&self) -> Option<E> {
+        let next = || self.take_missed().map_or_else(|| self.receiver.try_recv(), Ok);
+        let mut found = next();
+        if let (Err(error), Some(readiness)) = (&found, self.readiness.get())
+            && error.is_empty()
+        {
+            readiness.clear();
+            found = next();
+            if !matches!(&found, Err(error) if error.is_empty()) {
+                readiness.set();
+            }
+        }
+        found.ok()
+    }
+
+    /// Adds a file descriptor that is readable while events wait, and after the last event.
+    ///
+    /// # Errors
+    /// Those of the system, if the process has too many open files.
+    #[cfg(unix)]
+    pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
+        let readiness = self.readiness()?;
+        Ok(Pollable::new(self, readiness))
+    }
+
+    #[cfg(unix)]
+    pub(crate) fn readiness(&self) -> std::io::Result<Arc<Readiness>> {
+        let new = Arc::new(Readiness::new()?);
+        Ok(self.readiness.get_or_init(|| new).clone())
+    }
+
+    /// Discards the waiting events except the newest, which may be the last of all. Returns their
+    /// number.
+    ///
+    /// Call it after [`Event::Missed`], before you read the whole state again. A queue that stays
+    /// full overflows again with the next event.
+    pub fn skip_waiting(&self) -> u64 {
+        let older = std::iter::from_fn(|| {
+            (self.receiver.len() > 1).then(|| self.receiver.try_recv().ok())?
+        });
+        older.take(self.receiver.len()).count() as u64 + self.missed()
+    }
+
+    /// Waits for each event in turn. The iterator ends after the last event.
+    pub fn iter(&self) -> impl Iterator<Item = E> + '_ {
+        std::iter::from_fn(|| self.recv())
+    }
+
+    /// The channel behind the subscription, for `crossbeam_channel::select!`.
+    ///
+    /// The channel does not deliver [`Event::Missed`]; call [`Subscription::missed`] instead.
+    pub fn receiver(&self) -> &Receiver<E> {
+        &self.receiver
+    }
+
+    /// Returns the number of events that were lost since the last call or the last
+    /// [`Event::Missed`].
+    pub fn missed(&self) -> u64 {
+        self.missed.swap(0, Ordering::Relaxed)
+    }
+
+    /// Ends the subscription. Threads that wait for an event return.
+    pub(crate) fn end(&self) {
+        if let Some(subscribers) = self.subscribers.upgrade() {
+            subscribers.lock().list.retain(|other| !Arc::ptr_eq(&other.missed, &self.missed));
+        }
+    }
+
+    fn take_missed(&self) -> Option<E> {
+        match self.missed() {
+            0 => None,
+            count => Some(E::missed(count)),
+        }
+    }
+}
+
+impl<E: Published> Drop for Subscription<E> {
+    fn drop(&mut self) {
+        // In a forked process, a thread that is missing may hold the lock.
+        if self.process == std::process::id() {
+            self.end();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::event::EventKind;
+
+    fn event(generation: u64) -> Event {
+        Event::NewPeer { peer: "127.0.0.1:1".parse().unwrap(), generation }
+    }
+
+    #[test]
+    fn full_queue_loses_the_oldest_events_and_reports_it() {
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let slow = Subscribers::subscribe(&subscribers, EventFilter::all(), 3);
+        for generation in 1..=5 {
+            subscribers.lock().publish(&event(generation));
+        }
+        subscribers.lock().close();
+        let got: Vec<Event> = slow.iter().collect();
+        assert_eq!(got, [Event::Missed { count: 2 }, event(3), event(4), event(5)]);
+    }
+
+    #[test]
+    fn filter_selects_events_and_dropping_ends_the_subscription() {
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let filter = EventFilter::all().kinds([EventKind::PeerLeft]);
+        let subscription = Subscribers::subscribe(&subscribers, filter, 3);
+        subscribers.lock().publish(&event(1));
+        assert_eq!(subscription.try_recv(), None);
+        drop(subscription);
+        assert!(subscribers.lock().list.is_empty());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn descriptor_is_readable_while_events_wait() {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let events = Subscribers::subscribe(&subscribers, EventFilter::all(), 2);
+        subscribers.lock().publish(&event(1));
+        let events = events.pollable().unwrap();
+        let is_readable = || {
+            poll(&mut [PollFd::new(&events, PollFlags::IN)], Some(&Timespec::default())).unwrap()
+                == 1
+        };
+        assert!(is_readable(), "an event was waiting before");
+        assert_eq!((events.try_recv(), events.try_recv()), (Some(event(1)), None));
+        assert!(!is_readable());
+        for generation in 2..=4 {
+            subscribers.lock().publish(&event(generation));
+        }
+        assert!(is_readable());
+        assert_eq!(events.try_recv(), Some(Event::Missed { count: 1 }));
+        assert!(is_readable(), "two are left");
+        assert_eq!(
+            (events.try_recv(), events.try_recv(), events.try_recv()),
+            (Some(event(3)), Some(event(4)), None)
+        );
+        assert!(!is_readable());
+        subscribers.lock().publish(&event(5));
+        assert!(is_readable());
+        assert_eq!((events.try_recv(), events.try_recv()), (Some(event(5)), None));
+        subscribers.lock().close();
+        assert!(is_readable());
+        assert_eq!(events.try_recv(), None);
+        assert!(is_readable(), "an event loop must notice the end");
+    }
+
+    #[test]
+    fn forked_process_does_not_end_a_subscription() {
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let mut forked = Subscribers::subscribe(&subscribers, EventFilter::all(), 3);
+        forked.process += 1;
+        let locked = subscribers.lock();
+        drop(forked);
+        assert_eq!(locked.list.len(), 1);
+    }
+}

@@ -1,0 +1,69 @@
+//! Tests of panics in loggers and conditions, of forked processes, and of dropped datagrams.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::Core;
+use crate::runtime::Shared;
+use crate::runtime::seeds::Resolving;
+use crate::runtime::transport::{Transport, UdpTransport};
+use crate::sync::Ordering;
+
+fn shared(seeds: Vec<String>) -> Arc<Shared> {
+    let config = Config { seeds, ..Config::default() };
+    let transport = UdpTransport::bind(config.bind).unwrap();
+    let node =
+        Core::new(config, Peer::from(transport.local_addr()), Instant::ZERO, 1_700_000_000_000, 1)
+            .unwrap();
+    Shared::new(node, Arc::new(transport))
+}
+
+/// A logger may panic on the thread that resolves a name.
+#[test]
+fn a_seed_is_resolved_again_after_a_panic() {
+    let shared = shared(vec!["localhost:9".to_owned()]);
+    let resolving = &shared.seeds[0].resolving;
+    resolving.store(true, Ordering::SeqCst);
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
+        let _end = Resolving(&shared, 0);
+        panic!("deliberate panic of this test");
+    }));
+    assert!(panicked.is_err());
+    assert!(!resolving.load(Ordering::SeqCst));
+}
+
+#[test]
+fn panicking_condition_leaves_no_waiter() {
+    let shared = shared(Vec::new());
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
+        shared.wait_until(Duration::from_secs(1), || panic!("deliberate panic of this test"))
+    }));
+    assert!(panicked.is_err());
+    assert_eq!(shared.waiters.load(Ordering::SeqCst), 0);
+}
+
+/// A process that was forked has the memory of the node, but not its threads.
+#[test]
+fn node_is_unusable_in_a_forked_process() {
+    let mut shared = shared(Vec::new());
+    assert!(shared.check_running().is_ok());
+    Arc::get_mut(&mut shared).unwrap().process += 1;
+    assert!(matches!(shared.check_running(), Err(Error::Forked)));
+}
+
+/// The detector probes again if the answers may have been dropped.
+#[test]
+#[cfg(target_os = "linux")]
+fn dropped_datagrams_are_noticed_once() {
+    let shared = shared(Vec::new());
+    let to = shared.transport.local_addr();
+    assert!(!shared.has_lost_datagrams());
+    (0..10_000).for_each(|_| shared.transport.send(to, &[7; 1_400]).unwrap());
+    assert!(shared.has_lost_datagrams());
+    assert!(!shared.has_lost_datagrams());
+}

@@ -1,0 +1,175 @@
+//! Tests of the parts of the threads, under every possible schedule where that is feasible.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::event::{Event, EventFilter};
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::Core;
+use crate::runtime::shared::Alarm;
+use crate::runtime::subscription::Subscribers;
+use crate::runtime::tests::model::ending::until_the_end;
+use crate::runtime::tests::model::net::{Net, Socket, settings};
+use crate::runtime::tests::model::{exhaust, explore, ms, secs};
+use crate::runtime::{Shared, drain, receive, run_at_deadlines};
+use crate::sync::model::thread::{sleep, spawn};
+use crate::sync::model::{AtomicU64, Mutex, Ordering, elapsed};
+use crate::sync::wall_clock;
+
+fn shared() -> (Arc<Shared>, Arc<Socket>) {
+    let socket = Net::default().bind(1);
+    let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+    let node = Core::new(settings(), Peer::from(addr), Instant::ZERO, wall_clock(), 1).unwrap();
+    let shared = Shared::new(node, socket.clone());
+    shared.start_clock();
+    (shared, socket)
+}
+
+/// A ring wakes the thread, whether it comes before, during or after the start of the wait.
+#[test]
+fn alarm_wakes_its_thread_under_every_schedule() {
+    exhaust(|| {
+        let alarm = Arc::new(Alarm::default());
+        let ringer = alarm.clone();
+        let ringer = spawn(move || ringer.ring());
+        alarm.wait(secs(1));
+        assert_eq!(elapsed(), ms(0));
+        ringer.join().unwrap();
+    });
+}
+
+/// Two threads move the deadline of the loop forward.
+#[test]
+fn work_is_done_at_its_deadline() {
+    explore(|| {
+        let (shared, _socket) = shared();
+        let due = Arc::new(Mutex::new(secs(600)));
+        let movers = [secs(7), secs(3)].map(|to| {
+            let (shared, due) = (shared.clone(), due.clone());
+            spawn(move || {
+                let mut due = due.lock();
+                *due = (*due).min(to);
+                let nearest = *due;
+                drop(due);
+                shared.gossip.set(Instant::ZERO + nearest);
+            })
+        });
+        let worker = shared.clone();
+        let worker = spawn(move || {
+            let mut done = 0;
+            run_at_deadlines(
+                &worker,
+                &worker.gossip,
+                |_| Instant::ZERO + *due.lock(),
+                |_, now, _| {
+                    assert_eq!(now, Instant::ZERO + secs(3));
+                    *due.lock() = secs(600);
+                    done += 1;
+                },
+            );
+            assert_eq!(done, 1);
+        });
+        for mover in movers {
+            mover.join().unwrap();
+        }
+        sleep(secs(10));
+        shared.stop(None);
+        worker.join().unwrap();
+        assert_eq!(elapsed(), secs(10));
+    });
+}
+
+/// A change wakes the caller, whether it comes before, during or after the start of the wait.
+#[test]
+fn change_ends_a_wait_under_every_schedule() {
+    exhaust(|| {
+        let (shared, _socket) = shared();
+        let value = Arc::new(AtomicU64::new(0));
+        let (setter, set) = (shared.clone(), value.clone());
+        let setter = spawn(move || {
+            set.store(1, Ordering::SeqCst);
+            setter.notify();
+        });
+        assert!(shared.wait_until(Duration::MAX, || value.load(Ordering::SeqCst) == 1));
+        setter.join().unwrap();
+    });
+}
+
+#[test]
+fn stop_ends_all_waits() {
+    explore(|| {
+        let (shared, _socket) = shared();
+        let waiters = [1, 2].map(|_| {
+            let shared = shared.clone();
+            spawn(move || assert!(!shared.wait_until(Duration::MAX, || false)))
+        });
+        shared.stop(None);
+        for waiter in waiters {
+            waiter.join().unwrap();
+        }
+        assert_eq!(elapsed(), ms(0));
+    });
+}
+
+/// If several threads stop a node at once, handles and subscriptions report the same reason.
+#[test]
+fn stop_is_reported_with_the_same_reason_everywhere() {
+    explore(|| {
+        let (shared, _socket) = shared();
+        let events = Subscribers::subscribe(&shared.subscribers, EventFilter::all(), 2);
+        let threads = [Some("first"), Some("second"), None].map(|reason| {
+            let shared = shared.clone();
+            spawn(move || shared.stop(reason))
+        });
+        for thread in threads {
+            thread.join().unwrap();
+        }
+        let reported = match until_the_end(&events)[..] {
+            [Event::Stopped { panicked }] => panicked,
+            ref other => panic!("{other:?}"),
+        };
+        match (shared.check_running(), reported) {
+            (Err(Error::ThreadPanicked(name)), Some(reported)) => assert_eq!(name, reported),
+            (Err(Error::Stopped), None) => {}
+            different => panic!("{different:?}"),
+        }
+    });
+}
+
+/// The detector waits until the receiver has processed the datagrams in the socket, even if a
+/// receive call times out at this very moment.
+#[test]
+fn waiting_datagrams_are_processed_before_a_suspicion() {
+    explore(|| {
+        let (shared, socket) = shared();
+        let receiver = shared.clone();
+        let receiver = spawn(move || receive(&receiver));
+        for n in 1..3 {
+            sleep(secs(1));
+            socket.arrive(&[1], SocketAddr::from(([127, 0, 0, 1], 2)));
+            drain(&shared);
+            assert_eq!(elapsed(), secs(n));
+            assert_eq!(shared.stats().datagrams_received, n);
+        }
+        shared.stop(None);
+        receiver.join().unwrap();
+    });
+}
+
+/// The detector does not wait for a receiver that has ended.
+#[test]
+fn stop_ends_the_wait_for_the_receiver() {
+    explore(|| {
+        let (shared, _socket) = shared();
+        let (receiver, detector) = (shared.clone(), shared.clone());
+        let threads = [spawn(move || receive(&receiver)), spawn(move || drain(&detector))];
+        shared.stop(None);
+        for thread in threads {
+            thread.join().unwrap();
+        }
+        assert_eq!(elapsed(), ms(0));
+    });
+}

@@ -1,0 +1,32 @@
+//! The encryption of service connections, by the Noise protocol with the keys of the node.
+//! docs/PROTOCOL.md describes the bytes.
+
+#[cfg(feature = "encryption")]
+mod noise;
+#[cfg(feature = "encryption")]
+mod ring;
+#[cfg(not(feature = "encryption"))]
+#[path = "none.rs"]
+mod ring;
+
+#[cfg(test)]
+#[cfg(feature = "encryption")]
+pub(crate) use noise::tests::sessions;
+pub(crate) use ring::{Keys, Protection, Session};
+
+/// A handshake starts like a datagram: with these two bytes, the version, and the key id.
+pub(crate) const MAGIC: [u8; 2] = *b"GV";
+pub(crate) const PREAMBLE_BYTES: usize = 4;
+/// The size of each of the two messages: a public key and a tag.
+pub(crate) const MESSAGE_BYTES: usize = 48;
+/// The size of the authentication tag, which encryption adds to the data.
+pub(crate) const TAG_BYTES: usize = 16;
+
+/// The first message of the caller.
+pub(crate) type Hello = [u8; PREAMBLE_BYTES + MESSAGE_BYTES];
+/// The second message: the answer to the caller.
+pub(crate) type Answer = [u8; MESSAGE_BYTES];
+
+/// The reason for refusing a connection: the name of its counter, and a text for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Refused(pub(crate) &'static str, pub(crate) &'static str);
