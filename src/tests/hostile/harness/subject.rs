@@ -112,6 +112,10 @@ impl Subject {
             true => datagram.to_vec(),
             false => self.net.addressed(self.me, from, datagram),
         };
+        // Each call also sends what is due, which would count as an answer to this datagram.
+        if self.net.node(self.me).next_gossip() <= self.net.local(self.me) {
+            self.net.act(self.me, |node, now, out| node.gossip(now, out));
+        }
         self.net.act(self.me, |node, now, out| {
             let before = Before::of(node, now, from, datagram.len());
             node.handle_datagram(now, from, &datagram, out);
