@@ -8,6 +8,7 @@
 use std::time::Duration;
 use std::{env, error, process, thread};
 
+use grapevine::Node;
 use grapevine::service::Service;
 use serde::{Deserialize, Serialize};
 
@@ -31,18 +32,18 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
-    let mut builder = Service::builder();
+    let mut gossip = Node::builder();
     let mut once = false;
     let mut args = env::args().skip(1);
     while let Some(arg) = args.next() {
         match arg.as_str() {
-            "--seed" => builder = builder.seed(args.next().unwrap_or_default()),
+            "--seed" => gossip = gossip.seed(args.next().unwrap_or_default()),
             "--once" => once = true,
             _ => return Err("usage: client --seed HOST:PORT... [--once]".into()),
         }
     }
-    let service = builder.timeout(Duration::from_secs(5)).start()?;
-    if !service.wait_for("role:api,cmd:add", Duration::from_secs(10)) {
+    let service = Service::builder().gossip(gossip).timeout(Duration::from_secs(5)).start()?;
+    if service.wait_for("role:api,cmd:add", Duration::from_secs(10)).is_err() {
         return Err(
             "no service offers role:api,cmd:add; start the example `service` and pass its \
             gossip address as --seed"

@@ -47,7 +47,6 @@ fn main() -> Result<(), Box<dyn Error>> {
                 drop(healthy.insert(entry.peer, entry.value))
             }
             Change::Removed(entry) => drop(healthy.remove(&entry.peer)),
-            _ => {}
         }
         println!("healthy: {:?}", healthy.values().collect::<Vec<_>>());
     }

@@ -11,6 +11,7 @@
 use std::time::Duration;
 use std::{env, error::Error, process, thread};
 
+use grapevine::Node;
 use grapevine::service::Service;
 use serde_json::{Value, json};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
@@ -20,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut signals = Signals::new([SIGTERM])?;
     let args: Vec<String> = env::args().skip(1).collect();
     let [listen, seeds @ ..] = &args[..] else { return Err("usage: LISTEN [SEED]".into()) };
-    let service = Service::builder().listen(listen).seeds(seeds).start()?;
+    let service = Service::builder().listen(listen).gossip(Node::builder().seeds(seeds)).start()?;
     service.add("role:work", |_: Value| {
         thread::sleep(Duration::from_millis(100));
         Ok(json!({"done_by": process::id()}))

@@ -11,6 +11,7 @@
 use std::time::Duration;
 use std::{env, error, io, process, thread};
 
+use grapevine::Node;
 use grapevine::service::{Failure, Pattern, Service, ServiceBuilder, ServiceEvent};
 use serde::{Deserialize, Serialize};
 
@@ -67,18 +68,18 @@ fn answer(result: f64) -> Result<Answer, Failure> {
 }
 
 fn configure(mut args: impl Iterator<Item = String>) -> Result<ServiceBuilder, String> {
-    let mut builder = Service::builder();
+    let (mut builder, mut gossip) = (Service::builder(), Node::builder());
     while let Some(arg) = args.next() {
         let value = args.next().unwrap_or_default();
-        builder = match arg.as_str() {
-            "--listen" => builder.listen(value),
-            "--seed" => builder.seed(value),
+        match arg.as_str() {
+            "--listen" => builder = builder.listen(value),
+            "--seed" => gossip = gossip.seed(value),
             _ => {
                 return Err("usage: service --listen ADDRESS:PORT [--seed HOST:PORT]...".to_owned());
             }
         }
     }
-    Ok(builder)
+    Ok(builder.gossip(gossip))
 }
 
 fn print_event(event: &ServiceEvent) {

@@ -1,7 +1,7 @@
 //! The settings of a node.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::error::Error;
@@ -17,11 +17,13 @@ use crate::value::Value;
 /// ```
 /// use grapevine::{Builder, Config};
 ///
-/// let config = Config { max_datagram: 8_900, ..Config::default() }; // jumbo frames
+/// let mut config = Config::default();
+/// config.max_datagram = 8_900; // jumbo frames
 /// let node = Builder::from(config).start()?;
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Config {
     /// The address of the socket. Default `127.0.0.1:0`: reachable on this host only, at a free
     /// port.
@@ -46,8 +48,8 @@ pub struct Config {
     /// The pre-shared keys of the cluster. Default: none, and datagrams are not encrypted.
     ///
     /// With a keyring, gossip and the calls of services are encrypted and authenticated. Datagrams
-    /// that fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from
-    /// a file.
+    /// that fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys
+    /// from a file.
     #[cfg(feature = "encryption")]
     pub keyring: Option<Keyring>,
     /// The time between two heartbeats of a node, 10 ms to 1 h. Default 1 s. Use the same on every
@@ -55,8 +57,8 @@ pub struct Config {
     ///
     /// On a network without loss, failures are detected one to three intervals after they happen,
     /// or up to 0.3 s later with an interval below that. Idle traffic and CPU time are inversely
-    /// proportional to it. Rare changes of keys are sent at once. Frequent ones are sent in batches,
-    /// every 100 ms or four times in an interval, whichever is more often.
+    /// proportional to it. Rare changes of keys are sent at once. Frequent ones are sent in
+    /// batches, every 100 ms or four times in an interval, whichever is more often.
     pub interval: Duration,
     /// The fan-out: the number of random members to which a node passes a rare change, 1 to 16.
     /// Default 3. Its four neighbours receive every change.
@@ -64,7 +66,8 @@ pub struct Config {
     /// The settings of failure detection.
     pub detector: DetectorConfig,
     /// The time for which failed and left peers are remembered with their maps; 10 × `interval` to
-    /// 30 days. Default 1 h. Tombstones of deleted keys are kept for at least this time.
+    /// 30 days. Default 1 h. Tombstones of deleted keys are kept for one to two such periods,
+    /// unless there are more than [`Limits::keys`].
     ///
     /// After a longer partition, only seeds reconnect the two sides.
     pub grace: Duration,
@@ -112,18 +115,20 @@ impl Default for Config {
 
 /// The settings of failure detection.
 ///
-/// Each member sends heartbeats to a few others, its watchers. A watcher probes a member whose
+/// Each member sends heartbeats to a few others, its observers. An observer probes a member whose
 /// heartbeat is late. It reports the member as failed when the suspicion level φ reaches the
 /// threshold. φ = 8 means that a live member is silent for that long with a probability of 10⁻⁸.
 ///
 /// ```
 /// use grapevine::{DetectorConfig, Node};
 ///
-/// let slow_network = DetectorConfig { pause: 2.0, ..DetectorConfig::default() };
+/// let mut slow_network = DetectorConfig::default();
+/// slow_network.tolerance = 2.0;
 /// let node = Node::builder().detector(slow_network).start()?;
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct DetectorConfig {
     /// The φ at which a peer is reported as failed; 0.5 to 100, default 8.
     ///
@@ -131,7 +136,7 @@ pub struct DetectorConfig {
     pub threshold: f64,
     /// The additional time without a heartbeat that is tolerated, in multiples of the
     /// [interval](crate::config::Config::interval); 0 to 1,000, default 1. It is 0.25 s at least.
-    pub pause: f64,
+    pub tolerance: f64,
     /// The time for which an [isolated](crate::event::Event::Isolated) node keeps its peers alive,
     /// in multiples of the interval; 0 to 1,000, default 5.
     ///
@@ -142,15 +147,17 @@ pub struct DetectorConfig {
 
 impl Default for DetectorConfig {
     fn default() -> Self {
-        DetectorConfig { threshold: 8.0, pause: 1.0, isolation: 5.0 }
+        DetectorConfig { threshold: 8.0, tolerance: 1.0, isolation: 5.0 }
     }
 }
 
 /// The limits of maps and queues. Use the same on every node, except [`events`](Limits::events).
 ///
-/// Calls that write more than a limit allows return an error. Received data that exceeds a limit is
-/// ignored and counted in [`Stats::refused`](crate::stats::Stats::refused).
+/// Calls that write more than a limit allows return an error. A received entry that exceeds a limit
+/// is counted in [`Stats::refused`](crate::stats::Stats::refused) and skipped, and the previous
+/// value of its key is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Limits {
     /// The number of peers, 1 to 65,536. Default 16,384.
     ///
@@ -231,7 +238,7 @@ impl Config {
             validate_seed(seed)?;
         }
         in_range("detector.threshold", self.detector.threshold, 0.5, 100.0)?;
-        in_range("detector.pause", self.detector.pause, 0.0, 1_000.0)?;
+        in_range("detector.tolerance", self.detector.tolerance, 0.0, 1_000.0)?;
         in_range("detector.isolation", self.detector.isolation, 0.0, 1_000.0)
     }
 
@@ -255,6 +262,15 @@ impl Config {
     }
 }
 
+/// Resolves the address of a setting.
+pub(crate) fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
+    match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
+        Ok(Some(addr)) => Ok(addr),
+        Ok(None) => Err("the host name does not resolve to an address".to_owned()),
+        Err(error) => Err(format!("expected ADDRESS:PORT, like 127.0.0.1:9000 ({error})")),
+    }
+}
+
 fn validate_seed(seed: &str) -> Result<(), Error> {
     let port = seed.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match port {
@@ -263,12 +279,12 @@ fn validate_seed(seed: &str) -> Result<(), Error> {
                 let problem = format!(
                     "`{seed}` is ambiguous; enclose an IPv6 address in brackets, like [::1]:9000"
                 );
-                return Err(invalid("seeds", problem));
+                return Err(invalid("seed", problem));
             }
             Ok(())
         }
         _ => Err(invalid(
-            "seeds",
+            "seed",
             format!(
                 "`{seed}` is not HOST:PORT; write it like node1.example:9000, with a port from 1 \
                  to 65535"
@@ -335,7 +351,9 @@ mod tests {
         for good in ["localhost:9000", "127.0.0.1:1", "[::1]:9000", "node-1.example.org:65535"] {
             validate_seed(good).unwrap();
         }
-        for bad in ["", "localhost", "localhost:0", ":9000", "::1:9000", "h:99999", "h:x"] {
+        for bad in
+            ["", "localhost", "localhost:0", ":9000", "::1:9000", "[::1:9000", "h:99999", "h:x"]
+        {
             assert!(validate_seed(bad).is_err(), "{bad}");
         }
     }

@@ -3,14 +3,27 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::instant::Instant;
-use crate::member::Peer;
+use serde::Serialize;
+use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
+
+use crate::member::{Peer, milliseconds, milliseconds_if_any};
 use crate::value::{Key, Value, is_listed};
 
 /// An event: a change of a member, of a key, or of the node itself.
 ///
 /// The events of one node arrive in the order in which they happened.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// With serde, the field `event` has the [name](EventKind::as_str), and times are whole
+/// milliseconds in the fields `ttl_ms` and `duration_ms`.
+#[derive(Clone, Debug, PartialEq, Serialize, EnumDiscriminants)]
+#[serde(tag = "event", rename_all = "snake_case")]
+#[strum_discriminants(
+    name(EventKind),
+    doc = "The kind of an [`Event`], for [`EventFilter::kinds`].",
+    derive(Hash, IntoStaticStr, VariantArray),
+    strum(serialize_all = "snake_case"),
+    non_exhaustive
+)]
 #[non_exhaustive]
 pub enum Event {
     /// A peer is new, or has restarted. An event with its state follows. If a restarted peer has no
@@ -20,6 +33,7 @@ pub enum Event {
     ///
     /// If a peer returns before its failure was detected, there is no [`Event::PeerFailed`] before
     /// this one.
+    #[non_exhaustive]
     NewPeer {
         /// The peer.
         peer: Peer,
@@ -27,6 +41,7 @@ pub enum Event {
         generation: u64,
     },
     /// A peer is alive, for the first time or again.
+    #[non_exhaustive]
     PeerAlive {
         /// The peer.
         peer: Peer,
@@ -34,15 +49,18 @@ pub enum Event {
         generation: u64,
     },
     /// A peer has failed: it stopped without leaving, or cannot be reached.
+    #[non_exhaustive]
     PeerFailed {
         /// The peer.
         peer: Peer,
         /// The generation of the peer.
         generation: u64,
         /// The suspicion level φ, if this node detected the failure by missing heartbeats.
+        #[serde(skip_serializing_if = "Option::is_none")]
         phi: Option<f64>,
     },
     /// A peer has left the cluster.
+    #[non_exhaustive]
     PeerLeft {
         /// The peer.
         peer: Peer,
@@ -51,6 +69,7 @@ pub enum Event {
     },
     /// A peer and its map were removed, after the grace period or by
     /// [`Node::forget`](crate::node::Node::forget).
+    #[non_exhaustive]
     PeerForgotten {
         /// The peer.
         peer: Peer,
@@ -58,6 +77,7 @@ pub enum Event {
         generation: u64,
     },
     /// A key was set.
+    #[non_exhaustive]
     Update {
         /// The member that owns the key.
         peer: Peer,
@@ -69,11 +89,13 @@ pub enum Event {
         value: Value,
         /// The version of the value.
         version: u64,
-        /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if the
-        /// value has no TTL.
-        deadline: Option<Instant>,
+        /// The rest of the TTL when the event happened. `None` if the value has no TTL.
+        #[serde(rename = "ttl_ms", serialize_with = "milliseconds_if_any")]
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<Duration>,
     },
     /// A key was deleted, or a restarted member no longer has it.
+    #[non_exhaustive]
     Delete {
         /// The member that owned the key.
         peer: Peer,
@@ -85,6 +107,7 @@ pub enum Event {
         version: u64,
     },
     /// The TTL of a key has ended.
+    #[non_exhaustive]
     Expire {
         /// The member that owned the key.
         peer: Peer,
@@ -96,12 +119,10 @@ pub enum Event {
         value: Value,
         /// The version of the expired value. 0 if the member has restarted since.
         version: u64,
-        /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if this
-        /// node learned of the TTL only when it had ended.
-        deadline: Option<Instant>,
     },
     /// Another node uses the address that this node advertises. Give one of them another
     /// [`advertise`](crate::config::Config::advertise) address.
+    #[non_exhaustive]
     AddressConflict {
         /// The address that the report of the other node came from.
         addr: SocketAddr,
@@ -121,12 +142,15 @@ pub enum Event {
     Reconnected,
     /// This node did not run for a second or longer: it was suspended, or had no CPU time. Its
     /// peers may have reported it as failed meanwhile.
+    #[non_exhaustive]
     Paused {
         /// The duration of the pause.
+        #[serde(rename = "duration_ms", serialize_with = "milliseconds")]
         duration: Duration,
     },
     /// A node of another cluster sent a datagram to this node, which ignored it. This event occurs
     /// at most once a minute.
+    #[non_exhaustive]
     WrongCluster {
         /// The address of the sender.
         addr: SocketAddr,
@@ -134,101 +158,34 @@ pub enum Event {
         cluster: String,
     },
     /// The subscriber read too slowly and lost the oldest events. Read the current state again.
+    #[non_exhaustive]
     Missed {
         /// The number of lost events.
         count: u64,
     },
     /// The node has stopped. This is the last event.
+    #[non_exhaustive]
     Stopped {
         /// The name of the thread whose panic stopped the node, if any.
+        #[serde(skip_serializing_if = "Option::is_none")]
         panicked: Option<&'static str>,
     },
 }
 
-/// The kind of an [`Event`], for [`EventFilter::kinds`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-#[allow(missing_docs)] // `Event` describes each of them.
-pub enum EventKind {
-    NewPeer,
-    PeerAlive,
-    PeerFailed,
-    PeerLeft,
-    PeerForgotten,
-    Update,
-    Delete,
-    Expire,
-    AddressConflict,
-    Isolated,
-    Reconnected,
-    Paused,
-    WrongCluster,
-    Missed,
-    Stopped,
-}
-
 impl EventKind {
     /// All kinds, in the order of this type.
-    pub const ALL: [EventKind; 15] = [
-        EventKind::NewPeer,
-        EventKind::PeerAlive,
-        EventKind::PeerFailed,
-        EventKind::PeerLeft,
-        EventKind::PeerForgotten,
-        EventKind::Update,
-        EventKind::Delete,
-        EventKind::Expire,
-        EventKind::AddressConflict,
-        EventKind::Isolated,
-        EventKind::Reconnected,
-        EventKind::Paused,
-        EventKind::WrongCluster,
-        EventKind::Missed,
-        EventKind::Stopped,
-    ];
+    pub const ALL: &[EventKind] = EventKind::VARIANTS;
 
     /// Returns the name in lower case, for example `peer_failed`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            EventKind::NewPeer => "new_peer",
-            EventKind::PeerAlive => "peer_alive",
-            EventKind::PeerFailed => "peer_failed",
-            EventKind::PeerLeft => "peer_left",
-            EventKind::PeerForgotten => "peer_forgotten",
-            EventKind::Update => "update",
-            EventKind::Delete => "delete",
-            EventKind::Expire => "expire",
-            EventKind::AddressConflict => "address_conflict",
-            EventKind::Isolated => "isolated",
-            EventKind::Reconnected => "reconnected",
-            EventKind::Paused => "paused",
-            EventKind::WrongCluster => "wrong_cluster",
-            EventKind::Missed => "missed",
-            EventKind::Stopped => "stopped",
-        }
+        self.into()
     }
 }
 
 impl Event {
     /// Returns the kind of the event.
     pub fn kind(&self) -> EventKind {
-        match self {
-            Event::NewPeer { .. } => EventKind::NewPeer,
-            Event::PeerAlive { .. } => EventKind::PeerAlive,
-            Event::PeerFailed { .. } => EventKind::PeerFailed,
-            Event::PeerLeft { .. } => EventKind::PeerLeft,
-            Event::PeerForgotten { .. } => EventKind::PeerForgotten,
-            Event::Update { .. } => EventKind::Update,
-            Event::Delete { .. } => EventKind::Delete,
-            Event::Expire { .. } => EventKind::Expire,
-            Event::AddressConflict { .. } => EventKind::AddressConflict,
-            Event::Isolated => EventKind::Isolated,
-            Event::Reconnected => EventKind::Reconnected,
-            Event::Paused { .. } => EventKind::Paused,
-            Event::WrongCluster { .. } => EventKind::WrongCluster,
-            Event::Missed { .. } => EventKind::Missed,
-            Event::Stopped { .. } => EventKind::Stopped,
-        }
+        self.into()
     }
 
     /// Returns the member that the event is about, if any.
@@ -295,6 +252,10 @@ impl EventFilter {
         self
     }
 
+    pub(crate) fn prefix(&self) -> &str {
+        self.key_prefix.as_deref().unwrap_or_default()
+    }
+
     /// Whether the filter selects this event.
     pub(crate) fn selects(&self, event: &Event) -> bool {
         let kind = event.kind();
@@ -302,7 +263,7 @@ impl EventFilter {
             return true;
         }
         let kind_fits = self.kinds.as_ref().is_none_or(|kinds| kinds.contains(&kind));
-        let prefix = self.key_prefix.as_deref().unwrap_or_default();
+        let prefix = self.prefix();
         let key_fits =
             event.key().is_none_or(|key| key.starts_with(prefix) && is_listed(key, prefix));
         kind_fits && key_fits

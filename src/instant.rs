@@ -5,18 +5,8 @@ use std::time::Duration;
 
 /// A time on the monotonic clock of one node, in microseconds since the node started.
 ///
-/// [`Node::now`](crate::node::Node::now) returns the current time. Times of different nodes
-/// cannot be compared. In a simulation they are virtual. All arithmetic saturates.
-///
-/// ```
-/// use grapevine::Instant;
-/// use std::time::Duration;
-///
-/// let start = Instant::ZERO;
-/// let later = start + Duration::from_millis(1500);
-/// assert_eq!(later - start, Duration::from_millis(1500));
-/// assert_eq!(start - later, Duration::ZERO);
-/// ```
+/// Times of different nodes cannot be compared. In a simulation they are virtual. All arithmetic
+/// saturates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
 

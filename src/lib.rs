@@ -11,25 +11,25 @@
 //! let server = Node::builder().bind("127.0.0.1:0").start()?;
 //! server.set("service/web", "10.0.0.7:80")?;
 //!
-//! let client = Node::builder().seed(server.peer().to_string()).start()?;
+//! let client = Node::builder().seed(server.peer()).start()?;
 //! let watch = client.watch("service/");
 //! let change = watch.recv_timeout(Duration::from_secs(10));
 //! assert!(matches!(
 //!     change,
-//!     Some(Change::Added(entry)) if entry.value.to_string() == r#""10.0.0.7:80""#
+//!     Ok(Change::Added(entry)) if entry.value.to_string() == r#""10.0.0.7:80""#
 //! ));
 //!
 //! server.leave(Duration::from_secs(5))?;
 //! let change = watch.recv_timeout(Duration::from_secs(10));
-//! assert!(matches!(change, Some(Change::Removed(_))));
+//! assert!(matches!(change, Ok(Change::Removed(_))));
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 //!
 //! # Features
 //! - `encryption` (default): pre-shared keys, in the module `keyring`.
 //! - `service`: call actions on other nodes, in the module `service`.
-//! - `http`: metrics, health and a page about the cluster, in the module `http`.
-//! - `sim`: test a program on a simulated cluster, in the module `sim`.
+//! - `settings`: all settings by name, in the module `settings`, and `Deserialize` for [`Config`].
+//! - `sim`: test your own code on a simulated cluster, in the module `sim`.
 //!
 //! # Papers
 //! - van Renesse, Dumitriu, Gough, Thomas: "Efficient Reconciliation and Flow Control for
@@ -38,9 +38,9 @@
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
-// `internals` exports more of the core modules than this crate uses.
-#![cfg_attr(feature = "sim", warn(unreachable_pub))]
-#![cfg_attr(not(feature = "sim"), allow(unused_imports))]
+// No input may cause a panic. `println` panics if standard output is closed.
+#![cfg_attr(not(any(test, fuzzing)), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(any(test, fuzzing)), deny(clippy::print_stdout, clippy::print_stderr))]
 
 // The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
 // Vocabulary.
@@ -56,32 +56,33 @@ mod event;
 mod stats;
 mod config;
 // One member: as a state machine, on threads, and as programs see it.
-#[cfg_attr(not(feature = "sim"), allow(dead_code))]
+#[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 mod protocol;
 mod runtime;
 mod node;
 // On top.
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
+pub mod json;
+#[cfg(all(feature = "service", not(all(test, shuttle))))]
 pub mod service;
-#[cfg(all(feature = "http", not(all(test, shuttle))))]
-pub mod http;
+#[cfg(all(feature = "settings", not(all(test, shuttle))))]
+pub mod settings;
 #[cfg(any(feature = "sim", all(test, not(shuttle))))]
 pub mod sim;
 #[cfg(all(test, not(shuttle)))]
-#[allow(unreachable_pub)]
 mod tests;
 
 pub use config::{Config, DetectorConfig, Limits};
+pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use instant::Instant;
-pub use member::{Peer, PeerInfo, PeerState};
+pub use member::{ParsePeerError, Peer, PeerInfo, PeerState, whole_milliseconds};
 #[cfg(feature = "encryption")]
 pub use node::KeyFileWatch;
-pub use node::{Builder, Change, Node, PeerEntry, Watch};
+pub use node::{Builder, Change, Health, Node, PeerEntry, Watch};
 #[cfg(unix)]
 pub use runtime::pollable::Pollable;
-pub use runtime::subscription::Subscription;
+pub use runtime::subscription::{Published, Subscription};
 pub use runtime::transport;
 pub use stats::{Refusal, Refused, Stats};
 pub use value::{Key, Value};
@@ -97,7 +98,9 @@ pub mod fuzzing;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod internals {
+    pub use crate::instant::Instant;
     pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
+    pub use crate::sim::{Faults, Scope, internals::*};
 }
 
 /// Compiles the program in the README.
@@ -106,7 +109,7 @@ pub mod internals {
 struct Readme;
 
 /// Compiles the recipes.
-#[cfg(all(doctest, feature = "encryption"))]
+#[cfg(all(doctest, feature = "encryption", feature = "sim"))]
 #[doc = include_str!("../docs/RECIPES.md")]
 struct Recipes;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use strum::IntoStaticStr;
 
 /// The identity of a member: the address and port that it advertises.
 ///
@@ -18,7 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// let peer: Peer = "127.0.0.1:9000".parse()?;
 /// assert_eq!(peer, "[::ffff:127.0.0.1]:9000".parse()?);
 /// assert_eq!(peer.to_string(), "127.0.0.1:9000");
-/// # Ok::<(), std::net::AddrParseError>(())
+/// # Ok::<(), grapevine::ParsePeerError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 // 18 bytes instead of 24: a node stores the identity of each peer twice.
@@ -125,11 +126,16 @@ impl From<SocketAddr> for Peer {
     }
 }
 
+/// The text is not the address of a member.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001")]
+pub struct ParsePeerError(());
+
 impl FromStr for Peer {
-    type Err = std::net::AddrParseError;
+    type Err = ParsePeerError;
 
     fn from_str(text: &str) -> Result<Peer, Self::Err> {
-        text.parse::<SocketAddr>().map(Peer::from)
+        text.parse::<SocketAddr>().map(Peer::from).map_err(|_| ParsePeerError(()))
     }
 }
 
@@ -158,8 +164,9 @@ impl<'de> Deserialize<'de> for Peer {
 }
 
 /// The state of a peer, as this node sees it. Members may disagree for a moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum PeerState {
     /// The peer takes part in the cluster.
@@ -176,12 +183,7 @@ pub enum PeerState {
 impl PeerState {
     /// Returns the name in lower case: `alive`, `failed`, `left` or `forgotten`.
     pub fn as_str(self) -> &'static str {
-        match self {
-            PeerState::Alive => "alive",
-            PeerState::Failed => "failed",
-            PeerState::Left => "left",
-            PeerState::Forgotten => "forgotten",
-        }
+        self.into()
     }
 }
 
@@ -202,24 +204,27 @@ pub struct PeerInfo {
     /// The time at which the member started, in milliseconds since 1970, or higher if others knew
     /// a later start. It rises with each restart.
     pub generation: u64,
+    /// Whether the member is this node.
+    #[serde(rename = "self")]
+    pub is_self: bool,
     /// The state of the member.
     pub state: PeerState,
-    /// Whether the member is alive, but may have failed: a watcher has reported it and it may still
-    /// refute that, or this node is [isolated](crate::event::Event::Isolated).
+    /// Whether the member is alive, but may have failed: an observer has reported it and it may
+    /// still refute that, or this node is [isolated](crate::event::Event::Isolated).
     pub suspected: bool,
     /// The time since the last change of the state, or since a restart.
     #[serde(rename = "since_ms", serialize_with = "milliseconds")]
     pub since: Duration,
-    /// The time since the last heartbeat of the member. `None` unless this node watches it.
+    /// The time since the last heartbeat of the member. `None` unless this node observes it.
     ///
-    /// Each member sends heartbeats to a few others, its watchers.
+    /// Each member sends heartbeats to a few others, its observers.
     #[serde(
         rename = "last_heartbeat_ms",
         serialize_with = "milliseconds_if_any",
         skip_serializing_if = "Option::is_none"
     )]
     pub last_heartbeat: Option<Duration>,
-    /// The suspicion level φ. `None` unless this node watches the member.
+    /// The suspicion level φ. `None` unless this node observes the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
     /// The latest version of the member's map that has reached this node.
@@ -244,10 +249,15 @@ pub(crate) fn milliseconds<S: Serializer>(
     time: &Duration,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    serializer.serialize_u64(u64::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX))
+    serializer.serialize_u64(whole_milliseconds(*time))
 }
 
-fn milliseconds_if_any<S: Serializer>(
+/// Converts a duration as the serde forms do: rounded up, so that a live entry has no TTL of 0.
+pub fn whole_milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn milliseconds_if_any<S: Serializer>(
     time: &Option<Duration>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
@@ -257,6 +267,14 @@ fn milliseconds_if_any<S: Serializer>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn near_address_is_restored_from_its_difference() {
+        let [one, near, far] =
+            ["10.1.2.3:80", "10.1.7.9:9000", "10.2.2.3:80"].map(|it| it.parse::<Peer>().unwrap());
+        assert_eq!(one.with_difference(one.difference(near).unwrap()), near);
+        assert_eq!(one.difference(far), None);
+    }
 
     #[test]
     fn one_peer_has_one_spelling() {

@@ -3,9 +3,11 @@
 use std::fmt;
 
 use serde::{Serialize, Serializer};
+use strum::{IntoStaticStr, VariantArray};
 
 /// Why a node ignored a received datagram, or a part of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Refusal {
     /// The datagram is not of this protocol.
@@ -30,7 +32,7 @@ pub enum Refusal {
     WrongReceiver,
     /// The sender has restarted since it sent the datagram, or its clock was set back before a
     /// restart.
-    FormerRun,
+    FormerGeneration,
     /// The datagram answers no pending request. It may be a duplicate, very late, or a replay.
     Unsolicited,
     /// The datagram names this node as its sender. A seed leads back to this node, or another node
@@ -62,59 +64,13 @@ pub enum Refusal {
 
 impl Refusal {
     /// All reasons, in the order of their counters.
-    pub(crate) const ALL: [Refusal; 22] = [
-        Refusal::UnknownProtocol,
-        Refusal::Checksum,
-        Refusal::UnknownVersion,
-        Refusal::UnknownKey,
-        Refusal::AuthenticationFailed,
-        Refusal::Unencrypted,
-        Refusal::UnknownKind,
-        Refusal::Malformed,
-        Refusal::WrongCluster,
-        Refusal::WrongReceiver,
-        Refusal::FormerRun,
-        Refusal::Unsolicited,
-        Refusal::OwnMessage,
-        Refusal::BadAddress,
-        Refusal::OwnState,
-        Refusal::FutureGeneration,
-        Refusal::TooManyPeers,
-        Refusal::KeyTooLong,
-        Refusal::ValueTooLarge,
-        Refusal::MapFull,
-        Refusal::MemoryFull,
-        Refusal::UnvalidatedAddress,
-    ];
+    pub(crate) const ALL: &[Refusal] = Refusal::VARIANTS;
 
     /// Returns the name in lower case, for example `map_full`.
     ///
     /// `Display` explains the reason, and what to do.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Refusal::UnknownProtocol => "unknown_protocol",
-            Refusal::Checksum => "checksum",
-            Refusal::UnknownVersion => "unknown_version",
-            Refusal::UnknownKey => "unknown_key",
-            Refusal::AuthenticationFailed => "authentication_failed",
-            Refusal::Unencrypted => "unencrypted",
-            Refusal::UnknownKind => "unknown_kind",
-            Refusal::Malformed => "malformed",
-            Refusal::WrongCluster => "wrong_cluster",
-            Refusal::WrongReceiver => "wrong_receiver",
-            Refusal::FormerRun => "former_run",
-            Refusal::Unsolicited => "unsolicited",
-            Refusal::OwnMessage => "own_message",
-            Refusal::BadAddress => "bad_address",
-            Refusal::OwnState => "own_state",
-            Refusal::FutureGeneration => "future_generation",
-            Refusal::TooManyPeers => "too_many_peers",
-            Refusal::KeyTooLong => "key_too_long",
-            Refusal::ValueTooLarge => "value_too_large",
-            Refusal::MapFull => "map_full",
-            Refusal::MemoryFull => "memory_full",
-            Refusal::UnvalidatedAddress => "unvalidated_address",
-        }
+        self.into()
     }
 
     /// Whether this is usual while members join, restart or lose datagrams, and no sign of a fault.
@@ -123,7 +79,7 @@ impl Refusal {
             self,
             Refusal::UnvalidatedAddress
                 | Refusal::WrongReceiver
-                | Refusal::FormerRun
+                | Refusal::FormerGeneration
                 | Refusal::Unsolicited
         )
     }
@@ -149,7 +105,7 @@ impl fmt::Display for Refusal {
                 "the sender belongs to another cluster; check `cluster` and `seeds` on both nodes"
             }
             Refusal::WrongReceiver => "sent to another node, or to this one before a restart",
-            Refusal::FormerRun => "its sender has restarted since",
+            Refusal::FormerGeneration => "its sender has restarted since",
             Refusal::Unsolicited => "an answer without a pending request",
             Refusal::OwnMessage => {
                 "it names this node as its sender: a seed leads back to this node, or another node \
@@ -275,7 +231,7 @@ mod tests {
     #[test]
     fn every_reason_has_its_own_counter() {
         let mut refused = Refused::default();
-        for (i, reason) in Refusal::ALL.into_iter().enumerate() {
+        for (i, reason) in Refusal::ALL.iter().copied().enumerate() {
             assert_eq!(reason as usize, i);
             for _ in 0..=i {
                 refused.count(reason);

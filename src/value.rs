@@ -1,10 +1,12 @@
 //! Values: any serde type, encoded as MessagePack.
 
-use std::fmt;
+use std::fmt::{self, Write};
 use std::sync::Arc;
 
-use serde::Serialize;
-use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor,
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::Error;
 use crate::msgpack;
@@ -25,7 +27,8 @@ pub(crate) fn is_listed(key: &str, prefix: &str) -> bool {
 
 /// The value of an entry, encoded as MessagePack.
 ///
-/// Clones share the bytes. `Display` prints the value as JSON.
+/// Clones share the bytes. `Display` prints the value as JSON, and serde gives it the same form:
+/// bytes become hexadecimal text, and all keys of maps become strings.
 ///
 /// ```
 /// use grapevine::Value;
@@ -82,16 +85,24 @@ impl Value {
     pub fn from_bytes(bytes: impl Into<Arc<[u8]>>) -> Value {
         Value(bytes.into())
     }
+
+    /// Returns the text if the value is a string.
+    pub fn as_str(&self) -> Option<&str> {
+        let mut reader = msgpack::Reader::new(&self.0);
+        reader.str().ok().filter(|_| reader.is_empty())
+    }
+
+    fn to_json(&self) -> Json {
+        let json = msgpack::read_all_seed(&self.0, JsonSeed::default());
+        json.unwrap_or_else(|_| {
+            Json::Text(format!("<{} bytes that cannot be decoded>", self.0.len()))
+        })
+    }
 }
 
 impl fmt::Display for Value {
-    /// Prints the value as JSON. Bytes are printed in hexadecimal.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        match msgpack::read_all_seed(&self.0, Json { text: &mut text, keys: 0 }) {
-            Ok(()) => f.pad(&text),
-            Err(_) => write!(f, "\"<{} bytes that cannot be decoded>\"", self.0.len()),
-        }
+        f.pad(&self.to_json().to_string())
     }
 }
 
@@ -101,159 +112,159 @@ impl fmt::Debug for Value {
     }
 }
 
-/// Appends the decoded value to a string, as JSON.
-struct Json<'t> {
-    text: &'t mut String,
+impl Serialize for Value {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
+        Value::encode(&JsonSeed::default().deserialize(deserializer)?).map_err(de::Error::custom)
+    }
+}
+
+/// Any data, in the types of JSON. Unlike the `Value` of serde_json, it gives no key a meaning.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Json {
+    Null,
+    Bool(bool),
+    Signed(i64),
+    Unsigned(u64),
+    /// Not widened, because 0.7 would then print as 0.699999988079071.
+    Single(f32),
+    Double(f64),
+    Text(String),
+    List(Vec<Json>),
+    Map(#[serde(serialize_with = "as_map")] Vec<(String, Json)>),
+}
+
+fn as_map<S: Serializer>(pairs: &[(String, Json)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(pairs.iter().map(|(key, value)| (key, value)))
+}
+
+impl fmt::Display for Json {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let comma = |n| if n > 0 { "," } else { "" };
+        match self {
+            Json::Bool(value) => write!(f, "{value}"),
+            Json::Signed(value) => write!(f, "{value}"),
+            Json::Unsigned(value) => write!(f, "{value}"),
+            Json::Single(value) if value.is_finite() => write!(f, "{value:?}"),
+            Json::Double(value) if value.is_finite() => write!(f, "{value:?}"),
+            Json::Null | Json::Single(_) | Json::Double(_) => f.write_str("null"),
+            Json::Text(text) => write_quoted(f, text),
+            Json::List(items) => {
+                f.write_char('[')?;
+                items
+                    .iter()
+                    .enumerate()
+                    .try_for_each(|(n, item)| write!(f, "{}{item}", comma(n)))?;
+                f.write_char(']')
+            }
+            Json::Map(pairs) => {
+                f.write_char('{')?;
+                for (n, (key, value)) in pairs.iter().enumerate() {
+                    f.write_str(comma(n))?;
+                    write_quoted(f, key)?;
+                    write!(f, ":{value}")?;
+                }
+                f.write_char('}')
+            }
+        }
+    }
+}
+
+fn write_quoted(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
+    f.write_char('"')?;
+    text.chars().try_for_each(|c| match c {
+        '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default()),
+        c if c.is_control() => write!(f, "\\u{:04x}", u32::from(c)),
+        c => f.write_char(c),
+    })?;
+    f.write_char('"')
+}
+
+/// Reads any data as [`Json`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct JsonSeed {
     /// The number of map keys around this value.
     keys: usize,
 }
 
-/// A list or map that is a key is printed as a string with its JSON. Within such a key, another one
-/// is printed as `…`. Otherwise each level would double the backslashes, and 90 bytes could print
-/// as 2³¹ of them.
+/// A list or map that is a key becomes a string with its JSON. Within such a key, another one
+/// becomes `…`. Otherwise each level would double the backslashes, and 90 bytes could print as 2³¹
+/// of them.
 const MAX_KEYS: usize = 1;
 
-impl Json<'_> {
-    fn float(&mut self, is_finite: bool, value: &dyn fmt::Debug) {
-        self.text.push_str(&if is_finite { format!("{value:?}") } else { "null".to_owned() });
-    }
+impl<'de> DeserializeSeed<'de> for JsonSeed {
+    type Value = Json;
 
-    fn quoted(&mut self, text: &str) {
-        self.text.push('"');
-        for c in text.chars() {
-            match c {
-                '"' => self.text.push_str("\\\""),
-                '\\' => self.text.push_str("\\\\"),
-                '\n' => self.text.push_str("\\n"),
-                '\r' => self.text.push_str("\\r"),
-                '\t' => self.text.push_str("\\t"),
-                c if c.is_control() => self.text.push_str(&format!("\\u{:04x}", u32::from(c))),
-                c => self.text.push(c),
-            }
-        }
-        self.text.push('"');
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Json<'_> {
-    type Value = ();
-
-    fn deserialize<D: serde::Deserializer<'de>>(self, decoder: D) -> Result<(), D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<Json, D::Error> {
         decoder.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Json<'_> {
-    type Value = ();
+impl<'de> Visitor<'de> for JsonSeed {
+    type Value = Json;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("any value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<(), E> {
-        self.text.push_str(if value { "true" } else { "false" });
-        Ok(())
+    fn visit_bool<E>(self, value: bool) -> Result<Json, E> {
+        Ok(Json::Bool(value))
     }
 
-    fn visit_i64<E>(self, value: i64) -> Result<(), E> {
-        self.text.push_str(&value.to_string());
-        Ok(())
+    fn visit_i64<E>(self, value: i64) -> Result<Json, E> {
+        Ok(Json::Signed(value))
     }
 
-    fn visit_u64<E>(self, value: u64) -> Result<(), E> {
-        self.text.push_str(&value.to_string());
-        Ok(())
+    fn visit_u64<E>(self, value: u64) -> Result<Json, E> {
+        Ok(Json::Unsigned(value))
     }
 
-    fn visit_f32<E>(mut self, value: f32) -> Result<(), E> {
-        // Not widened to 64 bits, because 0.7 would then print as 0.699999988079071.
-        self.float(value.is_finite(), &value);
-        Ok(())
+    fn visit_f32<E>(self, value: f32) -> Result<Json, E> {
+        Ok(Json::Single(value))
     }
 
-    fn visit_f64<E>(mut self, value: f64) -> Result<(), E> {
-        self.float(value.is_finite(), &value);
-        Ok(())
+    fn visit_f64<E>(self, value: f64) -> Result<Json, E> {
+        Ok(Json::Double(value))
     }
 
-    fn visit_str<E>(mut self, text: &str) -> Result<(), E> {
-        self.quoted(text);
-        Ok(())
+    fn visit_str<E>(self, value: &str) -> Result<Json, E> {
+        Ok(Json::Text(value.to_owned()))
     }
 
-    fn visit_bytes<E>(mut self, bytes: &[u8]) -> Result<(), E> {
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        self.quoted(&hex);
-        Ok(())
+    fn visit_bytes<E>(self, value: &[u8]) -> Result<Json, E> {
+        Ok(Json::Text(value.iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 
-    fn visit_unit<E>(self) -> Result<(), E> {
-        self.text.push_str("null");
-        Ok(())
+    fn visit_unit<E>(self) -> Result<Json, E> {
+        Ok(Json::Null)
     }
 
-    fn visit_none<E: serde::de::Error>(self) -> Result<(), E> {
-        self.visit_unit()
-    }
-
-    fn visit_some<D: serde::Deserializer<'de>>(self, decoder: D) -> Result<(), D::Error> {
-        decoder.deserialize_any(self)
-    }
-
-    fn visit_newtype_struct<D: serde::Deserializer<'de>>(self, decoder: D) -> Result<(), D::Error> {
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, decoder: D) -> Result<Json, D::Error> {
         // MessagePack's extension types arrive here, as (type, bytes).
         decoder.deserialize_any(self)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        if self.keys > MAX_KEYS {
-            self.text.push_str("\"…\"");
-            while items.next_element::<IgnoredAny>()?.is_some() {}
-            return Ok(());
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element_seed(self)? {
+            list.push(item);
         }
-        self.text.push('[');
-        let start = self.text.len();
-        loop {
-            let before = self.text.len();
-            if before > start {
-                self.text.push(',');
-            }
-            if items.next_element_seed(Json { text: self.text, keys: self.keys })?.is_none() {
-                self.text.truncate(before);
-                break;
-            }
-        }
-        self.text.push(']');
-        Ok(())
+        Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::List(list) })
     }
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut items: A) -> Result<(), A::Error> {
-        if self.keys > MAX_KEYS {
-            self.text.push_str("\"…\"");
-            while items.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-            return Ok(());
+    fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
+        let mut pairs = Vec::new();
+        while let Some(key) = items.next_key_seed(JsonSeed { keys: self.keys + 1 })? {
+            let key = if let Json::Text(text) = key { text } else { key.to_string() };
+            pairs.push((key, items.next_value_seed(self)?));
         }
-        self.text.push('{');
-        let mut first = true;
-        loop {
-            let mut key = String::new();
-            if items.next_key_seed(Json { text: &mut key, keys: self.keys + 1 })?.is_none() {
-                break;
-            }
-            if !first {
-                self.text.push(',');
-            }
-            first = false;
-            if key.starts_with('"') {
-                self.text.push_str(&key);
-            } else {
-                self.quoted(&key);
-            }
-            self.text.push(':');
-            items.next_value_seed(Json { text: self.text, keys: self.keys })?;
-        }
-        self.text.push('}');
-        Ok(())
+        Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::Map(pairs) })
     }
 }
 

@@ -122,7 +122,7 @@ const FAULTS: [Fault; 13] = [
             "        stats.events_missed = self.subscribers.lock().missed();",
             "        let subscribers = self.subscribers.lock();\n        \
              let _node = self.node.lock();\n        \
-             stats.events_missed = subscribers.missed();",
+             stats.events_missed = subscribers.take_missed();",
         )],
         found_by: "subscriptions_come_and_go_while_events_are_published",
     },

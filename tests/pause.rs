@@ -43,8 +43,7 @@ fn a_process_that_was_stopped_for_20_s_reports_no_peer_as_failed() {
 /// Stops a process until its peers have reported it, and for at least this time.
 fn stop_and_continue(least: Duration) {
     let first = node().start().unwrap();
-    let others: Vec<Node> =
-        (0..2).map(|_| node().seed(first.peer().to_string()).start().unwrap()).collect();
+    let others: Vec<Node> = (0..2).map(|_| node().seed(first.peer()).start().unwrap()).collect();
     let mut stopped = Stopped::start(&first);
     stopped.says("has 3 alive");
     let alive = |node: &Node| node.live_peers().len();
@@ -89,8 +88,9 @@ fn be_stopped(seed: &str) {
     }
     println!("noticed a pause");
     let end = Instant::now() + AFTERMATH;
-    let aftermath =
-        std::iter::from_fn(|| events.recv_timeout(end.saturating_duration_since(Instant::now())));
+    let aftermath = std::iter::from_fn(|| {
+        events.recv_timeout(end.saturating_duration_since(Instant::now())).ok()
+    });
     let failed = aftermath.filter(|event| matches!(event, Event::PeerFailed { .. })).count();
     println!("failed: {failed}");
     let _ = std::io::stdout().flush();

@@ -10,7 +10,7 @@ use std::fs;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use grapevine::keyring::{KeyFile};
+use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::service::Service;
 use grapevine::{Error, Node};
@@ -123,8 +123,7 @@ fn have_keys() -> Vec<Needle> {
     for n in 0..50 {
         first.set("n", &n).unwrap();
         wait(&second, |node| {
-            node.get_from(first.peer(), "n")
-                .is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.get(first.peer(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     let later = look_for("added later", &SecretKey::generate().unwrap());
@@ -141,22 +140,20 @@ fn have_keys() -> Vec<Needle> {
     for n in 50..100 {
         second.set("n", &n).unwrap();
         wait(&first, |node| {
-            node.get_from(second.peer(), "n")
-                .is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.get(second.peer(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     // Services call each other, first with one key and then with another.
-    let service = |ring: &Keyring| {
-        let gossip = Node::builder().interval(interval).keyring(ring.clone());
+    let service = |ring: &Keyring, seed: Option<grapevine::Peer>| {
+        let gossip = Node::builder().interval(interval).keyring(ring.clone()).seeds(seed);
         Service::builder().gossip(gossip).connect_timeout(Duration::from_millis(500))
     };
     let for_calls = look_for("for calls", &SecretKey::generate().unwrap());
     let ring = Keyring::new(for_calls.clone());
-    let provider = service(&ring).listen("127.0.0.1:0").start().unwrap();
+    let provider = service(&ring, None).listen("127.0.0.1:0").start().unwrap();
     provider.add("a:1", |_: Empty| Ok(Empty {})).unwrap();
-    let seed = provider.node().peer().to_string();
-    let caller = service(&ring).seed(seed).start().unwrap();
-    assert!(caller.wait_for("a:1", LONG));
+    let caller = service(&ring, Some(provider.node().peer())).start().unwrap();
+    assert!(caller.wait_for("a:1", LONG).is_ok());
     caller.act::<Empty>("a:1").unwrap();
     let replaced = look_for("replaced for calls", &SecretKey::generate().unwrap());
     for node in [provider.node(), caller.node()] {
@@ -169,10 +166,10 @@ fn have_keys() -> Vec<Needle> {
     // A handshake without an answer: services of another cluster are directed to this provider.
     let addr = provider.local_addr().unwrap();
     let ring = Keyring::new(generated.clone());
-    let misled = service(&ring).listen("127.0.0.1:0").advertise(addr).start().unwrap();
+    let misled = service(&ring, None).listen("127.0.0.1:0").advertise(addr).start().unwrap();
     misled.add("b:1", |_: Empty| Ok(Empty {})).unwrap();
-    let outsider = service(&ring).seed(misled.node().peer().to_string()).start().unwrap();
-    assert!(outsider.wait_for("b:1", LONG));
+    let outsider = service(&ring, Some(misled.node().peer())).start().unwrap();
+    assert!(outsider.wait_for("b:1", LONG).is_ok());
     assert!(outsider.act::<Empty>("b:1").is_err());
     drop((caller, provider, outsider, misled));
 

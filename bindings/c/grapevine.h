@@ -13,7 +13,7 @@
  * returns -1. gv_error() then explains why.
  *
  * Memory. Free every result with gv_free, unless its type is const. Handles have functions of their
- * own: gv_close, gv_unsubscribe and gv_withdraw. Passing NULL to any of these is fine. Arguments are
+ * own: gv_close, gv_unwatch, gv_unsubscribe and gv_withdraw. They all accept NULL. Arguments are
  * copied.
  *
  * Text is UTF-8 and ends with a zero byte.
@@ -38,6 +38,7 @@ extern "C" {
 
 typedef struct gv_node gv_node;
 typedef struct gv_events gv_events;
+typedef struct gv_changes gv_changes;
 typedef struct gv_calls gv_calls;
 
 /* A key of a member. */
@@ -110,7 +111,7 @@ void gv_free(void *result);
 
 /*
  * Starts a node. `settings` holds names and values in turn, and ends with NULL; NULL alone selects
- * the defaults. bindings/c/README.md lists the settings. The node joins the cluster in the background.
+ * the defaults. docs/SETTINGS.md lists the settings. The node joins the cluster in the background.
  * End it with gv_leave, and free it with gv_close.
  */
 gv_node *gv_start(const char *const *settings);
@@ -161,6 +162,29 @@ gv_entry *gv_find(gv_node *node, const char *prefix);
 /* Lists all members, this node first. The list ends with a member whose `peer` is NULL. */
 gv_member *gv_members(gv_node *node);
 
+/* --- The live view --- */
+
+typedef enum gv_change_kind { GV_ADDED, GV_UPDATED, GV_REMOVED } gv_change_kind;
+
+typedef struct gv_change {
+    gv_change_kind kind;
+    gv_entry entry; /* for GV_REMOVED, as it was last reported */
+} gv_change;
+
+/*
+ * Reports the entries that gv_find returns now, and then every change of them. An entry is also
+ * removed when its member fails or leaves. A slow reader skips values, and loses nothing else.
+ */
+gv_changes *gv_watch(gv_node *node, const char *prefix);
+
+/* A file descriptor like that of gv_events_fd. */
+int gv_changes_fd(const gv_changes *changes);
+
+/* The next change. Returns NULL after the timeout, with the code "timed_out", or "stopped" at the end. */
+gv_change *gv_next_change(gv_changes *changes, int timeout);
+
+void gv_unwatch(gv_changes *changes);
+
 /* --- Events --- */
 
 /*
@@ -196,12 +220,23 @@ void gv_unsubscribe(gv_events *events);
  */
 char *gv_act(gv_node *node, const char *message, int timeout);
 
+/*
+ * The same with data from elsewhere, and with options. Both are JSON objects, or NULL. If `pattern`
+ * and `data` have the same key, that of `pattern` is used, so data cannot choose the action.
+ *
+ * The options are "idempotent", "shard", "to", "custom", "all" and "timeout_ms", as for the request
+ * `act` in docs/PROGRAM.md. With "all", the result is the number of members that got the message.
+ */
+char *gv_act_with(gv_node *node, const char *pattern, const char *data, const char *options,
+                  int timeout);
+
 /* Waits until a live member offers an action for the message. Returns 1, or 0 after the timeout. */
 int gv_wait_for(gv_node *node, const char *message, int timeout);
 
 /*
  * Offers an action for all messages that match `pattern`, such as "role:api,cmd:add". Other members
- * can call it if the setting `listen` is given. Each pattern can be offered once at a time.
+ * can call it if the setting `listen` is given. A pattern that is offered already fails
+ * with "already_served".
  */
 gv_calls *gv_offer(gv_node *node, const char *pattern);
 
@@ -218,8 +253,8 @@ int gv_answer(gv_calls *calls, uint64_t id, const char *result);
 /* Answers a call with an error. The caller gets both texts. */
 int gv_refuse(gv_calls *calls, uint64_t id, const char *code, const char *text);
 
-/* Ends the offer. Calls that `gv_next_call` has not returned move to another member. The others may
- * have run, so they fail at the caller with "connection_lost", unless they are idempotent. */
+/* Ends the offer. Calls that `gv_next_call` has not returned fail over to another member. The others
+ * may have run, so they fail at the caller with "connection_lost", unless they are idempotent. */
 void gv_withdraw(gv_calls *calls);
 
 #ifdef __cplusplus

@@ -29,7 +29,7 @@ const CHANGES = new Set(
 const CODES = new Set(
   (
     'act_not_found action_timeout agent_ended agent_not_started bad_request connection_lost invalid_message ' +
-    'message_too_large overloaded result_not_objarr stopped unreachable'
+    'message_too_large overloaded result_not_objarr stopped unreachable withdrawn'
   ).split(' '),
 )
 // Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
@@ -126,7 +126,7 @@ class Member {
       (problem) => this.#onEnd(problem),
     )
     this.#agent = agent
-    // An agent answers once it has joined.
+    // An agent answers at once, possibly before it has joined. Calls therefore wait for offers.
     await agent.request('subscribe', { prefix: OFFERED })
     this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
     // Offer the actions that were added meanwhile again, so that `start` rejects if that fails.

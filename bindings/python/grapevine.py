@@ -85,6 +85,10 @@ class _Event(ctypes.Structure):
     _fields_ += [("number", c_uint64)]
 
 
+class _Change(ctypes.Structure):
+    _fields_ = [("kind", c_int), ("entry", _Entry)]
+
+
 class _Call(ctypes.Structure):
     _fields_ = [("id", c_uint64), ("message", c_char_p), ("timeout", c_uint64)]
 
@@ -96,7 +100,7 @@ def _declare(name: str, result: Any, *arguments: Any) -> None:
 
 for _name in ("gv_error", "gv_error_code"):
     _declare(_name, c_char_p)
-for _name in ("gv_free", "gv_close", "gv_unsubscribe", "gv_withdraw"):
+for _name in ("gv_free", "gv_close", "gv_unwatch", "gv_unsubscribe", "gv_withdraw"):
     _declare(_name, None, c_void_p)
 _declare("gv_start", c_void_p, POINTER(c_char_p))
 _declare("gv_peer", c_char_p, c_void_p)
@@ -107,10 +111,13 @@ _declare("gv_delete", c_int, c_void_p, c_char_p)
 _declare("gv_get", POINTER(_Entry), c_void_p, c_char_p, c_char_p)
 _declare("gv_find", POINTER(_Entry), c_void_p, c_char_p)
 _declare("gv_members", POINTER(_Member), c_void_p)
+_declare("gv_watch", c_void_p, c_void_p, c_char_p)
+_declare("gv_changes_fd", c_int, c_void_p)
+_declare("gv_next_change", POINTER(_Change), c_void_p, c_int)
 _declare("gv_subscribe", c_void_p, c_void_p, c_char_p)
 _declare("gv_events_fd", c_int, c_void_p)
 _declare("gv_next_event", POINTER(_Event), c_void_p, c_int)
-_declare("gv_act", c_void_p, c_void_p, c_char_p, c_int)
+_declare("gv_act_with", c_void_p, c_void_p, c_char_p, c_char_p, c_char_p, c_int)
 _declare("gv_wait_for", c_int, c_void_p, c_char_p, c_int)
 _declare("gv_offer", c_void_p, c_void_p, c_char_p)
 _declare("gv_calls_fd", c_int, c_void_p)
@@ -185,7 +192,7 @@ def _items(first: Any) -> Iterator[Any]:
 class Node:
     """A member of the cluster. It leaves the cluster at the end of a `with` block.
 
-    Settings are those of bindings/c/README.md. One that can be repeated takes a list.
+    Settings are those of docs/SETTINGS.md, with `_` for `.`. One that can be repeated takes a list.
     """
 
     def __init__(self, **settings: Union[str, int, float, list[str]]) -> None:
@@ -245,6 +252,10 @@ class Node:
             for member in _items(_check(_lib.gv_members(self._node)))
         ]
 
+    def watch(self, prefix: str = "") -> Watch:
+        """Reports the entries that `find` returns now, and then every change of them."""
+        return Watch(_check(_lib.gv_watch(self._node, prefix.encode())))
+
     def events(self, prefix: str = "") -> Events:
         """Subscribes to events. The first ones describe the current state.
 
@@ -252,13 +263,15 @@ class Node:
         """
         return Events(_check(_lib.gv_subscribe(self._node, prefix.encode())))
 
-    def act(self, pattern: str, message: Optional[dict[str, Any]] = None, timeout: Optional[float] = 22.222) -> Any:
-        """Calls an action of any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`."""
-        text = pattern
-        if message is not None:
-            pairs = (pair.split(":", 1) for pair in pattern.split(","))
-            text = json.dumps({**{key.strip(): value.strip() for key, value in pairs}, **message})
-        result = _check(_lib.gv_act(self._node, text.encode(), _milliseconds(timeout)))
+    def act(self, pattern: str, message: Optional[dict[str, Any]] = None, timeout: Optional[float] = 22.222,
+            **options: Any) -> Any:
+        """Calls an action of any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`.
+
+        If both have a key, that of the pattern is used. The options are those of `gv_act_with`.
+        """
+        data = None if message is None else json.dumps(message).encode()
+        result = _check(_lib.gv_act_with(self._node, pattern.encode(), data, json.dumps(options).encode(),
+                                         _milliseconds(timeout)))
         try:
             return json.loads(ctypes.string_at(result))
         finally:
@@ -293,6 +306,33 @@ class Node:
                 raise
         finally:
             self.close()
+
+
+class Watch:
+    """Pairs of "added", "updated" or "removed", and an entry. It is used like `Events`."""
+
+    def __init__(self, changes: int) -> None:
+        self._changes = changes
+
+    def fileno(self) -> int:
+        return _check(_lib.gv_changes_fd(self._changes))
+
+    def next(self, timeout: Optional[float] = 0) -> Optional[tuple[str, Entry]]:
+        """The next change, or None after the timeout and at the end."""
+        change = _lib.gv_next_change(self._changes, _milliseconds(timeout))
+        if not change and _lib.gv_error_code() in (b"timed_out", b"stopped"):
+            return None
+        try:
+            item = _check(change)[0]
+            return ("added", "updated", "removed")[item.kind], _entry(item.entry)
+        finally:
+            _lib.gv_free(change)
+
+    def __iter__(self) -> Iterator[tuple[str, Entry]]:
+        return _iterate(self)
+
+    def __del__(self) -> None:
+        _lib.gv_unwatch(self._changes)
 
 
 class Events:

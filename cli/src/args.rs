@@ -4,9 +4,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{FalseyValueParser, Resettable};
-use clap::{Arg, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueHint};
+use clap::{
+    Arg, ArgAction, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand,
+    ValueHint,
+};
 use clap_complete::Shell;
 use grapevine::Peer;
+use grapevine::settings::{Setting, Settings};
+use log::LevelFilter;
+
+use crate::place;
 
 /// Cluster membership, failure detection and shared state over UDP gossip, and services on top.
 ///
@@ -23,9 +30,14 @@ pub struct Args {
 }
 
 impl Args {
+    /// All commands and options.
+    pub fn definition() -> clap::Command {
+        without_empty_variables(Args::command())
+    }
+
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
     pub fn of_process() -> Args {
-        let mut command = without_empty_variables(Args::command());
+        let mut command = Args::definition();
         let matches = command.try_get_matches_from_mut(std::env::args_os());
         let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
         args.unwrap_or_else(|error| error.format(&mut command).exit())
@@ -44,9 +56,75 @@ fn without_empty_variable(arg: Arg) -> Arg {
     if is_empty { arg.env(Resettable::Reset) } else { arg }
 }
 
-/// Parses the address of a peer.
-fn peer(text: &str) -> Result<Peer, String> {
-    text.parse().map_err(|_| "expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001".to_owned())
+fn level(text: &str) -> Result<LevelFilter, &'static str> {
+    text.parse().map_err(|_| "the levels are off, error, warn, info, debug and trace")
+}
+
+/// The values of the library's settings. Each of them is an option, and a variable.
+#[derive(Debug)]
+pub struct SettingArgs(Vec<(&'static str, String)>);
+
+impl SettingArgs {
+    /// The settings of an agent without any option.
+    fn defaults() -> Settings {
+        let mut settings = Settings::default();
+        settings.node.bind = place::default_bind();
+        // Each client has its own queues. An event of a service may have 64 KiB of patterns.
+        (settings.node.limits.events, settings.service.events) = (512, 64);
+        // Each call that a command or a program answers takes a thread.
+        settings.service.workers = 256;
+        settings
+    }
+
+    pub fn settings(&self) -> Result<Settings, grapevine::Error> {
+        let mut settings = SettingArgs::defaults();
+        self.0.iter().try_for_each(|(name, text)| settings.set(name, text))?;
+        settings.complete()
+    }
+}
+
+impl Group for SettingArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let defaults = SettingArgs::defaults();
+        command.args(Setting::ALL.iter().map(|setting| {
+            let id = setting.name.replace('.', "_");
+            let separator = match setting.form {
+                "HOST:PORT" => Some(','),
+                form => form.ends_with("PATTERN").then_some(';'),
+            };
+            let more = match (setting.value(&defaults), separator) {
+                (Some(default), _) => format!(" [default: {default}]"),
+                (None, Some(sign)) => format!(" Can be repeated, or separated by `{sign}`."),
+                (None, None) if setting.is_list => " Can be repeated.".to_owned(),
+                (None, None) => String::new(),
+            };
+            Arg::new(&id)
+                .long(id.replace('_', "-"))
+                .env(format!("GRAPEVINE_{}", id.to_uppercase()))
+                .value_name(setting.form)
+                .value_delimiter(separator)
+                .action(if setting.is_list { ArgAction::Append } else { ArgAction::Set })
+                .help(format!("{}{more}", setting.help))
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        SettingArgs::augment_args(command)
+    }
+}
+
+impl FromArgMatches for SettingArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let values = Setting::ALL.iter().flat_map(|setting| {
+            let texts = matches.get_many::<String>(&setting.name.replace('.', "_"));
+            texts.into_iter().flatten().map(|text| (setting.name, text.clone()))
+        });
+        Ok(SettingArgs(values.collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        SettingArgs::from_arg_matches(matches).map(|new| *self = new)
+    }
 }
 
 #[derive(Debug, Group)]
@@ -59,7 +137,7 @@ pub struct ActArgs {
     /// The time limit of the call [default: 22222ms].
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
-    /// The action may run twice. If a connection breaks or a member fails, the call moves to
+    /// The action may run twice. If a connection breaks or a member fails, the call fails over to
     /// another member.
     #[arg(long)]
     pub idempotent: bool,
@@ -67,7 +145,7 @@ pub struct ActArgs {
     #[arg(long, value_name = "KEY")]
     pub shard: Option<String>,
     /// Call the action on this member, given as ADDRESS:PORT.
-    #[arg(long, value_name = "PEER", value_parser = peer, conflicts_with = "all")]
+    #[arg(long, value_name = "PEER", conflicts_with = "all")]
     pub to: Option<Peer>,
     /// Data for the handler and for the calls that it makes, as a JSON object (custom$ in Seneca).
     #[arg(long, value_name = "JSON")]
@@ -91,7 +169,7 @@ pub enum Command {
     ///
     /// The node then tells the other members that it leaves.
     ///
-    /// SIGHUP reloads the files of --key-file and --settings. If the agent was started in a
+    /// SIGHUP reloads the files of --key-file and --config. If the agent was started in a
     /// terminal, SIGHUP means that the terminal was closed, and the agent leaves.
     Agent(Box<AgentArgs>),
     /// List the members of the cluster
@@ -99,7 +177,7 @@ pub enum Command {
     /// PEER      the address of the member; * marks the agent's own node
     /// STATE     alive, suspected, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
-    /// PHI       the suspicion that the member has failed, if the agent watches it
+    /// PHI       the suspicion that the member has failed, if the agent observes it
     /// VERSION   the version of its map, which rises with every change
     /// KEYS      the number of keys in its map
     /// RECEIVED  the UDP payload that the agent received from it
@@ -126,7 +204,6 @@ pub enum Command {
     /// List the keys in the agent's own map, or in a peer's.
     Keys {
         /// The peer, as ADDRESS:PORT.
-        #[arg(value_parser = peer)]
         peer: Option<Peer>,
         #[command(flatten)]
         client: ClientArgs,
@@ -150,7 +227,7 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print events as they happen.
+    /// Print the current state, and then events as they happen.
     Watch {
         /// Of the events about keys, print only those whose key starts with this prefix.
         #[arg(long, value_name = "P")]
@@ -169,7 +246,6 @@ pub enum Command {
     /// Remove a peer that has failed or left and will not return, with its map.
     Forget {
         /// The peer, as ADDRESS:PORT.
-        #[arg(value_parser = peer)]
         peer: Peer,
         #[command(flatten)]
         client: ClientArgs,
@@ -279,51 +355,15 @@ pub struct TopArgs {
 
 #[derive(Debug, Group)]
 pub struct AgentArgs {
-    /// The UDP address. Port 0 selects a free port [default: 127.0.0.1:9000, or the port above
-    /// --listen].
-    #[arg(long, env = "GRAPEVINE_BIND", value_name = "ADDR")]
-    pub bind: Option<String>,
-    /// The address at which others reach this node. Needed behind NAT, in a container, or with a
-    /// bind to all addresses.
-    #[arg(long, env = "GRAPEVINE_ADVERTISE", value_name = "ADDR")]
-    pub advertise: Option<String>,
-    /// Any other member. Names are resolved again at each attempt. Can be repeated; the variable
-    /// separates values by commas.
-    #[arg(long, env = "GRAPEVINE_SEED", value_name = "HOST:PORT", value_delimiter = ',')]
-    pub seed: Vec<String>,
-    /// The name of the cluster. Nodes of different clusters ignore each other.
-    #[arg(long, env = "GRAPEVINE_CLUSTER", value_name = "NAME", default_value = "grapevine")]
-    pub cluster: String,
-    /// The time between two heartbeats, 10ms to 1h. Use the same on every node.
-    #[arg(
-        long,
-        env = "GRAPEVINE_INTERVAL",
-        value_name = "DURATION",
-        value_parser = humantime::parse_duration,
-        default_value = "1s"
-    )]
-    pub interval: Duration,
-    /// The number of random members that receive a rare change, 1 to 16.
-    #[arg(long, env = "GRAPEVINE_FANOUT", value_name = "N", default_value_t = 3)]
-    pub fanout: usize,
-    /// The suspicion level at which a peer counts as failed, 0.5 to 100.
-    #[arg(long, env = "GRAPEVINE_PHI", value_name = "LEVEL", default_value_t = 8.0)]
-    pub phi: f64,
-    /// The additional silence that is tolerated before a peer counts as failed, in intervals.
-    #[arg(long, env = "GRAPEVINE_PAUSE", value_name = "INTERVALS", default_value_t = 1.0)]
-    pub pause: f64,
-    /// How long an isolated agent keeps its peers alive, in intervals.
-    #[arg(long, env = "GRAPEVINE_ISOLATION", value_name = "INTERVALS", default_value_t = 5.0)]
-    pub isolation: f64,
-    /// How long failed and left peers are remembered, 10 intervals to 30 days.
-    #[arg(
-        long,
-        env = "GRAPEVINE_GRACE",
-        value_name = "DURATION",
-        value_parser = humantime::parse_duration,
-        default_value = "1h"
-    )]
-    pub grace: Duration,
+    /// A TOML file with any of these settings. Options override the environment, which overrides
+    /// the file. SIGHUP reloads `set` and `log`.
+    #[arg(long, env = "GRAPEVINE_CONFIG", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub settings: SettingArgs,
+    /// The level of the log: off, error, warn, info, debug or trace [default: RUST_LOG, or info].
+    #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = level)]
+    pub log: Option<LevelFilter>,
     /// How long to wait until others confirm that this node leaves, up to 1h [default: one
     /// interval, but 5s to 30s].
     #[arg(
@@ -333,20 +373,13 @@ pub struct AgentArgs {
         value_parser = humantime::parse_duration
     )]
     pub leave_time: Option<Duration>,
-    /// A key of the agent's own map. The value is a string, unless it parses as JSON. Can be
-    /// repeated.
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub set: Vec<String>,
-    /// A file with settings that SIGHUP reloads. Each line is `set KEY=VALUE` or `log LEVEL`.
-    #[arg(long, env = "GRAPEVINE_SETTINGS", value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub settings: Option<PathBuf>,
     /// The control socket [default: grapevine-PORT.sock in XDG_RUNTIME_DIR, or in a private folder
     /// in TMPDIR; none with --stdio or port 0].
     #[arg(long, env = "GRAPEVINE_CONTROL", value_name = "PATH", value_hint = ValueHint::FilePath)]
     pub control: Option<PathBuf>,
     /// A group, by name or id, whose members may use the control socket. They need access to the
     /// folder of --control.
-    #[arg(long, env = "GRAPEVINE_CONTROL_GROUP", value_name = "GROUP", requires = "control")]
+    #[arg(long, env = "GRAPEVINE_CONTROL_GROUP", value_name = "GROUP")]
     pub control_group: Option<String>,
     /// Print events as JSON, one per line.
     #[arg(long, env = "GRAPEVINE_JSON", value_parser = FalseyValueParser::new())]
@@ -358,11 +391,6 @@ pub struct AgentArgs {
     /// Keep the last known peers in this file, and contact them when no seed answers.
     #[arg(long, env = "GRAPEVINE_REMEMBER", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub remember: Option<PathBuf>,
-    /// A file with the pre-shared keys of the cluster. Only you may have access to it. The agent
-    /// applies changes of the file, and saves those of `grapevine keyring` in it. Without keys,
-    /// nothing is encrypted.
-    #[arg(long, env = "GRAPEVINE_KEY_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub key_file: Option<PathBuf>,
     /// Serve metrics, health and a page about the cluster over HTTP, for example at 127.0.0.1:9100.
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
     pub http: Option<String>,
@@ -375,26 +403,6 @@ pub struct AgentArgs {
         value_hint = ValueHint::FilePath
     )]
     pub http_token_file: Option<PathBuf>,
-    /// Accept calls from other members at this TCP address. Port 0 selects a free port. Without
-    /// --bind, gossip uses the port above.
-    #[arg(long, env = "GRAPEVINE_LISTEN", value_name = "ADDR")]
-    pub listen: Option<String>,
-    /// The address at which others reach --listen, if it differs [default: with a bind to all
-    /// addresses, that of --advertise].
-    #[arg(long, env = "GRAPEVINE_ADVERTISE_SERVICE", value_name = "ADDR")]
-    pub advertise_service: Option<String>,
-    /// Accept plain calls at this address, even if there are keys. For programs outside of the
-    /// cluster, such as Seneca's. Prefer an address that only this host can reach.
-    #[arg(long, env = "GRAPEVINE_LISTEN_PLAIN", value_name = "ADDR")]
-    pub listen_plain: Option<String>,
-    /// Accept only calls that match this pattern, such as role:api. Can be repeated; the variable
-    /// separates values by semicolons.
-    #[arg(long, env = "GRAPEVINE_PIN", value_name = "PATTERN", value_delimiter = ';')]
-    pub pin: Vec<String>,
-    /// Send matching calls to a service outside of the cluster, such as Seneca's. Can be repeated;
-    /// the variable separates values by semicolons.
-    #[arg(long, env = "GRAPEVINE_CLIENT", value_name = "HOST:PORT=PATTERN", value_delimiter = ';')]
-    pub client: Vec<String>,
     /// Answer matching calls with a shell command. It reads the message as JSON from standard
     /// input, and prints the result as a JSON object or array. Can be repeated; the variable holds
     /// one value.
@@ -421,21 +429,19 @@ pub struct AgentArgs {
         long,
         value_name = "NAME",
         value_delimiter = ',',
-        requires = "on_event",
         default_value = "new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,\
                          address_conflict,wrong_cluster,missed"
     )]
     pub on_event_names: Vec<String>,
     /// The number of these commands that run at once, 1 to 64. With 1, they run in the order of the
     /// events.
-    #[arg(long, value_name = "N", requires = "on_event", default_value_t = 4)]
+    #[arg(long, value_name = "N", default_value_t = 4)]
     pub on_event_jobs: usize,
     /// The time after which such a command is killed, 1ms to 1h.
     #[arg(
         long,
         value_name = "DURATION",
         value_parser = humantime::parse_duration,
-        requires = "on_event",
         default_value = "30s"
     )]
     pub on_event_limit: Duration,

@@ -9,9 +9,9 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
-use crate::json;
 use crate::lines::{Line, Lines};
 use crate::place;
+use grapevine::json;
 
 /// How long to wait for a reply. An agent usually replies within milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -43,19 +43,11 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Config { setting, problem } => {
-                Failure::Usage(format!("{}: {problem}", option(setting)))
+                let problem = problem.replace("`listen`", "--listen").replace("`bind`", "--bind");
+                Failure::Usage(format!("--{}: {problem}", setting.replace(['.', '_'], "-")))
             }
             error => Failure::failed(error),
         }
-    }
-}
-
-/// The option for a setting of the library.
-fn option(setting: &str) -> String {
-    match setting {
-        "seeds" => "--seed".to_owned(),
-        "detector.threshold" => "--phi".to_owned(),
-        setting => format!("--{}", setting.trim_start_matches("detector.").replace('_', "-")),
     }
 }
 

@@ -6,7 +6,6 @@ use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::service::replace_lone_surrogates;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use zeroize::Zeroize;
 
@@ -29,7 +28,7 @@ pub struct Lines<R> {
 /// A line without its end.
 #[derive(Debug, PartialEq)]
 pub enum Line<'a> {
-    Bytes(&'a [u8]),
+    Bytes(&'a mut [u8]),
     TooLong,
 }
 
@@ -74,10 +73,7 @@ impl<R: Read> Lines<R> {
         Ok(match (any, too_long) {
             (false, _) => None,
             (true, true) => Some(Line::TooLong),
-            (true, false) => {
-                replace_lone_surrogates(&mut self.line);
-                Some(Line::Bytes(&self.line))
-            }
+            (true, false) => Some(Line::Bytes(&mut self.line)),
         })
     }
 }

@@ -4,6 +4,9 @@
 //! `table` for people.
 
 #![forbid(unsafe_code)]
+// No input may cause a panic. `println` panics if standard output is closed.
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 #[cfg(not(unix))]
 compile_error!("the program `grapevine` talks over Unix sockets; on other systems use the library");
@@ -12,15 +15,16 @@ compile_error!("the program `grapevine` talks over Unix sockets; on other system
 mod plain;
 mod logging;
 mod failure;
-mod json;
 mod lines;
 mod place;
 mod table;
 mod protocol;
+mod events;
 mod args;
 mod client;
 mod commands;
 mod top;
+mod http;
 mod agent;
 
 use std::io::Write;
@@ -56,7 +60,7 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Agent(args) => agent::run(*args),
+        Command::Agent(_) => agent::run(),
         Command::Top(args) => top::run(&args),
         Command::Completions { shell } => {
             let mut script = Vec::new();

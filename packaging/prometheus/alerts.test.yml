@@ -5,8 +5,8 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'grapevine_members{state="failed", instance="a"}', values: "0 0 1 1 1 1"}
-      - {series: 'grapevine_members{state="alive", instance="a"}', values: "3 3 2 2 2 2"}
-      - {series: 'grapevine_members{state="alive", instance="b"}', values: "3 3 3 3 3 3"}
+      - {series: 'grapevine_members{state="alive", instance="a"}', values: "3 3 2 2 2 2 2"}
+      - {series: 'grapevine_members{state="alive", instance="b"}', values: "3 3 3 3 3 3 3"}
       - {series: 'grapevine_refused_datagrams_total{reason="unknown_key", instance="a"}', values: "0+60x20"}
       - {series: 'grapevine_refused_datagrams_total{reason="unsolicited", instance="a"}', values: "0+60x20"}
     alert_rule_test:
@@ -19,7 +19,7 @@ tests:
             exp_annotations:
               summary: 1 members of the Grapevine cluster have failed
               description: "`grapevine members` lists them. Restart them, or drop them with `grapevine forget`."
-      - eval_time: 5m
+      - eval_time: 6m
         alertname: GrapevineMembersDisagree
         exp_alerts:
           - exp_labels: {severity: critical}

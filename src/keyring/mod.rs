@@ -30,8 +30,8 @@ pub(crate) const MAX_KEYS: usize = 8;
 ///
 /// let keyring = Keyring::new(SecretKey::generate()?);
 /// let first = Node::builder().keyring(keyring.clone()).start()?;
-/// let second = Node::builder().keyring(keyring).seed(first.peer().to_string()).start()?;
-/// let stranger = Node::builder().seed(first.peer().to_string()).start()?;
+/// let second = Node::builder().keyring(keyring).seed(first.peer()).start()?;
+/// let stranger = Node::builder().seed(first.peer()).start()?;
 ///
 /// assert!(second.wait_until(Duration::from_secs(10), |node| node.live_peers() == [first.peer()]));
 /// assert!(stranger.peers().is_empty());

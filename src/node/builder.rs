@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::config::DetectorConfig;
-use crate::config::{Config, Limits};
+use crate::config::{Config, Limits, resolve};
 use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
@@ -39,6 +39,8 @@ use crate::value::Value;
 pub struct Builder {
     config: Config,
     transport: Option<Arc<dyn Transport>>,
+    /// Whether the program has chosen the address.
+    pub(crate) has_bind: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
 }
@@ -52,7 +54,7 @@ impl Node {
 
 impl From<Config> for Builder {
     fn from(config: Config) -> Builder {
-        Builder { config, ..Builder::default() }
+        Builder { config, has_bind: true, ..Builder::default() }
     }
 }
 
@@ -61,7 +63,7 @@ impl Builder {
     #[must_use]
     pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
         if let Some(addr) = self.resolve("bind", addr) {
-            self.config.bind = addr;
+            (self.config.bind, self.has_bind) = (addr, true);
         }
         self
     }
@@ -76,17 +78,17 @@ impl Builder {
         self
     }
 
-    /// Adds a seed, `HOST:PORT`: [`Config::seeds`].
+    /// Adds a seed, as `HOST:PORT`, a `SocketAddr` or a [`Peer`](crate::Peer): [`Config::seeds`].
     #[must_use]
-    pub fn seed(mut self, seed: impl Into<String>) -> Self {
-        self.config.seeds.push(seed.into());
+    pub fn seed(mut self, seed: impl ToString) -> Self {
+        self.config.seeds.push(seed.to_string());
         self
     }
 
     /// Adds several seeds: [`Config::seeds`].
     #[must_use]
-    pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
-        self.config.seeds.extend(seeds.into_iter().map(Into::into));
+    pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
+        self.config.seeds.extend(seeds.into_iter().map(|seed| seed.to_string()));
         self
     }
 
@@ -158,8 +160,14 @@ impl Builder {
         self
     }
 
+    /// Returns the settings, or the first invalid one.
+    #[cfg(feature = "sim")]
+    pub(crate) fn into_config(self) -> Result<Config, Error> {
+        self.error.map_or(Ok(self.config), Err)
+    }
+
     /// Makes [`Builder::start`] return this error, unless there is an earlier one.
-    pub(crate) fn fail(mut self, error: Error) -> Self {
+    pub(super) fn fail(mut self, error: Error) -> Self {
         self.error = self.error.or(Some(error));
         self
     }
@@ -178,14 +186,13 @@ impl Builder {
     /// Starts the node, and calls `prepare` before the node sends or receives anything.
     ///
     /// A subscription that is made in `prepare` receives every event. One that is made after the
-    /// start may miss the first ones, because seeds answer within a millisecond. [`Node::now`] is 0
-    /// until `prepare` returns.
+    /// start may miss the first ones, because seeds answer within a millisecond.
     ///
     /// ```
     /// use grapevine::{Event, Node};
     ///
     /// let seed = Node::builder().start()?;
-    /// let builder = Node::builder().seed(seed.peer().to_string());
+    /// let builder = Node::builder().seed(seed.peer());
     /// let (node, events) = builder.start_with(Node::subscribe)?;
     /// let first = events.recv();
     /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.peer()));
@@ -211,13 +218,8 @@ impl Builder {
     }
 
     fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
-        let problem = match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
-            Ok(Some(addr)) => return Some(addr),
-            Ok(None) => "the host name does not resolve to an address".to_owned(),
-            Err(error) => format!("expected ADDRESS:PORT, like 127.0.0.1:9000 ({error})"),
-        };
-        self.error.get_or_insert(Error::Config { setting, problem });
-        None
+        let invalid = |problem| _ = self.error.get_or_insert(Error::Config { setting, problem });
+        resolve(addr).map_err(invalid).ok()
     }
 }
 

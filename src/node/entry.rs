@@ -1,13 +1,21 @@
 //! Entries of maps, as the program reads them.
 
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{Peer, PeerState, milliseconds_if_any};
 use crate::protocol::Core;
 use crate::protocol::state::Entry;
 use crate::value::{Key, Value, is_listed};
 
 /// A key of a member with its value, and what the node knows about them.
-#[derive(Clone, Debug, PartialEq)]
+///
+/// With serde, the TTL is in whole milliseconds in the field `ttl_ms`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct PeerEntry {
     /// The member that owns the key.
@@ -18,23 +26,42 @@ pub struct PeerEntry {
     pub value: Value,
     /// The version of the value. Versions rise with every change of the member's map.
     pub version: u64,
-    /// The end of the TTL on [this node's clock](crate::node::Node::now). `None` if the value
-    /// has no TTL.
-    pub deadline: Option<Instant>,
+    /// The rest of the TTL when the entry was read. `None` if the value has no TTL.
+    #[serde(rename = "ttl_ms", serialize_with = "milliseconds_if_any")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<Duration>,
     /// Whether the entry may be outdated: the member restarted, its map is being transferred
     /// again, or a large new value is on its way. The version is 0 if the value is from before
     /// the restart.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,
 }
 
 impl PeerEntry {
-    pub(crate) fn new(peer: Peer, (key, entry, value): (&Key, &Entry, &Value)) -> Self {
+    /// Decodes the value as a `T`.
+    ///
+    /// # Errors
+    /// [`Error::Decode`], which names the key, if the value has another type.
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        self.value.decode().map_err(|error| match error {
+            Error::Decode { requested, found, problem, .. } => {
+                Error::Decode { key: Some(self.key.to_string()), requested, found, problem }
+            }
+            other => other,
+        })
+    }
+
+    pub(crate) fn new(
+        peer: Peer,
+        now: Instant,
+        (key, entry, value): (&Key, &Entry, &Value),
+    ) -> Self {
         PeerEntry {
             peer,
             key: key.clone(),
             value: value.clone(),
             version: entry.version,
-            deadline: entry.deadline,
+            ttl: entry.ttl(now),
             stale: entry.stale,
         }
     }
@@ -68,6 +95,6 @@ impl PeerEntry {
             .flat_map(move |map| map.readable(prefix, now));
         let confirmed = entries.filter(|(_, entry, _)| !entry.stale || entry.version > 0);
         let confirmed = confirmed.filter(|(key, ..)| is_listed(key, prefix));
-        confirmed.map(move |entry| PeerEntry::new(peer, entry))
+        confirmed.map(move |entry| PeerEntry::new(peer, now, entry))
     }
 }

@@ -138,7 +138,7 @@ impl KeyFileWatch {
         });
         let (node, watched, watched_node) = (node.downgrade(), shared.clone(), node.downgrade());
         let body = move || {
-            while watched.stopped.recv_timeout(interval).is_none()
+            while watched.stopped.recv_timeout(interval).is_err_and(|error| error.is_timeout())
                 && !watched.ended.load(Ordering::SeqCst)
             {
                 let Some(node) = watched_node.upgrade() else { return };
@@ -294,5 +294,23 @@ impl Drop for KeyFileWatch {
         {
             let _ = thread.join();
         }
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::keyring::SecretKey;
+
+    #[test]
+    fn dropping_a_watch_ends_its_thread() {
+        let folder = tempfile::TempDir::new().unwrap();
+        let file = KeyFile::new(folder.path().join("keys"));
+        file.create(&Keyring::new(SecretKey::generate().unwrap())).unwrap();
+        let node = Node::builder().start().unwrap();
+        let watch = file.watch(&node, Duration::from_secs(3600)).unwrap();
+        let of_thread = Arc::downgrade(&watch.shared);
+        drop(watch);
+        assert!(of_thread.upgrade().is_none());
     }
 }

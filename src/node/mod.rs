@@ -1,17 +1,22 @@
 //! The handle of a running node.
 
+pub(crate) mod backend;
 pub(crate) mod builder;
 pub(crate) mod entry;
 #[cfg(feature = "encryption")]
 mod key_file;
 #[cfg(feature = "encryption")]
 mod keyring;
+mod health;
+pub(crate) mod metrics;
 mod reading;
+mod subscribing;
 pub(crate) mod watch;
 mod writing;
 
 pub use builder::Builder;
 pub use entry::PeerEntry;
+pub use health::Health;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
 #[cfg(all(feature = "encryption", feature = "service", not(all(test, shuttle))))]
@@ -24,11 +29,10 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::event::EventFilter;
 use crate::instant::Instant;
 use crate::member::Peer;
+use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
-use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::runtime::transport::Transport;
 use crate::runtime::{self, Shared};
 use crate::stats::Stats;
@@ -50,10 +54,10 @@ use crate::value::Value;
 /// use std::time::Duration;
 ///
 /// let first = Node::builder().start()?;
-/// let second = Node::builder().seed(first.peer().to_string()).start()?;
+/// let second = Node::builder().seed(first.peer()).start()?;
 ///
 /// first.set("greeting", "hello")?;
-/// let has_greeting = |node: &Node| node.get_from(first.peer(), "greeting").is_some();
+/// let has_greeting = |node: &Node| node.get(first.peer(), "greeting").is_some();
 /// assert!(second.wait_until(Duration::from_secs(10), has_greeting));
 /// # Ok::<(), grapevine::Error>(())
 /// ```
@@ -76,7 +80,7 @@ impl WeakNode {
 }
 
 struct Inner {
-    shared: Arc<Shared>,
+    backend: Arc<Backend>,
     peer: Peer,
     bound: SocketAddr,
     events: usize,
@@ -110,36 +114,42 @@ impl Node {
             );
         }
         let peer = Peer::from(advertise);
-        let events = config.limits.events;
-        #[cfg(feature = "encryption")]
-        let keys = Arc::new(keyring::KeyWatch::new(config.keyring.clone()));
-        let node =
+        let core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
-        let shared = Shared::new(node, transport);
-        let inner = Inner {
-            shared,
-            peer,
-            bound,
-            events,
-            threads: Mutex::default(),
-            thread_ids: OnceLock::new(),
-            #[cfg(feature = "encryption")]
-            keys,
-            #[cfg(all(feature = "service", not(all(test, shuttle))))]
-            has_service: AtomicBool::new(false),
-        };
-        let node = Node { inner: Arc::new(inner) };
+        let shared = Shared::new(core, transport);
+        let node = Node::new(Backend::Threads(shared.clone()), bound);
         let prepared = prepare(&node);
         node.check()?;
-        node.inner.shared.start_clock();
-        node.inner.shared.resolve_all();
-        let threads = runtime::start(&node.inner.shared)?;
+        shared.start_clock();
+        shared.resolve_all();
+        let threads = runtime::start(&shared)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
         log::info!("node {peer} started, bound to {bound}");
         Ok((node, prepared))
+    }
+
+    pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
+        let inner = Inner {
+            peer: backend.read(|core, _| core.me()),
+            bound,
+            events: backend.read(|core, _| core.config().limits.events),
+            threads: Mutex::default(),
+            thread_ids: OnceLock::new(),
+            #[cfg(feature = "encryption")]
+            keys: Arc::new(keyring::KeyWatch::new(backend.read(|core, _| core.keyring().cloned()))),
+            #[cfg(all(feature = "service", not(all(test, shuttle))))]
+            has_service: AtomicBool::new(false),
+            backend: Arc::new(backend),
+        };
+        Node { inner: Arc::new(inner) }
+    }
+
+    /// Returns the name of the cluster.
+    pub fn cluster(&self) -> String {
+        self.with_core(|node, _| node.config().cluster.clone())
     }
 
     /// Returns the identity of this node: the address that it advertises.
@@ -211,7 +221,7 @@ impl Node {
     /// # use grapevine::Node;
     /// # use std::time::Duration;
     /// let (first, second) = (Node::builder().start()?, Node::builder().start()?);
-    /// second.contact(&[first.local_addr()])?;
+    /// second.join(&[first.local_addr()])?;
     /// let knows_first = |node: &Node| node.live_peers() == [first.peer()];
     /// assert!(second.wait_until(Duration::from_secs(5), knows_first));
     /// # Ok::<(), grapevine::Error>(())
@@ -219,36 +229,16 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn contact(&self, addrs: &[SocketAddr]) -> Result<(), Error> {
-        let mut addrs = addrs.iter().filter(|addr| self.inner.shared.can_reach(**addr));
-        self.write(|node, now, out| addrs.try_for_each(|addr| node.contact(now, *addr, out)))
+    pub fn join(&self, addrs: &[SocketAddr]) -> Result<(), Error> {
+        let mut addrs = addrs
+            .iter()
+            .filter(|addr| self.threads().is_none_or(|threads| threads.can_reach(**addr)));
+        self.write(|node, now, out| addrs.try_for_each(|addr| node.join(now, *addr, out)))
     }
 
-    /// Subscribes to all events from now on.
-    ///
-    /// [`Builder::start_with`](crate::node::builder::Builder::start_with) subscribes before the first
-    /// event.
-    ///
-    /// ```
-    /// # use grapevine::{Event, Node};
-    /// let node = Node::builder().start()?;
-    /// let events = node.subscribe();
-    /// node.set("a", &1)?;
-    /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
-    /// # Ok::<(), grapevine::Error>(())
-    /// ```
-    pub fn subscribe(&self) -> Subscription {
-        self.subscribe_to(EventFilter::all())
-    }
-
-    /// Subscribes to the events that `filter` selects.
-    pub fn subscribe_to(&self, filter: EventFilter) -> Subscription {
-        Subscribers::subscribe(&self.inner.shared.subscribers, filter, self.inner.events)
-    }
-
-    /// The state that this handle shares with the threads of the node.
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.inner.shared
+    /// The state that this handle shares with the threads of the node. `None` in a simulation.
+    pub(crate) fn threads(&self) -> Option<&Arc<Shared>> {
+        self.inner.backend.threads()
     }
 
     /// Waits until `condition` returns `true`, for at most `timeout`. Returns whether it did.
@@ -257,20 +247,13 @@ impl Node {
     /// end of `timeout`. Changes that are not events, such as those of [`Node::stats`], do not wake
     /// it. The call also returns when the node stops.
     pub fn wait_until(&self, timeout: Duration, mut condition: impl FnMut(&Node) -> bool) -> bool {
-        self.inner.shared.wait_until(timeout, || condition(self))
+        self.inner.backend.wait_until(timeout, &mut || condition(self))
     }
 
     /// Returns the counters of this node.
     pub fn stats(&self) -> Stats {
-        self.inner.shared.stats()
-    }
-
-    /// Returns the time on this node's clock.
-    ///
-    /// The deadlines of entries and events are times on this clock. `deadline - node.now()` is the
-    /// time that is left.
-    pub fn now(&self) -> Instant {
-        self.inner.shared.now()
+        self.threads()
+            .map_or_else(|| self.with_core(|node, _| node.stats()), |threads| threads.stats())
     }
 
     /// Returns whether this node knows a live peer.
@@ -294,7 +277,7 @@ impl Node {
     /// [`Error::Stopped`], or [`Error::ThreadPanicked`] if that was the reason. [`Error::Forked`]
     /// in a process that was forked after the start of the node.
     pub fn check(&self) -> Result<(), Error> {
-        self.inner.shared.check_running()
+        self.inner.backend.check_running()
     }
 
     /// Leaves the cluster and stops the node. Its peers report it as left, not as failed.
@@ -340,8 +323,8 @@ impl Node {
         WeakNode(Arc::downgrade(&self.inner))
     }
 
-    fn with_core<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
-        self.inner.shared.read(read)
+    pub(crate) fn with_core<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        self.inner.backend.read(read)
     }
 
     fn write<R>(
@@ -349,7 +332,7 @@ impl Node {
         act: impl FnOnce(&mut Core, Instant, &mut Output) -> Result<R, Error>,
     ) -> Result<R, Error> {
         self.check()?;
-        self.inner.shared.act(&mut Output::new(), act)
+        self.inner.backend.act(act)
     }
 }
 
@@ -361,10 +344,10 @@ impl std::fmt::Debug for Node {
 
 impl Inner {
     fn stop(&self) {
-        if self.shared.is_forked() {
+        if self.backend.threads().is_some_and(|threads| threads.is_forked()) {
             return;
         }
-        self.shared.stop(None);
+        self.backend.stop();
         // A transport or a logger may call this on a thread of the node, which must not join
         // itself.
         let me = thread::current().id();

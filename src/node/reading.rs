@@ -1,69 +1,37 @@
 //! Methods that read the maps and the state of members.
 
-use serde::de::DeserializeOwned;
-
-use crate::error::Error;
 use crate::member::{Peer, PeerInfo, PeerState};
 use crate::node::Node;
 use crate::node::entry::PeerEntry;
 use crate::value::{Value, is_listed};
 
 impl Node {
-    /// Reads a key of a member as a `T`. `None` if there is no such member or key.
+    /// Returns the value of a key of a member, whether that is alive or not. The member may be this
+    /// node.
     ///
     /// ```
     /// # use grapevine::Node;
-    /// # let node = Node::builder().start()?;
-    /// node.set("load", &0.7)?;
-    /// for peer in node.live_peers().into_iter().chain([node.peer()]) {
-    ///     if let Some(load) = node.read::<f64>(peer, "load")? {
-    ///         println!("{peer} has a load of {load:.1}");
-    ///     }
+    /// let node = Node::builder().initial("load", &0.7).start()?;
+    /// if let Some(load) = node.get(node.peer(), "load") {
+    ///     assert_eq!(load.decode::<f64>()?, 0.7);
     /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
-    /// # Errors
-    /// [`Error::Decode`] if the value has another type.
-    pub fn read<T: DeserializeOwned>(&self, peer: Peer, key: &str) -> Result<Option<T>, Error> {
-        let Some(value) = self.get_from(peer, key) else { return Ok(None) };
-        value.decode().map(Some).map_err(|error| match error {
-            Error::Decode { requested, found, problem, .. } => {
-                Error::Decode { key: Some(key.to_owned()), requested, found, problem }
-            }
-            other => other,
-        })
-    }
-
-    /// Returns the value of a key of this node.
-    ///
-    /// ```
-    /// # use grapevine::Node;
-    /// let node = Node::builder().start()?;
-    /// node.set("load", &0.7)?;
-    /// assert_eq!(node.get("load").map(|value| value.to_string()).as_deref(), Some("0.7"));
-    /// # Ok::<(), grapevine::Error>(())
-    /// ```
-    pub fn get(&self, key: &str) -> Option<Value> {
-        self.get_from(self.peer(), key)
-    }
-
-    /// Returns the value of a key of a member, whether that is alive or not.
-    ///
     /// After a restart of the member, its old values are returned until the new map has arrived.
     /// [`Node::entry`] marks them as `stale`. If the new map is empty at first, they are gone at
-    /// once: use [`Builder::initial`](crate::node::builder::Builder::initial) for keys that must not
-    /// vanish meanwhile.
-    pub fn get_from(&self, peer: Peer, key: &str) -> Option<Value> {
+    /// once: use [`Builder::initial`](crate::node::builder::Builder::initial) for keys that must
+    /// not vanish meanwhile.
+    pub fn get(&self, peer: Peer, key: &str) -> Option<Value> {
         self.with_core(|node, now| node.map(peer)?.get(key)?.readable(now).cloned())
     }
 
-    /// Returns a key of a member with its value, version and deadline.
+    /// Returns a key of a member with its value, version and TTL.
     pub fn entry(&self, peer: Peer, key: &str) -> Option<PeerEntry> {
         self.with_core(|node, now| {
             let map = node.map(peer)?;
             let entry = map.readable(key, now).next().filter(|(found, ..)| &***found == key)?;
-            Some(PeerEntry::new(peer, entry))
+            Some(PeerEntry::new(peer, now, entry))
         })
     }
 
@@ -82,7 +50,7 @@ impl Node {
         self.with_core(|node, now| {
             let entries = node.map(peer).into_iter().flat_map(|map| map.readable("", now));
             let entries = entries.filter(|(key, ..)| is_listed(key, ""));
-            entries.map(|entry| PeerEntry::new(peer, entry)).collect()
+            entries.map(|entry| PeerEntry::new(peer, now, entry)).collect()
         })
     }
 
@@ -120,6 +88,11 @@ impl Node {
         self.with_core(|node, now| {
             node.peers().filter_map(|(peer, _)| node.peer(now, peer)).collect()
         })
+    }
+
+    /// Returns all members with their states: this node first, and then [its peers](Node::peers).
+    pub fn members(&self) -> Vec<PeerInfo> {
+        self.peer_info(self.peer()).into_iter().chain(self.peers()).collect()
     }
 
     /// Returns the peers that are alive, in the order of their addresses. This node is not among

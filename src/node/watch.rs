@@ -3,26 +3,30 @@
 //! An event only says which entries to look at again. The changes are the difference between those
 //! entries now and as they were last reported, so a missed event loses nothing.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant as Clock};
+use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+use serde::Serialize;
 
 use crate::event::{Event, EventFilter};
 use crate::member::Peer;
 use crate::node::Node;
+use crate::node::backend::Backend;
 use crate::node::entry::PeerEntry;
-use crate::runtime::Shared;
 #[cfg(unix)]
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
-use crate::sync;
+use crate::sync::{self, Mutex};
 use crate::value::Key;
 
 /// A change of the entries that [`Node::find`] returns.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
+///
+/// With serde, it is the entry with the further field `change`: `added`, `updated` or `removed`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(tag = "change", rename_all = "lowercase")]
 pub enum Change {
     /// The entry exists: it existed when the watch began, its key was set, or its member came back.
     Added(PeerEntry),
@@ -41,8 +45,8 @@ pub enum Change {
 pub struct Watch {
     prefix: String,
     events: Subscription,
-    node: Weak<Shared>,
-    view: RefCell<View>,
+    node: Weak<Backend>,
+    view: Mutex<View>,
 }
 
 impl Node {
@@ -64,7 +68,6 @@ impl Node {
     ///             addresses.insert(entry.peer, entry.value.decode::<String>()?);
     ///         }
     ///         Change::Removed(entry) => drop(addresses.remove(&entry.peer)),
-    ///         _ => {}
     ///     }
     ///     println!("web servers: {addresses:?}");
     /// }
@@ -80,8 +83,8 @@ impl Node {
         Watch {
             prefix: prefix.to_owned(),
             events,
-            node: Arc::downgrade(self.shared()),
-            view: view.into(),
+            node: Arc::downgrade(&self.inner.backend),
+            view: Mutex::new(view),
         }
     }
 }
@@ -89,23 +92,38 @@ impl Node {
 impl Watch {
     /// Waits for the next change. Returns `None` after the node has stopped.
     pub fn recv(&self) -> Option<Change> {
-        self.recv_until(None)
+        self.recv_timeout(Duration::MAX).ok()
     }
 
-    /// Waits for the next change, for at most `timeout`. Returns `None` if there was none, or after
-    /// the node has stopped.
-    pub fn recv_timeout(&self, timeout: Duration) -> Option<Change> {
-        self.recv_until(sync::now().checked_add(timeout))
+    /// Waits for the next change, for at most `timeout`.
+    ///
+    /// # Errors
+    /// `Timeout`, or `Disconnected` after the node has stopped.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<Change, RecvTimeoutError> {
+        if let Some(found) = self.events.simulate(timeout, || self.try_recv()) {
+            return found;
+        }
+        let start = sync::now();
+        loop {
+            match (self.try_recv(), timeout.saturating_sub(sync::now() - start)) {
+                (Ok(change), _) => return Ok(change),
+                (Err(TryRecvError::Disconnected), _) => return Err(RecvTimeoutError::Disconnected),
+                (_, Duration::ZERO) => return Err(RecvTimeoutError::Timeout),
+                (_, left) => self.update(&self.events.recv_timeout(left)?),
+            }
+        }
     }
 
     /// Returns the next change if there is one now.
-    pub fn try_recv(&self) -> Option<Change> {
+    ///
+    /// # Errors
+    /// `Empty`, or `Disconnected` after the node has stopped.
+    pub fn try_recv(&self) -> Result<Change, TryRecvError> {
         // Only the events that are waiting now, or a busy node could keep this call from returning.
         // `Missed` is one more: it does not wait in the channel.
         for _ in 0..=self.events.receiver().len() {
-            let change = self.next_found();
-            if change.is_some() {
-                return change;
+            if let Some(change) = self.next_found() {
+                return Ok(change);
             }
             let event = self.events.try_recv()?;
             self.update(&event);
@@ -114,7 +132,7 @@ impl Watch {
                 break;
             }
         }
-        self.next_found()
+        self.next_found().ok_or(TryRecvError::Empty)
     }
 
     /// Waits for one change after the other, until the node has stopped.
@@ -133,30 +151,14 @@ impl Watch {
         Ok(Pollable::new(self, readiness))
     }
 
-    fn recv_until(&self, deadline: Option<Clock>) -> Option<Change> {
-        loop {
-            let change = self.try_recv();
-            if change.is_some() {
-                return change;
-            }
-            let event =
-                match deadline.map(|deadline| deadline.saturating_duration_since(sync::now())) {
-                    None => self.events.recv(),
-                    Some(Duration::ZERO) => None,
-                    Some(left) => self.events.recv_timeout(left),
-                };
-            self.update(&event?);
-        }
-    }
-
     fn next_found(&self) -> Option<Change> {
-        self.view.borrow_mut().changes.pop_front()
+        self.view.lock().changes.pop_front()
     }
 
     /// Searches again for the entries that an event is about.
     fn update(&self, event: &Event) {
         let Some(node) = self.node.upgrade() else { return };
-        let view = &mut *self.view.borrow_mut();
+        let view = &mut *self.view.lock();
         let (reported, found) = match (event.peer(), event.key()) {
             (Some(peer), Some(key)) => {
                 let found = node.read(|node, now| PeerEntry::live_of(node, now, peer, key).next());
@@ -235,7 +237,7 @@ mod tests {
             key: key.into(),
             value: Value::encode(&value).unwrap(),
             version: 1,
-            deadline: None,
+            ttl: None,
             stale: false,
         }
     }
@@ -274,8 +276,7 @@ mod tests {
     #[test]
     fn renewed_ttl_is_no_change() {
         let old = entry(1, "a", 1);
-        let renewed =
-            PeerEntry { version: 2, deadline: Some(crate::instant::Instant::ZERO), ..old.clone() };
+        let renewed = PeerEntry { version: 2, ttl: Some(Duration::ZERO), ..old.clone() };
         assert_eq!(changes(&[old], &[renewed]), []);
     }
 

@@ -29,8 +29,9 @@ impl Node {
     /// # use std::time::Duration;
     /// let node = Node::builder().start()?;
     /// node.set_with_ttl("job/import", "running", Duration::from_millis(50))?;
-    /// assert!(node.get("job/import").is_some());
-    /// assert!(node.wait_until(Duration::from_secs(5), |node| node.get("job/import").is_none()));
+    /// assert!(node.get(node.peer(), "job/import").is_some());
+    /// let is_gone = |node: &Node| node.get(node.peer(), "job/import").is_none();
+    /// assert!(node.wait_until(Duration::from_secs(5), is_gone));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
@@ -73,6 +74,20 @@ impl Node {
     pub fn try_set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
         let value = Value::encode(value)?;
         self.write(|node, now, out| node.try_set(now, key, value, None, out))
+    }
+
+    /// Sets several keys, and deletes those without a value. After an error nothing has changed.
+    ///
+    /// Readers on this node see all changes at once. Other members may receive them one by one.
+    ///
+    /// # Errors
+    /// Those of [`Node::set_value`].
+    pub fn update<'a>(
+        &self,
+        changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,
+    ) -> Result<(), Error> {
+        let changes = changes.into_iter().collect();
+        self.write(|node, now, out| node.update(now, changes, out))
     }
 
     /// Deletes a key of this node, and returns the version of the deletion. Returns `None` if there

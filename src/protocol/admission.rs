@@ -11,7 +11,7 @@ use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::wire::{Header, Message, Opened, Retry, run_hash};
+use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash};
 use crate::stats::Refusal;
 
 /// Admits or refuses datagrams.
@@ -44,7 +44,7 @@ impl Admission {
         let validated = header.echo.and_then(|echo| cx.tokens.validate(cx.now, from, echo));
         let path = Path {
             to: from,
-            receiver: run_hash(peer, generation),
+            receiver: generation_hash(peer, generation),
             echo: header.token,
             token: (is_stranger || validated.is_none()).then(|| cx.tokens.give(cx.now, from)),
             is_validated: validated.is_some(),
@@ -60,7 +60,7 @@ impl Admission {
         if !cx.can_reach(peer) {
             return Err(Refusal::BadAddress);
         }
-        if header.receiver != run_hash(cx.me(), cx.generation()) {
+        if header.receiver != generation_hash(cx.me(), cx.generation()) {
             // The datagram may be a replay, so nothing in it is used. But the sender may have
             // missed a restart, and a retry shows it the present generation.
             let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
@@ -73,7 +73,7 @@ impl Admission {
             // The clock of the sender may have been set back. The record of its earlier start
             // makes it take a higher generation. Its own records may do the same for this node.
             cx.send_records(&path, cx.members.record(peer));
-            return Err(Refusal::FormerRun);
+            return Err(Refusal::FormerGeneration);
         }
         let mut sender = Sender { peer, generation, from, path, size, is_stranger };
         if !is_stranger {

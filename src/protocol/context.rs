@@ -16,7 +16,7 @@ use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
 use crate::protocol::state::{Members, Progress, Record};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, RECORD_BYTES, RecordsMessage, SAFE_DATAGRAM, Seal,
-    put_record, run_hash,
+    generation_hash, put_record,
 };
 use crate::stats::{Refusal, Stats};
 
@@ -132,7 +132,7 @@ impl Context {
         let is_validated = member.is_some_and(|member| self.now < member.contact.validated_until);
         Path {
             to,
-            receiver: member.map_or(0, |member| run_hash(peer, member.generation())),
+            receiver: member.map_or(0, |member| generation_hash(peer, member.generation())),
             echo: member.and_then(|member| member.contact.token),
             token: (!is_validated).then(|| self.tokens.give(self.now, to)),
             is_validated,

@@ -1,5 +1,6 @@
 //! Changes of maps with their events and notices: writes, deltas, and the ends of TTLs.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -23,12 +24,7 @@ pub(super) fn set(
 ) -> Result<u64, Error> {
     expire(cx);
     let (limits, len) = (cx.config.limits, value.as_bytes().len());
-    if key.len() > limits.key_bytes {
-        return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
-    }
-    if len > limits.value_bytes {
-        return Err(Error::ValueTooLarge { len, limit: limits.value_bytes });
-    }
+    check_entry(&limits, key, len)?;
     let (keys, bytes) = cx.members.own().map().live_size_with(key, len);
     if keys > limits.keys || bytes > limits.map_bytes {
         let (keys, bytes) = cx.members.own().map().live_size();
@@ -48,6 +44,47 @@ pub(super) fn set(
     Ok(version)
 }
 
+fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
+    if key.len() > limits.key_bytes {
+        return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
+    }
+    if len > limits.value_bytes {
+        return Err(Error::ValueTooLarge { len, limit: limits.value_bytes });
+    }
+    Ok(())
+}
+
+/// Sets and deletes several keys of this node, or none if one of them exceeds a limit.
+pub(super) fn update(
+    cx: &mut Context,
+    changes: BTreeMap<&str, Option<Value>>,
+) -> Result<(), Error> {
+    expire(cx);
+    let (map, limits) = (cx.members.own().map(), cx.config.limits);
+    let ((mut keys, mut bytes), mut writes) = (map.live_size(), Vec::new());
+    for (key, new) in changes {
+        let size = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
+        new.iter().try_for_each(|new| check_entry(&limits, key, new.as_bytes().len()))?;
+        let old = map.get(key).and_then(|entry| entry.readable(cx.now)).map(size);
+        keys = keys + usize::from(new.is_some()) - usize::from(old.is_some());
+        bytes = bytes + new.as_ref().map_or(0, size) - old.unwrap_or(0);
+        writes.push((new.as_ref().map(size) > old, key, new));
+    }
+    if keys > limits.keys || bytes > limits.map_bytes {
+        let (keys, bytes) = map.live_size();
+        return Err(Error::MapFull { keys, bytes });
+    }
+    // The entries that grow come last, so that no step exceeds a limit.
+    writes.sort_by_key(|(grows, ..)| *grows);
+    for (_, key, new) in writes {
+        match new {
+            Some(value) => _ = set(cx, key, value, None)?,
+            None => _ = delete(cx, key),
+        }
+    }
+    Ok(())
+}
+
 /// Deletes a key of this node, and returns the version of the deletion.
 pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
     expire(cx);
@@ -58,7 +95,7 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
-    cx.out.events.push(event_of(cx.me(), cx.generation(), change));
+    cx.out.events.push(event_of(cx.me(), cx.generation(), cx.now, change));
     cx.notify(Notice::MapChanged(cx.me(), from));
     true
 }
@@ -121,7 +158,7 @@ pub(super) fn change_copy(
 ) {
     cx.members.change(owner, |member| {
         let generation = member.generation();
-        let mut changed = |change| cx.out.events.push(event_of(owner, generation, change));
+        let mut changed = |change| cx.out.events.push(event_of(owner, generation, cx.now, change));
         member.change_copy(|copy| change(copy, &mut changed));
     });
 }
@@ -167,14 +204,15 @@ fn next_collection(cx: &Context) -> Option<Instant> {
 }
 
 /// The event that reports a change in the map of a member.
-pub(super) fn event_of(peer: Peer, generation: u64, change: Change) -> Event {
+pub(super) fn event_of(peer: Peer, generation: u64, now: Instant, change: Change) -> Event {
     match change {
         Change::Update { key, value, version, deadline } => {
-            Event::Update { peer, generation, key, value, version, deadline }
+            let ttl = deadline.map(|deadline| deadline - now);
+            Event::Update { peer, generation, key, value, version, ttl }
         }
         Change::Delete { key, version } => Event::Delete { peer, generation, key, version },
-        Change::Expire { key, value, version, deadline } => {
-            Event::Expire { peer, generation, key, value, version, deadline }
+        Change::Expire { key, value, version } => {
+            Event::Expire { peer, generation, key, value, version }
         }
     }
 }

@@ -25,4 +25,6 @@ mod transfer;
 mod core;
 
 pub use core::Core;
-pub use output::{LogLine, Output};
+#[cfg(feature = "sim")]
+pub use output::LogLine;
+pub use output::Output;

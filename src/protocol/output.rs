@@ -77,6 +77,7 @@ impl Output {
     ///
     /// # Errors
     /// Those of `fill`. The remaining datagrams then stay out of [`Output::datagrams`].
+    #[cfg_attr(not(feature = "encryption"), allow(dead_code))]
     pub fn seal<E>(
         &mut self,
         mut fill: impl FnMut(&mut [u8; 24]) -> Result<(), E>,

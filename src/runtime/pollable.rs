@@ -27,13 +27,13 @@ mod unix {
 
     use crate::sync::{AtomicBool, Ordering};
 
-    /// A [`Subscription`](crate::runtime::subscription::Subscription) or a [`Watch`](crate::node::watch::Watch)
-    /// with a file descriptor, for `poll`, `epoll`, `select` and the event loops that are built
-    /// on them.
+    /// A [`Subscription`](crate::runtime::subscription::Subscription) or a
+    /// [`Watch`](crate::node::watch::Watch) with a file descriptor, for `poll`, `epoll`, `select`
+    /// and the event loops that are built on them.
     ///
-    /// The descriptor is readable while something waits. Call `try_recv` until it returns `None`.
-    /// Do not read from the descriptor. After the node has stopped, it stays readable: call
-    /// [`Node::check`](crate::node::Node::check) in the loop.
+    /// The descriptor is readable while something waits. Call `try_recv` until it returns an error.
+    /// Do not read from the descriptor. After the node has stopped, it stays readable, and
+    /// `try_recv` returns `Disconnected`.
     ///
     /// ```
     /// use grapevine::Node;
@@ -43,7 +43,7 @@ mod unix {
     /// let events = node.subscribe().pollable()?;
     /// node.set("zone", "eu-1")?;
     /// poll(&mut [PollFd::new(&events, PollFlags::IN)], None)?;
-    /// while let Some(event) = events.try_recv() {
+    /// while let Ok(event) = events.try_recv() {
     ///     println!("{event:?}");
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())

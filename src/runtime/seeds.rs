@@ -97,7 +97,6 @@ impl Shared {
 
     /// Whether there are seeds other than this node. The first node of a cluster may have only
     /// itself.
-    #[cfg(feature = "http")]
     pub(crate) fn has_other_seeds(&self) -> bool {
         self.seeds.iter().any(|seed| !seed.is_own.load(Ordering::SeqCst))
     }

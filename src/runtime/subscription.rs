@@ -1,7 +1,11 @@
 //! Bounded queues of events. A slow subscriber loses events, but never delays gossip.
 
+use std::collections::VecDeque;
+use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 
 use crate::event::{Event, EventFilter};
 #[cfg(unix)]
@@ -9,7 +13,7 @@ use crate::runtime::pollable::Pollable;
 use crate::runtime::pollable::Readiness;
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 
-/// A type of event that a [`Subscription`] delivers.
+/// A type of event that a [`Subscription`] delivers: those of a node, or of a service.
 pub trait Published: Clone {
     /// Selects events for one subscription.
     type Filter: std::fmt::Debug;
@@ -97,6 +101,8 @@ impl<E: Published> Subscribers<E> {
             readiness,
             subscribers: Arc::downgrade(this),
             process: std::process::id(),
+            state: None,
+            virtual_time: None,
         }
     }
 
@@ -144,7 +150,6 @@ impl<E: Published> Subscribers<E> {
 ///
 /// Up to [`Limits::events`](crate::config::Limits::events) events wait in a queue. When the queue
 /// is full, the oldest events are lost, and [`Event::Missed`] reports their number.
-#[derive(Debug)]
 pub struct Subscription<E: Published = Event> {
     receiver: Receiver<E>,
     missed: Arc<AtomicU64>,
@@ -152,34 +157,84 @@ pub struct Subscription<E: Published = Event> {
     subscribers: Weak<Mutex<Subscribers<E>>>,
     /// The process that subscribed.
     process: u32,
+    pub(crate) state: Option<State<E>>,
+    pub(crate) virtual_time: Option<VirtualTime>,
 }
+
+/// Runs a simulation until a condition holds, for at most this time.
+pub(crate) type VirtualTime = Arc<dyn Fn(Duration, &mut dyn FnMut() -> bool) + Send + Sync>;
+
+/// The state as events, which come before those in the channel.
+pub(crate) struct State<E> {
+    pub(crate) events: Mutex<VecDeque<E>>,
+    pub(crate) read: ReadState<E>,
+}
+
+/// Returns the part of the state that has to follow an event.
+type ReadState<E> = Box<dyn Fn(&E) -> Vec<E> + Send + Sync>;
 
 impl<E: Published> Subscription<E> {
     /// Waits for the next event. Returns `None` after the last event.
     pub fn recv(&self) -> Option<E> {
-        self.take_missed().or_else(|| self.receiver.recv().ok())
+        self.recv_timeout(Duration::MAX).ok()
     }
 
-    /// Waits for the next event, for at most `timeout`. Returns `None` if there was none, or after
-    /// the last event.
-    pub fn recv_timeout(&self, timeout: Duration) -> Option<E> {
-        self.take_missed().or_else(|| self.receiver.recv_timeout(timeout).ok())
+    /// Waits for the next event, for at most `timeout`.
+    ///
+    /// # Errors
+    /// `Timeout`, or `Disconnected` after the last event.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<E, RecvTimeoutError> {
+        self.simulate(timeout, || self.try_recv())
+            .unwrap_or_else(|| self.next(|| self.receiver.recv_timeout(timeout)))
     }
 
     /// Returns the next event if one is waiting.
-    pub fn try_recv(&self) -> Option<E> {
-        let next = || self.take_missed().map_or_else(|| self.receiver.try_recv(), Ok);
-        let mut found = next();
-        if let (Err(error), Some(readiness)) = (&found, self.readiness.get())
-            && error.is_empty()
-        {
+    ///
+    /// # Errors
+    /// `Empty`, or `Disconnected` after the last event.
+    pub fn try_recv(&self) -> Result<E, TryRecvError> {
+        let mut found = self.next(|| self.receiver.try_recv());
+        if let (Err(TryRecvError::Empty), Some(readiness)) = (&found, self.readiness.get()) {
             readiness.clear();
-            found = next();
-            if !matches!(&found, Err(error) if error.is_empty()) {
+            found = self.next(|| self.receiver.try_recv());
+            if !matches!(found, Err(TryRecvError::Empty)) {
                 readiness.set();
             }
         }
-        found.ok()
+        found
+    }
+
+    fn next<Failed>(&self, receive: impl FnOnce() -> Result<E, Failed>) -> Result<E, Failed> {
+        if let Some(event) = self.state.as_ref().and_then(|state| state.events.lock().pop_front()) {
+            return Ok(event);
+        }
+        let event = match self.take_missed() {
+            0 => receive()?,
+            count if self.state.is_some() => E::missed(count + self.skip_waiting()),
+            count => E::missed(count),
+        };
+        if let Some(state) = &self.state {
+            let following = (state.read)(&event);
+            state.events.lock().extend(following);
+        }
+        Ok(event)
+    }
+
+    /// Waits on virtual time until `poll` has a result. `None` for a real node.
+    pub(crate) fn simulate<T>(
+        &self,
+        timeout: Duration,
+        mut poll: impl FnMut() -> Result<T, TryRecvError>,
+    ) -> Option<Result<T, RecvTimeoutError>> {
+        let mut found = Err(RecvTimeoutError::Timeout);
+        self.virtual_time.as_ref()?(timeout, &mut || match poll() {
+            Err(TryRecvError::Empty) => false,
+            polled => {
+                found = polled.map_err(|_| RecvTimeoutError::Disconnected);
+                true
+            }
+        });
+        Some(found)
     }
 
     /// Adds a file descriptor that is readable while events wait, and after the last event.
@@ -207,7 +262,11 @@ impl<E: Published> Subscription<E> {
         let older = std::iter::from_fn(|| {
             (self.receiver.len() > 1).then(|| self.receiver.try_recv().ok())?
         });
-        older.take(self.receiver.len()).count() as u64 + self.missed()
+        let skipped = older.take(self.receiver.len()).count() as u64;
+        if let Some(subscribers) = self.subscribers.upgrade() {
+            subscribers.lock().missed += skipped;
+        }
+        skipped + self.take_missed()
     }
 
     /// Waits for each event in turn. The iterator ends after the last event.
@@ -217,14 +276,15 @@ impl<E: Published> Subscription<E> {
 
     /// The channel behind the subscription, for `crossbeam_channel::select!`.
     ///
-    /// The channel does not deliver [`Event::Missed`]; call [`Subscription::missed`] instead.
+    /// The channel does not deliver [`Event::Missed`]; call [`Subscription::take_missed`] instead.
+    /// It does not deliver the state either.
     pub fn receiver(&self) -> &Receiver<E> {
         &self.receiver
     }
 
     /// Returns the number of events that were lost since the last call or the last
     /// [`Event::Missed`].
-    pub fn missed(&self) -> u64 {
+    pub fn take_missed(&self) -> u64 {
         self.missed.swap(0, Ordering::Relaxed)
     }
 
@@ -234,12 +294,13 @@ impl<E: Published> Subscription<E> {
             subscribers.lock().list.retain(|other| !Arc::ptr_eq(&other.missed, &self.missed));
         }
     }
+}
 
-    fn take_missed(&self) -> Option<E> {
-        match self.missed() {
-            0 => None,
-            count => Some(E::missed(count)),
-        }
+impl<E: Published> fmt::Debug for Subscription<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Subscription")
+            .field("waiting", &self.receiver.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -279,7 +340,7 @@ mod tests {
         let filter = EventFilter::all().kinds([EventKind::PeerLeft]);
         let subscription = Subscribers::subscribe(&subscribers, filter, 3);
         subscribers.lock().publish(&event(1));
-        assert_eq!(subscription.try_recv(), None);
+        assert_eq!(subscription.try_recv().ok(), None);
         drop(subscription);
         assert!(subscribers.lock().list.is_empty());
     }
@@ -298,25 +359,25 @@ mod tests {
                 == 1
         };
         assert!(is_readable(), "an event was waiting before");
-        assert_eq!((events.try_recv(), events.try_recv()), (Some(event(1)), None));
+        assert_eq!((events.try_recv().ok(), events.try_recv().ok()), (Some(event(1)), None));
         assert!(!is_readable());
         for generation in 2..=4 {
             subscribers.lock().publish(&event(generation));
         }
         assert!(is_readable());
-        assert_eq!(events.try_recv(), Some(Event::Missed { count: 1 }));
+        assert_eq!(events.try_recv().ok(), Some(Event::Missed { count: 1 }));
         assert!(is_readable(), "two are left");
         assert_eq!(
-            (events.try_recv(), events.try_recv(), events.try_recv()),
+            (events.try_recv().ok(), events.try_recv().ok(), events.try_recv().ok()),
             (Some(event(3)), Some(event(4)), None)
         );
         assert!(!is_readable());
         subscribers.lock().publish(&event(5));
         assert!(is_readable());
-        assert_eq!((events.try_recv(), events.try_recv()), (Some(event(5)), None));
+        assert_eq!((events.try_recv().ok(), events.try_recv().ok()), (Some(event(5)), None));
         subscribers.lock().close();
         assert!(is_readable());
-        assert_eq!(events.try_recv(), None);
+        assert_eq!(events.try_recv().ok(), None);
         assert!(is_readable(), "an event loop must notice the end");
     }
 

@@ -3,6 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use crate::config::resolve;
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::builder::Builder;
@@ -19,7 +20,7 @@ use crate::service::pattern::{IntoPattern, Pattern};
 ///
 /// let service = Service::builder()
 ///     .listen("10.0.0.7:4444") // gossip uses port 4445
-///     .seed("10.0.0.8:4445")
+///     .gossip(grapevine::Node::builder().seed("10.0.0.8:4445"))
 ///     .pin("role:api")
 ///     .start()?;
 /// # Ok::<(), grapevine::Error>(())
@@ -29,9 +30,6 @@ pub struct ServiceBuilder {
     config: ServiceConfig,
     node: Option<Node>,
     gossip: Option<Builder>,
-    seeds: Vec<String>,
-    interval: Option<Duration>,
-    cluster: Option<String>,
     wrong: Option<Error>,
 }
 
@@ -49,8 +47,8 @@ impl From<ServiceConfig> for ServiceBuilder {
 }
 
 impl ServiceBuilder {
-    /// Uses a node that is already running. [`ServiceBuilder::start`] then fails if `gossip`,
-    /// `seed`, `interval` or `cluster` is set as well.
+    /// Uses a node that is already running. [`ServiceBuilder::start`] then fails if `gossip`
+    /// is set as well.
     ///
     /// Two services on the same node do not find each other's actions. To use the actions of the
     /// first one, clone its [`Service`](crate::service::Service) instead of starting a second one.
@@ -62,40 +60,12 @@ impl ServiceBuilder {
 
     /// Sets the settings of the node.
     ///
-    /// By default, the node gossips on the port above that of the service. If the service does not
-    /// listen, the node uses a free port of 127.0.0.1, which only this host can reach. To join
-    /// members on other hosts, set [`Builder::bind`] here.
+    /// Without [`Builder::bind`], the node gossips on the port above that of the service. If the
+    /// service does not listen, the node uses a free port of 127.0.0.1, which only this host can
+    /// reach. To join members on other hosts, set [`Builder::bind`] here.
     #[must_use]
     pub fn gossip(mut self, settings: Builder) -> Self {
         self.gossip = Some(settings);
-        self
-    }
-
-    /// Adds a seed of the node, `HOST:PORT`.
-    #[must_use]
-    pub fn seed(mut self, seed: impl Into<String>) -> Self {
-        self.seeds.push(seed.into());
-        self
-    }
-
-    /// Adds several seeds of the node.
-    #[must_use]
-    pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
-        self.seeds.extend(seeds.into_iter().map(Into::into));
-        self
-    }
-
-    /// Sets the time between two heartbeats of the node.
-    #[must_use]
-    pub fn interval(mut self, interval: Duration) -> Self {
-        self.interval = Some(interval);
-        self
-    }
-
-    /// Sets the name of the cluster.
-    #[must_use]
-    pub fn cluster(mut self, name: impl Into<String>) -> Self {
-        self.cluster = Some(name.into());
         self
     }
 
@@ -116,14 +86,14 @@ impl ServiceBuilder {
     /// Sets the address at which other nodes call this service: [`ServiceConfig::advertise`].
     #[must_use]
     pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
-        self.config.advertise = self.one_addr("advertise", addr).or(self.config.advertise);
+        self.config.advertise = self.one_addr("advertise_service", addr).or(self.config.advertise);
         self
     }
 
     /// Adds a pattern that other nodes may call: [`ServiceConfig::pins`].
     #[must_use]
     pub fn pin(mut self, pin: impl IntoPattern) -> Self {
-        if let Some(pin) = self.pattern("pins", pin) {
+        if let Some(pin) = self.pattern("pin", pin) {
             self.config.pins.push(pin);
         }
         self
@@ -132,7 +102,7 @@ impl ServiceBuilder {
     /// Adds a service outside of the cluster, `HOST:PORT`: [`ServiceConfig::clients`].
     #[must_use]
     pub fn client(mut self, addr: impl Into<String>, pin: impl IntoPattern) -> Self {
-        if let Some(pin) = self.pattern("clients", pin) {
+        if let Some(pin) = self.pattern("client", pin) {
             self.config.clients.push((addr.into(), pin));
         }
         self
@@ -211,30 +181,17 @@ impl ServiceBuilder {
         if let Some(error) = self.wrong {
             return Err(error);
         }
-        let for_node = self.gossip.is_some()
-            || !self.seeds.is_empty()
-            || self.interval.is_some()
-            || self.cluster.is_some();
         if let Some(node) = &self.node {
-            if for_node {
-                let problem = "the node is already running; remove `gossip`, `seed`, `interval` \
-                               and `cluster`, or set them on the node";
+            if self.gossip.is_some() {
+                let problem = "the node is already running; remove `gossip`";
                 return Err(config("node", problem.to_owned()));
             }
             return Service::start(self.config, node);
         }
         self.config.validate()?;
-        let mut gossip = match (self.gossip, self.config.listen) {
-            (Some(gossip), _) => gossip,
-            (None, None) => Node::builder(),
-            (None, Some(listen)) => Node::builder().bind(port_above(listen)?),
-        };
-        gossip = gossip.seeds(self.seeds);
-        if let Some(interval) = self.interval {
-            gossip = gossip.interval(interval);
-        }
-        if let Some(cluster) = self.cluster {
-            gossip = gossip.cluster(cluster);
+        let mut gossip = self.gossip.unwrap_or_default();
+        if let Some(listen) = self.config.listen.filter(|_| !gossip.has_bind) {
+            gossip = gossip.bind(port_above(listen)?);
         }
         // Bind first. If that fails, no peer should have seen the node.
         let bound = Service::bind(&self.config)?;
@@ -253,24 +210,18 @@ impl ServiceBuilder {
     }
 
     fn one_addr(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
-        let problem = match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
-            Ok(Some(addr)) => return Some(addr),
-            Ok(None) => "the host name does not resolve to an address".to_owned(),
-            Err(error) => format!("expected ADDRESS:PORT, like 127.0.0.1:4444 ({error})"),
-        };
-        self.wrong.get_or_insert(config(setting, problem));
-        None
+        resolve(addr).map_err(|problem| _ = self.wrong.get_or_insert(config(setting, problem))).ok()
     }
 }
 
 /// Returns the gossip port of a service: the next one, as in seneca-gossip.
-fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
+pub(crate) fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
     if listen.port() == 0 {
         return Ok(listen);
     }
     let Some(port) = listen.port().checked_add(1) else {
         let problem = "gossip needs the next port, but there is none above 65535; use a lower \
-                       port, or set `gossip`";
+                       port, or set `bind`";
         return Err(config("listen", problem.to_owned()));
     };
     listen.set_port(port);

@@ -79,7 +79,7 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
             recv(events.receiver()) -> event => event,
             recv(shared.ended) -> _ => return,
         };
-        if events.missed() > 0 {
+        if events.take_missed() > 0 {
             events.skip_waiting();
             shared.directory.refresh_all(node);
         }

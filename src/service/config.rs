@@ -13,7 +13,7 @@ pub(super) const LONGEST: Duration = Duration::from_secs(86_400);
 
 /// The settings of a [`Service`](crate::service::Service).
 /// [`Service::builder`](crate::service::Service::builder) sets them one by one.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ServiceConfig {
     /// The TCP address at which this service accepts calls. Default: none, and the service only
@@ -111,29 +111,29 @@ impl ServiceConfig {
         within("connections", self.connections, 1..=65_536)?;
         within("connections_per_provider", self.connections_per_provider, 1..=64)?;
         within("connect_timeout", self.connect_timeout, milliseconds(1)..=Duration::from_secs(60))?;
-        within("events", self.events, 1..=1 << 20)?;
+        within("service_events", self.events, 1..=1 << 20)?;
         if self.listen.is_none() && self.advertise.is_some() {
             return Err(config(
-                "advertise",
+                "advertise_service",
                 "there is no address to accept calls; set `listen` as well".to_owned(),
             ));
         }
         if self.listen.is_none() && self.listen_plain.is_none() && !self.pins.is_empty() {
             return Err(config(
-                "pins",
+                "pin",
                 "pins apply to calls from other nodes; set `listen` as well".to_owned(),
             ));
         }
         if let Some(advertise) = self.advertise.filter(|addr| addr.ip().is_unspecified()) {
             let problem =
                 format!("{advertise} is not reachable; use an address that other nodes can reach");
-            return Err(config("advertise", problem));
+            return Err(config("advertise_service", problem));
         }
         for (addr, _) in &self.clients {
             let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) {
                 let problem = format!("{addr:?} is not HOST:PORT; write it like 10.0.0.7:10201");
-                return Err(config("clients", problem));
+                return Err(config("client", problem));
             }
         }
         Ok(())

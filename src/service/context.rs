@@ -1,7 +1,7 @@
 //! The context of a call: it travels with the call, and with the calls that its handler makes.
 
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -9,7 +9,10 @@ use serde_json::Value;
 use crate::service::message::Message;
 use crate::service::pattern::Pattern;
 use crate::service::server::pool::Pool;
-use crate::sync;
+use crate::sync::{self, AtomicU64, Ordering};
+
+/// Starts at a random number, so that no other process has a call with the same one.
+static LAST_ID: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(sync::unpredictable() >> 12));
 
 thread_local! {
     /// The context of the handler that runs on this thread.
@@ -66,6 +69,9 @@ struct Inner {
     /// The pattern of the action that answers.
     own: Pattern,
     pool: Arc<Pool>,
+    id: u64,
+    /// The number of calls that the handler waits for.
+    waits: AtomicU64,
 }
 
 impl Context {
@@ -96,7 +102,10 @@ impl Context {
         own: Pattern,
         pool: &Arc<Pool>,
     ) -> Context {
-        Context { inner: Arc::new(Inner { metadata, deadline, own, pool: pool.clone() }) }
+        let (id, waits) = (LAST_ID.fetch_add(1, Ordering::Relaxed), AtomicU64::new(0));
+        Context {
+            inner: Arc::new(Inner { metadata, deadline, own, pool: pool.clone(), id, waits }),
+        }
     }
 
     /// Runs a handler with this context.
@@ -117,14 +126,27 @@ impl Context {
         self.inner.metadata.clone()
     }
 
-    /// The pattern of the action that answers.
-    pub(super) fn own(&self) -> &Pattern {
+    /// Returns a number that identifies the call in this process. JavaScript can represent it.
+    pub fn id(&self) -> u64 {
+        self.inner.id
+    }
+
+    /// Returns the pattern of the action that answers.
+    pub fn pattern(&self) -> &Pattern {
         &self.inner.own
     }
 
     /// Waits for the result of a call that the handler made.
     pub(super) fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
-        self.inner.pool.wait(wait)
+        self.inner.waits.fetch_add(1, Ordering::SeqCst);
+        let result = self.inner.pool.wait(wait);
+        self.inner.waits.fetch_sub(1, Ordering::SeqCst);
+        result
+    }
+
+    /// Whether the handler waits for a call that it has made.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.inner.waits.load(Ordering::SeqCst) > 0
     }
 }
 

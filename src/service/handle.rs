@@ -1,7 +1,7 @@
 //! The handle of a running service.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -16,7 +16,7 @@ use crate::service::cluster;
 use crate::service::config::{LONGEST, ServiceConfig, config};
 use crate::service::error::{ActError, Failure};
 use crate::service::message::IntoMessage;
-use crate::service::pattern::IntoPattern;
+use crate::service::pattern::{IntoPattern, Pattern};
 use crate::service::server::actions::Action;
 use crate::service::server::{Connections, Server};
 use crate::service::shared::Shared;
@@ -27,6 +27,8 @@ use crate::sync;
 /// A draining service closes after this time without a call. Nodes that have not learned of it by
 /// then cannot connect, and call another provider.
 const QUIET_TIME: Duration = Duration::from_millis(500);
+/// The longest wait for the handlers of inboxes to send their refusals.
+const REFUSING_TIME: Duration = Duration::from_millis(200);
 /// The time between two checks of a draining service.
 const DRAIN_PERIOD: Duration = Duration::from_millis(10);
 
@@ -168,14 +170,30 @@ impl Service {
         R: Serialize,
         F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
     {
-        let shared = &self.inner.shared;
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        self.add_action(pattern, Action::new(handler), true)
+    }
+
+    pub(super) fn shared(&self) -> &Shared {
+        &self.inner.shared
+    }
+
+    pub(super) fn add_action(
+        &self,
+        pattern: Pattern,
+        action: Arc<Action>,
+        may_replace: bool,
+    ) -> Result<(), Error> {
+        let shared = &self.inner.shared;
         let publishing = shared.publishing.lock();
         if shared.is_closed() {
             return Err(Error::Stopped);
         }
-        let replaced = shared.actions.add(pattern.clone(), Action::new(handler));
+        if !may_replace && shared.actions.patterns().contains(&pattern) {
+            return Err(Error::AlreadyServed(pattern.to_string()));
+        }
+        let replaced = shared.actions.add(pattern.clone(), action);
         let published = match shared.actions.len() {
             ..=PATTERNS => cluster::publish(shared),
             _ => Err(config("pattern", format!("a service can have at most {PATTERNS} actions"))),
@@ -232,19 +250,6 @@ impl Service {
         self.call(message).send()
     }
 
-    /// Calls an action like [`Service::act`]. Calls with the same key go to the same node; see
-    /// [`Call::shard`].
-    ///
-    /// # Errors
-    /// Every [`ActError`].
-    pub fn act_sharded<R: DeserializeOwned>(
-        &self,
-        key: impl AsRef<[u8]>,
-        message: impl IntoMessage,
-    ) -> Result<R, ActError> {
-        self.call(message).shard(key).send()
-    }
-
     /// Prepares a call with its own settings. [`Call::send`] makes it.
     pub fn call(&self, message: impl IntoMessage) -> Call<'_> {
         Call::new(&self.inner.shared, message.into_message())
@@ -269,16 +274,24 @@ impl Service {
         }
     }
 
-    /// Waits until an action for this message is available, for at most `timeout`. Returns whether
-    /// it is.
-    pub fn wait_for(&self, pattern: impl IntoMessage, timeout: Duration) -> bool {
-        let Ok(message) = pattern.into_message() else { return false };
-        let now = sync::now();
+    /// Waits until an action for this message is available, for at most `timeout`.
+    ///
+    /// # Errors
+    /// [`ActError::NotFound`] if there is none in time, and [`ActError::InvalidMessage`].
+    pub fn wait_for(&self, message: impl IntoMessage, timeout: Duration) -> Result<(), ActError> {
+        let (message, now) = (message.into_message()?, sync::now());
         let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
         let shared = &self.inner.shared;
-        shared
-            .directory
-            .wait_for(&message, deadline, || shared.actions.find(&message, &[]).is_some())
+        let is_here = || shared.actions.find(&message, &[]).is_some();
+        if shared.directory.wait_for(&message, deadline, is_here) {
+            return Ok(());
+        }
+        Err(ActError::NotFound { message: serde_json::Value::Object(message).to_string() })
+    }
+
+    /// Returns the patterns of this service's own actions.
+    pub fn patterns(&self) -> Vec<Pattern> {
+        self.inner.shared.actions.patterns()
     }
 
     /// Returns the nodes with their patterns, this one included, in the order of their addresses.
@@ -309,7 +322,7 @@ impl Service {
         ServiceStats {
             calls: read(&counters.calls),
             call_errors: read(&counters.call_errors),
-            calls_moved: read(&counters.calls_moved),
+            failovers: read(&counters.failovers),
             call_time: counters.call_time.latency(),
             requests: read(&counters.requests),
             request_errors: read(&counters.request_errors),
@@ -403,7 +416,7 @@ impl Inner {
 }
 
 fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
-    if shared.node.shared().is_forked() {
+    if shared.node.threads().is_some_and(|threads| threads.is_forked()) {
         // The sockets are shared with the process in which the service runs.
         return;
     }
@@ -419,6 +432,13 @@ fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
     // Refuse the waiting calls while the connections are open, so that they move to other
     // providers.
     shared.pool.close();
+    let inboxes: Vec<_> = shared.inboxes.lock().iter().filter_map(Weak::upgrade).collect();
+    if inboxes.iter().filter(|inbox| inbox.close()).count() > 0 {
+        let deadline = sync::now() + REFUSING_TIME;
+        while shared.has_pending() && sync::now() < deadline {
+            sync::thread::sleep(DRAIN_PERIOD);
+        }
+    }
     servers.iter().for_each(Server::stop_listening);
     connections.close(shared);
     shared.directory.close();

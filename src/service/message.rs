@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::json;
 use crate::service::error::ActError;
 use crate::service::pattern::Pattern;
 use crate::service::pattern::text;
@@ -93,6 +94,27 @@ impl<T: Serialize> IntoMessage for (&str, T) {
         message.extend(text.into_message()?);
         Ok(message)
     }
+}
+
+/// Makes a message of two texts from outside: a pattern, and data as a JSON object. If both have a
+/// key, that of the pattern is used, so data cannot choose the action.
+///
+/// ```
+/// let message = grapevine::service::message("cmd:read", Some(r#"{"cmd": "erase", "id": 7}"#))?;
+/// assert_eq!((&message["cmd"], &message["id"]), (&"read".into(), &7.into()));
+/// # Ok::<(), grapevine::service::ActError>(())
+/// ```
+///
+/// # Errors
+/// [`ActError::InvalidMessage`] if one of them is invalid.
+pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+    let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
+    let mut message = json::parse(data.unwrap_or("{}")).map_err(invalid)?.into_message()?;
+    message.extend(match json::parse(pattern) {
+        Ok(json) => json.into_message()?,
+        Err(_) => pattern.into_message()?,
+    });
+    Ok(message)
 }
 
 pub(super) fn kind_of(value: &Value) -> &'static str {

@@ -19,16 +19,15 @@
 //!     result: i64,
 //! }
 //!
-//! let interval = Duration::from_millis(50);
-//! let server = Service::builder().listen("127.0.0.1:0").interval(interval).start()?;
+//! let server = Service::builder().listen("127.0.0.1:0").start()?;
 //! server.add("role:api,cmd:add", |numbers: Numbers| {
 //!     let result = numbers.left.checked_add(numbers.right);
 //!     Ok(Sum { result: result.ok_or(Failure::new("overflow", "too large"))? })
 //! })?;
 //!
-//! let seed = server.node().peer().to_string();
-//! let client = Service::builder().seed(seed).interval(interval).start()?;
-//! assert!(client.wait_for("role:api,cmd:add", Duration::from_secs(10)));
+//! let gossip = grapevine::Node::builder().seed(server.node().peer());
+//! let client = Service::builder().gossip(gossip).start()?;
+//! client.wait_for("role:api,cmd:add", Duration::from_secs(10))?;
 //! let sum: Sum = client.act(("role:api,cmd:add", Numbers { left: 2, right: 3 }))?;
 //! assert_eq!(sum.result, 5);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -42,26 +41,29 @@ mod lock;
 mod message;
 mod shared;
 mod stats;
-pub(crate) mod threads;
+mod threads;
 // The parts.
 mod pattern;
 mod seneca;
-pub(crate) mod net;
+mod net;
 mod client;
 mod server;
 // The whole.
 mod cluster;
 mod handle;
-mod builder;
+pub(crate) mod builder;
+mod inbox;
+mod metrics;
 
 pub use builder::ServiceBuilder;
-pub use client::call::Call;
+pub use client::call::{Call, CallOptions};
 pub use client::directory::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;
 pub use context::Context;
 pub use error::{ActError, Failure};
 pub use handle::Service;
-pub use message::{IntoMessage, Message};
+pub use inbox::Inbox;
+pub use message::{IntoMessage, Message, message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
-pub use seneca::json::replace_lone_surrogates;
+pub use server::queue::IncomingCall;
 pub use stats::{Latency, ProviderStats, ServiceStats};

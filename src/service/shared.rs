@@ -1,7 +1,7 @@
 //! The state that all parts of a running service share.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use crate::node::Node;
@@ -17,6 +17,7 @@ use crate::service::seneca;
 use crate::service::server::actions::Actions;
 use crate::service::server::answers::Answers;
 use crate::service::server::pool::Pool;
+use crate::service::server::queue::Queue;
 use crate::service::stats::Counters;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
 
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     /// version.
     pub(super) instance: String,
     pub(super) actions: Actions,
+    pub(super) inboxes: Mutex<Vec<Weak<Queue>>>,
     pub(super) pool: Arc<Pool>,
     pub(super) answers: Answers,
     /// The memory budget for received messages.
@@ -82,6 +84,7 @@ impl Shared {
             addr,
             instance: format!("{name}/{}/{process}/grapevine-{version}/-", began.1),
             actions: Actions::default(),
+            inboxes: Mutex::default(),
             pool: Pool::new(config.workers, config.queue),
             answers: Answers::new(),
             budget: MemoryBudget::new(config.buffered_bytes),

@@ -5,7 +5,6 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use serde::{Serialize, Serializer};
 
 use crate::member::milliseconds;
@@ -14,8 +13,6 @@ use crate::sync::{AtomicU64, Ordering};
 
 /// For each reason, the log has at most one line in this time.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
-/// Longer durations are recorded as this one.
-const LONGEST: Duration = Duration::from_secs(86_400);
 
 /// The counters of a [`Service`](crate::service::Service) since its start, and some current values.
 ///
@@ -29,8 +26,8 @@ pub struct ServiceStats {
     pub calls: u64,
     /// The number of these calls that ended with an error.
     pub call_errors: u64,
-    /// The number of times that a call moved to another provider.
-    pub calls_moved: u64,
+    /// The number of times that a call failed over to another provider.
+    pub failovers: u64,
     /// The duration of these calls.
     #[serde(rename = "call_us")]
     pub call_time: Latency,
@@ -72,7 +69,8 @@ pub struct ProviderStats {
     pub back_off: Duration,
 }
 
-/// The distribution of durations, with a precision of 1 %.
+/// The distribution of durations. Percentiles are interpolated within the buckets of `counts`, as
+/// Prometheus does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 #[allow(missing_docs)]
@@ -131,7 +129,7 @@ impl fmt::Display for Latency {
 pub(super) struct Counters {
     pub(super) calls: AtomicU64,
     pub(super) call_errors: AtomicU64,
-    pub(super) calls_moved: AtomicU64,
+    pub(super) failovers: AtomicU64,
     pub(super) call_time: Times,
     pub(super) requests: AtomicU64,
     pub(super) request_errors: AtomicU64,
@@ -182,30 +180,49 @@ pub(super) fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// A histogram of durations, in microseconds.
+/// A histogram of durations.
 #[derive(Default)]
-pub(super) struct Times(Mutex<Option<Histogram<u64>>>);
+pub(super) struct Times(Mutex<Latency>);
 
 impl Times {
     pub(super) fn add(&self, time: Duration) {
-        let micros = u64::try_from(time.min(LONGEST).as_micros()).unwrap_or(u64::MAX).max(1);
-        let mut times = self.0.lock();
-        if times.is_none() {
-            *times = Histogram::new_with_max(LONGEST.as_micros() as u64, 2).ok();
-        }
-        if let Some(times) = times.as_mut() {
-            times.saturating_record(micros);
-        }
+        let all = &mut *self.0.lock();
+        (all.count, all.sum, all.max) =
+            (all.count + 1, all.sum.saturating_add(time), all.max.max(time));
+        let first = Latency::BOUNDS.partition_point(|bound| *bound < time);
+        all.counts[first..].iter_mut().for_each(|count| *count += 1);
     }
 
     pub(super) fn latency(&self) -> Latency {
-        let times = self.0.lock();
-        let Some(times) = times.as_ref() else { return Latency::default() };
-        let at = |percentile| Duration::from_micros(times.value_at_percentile(percentile));
-        let (count, max) = (times.len(), Duration::from_micros(times.max()));
-        let up_to = |bound: Duration| times.count_between(0, bound.as_micros() as u64);
-        let sum = Duration::from_micros((times.mean() * count as f64) as u64);
-        let (p50, p90, p99) = (at(50.0), at(90.0), at(99.0));
-        Latency { p50, p90, p99, max, count, sum, counts: Latency::BOUNDS.map(up_to) }
+        let all = *self.0.lock();
+        let [p50, p90, p99] = [0.5, 0.9, 0.99].map(|share| {
+            let (rank, mut below) = (share * all.count as f64, (Duration::ZERO, 0));
+            let buckets = Latency::BOUNDS.into_iter().zip(all.counts).chain([(all.max, all.count)]);
+            for (bound, count) in buckets {
+                if count as f64 >= rank && count > below.1 {
+                    let within = (rank - below.1 as f64) / (count - below.1) as f64;
+                    return below.0 + (bound.min(all.max) - below.0).mul_f64(within);
+                }
+                below = (bound, count);
+            }
+            Duration::ZERO
+        });
+        Latency { p50, p90, p99, ..all }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentiles_of_even_durations_are_exact() {
+        let times = Times::default();
+        assert_eq!(times.latency(), Latency::default());
+        (1..=1_000).for_each(|millis| times.add(Duration::from_millis(millis)));
+        let Latency { p50, p90, p99, max, count, sum, counts } = times.latency();
+        let millis = [p50, p90, p99, max, sum].map(|time| (time.as_secs_f64() * 1e3).round());
+        assert_eq!(millis, [500.0, 900.0, 990.0, 1_000.0, 500_500.0]);
+        assert_eq!((count, counts[3], counts[9], counts[12]), (1_000, 1, 100, 1_000));
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::member::{Peer, PeerState};
 use crate::protocol::Core;
 use crate::protocol::state::Entry;
-use crate::sim::Sim;
+use crate::sim::Engine;
 use crate::sim::host::Host;
 use crate::value::{Key, Value};
 
-impl Sim {
+impl Engine {
     /// Returns the first disagreement between nodes, if any.
     ///
     /// Each node that runs and has not left must list exactly the others as alive. Its copies must

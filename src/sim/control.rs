@@ -10,20 +10,20 @@ use crate::sim::clock::EXACT;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
 use crate::sim::network::{Faults, Scope};
-use crate::sim::{Cause, Rule, Sim, Violation};
+use crate::sim::{Cause, Engine, Rule, Violation};
 
 /// The port of nodes whose address the simulator chooses.
 const PORT: u16 = 9_000;
-/// The time between two checks of [`Sim::settle`]. Each takes N² comparisons of maps.
+/// The time between two checks of [`Engine::settle`]. Each takes N² comparisons of maps.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Sim {
+impl Engine {
     // Starting and stopping.
 
     /// Starts `n` nodes. The first one is the seed of the others.
     ///
     /// # Errors
-    /// Those of [`Sim::start`].
+    /// Those of [`Engine::start`].
     pub fn cluster(&mut self, n: usize, config: Config) -> Result<Vec<Peer>, Error> {
         let mut nodes = Vec::with_capacity(n);
         for _ in 0..n {
@@ -36,7 +36,7 @@ impl Sim {
     /// Starts a node with additional seeds.
     ///
     /// # Errors
-    /// Those of [`Sim::start`].
+    /// Those of [`Engine::start`].
     pub fn join(&mut self, mut config: Config, seeds: &[Peer]) -> Result<Peer, Error> {
         config.seeds.extend(seeds.iter().map(Peer::to_string));
         self.start(config)
@@ -61,7 +61,7 @@ impl Sim {
     /// Starts a node at this address. Its wall clock is off by `wall_ms` milliseconds.
     ///
     /// # Errors
-    /// Those of [`Sim::start`].
+    /// Those of [`Engine::start`].
     pub fn start_at(
         &mut self,
         addr: SocketAddr,
@@ -84,7 +84,7 @@ impl Sim {
             return;
         };
         host.crash();
-        self.happened.crashes += 1;
+        self.statistics.crashes += 1;
         self.trace.line(self.now, peer, "crash");
         self.schedule(peer);
     }
@@ -92,22 +92,22 @@ impl Sim {
     /// Starts a node again at the same address, with an empty map.
     ///
     /// # Errors
-    /// Those of [`Sim::start`]. [`Error::UnknownPeer`] if there was no node at this address.
+    /// Those of [`Engine::start`]. [`Error::UnknownPeer`] if there was no node at this address.
     pub fn restart(&mut self, peer: Peer) -> Result<(), Error> {
         let end = self.now + Duration::from_millis(1);
         // Finish the steps that are due. If one breaks an invariant, the next step reports it.
         while self.step(end).unwrap_or(false) {}
-        self.happened.restarts += 1;
+        self.statistics.restarts += 1;
         self.boot(peer)
     }
 
     /// Restarts a node with a wall clock that is off by `wall_ms` milliseconds.
     ///
     /// # Errors
-    /// Those of [`Sim::restart`].
+    /// Those of [`Engine::restart`].
     pub fn restart_with_clock(&mut self, peer: Peer, wall_ms: i64) -> Result<(), Error> {
         if let Some(host) = self.hosts.get_mut(&peer) {
-            self.happened.clocks_set_back += u64::from(wall_ms < host.wall_ms);
+            self.statistics.clocks_set_back += u64::from(wall_ms < host.wall_ms);
             host.wall_ms = wall_ms;
         }
         self.restart(peer)
@@ -116,16 +116,17 @@ impl Sim {
     /// Starts another program at the address of a node, with other settings.
     ///
     /// # Errors
-    /// Those of [`Sim::restart`].
+    /// Those of [`Engine::restart`].
     pub fn replace(&mut self, peer: Peer, config: Config) -> Result<(), Error> {
         if let Some(host) = self.hosts.get_mut(&peer) {
             host.config = config;
-            self.happened.replacements += 1;
+            self.statistics.replacements += 1;
         }
         self.restart(peer)
     }
 
     /// Changes the settings for the next start of a node.
+    #[cfg(any(feature = "lab", test))]
     pub(crate) fn configure(&mut self, peer: Peer, config: Config) {
         if let Some(host) = self.hosts.get_mut(&peer) {
             host.config = config;
@@ -157,7 +158,7 @@ impl Sim {
     }
 
     /// Suspends the machine of a node, together with its clock, as on macOS. On Linux the clock of
-    /// a node goes on: use [`Sim::pause`]. Datagrams wait in its socket.
+    /// a node goes on: use [`Engine::pause`]. Datagrams wait in its socket.
     pub fn sleep(&mut self, peer: Peer) {
         self.stop(peer, true);
     }
@@ -167,7 +168,8 @@ impl Sim {
             return;
         };
         if host.paused.is_none() {
-            let count = if asleep { &mut self.happened.sleeps } else { &mut self.happened.pauses };
+            let count =
+                if asleep { &mut self.statistics.sleeps } else { &mut self.statistics.pauses };
             *count += 1;
             self.trace.line(self.now, peer, if asleep { "sleep" } else { "pause" });
         }
@@ -192,7 +194,7 @@ impl Sim {
     pub fn drift(&mut self, peer: Peer, ppm: i32) {
         let ppm = ppm.clamp(-500_000, 500_000);
         let Some(host) = self.hosts.get_mut(&peer) else { return };
-        self.happened.drifts += u64::from(ppm != 0);
+        self.statistics.drifts += u64::from(ppm != 0);
         host.rate = EXACT + ppm;
         if !host.asleep {
             host.clock.set_rate(self.now, host.rate);
@@ -279,11 +281,11 @@ impl Sim {
         }
     }
 
-    /// [Ends all faults](Sim::calm) and runs until all nodes agree on the live members and their
+    /// [Ends all faults](Engine::calm) and runs until all nodes agree on the live members and their
     /// maps. Returns the time that this took.
     ///
     /// # Errors
-    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Sim::run_for`].
+    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Engine::run_for`].
     pub fn settle(&mut self, within: Duration) -> Result<Duration, Violation> {
         self.calm();
         let start = self.now;
@@ -305,7 +307,7 @@ impl Sim {
         }
     }
 
-    /// Starts to record all datagrams, for [`Sim::tapped`].
+    /// Starts to record all datagrams, for [`Engine::tapped`].
     pub fn tap(&mut self) {
         self.tap = Some(Vec::new());
     }

@@ -20,10 +20,14 @@ pub(super) enum Purpose {
     Corruption,
     Truncation,
     Replay,
+    #[cfg(any(feature = "lab", test))]
     Plan,
+    #[cfg(any(feature = "lab", test))]
     Program,
+    #[cfg(any(feature = "lab", test))]
     Lie,
-    Nonce,
+    Nonce = 11,
+    #[cfg(any(feature = "lab", test))]
     Recording,
 }
 

@@ -12,16 +12,12 @@ use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::Core;
 use crate::runtime::subscription::Subscribers;
-use crate::sim::At;
 use crate::sim::clock::{Clock, EXACT, START_MS};
 use crate::sim::network::Datagram;
 use crate::sync::Mutex;
 
 /// The size of a receive buffer in datagrams, as real nodes request it. Further ones are lost.
 const SOCKET_DATAGRAMS: usize = 1_000;
-
-/// The program that runs with a node; see [`Sim::program`](crate::sim::Sim::program).
-pub(super) type Program = Box<dyn FnMut(&mut At<'_>, &Event)>;
 
 pub(super) struct Host {
     /// Counts machines from 0. Random draws depend on it.
@@ -46,9 +42,6 @@ pub(super) struct Host {
     pub(super) sent: u64,
     pub(super) events: Vec<(Instant, Event)>,
     pub(super) subscribers: Arc<Mutex<Subscribers>>,
-    pub(super) program: Option<Program>,
-    /// Events that the program has not seen yet. `None` without a program.
-    pub(super) unseen: Option<VecDeque<Event>>,
 }
 
 impl Host {
@@ -69,12 +62,10 @@ impl Host {
             sent: 0,
             events: Vec::new(),
             subscribers: Arc::default(),
-            program: None,
-            unseen: None,
         }
     }
 
-    /// Starts a new process. The simulated program and its events stay.
+    /// Starts a new process. The events of earlier ones stay.
     pub(super) fn boot(&mut self, now: Instant, seed: u64) -> Result<(), Error> {
         let me = self.config.advertise.map_or(Peer::from(self.addr), Peer::from);
         self.node =

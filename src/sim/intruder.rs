@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::sim::Sim;
+use crate::sim::Engine;
 use crate::sim::network::Datagram;
 
 /// An attacker with its own address, which receives and sends datagrams. Times are those of the
 /// simulator.
-pub trait Intruder {
+pub trait Intruder: Send {
     /// Receives a datagram.
     fn receive(&mut self, now: Instant, from: SocketAddr, datagram: &[u8], outbox: &mut Outbox);
 
@@ -63,7 +63,7 @@ pub(super) struct Attacker {
 /// The number of the first attacker. Nodes count from 0. Random draws depend on these numbers.
 const FIRST_ATTACKER: u64 = 1 << 32;
 
-impl Sim {
+impl Engine {
     /// Adds an intruder at an address. It replaces a node at this address.
     pub fn intrude(&mut self, addr: SocketAddr, intruder: impl Intruder + 'static) {
         let peer = Peer::from(addr);
@@ -95,9 +95,9 @@ impl Sim {
         for datagram in outbox.datagrams {
             attacker.sent += 1;
             let is_old = datagram.sent < now;
-            self.happened.recorded += u64::from(is_old);
-            self.happened.lies += u64::from(!is_old);
-            self.network.send(datagram, attacker.number, attacker.sent, &mut self.happened);
+            self.statistics.recorded += u64::from(is_old);
+            self.statistics.lies += u64::from(!is_old);
+            self.network.send(datagram, attacker.number, attacker.sent, &mut self.statistics);
         }
         let next = attacker.intruder.next();
         self.wakes.set(peer, self.due(next));

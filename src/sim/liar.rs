@@ -13,8 +13,9 @@ use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, NO_KEY, Opened, Part, Piece, RecordsMessage, Report, Rumor, Seal, put_ack,
-    put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
+    Heartbeat, Message, NO_KEY, Opened, Part, Piece, RecordsMessage, Report, Rumor, Seal,
+    generation_hash, put_ack, put_delta, put_digest, put_entry, put_list, put_range, put_record,
+    put_sum,
 };
 use crate::sim::clock::START_MS;
 use crate::sim::draws::{Draws, Purpose};
@@ -365,7 +366,7 @@ impl Intruder for Liar {
             return;
         };
         let heard = self.heard.entry(from).or_default();
-        heard.receiver = run_hash(header.sender, header.generation);
+        heard.receiver = generation_hash(header.sender, header.generation);
         heard.echo = header.token.or(heard.echo);
         match &message {
             Message::Digest(digest) => heard.request = digest.id,

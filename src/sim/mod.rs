@@ -1,413 +1,72 @@
-//! A deterministic simulator: test a program on a cluster with crashes, partitions and lossy
+//! A deterministic simulator: test your own code on a cluster with crashes, partitions and lossy
 //! networks.
 //!
-//! The simulated nodes run the same code as real ones, on virtual time. An hour of a hundred nodes
-//! takes seconds to minutes. The same seed gives the same run, on every machine with 64 bits.
+//! [`Sim::start`] returns an ordinary [`Node`], which runs the same protocol on virtual time. Calls
+//! that would wait, such as [`Watch::recv_timeout`](crate::Watch::recv_timeout), let that time
+//! pass. An hour of a hundred nodes takes seconds to minutes. With a single thread, the same seed
+//! gives the same run on every machine with 64 bits.
 //!
 //! ```
 //! use grapevine::sim::Sim;
-//! use grapevine::{Config, PeerState};
+//! use grapevine::{Change, Node};
 //! use std::time::Duration;
 //!
-//! let mut sim = Sim::new(7).watched();
-//! let nodes = sim.cluster(5, Config::default())?;
-//! sim.run_for(Duration::from_secs(10))?;
-//! sim.set(nodes[0], "zone", "eu-1")?;
-//! sim.run_for(Duration::from_secs(1))?;
+//! let sim = Sim::new(7);
+//! let server = sim.start(Node::builder().initial("service/web", "10.0.0.7:80"))?;
+//! let client = sim.start(Node::builder().seed(server.peer()))?;
+//! let watch = client.watch("service/");
+//! assert!(matches!(watch.recv(), Some(Change::Added(_))));
 //!
-//! sim.isolate(nodes[0]);
-//! sim.run_for(Duration::from_secs(30))?;
-//! assert_eq!(sim.state(nodes[4], nodes[0]), Some(PeerState::Failed));
-//! assert_eq!(sim.get(nodes[4], nodes[0], "zone").as_deref(), Some("\"eu-1\""));
-//!
-//! let time = sim.settle(Duration::from_secs(60))?;
-//! println!("all nodes agree {time:?} after the partition");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! sim.isolate(server.peer());
+//! assert!(matches!(watch.recv(), Some(Change::Removed(_))));
+//! assert!(sim.elapsed() < Duration::from_secs(5));
+//! # Ok::<(), grapevine::Error>(())
 //! ```
 //!
-//! - **Network**: [`Faults`] for all datagrams or within a [`Scope`]; [`Sim::cut`],
-//!   [`Sim::cut_one_way`], [`Sim::isolate`], [`Sim::heal`].
-//! - **Machines**: [`Sim::crash`], [`Sim::restart`], [`Sim::pause`], [`Sim::sleep`],
-//!   [`Sim::drift`], [`Sim::leave`].
-//! - **Programs**: [`Sim::set`] and similar calls, or [`Sim::program`], which receives every event.
-//! - **Attackers**: [`Intruder`], with the implementations [`Liar`] (has the keys) and [`Recorder`]
-//!   (has none).
-//! - **Random tests**: [`torture`] runs a random [`Plan`] of faults.
-//! - **Invariants**: a [watched](Sim::watched) run ends with a [`Violation`] at the first step that
-//!   breaks one.
+//! A node crashes with [`Node::stop`], and restarts if another one is started with the same `bind`.
+//! Services and key files are not simulated.
 
+#[cfg(feature = "sim")]
+mod handle;
+
+mod access;
 mod agreement;
 mod checker;
 mod clock;
 mod control;
 mod draws;
-mod happened;
+mod engine;
 mod host;
 mod intruder;
-mod liar;
 mod network;
-mod plan;
-mod program;
-mod recorder;
-mod torture;
+mod statistics;
 mod trace;
+#[cfg(any(feature = "lab", test))]
+mod liar;
+#[cfg(any(feature = "lab", test))]
+mod plan;
+#[cfg(any(feature = "lab", test))]
+mod recorder;
+#[cfg(any(feature = "lab", test))]
+mod torture;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use crate::instant::Instant;
-use crate::member::Peer;
-use crate::protocol::{Core, Output};
-
-use checker::Checker;
-pub use checker::{Cause, Rule, Violation};
-pub use clock::START_MS;
-use draws::{Draws, Purpose};
-pub use happened::Happened;
-use host::Host;
-use intruder::Attacker;
-pub use intruder::{Intruder, Outbox};
-pub use liar::Liar;
-use network::{Datagram, Network};
+#[cfg(doc)]
+use crate::node::Node;
+#[cfg(feature = "sim")]
+pub use handle::Sim;
 pub use network::{Faults, Scope};
-pub use plan::{Comeback, Fault, FaultKind, Plan, Planned};
-pub use program::{At, PeerSnapshot, Snapshot};
-pub use recorder::Recorder;
-pub use torture::{Outcome, Torture, shrink, torture};
-use trace::Trace;
 
-/// A simulated cluster on virtual time.
-pub struct Sim {
-    seed: u64,
-    now: Instant,
-    hosts: BTreeMap<Peer, Host>,
-    attackers: BTreeMap<Peer, Attacker>,
-    /// The number of attackers so far.
-    attackers_added: u64,
-    wakes: Wakes,
-    network: Network,
-    names: BTreeMap<String, Vec<SocketAddr>>,
-    tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
-    checker: Option<Checker>,
-    violation: Option<Violation>,
-    trace: Trace,
-    happened: Happened,
-    out: Output,
-    steps: u64,
-    standstill: (Instant, u32),
-}
+pub(crate) use internals::*;
 
-/// The number of steps at one instant that indicates an endless loop in a node.
-const MAX_STANDSTILL: u32 = 100_000;
-
-/// The next wake-up of each node and attacker.
-#[derive(Default)]
-struct Wakes {
-    by_time: BTreeSet<(Instant, Peer)>,
-    by_peer: BTreeMap<Peer, Instant>,
-}
-
-impl Wakes {
-    fn first(&self) -> Option<(Instant, Peer)> {
-        self.by_time.first().copied()
-    }
-
-    /// Replaces the wake-up of a node or attacker. `None` for never.
-    fn set(&mut self, peer: Peer, due: Option<Instant>) {
-        if self.by_peer.get(&peer).copied() == due {
-            return;
-        }
-        if let Some(old) = self.by_peer.remove(&peer) {
-            self.by_time.remove(&(old, peer));
-        }
-        if let Some(due) = due {
-            self.by_peer.insert(peer, due);
-            self.by_time.insert((due, peer));
-        }
-    }
-}
-
-impl Sim {
-    /// Creates a simulation without nodes.
-    pub fn new(seed: u64) -> Sim {
-        Sim {
-            seed,
-            now: Instant::from_micros(1_000_000),
-            hosts: BTreeMap::new(),
-            attackers: BTreeMap::new(),
-            attackers_added: 0,
-            wakes: Wakes::default(),
-            network: Network::new(seed),
-            names: BTreeMap::new(),
-            tap: None,
-            checker: None,
-            violation: None,
-            trace: Trace::default(),
-            happened: Happened::default(),
-            out: Output::new(),
-            steps: 0,
-            standstill: (Instant::ZERO, 0),
-        }
-    }
-
-    /// Checks the invariants in [`Rule`] at every step. Call it before the first node starts.
-    ///
-    /// It doubles the run time.
-    #[must_use]
-    pub fn watched(mut self) -> Sim {
-        self.checker = Some(Checker::default());
-        self
-    }
-
-    /// Returns the virtual time. It starts at one second.
-    pub fn now(&self) -> Instant {
-        self.now
-    }
-
-    /// Returns the number of steps of nodes, programs and intruders.
-    pub(crate) fn steps(&self) -> u64 {
-        self.steps
-    }
-
-    /// Returns the number of faults so far.
-    pub fn happened(&self) -> Happened {
-        let mut happened = self.happened;
-        happened.events_missed =
-            self.hosts.values().map(|host| host.subscribers.lock().missed()).sum();
-        happened
-    }
-
-    // Time.
-
-    /// Runs the simulation for `duration`.
-    ///
-    /// # Errors
-    /// The first broken invariant, if the simulation is [watched](Sim::watched). It cannot continue
-    /// then.
-    pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
-        let end = self.now + duration;
-        while self.step(end)? {}
-        Ok(())
-    }
-
-    /// Runs until the condition holds, and returns the time that this took. Returns `None` after
-    /// `limit`.
-    ///
-    /// # Errors
-    /// Those of [`Sim::run_for`].
-    pub fn run_until(
-        &mut self,
-        limit: Duration,
-        mut holds: impl FnMut(&Sim) -> bool,
-    ) -> Result<Option<Duration>, Violation> {
-        let (start, end) = (self.now, self.now + limit);
-        while !holds(self) {
-            if !self.step(end)? {
-                return Ok(holds(self).then(|| self.now - start));
-            }
-        }
-        Ok(Some(self.now - start))
-    }
-
-    /// Runs the next step. Returns `false` if there is none before `end`; the time is then `end`.
-    ///
-    /// # Errors
-    /// Those of [`Sim::run_for`].
-    pub fn step(&mut self, end: Instant) -> Result<bool, Violation> {
-        self.verdict()?;
-        let arrival = self.network.next_arrival().unwrap_or(Instant::MAX);
-        let wake = self.wakes.first();
-        let due = wake.map_or(Instant::MAX, |(at, _)| at);
-        let next = arrival.min(due);
-        if next > end {
-            self.now = self.now.max(end);
-            return Ok(false);
-        }
-        self.now = self.now.max(next);
-        self.steps += 1;
-        self.standstill = if self.standstill.0 == self.now {
-            (self.now, self.standstill.1 + 1)
-        } else {
-            (self.now, 0)
-        };
-        if self.standstill.1 > MAX_STANDSTILL {
-            let text =
-                format!("no time has passed in {MAX_STANDSTILL} steps; {wake:?} is always due");
-            self.violated(Violation::new(
-                Rule::TimePasses,
-                self.now,
-                wake.map(|(_, peer)| peer),
-                text,
-            ));
-        }
-        match wake {
-            Some((at, peer)) if at <= arrival => self.wake(peer),
-            _ => {
-                if let Some(datagram) = self.network.take_next() {
-                    self.arrive(datagram);
-                }
-            }
-        }
-        self.verdict()?;
-        Ok(true)
-    }
-
-    /// Returns whether all invariants held so far.
-    ///
-    /// # Errors
-    /// The first broken invariant.
-    pub(crate) fn verdict(&self) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
-    }
-
-    fn violated(&mut self, violation: Violation) {
-        self.violation.get_or_insert(violation);
-    }
-
-    /// Does the work of a node's threads. The detector comes first, which is the hardest order for
-    /// a node that was paused.
-    fn wake(&mut self, peer: Peer) {
-        if self.attackers.contains_key(&peer) {
-            self.attacker_acts(peer, None);
-            return;
-        }
-        let now = self.now;
-        let Some(host) = self.hosts.get(&peer) else { return };
-        let local = host.clock.at(now);
-        let Some(node) = &host.node else { return };
-        let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
-        if next_detect <= local {
-            if self.call(peer, Cause::Timer, Core::suspects) == Some(true) {
-                self.drain(peer);
-            }
-            self.call(peer, Cause::Timer, Core::detect);
-        } else if next_gossip <= local {
-            self.call(peer, Cause::Timer, Core::gossip);
-        } else {
-            self.drain(peer);
-        }
-        self.schedule(peer);
-    }
-
-    fn arrive(&mut self, datagram: Datagram) {
-        let to = Peer::from(datagram.to);
-        if self.attackers.contains_key(&to) {
-            self.attacker_acts(to, Some(datagram));
-            return;
-        }
-        let Some(host) = self.hosts.get_mut(&to).filter(|host| host.node.is_some()) else {
-            self.happened.unreachable += 1;
-            return;
-        };
-        if !host.deliver(datagram) {
-            self.happened.overflowed += 1;
-        }
-        if host.paused.is_none() {
-            self.drain(to);
-        }
-    }
-
-    /// Passes the datagrams in the socket to the node.
-    fn drain(&mut self, peer: Peer) {
-        while let Some(datagram) = self.hosts.get_mut(&peer).and_then(Host::take_datagram) {
-            if let Some(checker) = &mut self.checker {
-                checker.transit(self.now - datagram.sent);
-            }
-            let Datagram { from, bytes, .. } = datagram;
-            self.trace.datagram(self.now, peer, from, &bytes);
-            let cause = Cause::Datagram(from);
-            self.call(peer, cause, |node, now, out| node.handle_datagram(now, from, &bytes, out));
-        }
-    }
-
-    /// Calls a method of a node's core, and processes the output. `None` if no node runs there.
-    fn call<R>(
-        &mut self,
-        at: Peer,
-        cause: Cause,
-        call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
-    ) -> Option<R> {
-        let now = self.now;
-        let host = self.hosts.get_mut(&at)?;
-        let local = host.clock.at(now);
-        let node = host.node.as_mut()?;
-        let mut out = std::mem::take(&mut self.out);
-        out.clear();
-        let generation = node.generation();
-        let result = call(node, local, &mut out);
-        let (draws, mut nonces) = (Draws::new(self.seed, [host.number, host.sent]), None);
-        let Ok(()) = out.seal(|nonce| {
-            nonces.get_or_insert_with(|| draws.rng(Purpose::Nonce)).fill(nonce);
-            Ok::<(), Infallible>(())
-        });
-        self.happened.new_generations += u64::from(node.generation() != generation);
-        if let (Some(checker), Some(host)) = (&mut self.checker, self.hosts.get(&at))
-            && let Err(violation) = checker.check_step(now, cause, host, &out)
-        {
-            self.violated(violation);
-        }
-        self.emit(at, &mut out);
-        self.out = out;
-        self.schedule(at);
-        self.run_program(at);
-        Some(result)
-    }
-
-    fn emit(&mut self, at: Peer, out: &mut Output) {
-        let now = self.now;
-        for (to, bytes) in out.datagrams() {
-            self.send(at, to, bytes);
-        }
-        let Some(host) = self.hosts.get_mut(&at) else { return };
-        for line in out.log.drain(..) {
-            self.trace.line(now, at, &line.text);
-        }
-        for event in out.events.drain(..) {
-            self.trace.line(now, at, format_args!("{event:?}"));
-            host.subscribers.lock().publish(&event);
-            host.unseen.iter_mut().for_each(|unseen| unseen.push_back(event.clone()));
-            host.events.push((now, event));
-        }
-        for index in std::mem::take(&mut out.resolve) {
-            // Addresses are resolved once, names again at each attempt.
-            let seed = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index));
-            if seed.is_some_and(|seed| seed.parse::<SocketAddr>().is_err()) {
-                self.resolve(at, index);
-            }
-        }
-    }
-
-    fn send(&mut self, from: Peer, to: SocketAddr, bytes: &[u8]) {
-        if let Some(tap) = &mut self.tap {
-            tap.push((from, to, bytes.to_vec()));
-        }
-        let Some(host) = self.hosts.get_mut(&from) else { return };
-        for attacker in self.attackers.values_mut() {
-            attacker.intruder.overhear(self.now, host.addr, to, bytes);
-        }
-        host.sent += 1;
-        let datagram = Datagram { from: host.addr, to, bytes: bytes.to_vec(), sent: self.now };
-        self.network.send(datagram, host.number, host.sent, &mut self.happened);
-    }
-
-    fn resolve(&mut self, at: Peer, index: usize) {
-        let Some(name) = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index)) else {
-            return;
-        };
-        let addrs = match name.parse() {
-            Ok(addr) => vec![addr],
-            Err(_) => self.names.get(name).cloned().unwrap_or_default(),
-        };
-        self.call(at, Cause::Call, |node, now, out| node.seed_resolved(now, index, &addrs, out));
-    }
-
-    /// Updates the next wake-up of a node.
-    fn schedule(&mut self, peer: Peer) {
-        // An attacker may have taken the address of a crashed node.
-        if let Some(host) = self.hosts.get(&peer).filter(|_| !self.attackers.contains_key(&peer)) {
-            self.wakes.set(peer, host.due().map(|due| due.max(self.now)));
-        }
-    }
+/// The engine, for `crate::internals`.
+pub(crate) mod internals {
+    #[cfg(feature = "sim")]
+    pub use super::access::{PeerSnapshot, Snapshot};
+    pub use super::checker::{Cause, Rule, Violation};
+    pub use super::clock::START_MS;
+    pub use super::engine::Engine;
+    pub use super::intruder::{Intruder, Outbox};
+    pub use super::statistics::Statistics;
+    #[cfg(any(feature = "lab", test))]
+    pub use super::{liar::*, plan::*, recorder::*, torture::*};
 }

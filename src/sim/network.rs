@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::sim::draws::{Draws, Purpose};
-use crate::sim::happened::Happened;
+use crate::sim::statistics::Statistics;
 
 /// The longest queue of a slow link, as the time to send it. Further datagrams are lost.
 const MAX_BACKLOG: Duration = Duration::from_secs(1);
@@ -155,52 +155,52 @@ impl Network {
         datagram: Datagram,
         sender: u64,
         number: u64,
-        happened: &mut Happened,
+        statistics: &mut Statistics,
     ) {
         let (from, to) = (Peer::from(datagram.from), Peer::from(datagram.to));
-        happened.datagrams += 1;
+        statistics.datagrams += 1;
         if self.cuts.contains(&(from, to)) {
             let one_way = !self.cuts.contains(&(to, from));
-            *(if one_way { &mut happened.cut_one_way } else { &mut happened.cut }) += 1;
+            *(if one_way { &mut statistics.cut_one_way } else { &mut statistics.cut }) += 1;
             return;
         }
         let draws = Draws::new(self.seed, [sender, number]);
         let faults = self.faults_between(from, to);
         let is_too_large = faults.largest.is_some_and(|largest| datagram.bytes.len() > largest);
         if is_too_large || draws.happens(Purpose::Loss, faults.loss).is_some() {
-            happened.lost += 1;
+            statistics.lost += 1;
             return;
         }
         let now = datagram.sent;
         let Some(queued) = self.queue(now, from, to, datagram.bytes.len(), &faults) else {
-            happened.overflowed += 1;
+            statistics.overflowed += 1;
             return;
         };
         if !queued.is_zero() {
-            happened.slowed += 1;
+            statistics.slowed += 1;
         }
         if let Some(mut rng) = draws.happens(Purpose::Replay, faults.replay) {
-            happened.replayed += 1;
+            statistics.replayed += 1;
             self.fly(now + between(&REPLAY_AFTER, rng.f64()), datagram.clone());
         }
         let copies =
             1 + u64::from(draws.happens(Purpose::Duplication, faults.duplication).is_some());
-        happened.duplicated += copies - 1;
+        statistics.duplicated += copies - 1;
         let mut delays = draws.rng(Purpose::Delay);
         for copy in 0..copies {
             let mut delay = queued + between(&faults.delay, delays.f64());
             let held_up =
                 draws.happens(Purpose::Reordering, faults.reordering).filter(|_| copy == 0);
             if let Some(mut rng) = held_up {
-                happened.reordered += 1;
+                statistics.reordered += 1;
                 delay += faults.reordering_delay.mul_f64(rng.f64());
             }
             if delay > Faults::NONE.delay.end {
-                happened.delayed += 1;
+                statistics.delayed += 1;
             }
             let mut datagram = datagram.clone();
             if copy == 0 {
-                damage(&mut datagram.bytes, draws, &faults, happened);
+                damage(&mut datagram.bytes, draws, &faults, statistics);
             }
             self.fly(now + delay, datagram);
         }
@@ -237,9 +237,9 @@ impl Network {
     }
 }
 
-fn damage(bytes: &mut Vec<u8>, draws: Draws, faults: &Faults, happened: &mut Happened) {
+fn damage(bytes: &mut Vec<u8>, draws: Draws, faults: &Faults, statistics: &mut Statistics) {
     if let Some(mut rng) = draws.happens(Purpose::Corruption, faults.corruption) {
-        happened.corrupted += 1;
+        statistics.corrupted += 1;
         for _ in 0..rng.u8(1..=4) {
             let at = rng.usize(..bytes.len().max(1));
             if let Some(byte) = bytes.get_mut(at) {
@@ -248,7 +248,7 @@ fn damage(bytes: &mut Vec<u8>, draws: Draws, faults: &Faults, happened: &mut Hap
         }
     }
     if let Some(mut rng) = draws.happens(Purpose::Truncation, faults.truncation) {
-        happened.truncated += 1;
+        statistics.truncated += 1;
         bytes.truncate(rng.usize(..bytes.len().max(1)));
     }
 }

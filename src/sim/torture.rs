@@ -15,14 +15,14 @@ use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::runtime::subscription::Subscription;
-use crate::sim::Sim;
+use crate::sim::Engine;
 use crate::sim::checker::{Rule, Violation};
 use crate::sim::draws::{Draws, Purpose};
-use crate::sim::happened::Happened;
 use crate::sim::liar::Liar;
 use crate::sim::network::{Faults, Scope};
 use crate::sim::plan::{Comeback, Fault, Plan, Planned};
 use crate::sim::recorder::Recorder;
+use crate::sim::statistics::Statistics;
 use crate::value::Value;
 
 /// A run of a [`Plan`].
@@ -50,7 +50,7 @@ pub struct Torture {
 #[non_exhaustive]
 pub struct Outcome {
     /// The faults that occurred.
-    pub happened: Happened,
+    pub statistics: Statistics,
     /// The virtual time of the run.
     pub simulated: Duration,
     /// The number of steps.
@@ -119,7 +119,7 @@ fn keyring(rng: &mut fastrand::Rng) -> crate::keyring::Keyring {
 /// Runs a plan, and checks all invariants.
 ///
 /// # Errors
-/// Those of [`Sim::start`] for invalid settings. A broken invariant is part of the [`Outcome`].
+/// Those of [`Engine::start`] for invalid settings. A broken invariant is part of the [`Outcome`].
 pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
     let mut run = Run::new(torture)?;
     if torture.record {
@@ -128,7 +128,7 @@ pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
     let violation = run.run().err();
     let sim = &run.sim;
     Ok(Outcome {
-        happened: sim.happened(),
+        statistics: sim.statistics(),
         simulated: sim.now() - run.start,
         steps: sim.steps(),
         settled: run.settled,
@@ -168,7 +168,7 @@ pub fn shrink(failing: &Torture, mut tried: impl FnMut(usize)) -> Result<Torture
 
 struct Run<'a> {
     torture: &'a Torture,
-    sim: Sim,
+    sim: Engine,
     start: Instant,
     nodes: Vec<Peer>,
     /// The pending actions, by time.
@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
     fn new(torture: &'a Torture) -> Result<Run<'a>, Error> {
         torture.config.validate()?;
         torture.plan.validate()?;
-        let sim = Sim::new(torture.plan.seed).watched();
+        let sim = Engine::new(torture.plan.seed).checked();
         let addr = |n: usize| SocketAddr::from(([10, 0, (n >> 8) as u8, n as u8], 9_000));
         let nodes: Vec<Peer> = (0..torture.plan.nodes).map(|n| Peer::from(addr(n))).collect();
         let mut run = Run {
@@ -436,8 +436,8 @@ impl<'a> Run<'a> {
     /// Checks that the queues of stalled subscribers are bounded, and count all missed events.
     fn subscribers_have_all_events(&self) -> Result<(), Violation> {
         let limit = self.torture.config.limits.events;
-        let missed = self.sim.happened().events_missed;
-        let counted: u64 = self.stalled.iter().map(|subscription| subscription.missed()).sum();
+        let missed = self.sim.statistics().events_missed;
+        let counted: u64 = self.stalled.iter().map(|subscription| subscription.take_missed()).sum();
         let waiting = self
             .stalled
             .iter()
@@ -486,7 +486,7 @@ fn separates(fault: &Fault, pair: [usize; 2]) -> bool {
 
 /// Makes a random write: mostly small values under few keys, some with a TTL, some deletes, and a
 /// few large values. Errors are ignored: the node may be down, or its map full.
-fn write(sim: &mut Sim, node: Peer, rng: &mut fastrand::Rng) {
+fn write(sim: &mut Engine, node: Peer, rng: &mut fastrand::Rng) {
     let key = rng
         .choice(["a", "b", "c", "d", "ключ", "service/web", "service/db", "load"])
         .unwrap_or("a");

@@ -9,7 +9,7 @@ use siphasher::sip::SipHasher13;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::wire::Message;
-use crate::sim::Sim;
+use crate::sim::Engine;
 
 #[derive(Default)]
 pub(super) struct Trace {
@@ -51,19 +51,20 @@ impl Display for Time {
     }
 }
 
-impl Sim {
+impl Engine {
     /// Starts to record the run as text: a line for each received datagram, event, log line and
     /// action. The text grows without limit.
     pub fn record(&mut self) {
         self.trace.text.get_or_insert_default();
     }
 
-    /// Returns the recorded text. It is empty unless [`Sim::record`] was called.
+    /// Returns the recorded text. It is empty unless [`Engine::record`] was called.
     pub fn recorded(&self) -> &str {
         self.trace.text.as_deref().unwrap_or_default()
     }
 
     /// Returns a hash of the run and all its datagrams. Equal runs have equal hashes.
+    #[cfg(any(feature = "lab", test))]
     pub(crate) fn trace_hash(&self) -> u64 {
         self.trace.hash.finish()
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant as Clock};
 
 use crate::instant::Instant;
 use crate::protocol::state::{Delta, Progress, Record};
-use crate::protocol::wire::{DeltaMessage, Message, run_hash};
+use crate::protocol::wire::{DeltaMessage, Message, generation_hash};
 use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{self, Forger, peer, whole};
@@ -43,14 +43,14 @@ impl Holder {
         let config = Config { max_datagram: 65_507, rumor_bytes: 1 << 20, ..Config::default() };
         let me = peer("10.0.0.2:9000");
         let node = Core::new(config, me, Instant::ZERO, START_MS, 1).unwrap();
-        let forger = Forger { receiver: run_hash(me, START_MS), ..Forger::new() };
+        let forger = Forger { receiver: generation_hash(me, START_MS), ..Forger::new() };
         let mut holder = Holder { node, forger, digest: 0, now: Instant::ZERO, out: Output::new() };
         holder.receive(&forger.digest(1, 0, &[]));
-        holder.hand(|forger, _| forger.rumor(&[record(0)]));
+        holder.inject(|forger, _| forger.rumor(&[record(0)]));
         for from in (0..keys).step_by(1_000) {
             let to = keys.min(from + 1_000);
             let part = Delta { owner_version: keys, ..forge::delta(START_MS, from, to) };
-            holder.hand(|forger, id| delta(forger, id, &[(part, from + 1..to + 1)]));
+            holder.inject(|forger, id| delta(forger, id, &[(part, from + 1..to + 1)]));
         }
         assert_eq!(holder.node.map(owner()).map_or(0, |map| map.len()) as u64, keys);
         holder
@@ -58,7 +58,7 @@ impl Holder {
 
     /// Hands a datagram to the node, and returns its cost. `datagram` gets the id of the pending
     /// request for entries.
-    fn hand(&mut self, datagram: impl Fn(&Forger<'_>, u32) -> Vec<u8>) -> Cost {
+    fn inject(&mut self, datagram: impl Fn(&Forger<'_>, u32) -> Vec<u8>) -> Cost {
         self.now = self.now + ms(1);
         if matches!(Message::decode(&datagram(&self.forger, 0)), Ok((_, Message::Delta(_)))) {
             // Claim newer versions, so that the node requests entries.
@@ -87,7 +87,7 @@ impl Holder {
     /// Returns the lowest cost of ten datagrams. The first one may free memory of earlier ones.
     fn cheapest(&mut self, lie: impl Fn(&Forger<'_>, u32, u64) -> Vec<u8>) -> Cost {
         let costs: Vec<Cost> =
-            (1..=10).map(|n| self.hand(|forger, id| lie(forger, id, n * TIMES))).collect();
+            (1..=10).map(|n| self.inject(|forger, id| lie(forger, id, n * TIMES))).collect();
         assert_eq!(self.node.stats().refused.get(Refusal::Unsolicited), 0);
         let allocations = costs.iter().map(|cost| cost.allocations).min().unwrap_or_default();
         Cost { allocations, time: costs.iter().map(|cost| cost.time).min().unwrap_or_default() }

@@ -56,7 +56,7 @@ fn crash_is_known_to_all_within_three_intervals() {
     }
 }
 
-/// Half of the members crash together, so that most of the others lose watchers as well.
+/// Half of the members crash together, so that most of the others lose observers as well.
 #[test]
 fn half_of_a_cluster_may_fail_at_once() {
     let size = sized(60, 300);
@@ -111,7 +111,7 @@ fn idle_traffic_does_not_grow_with_the_cluster() {
     }
 }
 
-/// The other watchers of the member still receive its heartbeats.
+/// The other observers of the member still receive its heartbeats.
 #[test]
 fn broken_link_causes_no_false_failure() {
     for cluster in 0..sized(3, 30) {
@@ -138,9 +138,9 @@ fn broken_link_causes_no_false_failure() {
 
 /// It would otherwise fail at each node that begins to watch it while it is paused.
 #[test]
-fn configured_pause_also_applies_to_new_watchers() {
+fn configured_pause_also_applies_to_new_observers() {
     let mut net = Net::new(909);
-    let detector = DetectorConfig { pause: 10.0, ..DetectorConfig::default() };
+    let detector = DetectorConfig { tolerance: 10.0, ..DetectorConfig::default() };
     let config = Config { detector, ..config() };
     let nodes = net.cluster(3, config.clone());
     net.run_for(secs(20));
@@ -254,9 +254,9 @@ fn isolated_members_that_return_cause_no_false_failure() {
     }
 }
 
-/// One of the watchers of a member can reach neither the member nor its other watchers.
+/// One of the observers of a member can reach neither the member nor its other observers.
 #[test]
-fn several_broken_links_of_a_watcher_cause_no_false_failure() {
+fn several_broken_links_of_a_observer_cause_no_false_failure() {
     for seed in 0..sized(5, 50) {
         let mut net = Net::new(seed);
         let nodes = net.cluster(12, config());
@@ -264,14 +264,14 @@ fn several_broken_links_of_a_watcher_cause_no_false_failure() {
         let watches = |net: &Net, at: Peer, peer: Peer| {
             net.node(at).last_heartbeat(net.local(at), peer).is_some()
         };
-        let watcher = nodes[1..].iter().copied().find(|at| watches(&net, *at, nodes[0])).unwrap();
+        let observer = nodes[1..].iter().copied().find(|at| watches(&net, *at, nodes[0])).unwrap();
         let others = nodes[1..].iter().copied();
         let unreachable: Vec<Peer> = others
-            .filter(|at| *at != watcher && watches(&net, *at, nodes[0]))
+            .filter(|at| *at != observer && watches(&net, *at, nodes[0]))
             .chain([nodes[0]])
             .collect();
         assert_eq!(unreachable.len(), 3);
-        net.cut(&[watcher], &unreachable);
+        net.cut(&[observer], &unreachable);
         nodes.iter().for_each(|node| drop(net.take_events(*node)));
         net.run_for(secs(60));
         assert_eq!(failures(&net, &nodes), 0, "seed {seed}");
@@ -329,7 +329,7 @@ fn isolated_member_that_forgets_its_peers_removes_nobody() {
     assert_eq!(nodes.iter().map(|at| net.count(*at, is_forgotten)).sum::<usize>(), 0);
 }
 
-/// The members end before they know each other, so most of them never have a live watcher.
+/// The members end before they know each other, so most of them never have a live observer.
 #[test]
 fn short_lived_members_do_not_stay_alive() {
     for size in [1, 3] {

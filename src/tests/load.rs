@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use crate::protocol::wire::Message;
-use crate::sim::{Faults, Scope, Sim};
+use crate::sim::{Engine, Faults, Scope};
 use crate::tests::common::{ms, secs};
 use crate::{Config, Error, Event, Limits, Peer, PeerState, Value};
 
 /// A settled cluster with this one-way delay. The invariant checker would take too long here.
-fn cluster(size: usize, delay_ms: u64, config: Config) -> (Sim, Vec<Peer>) {
-    let mut sim = Sim::new(1);
+fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<Peer>) {
+    let mut sim = Engine::new(1);
     sim.faults().delay = ms(delay_ms) + ms(1) / 10..ms(delay_ms) + ms(1) / 2;
     let nodes = sim.cluster(size, config).unwrap();
     sim.run_for(secs(15)).unwrap();
@@ -17,7 +17,7 @@ fn cluster(size: usize, delay_ms: u64, config: Config) -> (Sim, Vec<Peer>) {
 }
 
 /// Each writer sets its key once in a round, to the time in milliseconds with this width.
-fn write(sim: &mut Sim, writers: &[Peer], width: usize, round: Duration, rounds: u32) {
+fn write(sim: &mut Engine, writers: &[Peer], width: usize, round: Duration, rounds: u32) {
     for writer in (0..rounds).flat_map(|_| writers) {
         let value = format!("{:0width$}", sim.now().as_micros() / 1_000);
         sim.set_with_ttl(*writer, "load", &value, secs(5)).unwrap();
@@ -26,7 +26,7 @@ fn write(sim: &mut Sim, writers: &[Peer], width: usize, round: Duration, rounds:
 }
 
 /// The age of the oldest value of a writer that any reader has.
-fn staleness(sim: &Sim, readers: &[Peer], writers: &[Peer]) -> Duration {
+fn staleness(sim: &Engine, readers: &[Peer], writers: &[Peer]) -> Duration {
     let written =
         |at: Peer, owner: Peer| sim.get(at, owner, "load")?.trim_matches('"').parse().ok();
     let all = readers.iter().flat_map(|at| writers.iter().map(|owner| written(*at, *owner)));
@@ -34,7 +34,7 @@ fn staleness(sim: &Sim, readers: &[Peer], writers: &[Peer]) -> Duration {
 }
 
 /// The bytes and datagrams that a member sends in a second of `phase`.
-fn traffic(sim: &mut Sim, phase: impl FnOnce(&mut Sim)) -> (usize, usize) {
+fn traffic(sim: &mut Engine, phase: impl FnOnce(&mut Engine)) -> (usize, usize) {
     let start = sim.now();
     sim.tap();
     phase(sim);
@@ -44,13 +44,13 @@ fn traffic(sim: &mut Sim, phase: impl FnOnce(&mut Sim)) -> (usize, usize) {
     ((bytes as f64 / each) as usize, (sent.len() as f64 / each) as usize)
 }
 
-fn is_refused(sim: &mut Sim, at: Peer, key: &str, size: usize) -> bool {
+fn is_refused(sim: &mut Engine, at: Peer, key: &str, size: usize) -> bool {
     let value = Value::encode(&format!("{:0size$}", sim.now().as_micros())).unwrap();
     let result = sim.act(at, |node, now, out| node.try_set(now, key, value, None, out)).unwrap();
     matches!(result, Err(Error::Overloaded { .. }))
 }
 
-fn overloaded(sim: &Sim, nodes: &[Peer]) -> usize {
+fn overloaded(sim: &Engine, nodes: &[Peer]) -> usize {
     let stats = nodes.iter().map(|at| sim.node(*at).unwrap().stats());
     stats.filter(|stats| stats.overloaded && stats.backlog > 0).count()
 }
@@ -62,7 +62,7 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
     nodes.iter().for_each(|at| drop(sim.take_events(*at)));
     let (bytes, datagrams) = traffic(&mut sim, |sim| write(sim, &nodes, 8, secs(1), 3));
     assert!(bytes < 9_200 && datagrams < 45, "{bytes} bytes in {datagrams} datagrams");
-    let delay = |(at, event): &(crate::Instant, Event)| match event {
+    let delay = |(at, event): &(crate::instant::Instant, Event)| match event {
         Event::Update { value, .. } => {
             at.as_micros() / 1_000 - value.decode::<String>().unwrap().parse::<u64>().unwrap()
         }
@@ -78,7 +78,7 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
 fn renewal_costs_as_little_as_a_small_key() {
     let [small, medium, large] = [8, 800, 1_100].map(|size| {
         let (mut sim, nodes) = cluster(20, 50, Config::default());
-        let renew = |sim: &mut Sim| {
+        let renew = |sim: &mut Engine| {
             for node in nodes.iter().cycle().take(60) {
                 sim.set_with_ttl(*node, "service", &"x".repeat(size), secs(3)).unwrap();
                 sim.run_for(ms(50)).unwrap();
@@ -187,10 +187,10 @@ fn try_set_slows_down_to_the_pace_of_the_readers() {
 #[test]
 fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
     // Members also compare with their seeds, so these have none.
-    let mut sim = Sim::new(1);
+    let mut sim = Engine::new(1);
     let nodes: Vec<Peer> = (0..10).map(|_| sim.start(Config::default()).unwrap()).collect();
     for node in &nodes[1..] {
-        sim.act(*node, |node, now, out| node.contact(now, nodes[0].addr(), out)).unwrap().unwrap();
+        sim.act(*node, |node, now, out| node.join(now, nodes[0].addr(), out)).unwrap().unwrap();
     }
     sim.run_for(secs(15)).unwrap();
     sim.faults_in(1, Scope::Node(nodes[0]), Faults { largest: Some(500), ..Faults::NONE });
@@ -206,7 +206,7 @@ fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
     assert!(comparisons < 100, "{comparisons} in 300 intervals of members");
 }
 
-/// The one that it reaches is neither its neighbour nor its watcher, in most of these cases.
+/// The one that it reaches is neither its neighbour nor its observer, in most of these cases.
 #[test]
 fn member_that_reaches_only_one_other_keeps_getting_changes() {
     for bridge in 1..5 {
@@ -226,7 +226,8 @@ fn member_that_reaches_only_one_other_keeps_getting_changes() {
 fn large_value_crosses_each_member_in_half_a_round_trip() {
     let (mut sim, nodes) = cluster(50, 50, Config::default());
     sim.set(nodes[7], "large", &"x".repeat(5_000)).unwrap();
-    let has_arrived = |sim: &Sim| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());
+    let has_arrived =
+        |sim: &Engine| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());
     let time = sim.run_until(secs(5), has_arrived).unwrap().unwrap();
     assert!(time < ms(360), "{time:?}");
 }

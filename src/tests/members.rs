@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::config::Limits;
 use crate::protocol::state::{Delta, Record, Status};
-use crate::protocol::wire::{Message, run_hash};
+use crate::protocol::wire::{Message, generation_hash};
 use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{Forger, delta, peer, record};
@@ -45,7 +45,7 @@ fn forged_source_address_does_not_amplify_traffic() {
     let nodes = net.cluster(3, config());
     net.run_for(secs(10));
     let victim: SocketAddr = "203.0.113.5:53".parse().unwrap();
-    let receiver = run_hash(nodes[1], net.node(nodes[1]).generation());
+    let receiver = generation_hash(nodes[1], net.node(nodes[1]).generation());
     let forger = Forger { receiver, ..Forger::new() };
     let invented: Vec<_> =
         (1..=40).map(|n| record(peer(&format!("10.7.0.{n}:9")), START_MS, 100_000)).collect();
@@ -216,7 +216,7 @@ fn message_with_a_malformed_end_is_refused_as_a_whole() {
     deltas.extend([0xc1, 0xc1]);
     let stranger = record(peer("10.7.7.8:9"), START_MS, 1);
     for datagram in [forger.delta(&deltas), forger.rumor_with(&[stranger], &[0xc1])] {
-        net.hand(nodes[0], forger.addr(), &datagram);
+        net.inject(nodes[0], forger.addr(), &datagram);
     }
     assert_eq!(net.node(nodes[0]).stats().refused.get(Refusal::Malformed), 2);
     assert_eq!((net.take_events(nodes[0]), net.get(nodes[0], owner, "k")), (vec![], None));
@@ -236,13 +236,13 @@ fn an_address_may_be_contacted_at_any_time() {
         "0.0.0.0:9".parse().unwrap(),
         "10.9.9.9:0".parse().unwrap(),
     ] {
-        net.act(second, |node, now, out| node.contact(now, addr, out)).unwrap();
+        net.act(second, |node, now, out| node.join(now, addr, out)).unwrap();
     }
-    net.act(second, |node, now, out| node.contact(now, first.addr(), out)).unwrap();
+    net.act(second, |node, now, out| node.join(now, first.addr(), out)).unwrap();
     net.run_for(secs(3));
     assert_eq!([net.state(second, first), net.state(first, second)], [Some(PeerState::Alive); 2]);
     net.leave(second);
-    let result = net.act(second, |node, now, out| node.contact(now, first.addr(), out));
+    let result = net.act(second, |node, now, out| node.join(now, first.addr(), out));
     assert!(result.is_err(), "{result:?}");
 }
 
@@ -253,7 +253,7 @@ fn one_live_member_among_a_thousand_remembered_addresses_is_enough() {
     let (first, late) = (net.start(config()), net.start(config()));
     let gone = (1..1_000).map(|port| SocketAddr::from(([10, 9, 9, 9], port)));
     for addr in std::iter::once(first.addr()).chain(gone) {
-        net.act(late, |node, now, out| node.contact(now, addr, out)).unwrap();
+        net.act(late, |node, now, out| node.join(now, addr, out)).unwrap();
     }
     net.run_for(secs(3));
     assert_eq!(net.state(late, first), Some(PeerState::Alive));
@@ -295,14 +295,18 @@ fn stalled_transfer_hides_nothing() {
     let owner = forger.sender;
     let whole =
         forger.part(owner, delta(START_MS, 0, 5), &[("kept", 3, "here"), ("large", 5, "too")]);
-    net.hand(node, forger.addr(), &forger.rumor(&[record(owner, START_MS, 5)]));
-    net.hand(node, forger.addr(), &forger.delta(&whole));
+    net.inject(node, forger.addr(), &forger.rumor(&[record(owner, START_MS, 5)]));
+    net.inject(node, forger.addr(), &forger.delta(&whole));
     // A full transfer begins, as after a garbage collection at the owner. Only its first part
     // arrives.
     let anew = Delta { generation: START_MS, from: 0, to: 4, gc_version: 8, owner_version: 9 };
-    net.hand(node, forger.addr(), &forger.delta(&forger.part(owner, anew, &[("kept", 3, "here")])));
+    net.inject(
+        node,
+        forger.addr(),
+        &forger.delta(&forger.part(owner, anew, &[("kept", 3, "here")])),
+    );
     for beat in 1..4 * grace.as_secs() {
-        net.hand(node, forger.addr(), &forger.heartbeat(beat));
+        net.inject(node, forger.addr(), &forger.heartbeat(beat));
         net.run_for(secs(1));
         let held = net.node(node).members().get(owner).map(|member| member.map().has_stale());
         assert_eq!((net.state(node, owner), held), (Some(PeerState::Alive), Some(true)));
@@ -320,7 +324,7 @@ fn forged_request_ids_do_not_block_real_requests() {
     let victim = nodes[3];
     let generation = net.node(victim).generation();
     for at in &nodes[..3] {
-        let receiver = run_hash(*at, net.node(*at).generation());
+        let receiver = generation_hash(*at, net.node(*at).generation());
         let forger = Forger { receiver, sender: victim, generation, ..Forger::new() };
         for id in (0..40).map(|n| n << 27) {
             for from in [victim.addr(), "10.9.9.9:9".parse().unwrap()] {
@@ -466,7 +470,7 @@ fn full_table_accepts_newcomers() {
     let new = record(peer("10.0.3.1:9"), START_MS, 1);
     let forger =
         Forger { sender: nodes[1], generation: net.node(nodes[1]).generation(), ..Forger::new() };
-    net.hand(here, nodes[1].addr(), &forger.rumor(&[news, new]));
+    net.inject(here, nodes[1].addr(), &forger.rumor(&[news, new]));
     net.run_for(secs(5));
     net.tap();
     net.run_for(secs(5));

@@ -3,6 +3,7 @@
 pub(crate) mod common;
 mod costs;
 mod detection;
+#[cfg(feature = "encryption")]
 mod hostile;
 mod joining;
 mod load;
@@ -11,10 +12,12 @@ mod members;
 mod rumors;
 mod regressions;
 mod properties;
+#[cfg(feature = "encryption")]
 mod protocol;
 mod restarts;
 mod sim;
 mod outside_datagrams;
 mod suspicion;
 mod transfers;
+#[cfg(feature = "encryption")]
 mod upgrades;

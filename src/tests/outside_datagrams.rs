@@ -6,18 +6,14 @@ use crate::event::Event;
 use crate::node::Node;
 use crate::node::builder::Builder;
 use crate::protocol::state::Delta;
-use crate::protocol::wire::{DeltaMessage, Header, Message, run_hash};
+use crate::protocol::wire::{DeltaMessage, Header, Message, generation_hash};
 use crate::stats::Refusal;
 use crate::tests::common::forge::{Forger, digests, peer, record, whole};
-use crate::tests::common::keyed::{is_keyed, keyring, opened, sealed};
+use crate::tests::common::keyed::{config, is_keyed, opened, sealed};
 use crate::tests::common::{LONG, ms, until};
 
 fn quick() -> Builder {
-    let builder = Node::builder().interval(ms(100));
-    match keyring() {
-        Some(keyring) => builder.keyring(keyring),
-        None => builder,
-    }
+    Builder::from(config()).interval(ms(100))
 }
 
 #[test]
@@ -82,18 +78,15 @@ fn empty_datagrams_of_strangers_are_counted() {
 #[test]
 fn clusters_with_different_names_stay_apart_and_report_it_once() {
     let (ours, told_us) = quick().cluster("ours").start_with(Node::subscribe).unwrap();
-    let (theirs, told_them) = quick()
-        .cluster("theirs")
-        .seed(ours.peer().to_string())
-        .start_with(Node::subscribe)
-        .unwrap();
+    let (theirs, told_them) =
+        quick().cluster("theirs").seed(ours.peer()).start_with(Node::subscribe).unwrap();
     if is_keyed() {
         // With keys there is neither a reply nor an event.
         until("they meet ten times", || {
             ours.stats().refused.get(Refusal::AuthenticationFailed) >= 10
         });
         assert_eq!(
-            (theirs.stats().datagrams_received, told_us.try_recv(), told_them.try_recv()),
+            (theirs.stats().datagrams_received, told_us.try_recv().ok(), told_them.try_recv().ok()),
             (0, None, None)
         );
         return;
@@ -103,7 +96,7 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
     for (events, addr, name) in
         [(told_us, theirs.local_addr(), "theirs"), (told_them, ours.local_addr(), "ours")]
     {
-        let received: Vec<Event> = std::iter::from_fn(|| events.try_recv()).collect();
+        let received: Vec<Event> = std::iter::from_fn(|| events.try_recv().ok()).collect();
         assert_eq!(
             received,
             [Event::WrongCluster { addr, cluster: name.to_owned() }],
@@ -116,7 +109,7 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
 #[test]
 fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
     let node = quick().start().unwrap();
-    let receiver = run_hash(node.peer(), node.generation());
+    let receiver = generation_hash(node.peer(), node.generation());
     let sender = peer("127.0.0.1:9");
     let (forger, stranger) =
         (Forger { receiver, sender, ..Forger::new() }, UdpSocket::bind("127.0.0.1:0").unwrap());

@@ -11,8 +11,9 @@ use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Delta, OwnMap, Progress, Record, Software, Status};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor, Seal, put_ack,
-    put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum, run_hash,
+    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor, Seal,
+    generation_hash, put_ack, put_delta, put_digest, put_entry, put_list, put_range, put_record,
+    put_sum,
 };
 use crate::stats::Refusal;
 use crate::value::Value;
@@ -30,7 +31,7 @@ fn header() -> Header<'static> {
         cluster: "grapevine",
         sender: peer("127.0.0.1:9000"),
         generation: GENERATION,
-        receiver: run_hash(peer("[2001:db8::1]:9001"), GENERATION - 5_000),
+        receiver: generation_hash(peer("[2001:db8::1]:9001"), GENERATION - 5_000),
         echo: None,
         token: NonZeroU32::new(0x1122_3344),
     }

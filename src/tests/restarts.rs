@@ -105,7 +105,7 @@ fn members_that_remember_later_generations_of_each_other_meet() {
     net.run_for(secs(5));
     for (at, of) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
         let later = record(of, net.node(of).generation() + 1_000, 1);
-        net.hand(at, Forger::new().addr(), &Forger::new().rumor(&[later]));
+        net.inject(at, Forger::new().addr(), &Forger::new().rumor(&[later]));
     }
     assert!(net.run_until(secs(10), Net::agrees).is_some());
 }
@@ -120,7 +120,7 @@ fn peer_that_is_not_alive_is_contacted_with_a_token() {
     net.crash(nodes[0]);
     net.run_for(secs(5));
     net.tap();
-    net.act(nodes[1], |node, now, out| node.contact(now, nodes[0].addr(), out)).unwrap();
+    net.act(nodes[1], |node, now, out| node.join(now, nodes[0].addr(), out)).unwrap();
     let (_, _, datagram) = net.tapped().remove(0);
     let opened = crate::tests::common::keyed::opened(&datagram, "grapevine");
     assert!(crate::protocol::wire::Message::decode(&opened).unwrap().0.token.is_some());

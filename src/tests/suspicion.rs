@@ -21,7 +21,7 @@ fn is_suspected(net: &Net, at: Peer, peer: Peer) -> bool {
 fn report(net: &mut Net, at: Peer, suspect: Peer) {
     let own = net.node(suspect).members().own_record();
     let record = Record { status: own.status.with(PeerState::Failed), ..own };
-    net.hand(at, Forger::new().addr(), &Forger::new().rumor(&[record]));
+    net.inject(at, Forger::new().addr(), &Forger::new().rumor(&[record]));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn member_that_refutes_again_and_again_is_reported_less_often() {
     assert!((1..=6).contains(&failures), "{failures}");
     net.run_for(secs(140));
     net.crash(nodes[5]);
-    assert!(net.run_until(secs(4), Net::agrees).is_some(), "the watchers have forgotten it");
+    assert!(net.run_until(secs(4), Net::agrees).is_some(), "the observers have forgotten it");
 }
 
 #[test]

@@ -196,10 +196,10 @@ fn long_transfer_passes_a_path_with_a_small_mtu() {
     for mtu in [1_200, 1_240] {
         let (mut net, owner, at) = pair(Faults { largest: Some(mtu - 48), ..Faults::NONE });
         transfer(&mut net, owner, at, "short", 60_000);
-        assert_eq!(net.happened().lost, 0);
+        assert_eq!(net.statistics().lost, 0);
         (0..2_000).for_each(|n| _ = net.set(owner, &format!("key{n}"), &"x".repeat(100)));
         assert!(net.run_until(ms(200), Net::agrees).is_some());
-        assert!(net.happened().lost > 0, "large datagrams were tried");
+        assert!(net.statistics().lost > 0, "large datagrams were tried");
     }
 }
 
@@ -271,7 +271,7 @@ fn requested_range_may_end_before_it_starts() {
 #[test]
 fn another_value_under_the_same_version_is_an_update() {
     let mut replica = Replica::default();
-    replica.begin_run(
+    replica.restart(
         Instant::ZERO,
         &Progress { generation: 1, max_version: 0, gc_version: 0 },
         |_| (),

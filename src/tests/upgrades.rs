@@ -39,7 +39,7 @@ fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
     part[0] += 2;
     part.extend([0, 0]);
     let rumor = Rumor { records: &records.repeat(2), deltas: &grown(&part), ..Rumor::default() };
-    net.hand(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
+    net.inject(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
     net.run_for(secs(1));
     for at in nodes {
         let info = net.node(at).peer(net.local(at), owner).unwrap();

@@ -1,9 +1,10 @@
 //! Helpers that the integration tests share.
-#![allow(dead_code)]
+#![allow(dead_code)] // Each test program uses only a part.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
+#[cfg(feature = "encryption")]
 use grapevine::keyring::{Keyring, SecretKey};
 
 /// The time-out of every wait.
@@ -33,6 +34,7 @@ pub fn is_keyed() -> bool {
 }
 
 /// The key of every cluster, if encryption is enabled.
+#[cfg(feature = "encryption")]
 pub fn keyring() -> Option<Keyring> {
     is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32])))
 }

@@ -98,12 +98,20 @@ pub fn run(args: &[String]) {
 }
 
 fn start(setup: &Setup) -> Node {
-    let mut builder = Builder::from(Config { advertise: setup.advertise, ..Config::default() })
-        .bind(setup.bind)
-        .seeds(setup.seeds.iter().map(SocketAddr::to_string))
-        .interval(setup.interval)
-        .grace(setup.grace)
-        .detector(DetectorConfig { pause: setup.pause, ..DetectorConfig::default() });
+    let mut builder = Builder::from({
+        let mut config = Config::default();
+        config.advertise = setup.advertise;
+        config
+    })
+    .bind(setup.bind)
+    .seeds(setup.seeds.iter().map(SocketAddr::to_string))
+    .interval(setup.interval)
+    .grace(setup.grace)
+    .detector({
+        let mut detector_config = DetectorConfig::default();
+        detector_config.tolerance = setup.pause;
+        detector_config
+    });
     if setup.keyed {
         builder = builder.keyring(Keyring::new(SecretKey::from_bytes(&[0x5a; 32])));
     }

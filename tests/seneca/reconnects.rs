@@ -171,7 +171,7 @@ fn only_idempotent_calls_are_repeated_if_the_connection_breaks() {
             assert_eq!(ours.act::<Value>("role:api,cmd:release"), Ok(json!({ "released": 3 })));
             assert_eq!(idempotent.join().expect("a result"), Ok(json!({ "held": 2 })), "{version}");
         });
-        assert_eq!(ours.stats().calls_moved, 1);
+        assert_eq!(ours.stats().failovers, 1);
         // Break an idle connection.
         relay.cut();
         wait_until("it is noticed", || ours.stats().providers[0].connections == 0);

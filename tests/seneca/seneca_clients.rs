@@ -196,10 +196,15 @@ fn unknown_actions_fail_with_the_error_text_of_seneca() {
             let expected = &real.call("role:api,cmd:nosuch", message.clone())["error"];
             let error = &client.call("role:api,cmd:nosuch", message.clone())["error"];
             assert_eq!((&error["code"], &error["seneca"]), (&json!("act_not_found"), &json!(true)));
-            // Seneca breaks lines after 80 columns, and then removes the breaks.
-            let without_blanks =
-                |error: &Value| error["message"].as_str().map(|text| text.replace(' ', ""));
-            assert_eq!(without_blanks(error), without_blanks(expected));
+            // Seneca shows the message as Node.js prints it, and we show it as JSON.
+            let around = |error: &Value| {
+                let text = error["message"].as_str().unwrap();
+                let (start, end) = (text.find('{').unwrap(), text.rfind('}').unwrap() + 1);
+                (text[..start].to_owned() + &text[end..], text[start..end].parse::<Value>().ok())
+            };
+            let mut whole = message.clone();
+            (whole["role"], whole["cmd"]) = ("api".into(), "nosuch".into());
+            assert_eq!(around(error), (around(expected).0, Some(whole)));
         }
         client.end();
         real.end();

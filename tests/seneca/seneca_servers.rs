@@ -166,7 +166,7 @@ fn unknown_actions_fail_at_once() {
         let error = ours.act::<Value>("role:api,cmd:nosuch").expect_err("no service offers it");
         assert_eq!(
             error,
-            ActError::NotFound { message: "{ role: 'api', cmd: 'nosuch' }".into() },
+            ActError::NotFound { message: r#"{"role":"api","cmd":"nosuch"}"#.into() },
             "{version}"
         );
         assert_eq!(error.code(), "act_not_found");

@@ -16,8 +16,11 @@ fn a_client_of_one_service_in_a_cluster_of_three() {
     }
     let first = TestService::start_as(settings().pin("role:api"));
     let seed = first.service.node().peer().to_string();
-    let others =
-        ["second", "third"].map(|_| TestService::start_as(settings().pin("role:api").seed(&seed)));
+    let others = ["second", "third"].map(|_| {
+        TestService::start_as(
+            settings().pin("role:api").gossip(grapevine::Node::builder().seed(&seed)),
+        )
+    });
     for (ours, name) in
         [&first, &others[0], &others[1]].into_iter().zip(["first", "second", "third"])
     {
@@ -29,7 +32,7 @@ fn a_client_of_one_service_in_a_cluster_of_three() {
         .service
         .add("role:api,cmd:second", |_: Value| Ok(json!({ "second": true })))
         .expect("an action");
-    assert!(first.service.wait_for("role:api,cmd:second", TIMEOUT));
+    assert!(first.service.wait_for("role:api,cmd:second", TIMEOUT).is_ok());
     wait_until("all services know each other", || {
         [&first, &others[0], &others[1]].iter().all(|ours| ours.service.services().len() == 3)
     });

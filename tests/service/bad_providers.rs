@@ -297,9 +297,13 @@ fn a_malformed_advertisement_is_counted_and_offers_nothing() {
     let _others = with_others();
     let caller = first(Service::builder());
     let events = caller.subscribe();
-    let limits = Limits { value_bytes: 1 << 20, ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.value_bytes = 1 << 20;
     let seeds = vec![caller.node().peer().to_string()];
-    let config = Config { interval: ms(50), seeds, limits, ..Config::default() };
+    let mut config = Config::default();
+    config.interval = ms(50);
+    config.seeds = seeds;
+    config.limits = limits;
     let transport = UdpTransport::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let liar =
         Builder::from(config).transport(Arc::new(ForgingTransport(transport))).start().unwrap();

@@ -168,10 +168,10 @@ fn calls_without_a_provider_fail_at_once() {
             assert_eq!(error.code(), "act_not_found");
         }
         let error = service.act::<Value>("role:api,cmd:nosuch").unwrap_err().to_string();
-        assert!(error.contains("{ role: 'api', cmd: 'nosuch' }"), "{error}");
+        assert!(error.contains(r#""cmd":"nosuch""#), "{error}");
         assert!(matches!(service.call("role:none").tell(), Err(ActError::NotFound { .. })));
         assert!(matches!(
-            service.act_sharded::<Value>("key", "role:none"),
+            service.call("role:none").shard("key").send::<Value>(),
             Err(ActError::NotFound { .. })
         ));
         assert!(begun.elapsed() < secs(10), "{:?}", begun.elapsed());
@@ -183,21 +183,21 @@ fn calls_without_a_provider_fail_at_once() {
 fn wait_for_returns_when_the_action_is_offered() {
     let _others = with_others();
     let caller = first(server());
-    assert!(!caller.wait_for("a:1", ms(1)));
-    assert!(!caller.wait_for("a:1:2", LONG), "this is not a message");
+    assert!(caller.wait_for("a:1", ms(1)).is_err());
+    assert!(caller.wait_for("a:1:2", LONG).is_err(), "this is not a message");
     thread::scope(|scope| {
-        let waiting = scope.spawn(|| caller.wait_for("a:1,x:7", LONG));
+        let waiting = scope.spawn(|| caller.wait_for("a:1,x:7", LONG).is_ok());
         let provider = join(&caller, server());
         echo(&provider, "a:1", "there");
         assert!(waiting.join().unwrap());
         // Own actions and clients of other servers need no gossip.
-        let waiting = scope.spawn(|| caller.wait_for("b:1", LONG));
+        let waiting = scope.spawn(|| caller.wait_for("b:1", LONG).is_ok());
         echo(&caller, "b:1", "here");
         assert!(waiting.join().unwrap());
-        let waiting = scope.spawn(|| caller.wait_for(json!({"c": 1}), LONG));
+        let waiting = scope.spawn(|| caller.wait_for(json!({"c": 1}), LONG).is_ok());
         caller.client("127.0.0.1:1", "c:1").unwrap();
         assert!(waiting.join().unwrap());
-        let waiting = scope.spawn(|| caller.wait_for("d:1", LONG));
+        let waiting = scope.spawn(|| caller.wait_for("d:1", LONG).is_ok());
         caller.close();
         assert!(!waiting.join().unwrap());
     });
@@ -297,4 +297,26 @@ fn a_call_takes_one_hop() {
     }
     let requests = [&caller, &adder, &other].map(|service| service.stats().requests);
     assert_eq!(requests, [0, 1, 1]);
+}
+
+#[test]
+fn metrics_have_buckets_that_add_up() {
+    let _others = with_others();
+    let service = server().start().unwrap();
+    echo(&service, "a:1", "a");
+    for _ in 0..3 {
+        service.act::<serde_json::Value>("a:1").unwrap();
+    }
+    let text = service.metrics();
+    let value = |name: &str| {
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix("grapevine_service_")?.strip_prefix(name));
+        line.unwrap_or_else(|| panic!("{name}: {text}")).trim().parse::<f64>().unwrap()
+    };
+    assert_eq!(value("calls_total"), 3.0);
+    assert_eq!(value("call_duration_seconds_bucket{le=\"10\"}"), 3.0);
+    assert_eq!(value("call_duration_seconds_bucket{le=\"+Inf\"}"), 3.0);
+    assert_eq!(value("call_duration_seconds_count"), 3.0);
+    assert!(value("call_duration_seconds_sum") > 0.0);
 }

@@ -74,8 +74,8 @@ fn every_change_is_reported_in_order() {
     assert_eq!(next(&events), event("withdrawn", "c:1"));
     assert!(provider.node().check().is_ok() && provider.services().is_empty());
     caller.close();
-    assert_eq!(events.recv_timeout(LONG), Some(ServiceEvent::Stopped));
-    assert_eq!(events.recv_timeout(LONG), None);
+    assert_eq!(events.recv_timeout(LONG).ok(), Some(ServiceEvent::Stopped));
+    assert_eq!(events.recv_timeout(LONG).ok(), None);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_slow_subscriber_learns_how_many_events_it_missed() {
         echo(&provider, &format!("n:{n}"), "n");
         next(&all);
     }
-    assert_eq!(events.recv_timeout(LONG), Some(ServiceEvent::Missed { count: 4 }));
+    assert!(matches!(events.recv_timeout(LONG), Ok(ServiceEvent::Missed { count: 4, .. })));
     assert_eq!(next(&events).0, "changed");
     assert_eq!(next(&events).2, "n:0 n:1 n:2 n:3 n:4 n:5");
 }
@@ -113,7 +113,7 @@ fn calls_avoid_a_failed_provider() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
     let seed = caller.node().peer().to_string();
-    let start = || server().gossip(alert()).seed(seed.clone()).start().unwrap();
+    let start = || server().gossip(alert().seed(seed.clone())).start().unwrap();
     let (lasting, failing) = (start(), start());
     echo(&lasting, "a:1", "lasting");
     echo(&failing, "a:1", "failing");
@@ -136,7 +136,7 @@ fn new_members_do_not_find_failed_providers() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
     let seed = caller.node().peer().to_string();
-    let start = || server().gossip(alert()).seed(seed.clone()).start().unwrap();
+    let start = || server().gossip(alert().seed(seed.clone())).start().unwrap();
     let (lasting, failing) = (start(), start());
     echo(&lasting, "a:1", "lasting");
     echo(&failing, "a:1,b:2", "failing");
@@ -167,7 +167,7 @@ fn a_service_that_cannot_listen_never_joins() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     for _ in 0..5 {
-        let gossip = calm().bind("127.0.0.1:0").seed(seed.node().peer().to_string());
+        let gossip = calm().bind("127.0.0.1:0").seed(seed.node().peer());
         let refused = Service::builder().listen(addr).gossip(gossip).start();
         assert!(
             matches!(&refused, Err(Error::Bind { addr: named, .. }) if *named == addr),
@@ -188,7 +188,7 @@ fn a_restarted_service_replaces_its_old_patterns() {
     let caller = Service::builder().gossip(alert()).start().unwrap();
     let seed = caller.node().peer().to_string();
     let events = caller.subscribe();
-    let start = |gossip: Builder| server().gossip(gossip).seed(seed.clone()).start();
+    let start = |gossip: Builder| server().gossip(gossip.seed(seed.clone())).start();
     let mut provider = start(alert()).unwrap();
     let (gossip, at) = (provider.node().local_addr(), provider.local_addr().unwrap());
     // The service has another address after each restart except the last.
@@ -211,7 +211,7 @@ fn a_restarted_service_replaces_its_old_patterns() {
     provider = again(provider);
     let begun = Instant::now();
     echo(&provider, "b:1", "second");
-    until("its new patterns are known", || caller.wait_for("b:1", ms(1)));
+    until("its new patterns are known", || caller.wait_for("b:1", ms(1)).is_ok());
     // This takes milliseconds, except on a busy machine.
     assert!(begun.elapsed() < secs(10), "{:?}", begun.elapsed());
     assert_eq!(by(&caller.act::<Value>("b:1").unwrap()), "second");
@@ -231,8 +231,9 @@ fn a_restarted_service_replaces_its_old_patterns() {
     let listen: std::net::SocketAddr = before.parse().unwrap();
     let mut started = None;
     until("its addresses are free", || {
-        let settings = Service::builder().listen(listen).gossip(alert().bind(gossip));
-        started = settings.seed(seed.clone()).start().ok();
+        let settings =
+            Service::builder().listen(listen).gossip(alert().bind(gossip).seed(seed.clone()));
+        started = settings.start().ok();
         started.is_some()
     });
     let provider = started.unwrap();
@@ -279,7 +280,11 @@ fn gossip_is_one_port_above_the_service() {
 fn a_wildcard_is_advertised_as_the_address_of_the_node() {
     let _others = with_others();
     let caller = first(Service::builder());
-    let provider = join(&caller, Service::builder().listen("0.0.0.0:0"));
+    let provider = Service::builder()
+        .listen("0.0.0.0:0")
+        .gossip(calm().bind("127.0.0.1:0").seed(caller.node().peer()))
+        .start()
+        .unwrap();
     echo(&provider, "a:1", "it");
     finds(&caller, "a:1");
     let port = provider.local_addr().unwrap().port();
@@ -296,7 +301,10 @@ fn a_wildcard_is_advertised_as_the_address_of_the_node() {
         caller.services()
     );
     let nowhere = server().advertise("0.0.0.0:1").start();
-    assert!(matches!(nowhere, Err(Error::Config { setting: "advertise", .. })), "{nowhere:?}");
+    assert!(
+        matches!(nowhere, Err(Error::Config { setting: "advertise_service", .. })),
+        "{nowhere:?}"
+    );
 }
 
 #[test]
@@ -305,7 +313,7 @@ fn members_keep_working_after_their_seeds_failed() {
     let seeds = [(); 2].map(|()| server().gossip(alert()).start().unwrap());
     let join = || {
         let addrs = seeds.iter().map(|seed| seed.node().peer().to_string());
-        server().gossip(alert()).seeds(addrs).start().unwrap()
+        server().gossip(alert().seeds(addrs)).start().unwrap()
     };
     let (caller, provider) = (join(), join());
     for (service, pattern) in seeds.iter().zip(["a:1", "b:1"]).chain([(&provider, "c:1")]) {
@@ -331,8 +339,7 @@ fn services_find_each_other_over_ipv6() {
     for listen in ["[::1]:0", "[::]:0"] {
         let provider = Service::builder()
             .listen(listen)
-            .gossip(calm().bind("[::1]:0"))
-            .seed(seed.as_str())
+            .gossip(calm().bind("[::1]:0").seed(seed.as_str()))
             .start()
             .unwrap();
         echo(&provider, "a:1", listen);

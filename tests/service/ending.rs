@@ -88,7 +88,7 @@ fn a_dropped_service_releases_its_threads_and_descriptors() {
         for events in nodes {
             assert!(matches!(
                 events.iter().last(),
-                Some(grapevine::Event::Stopped { panicked: None })
+                Some(grapevine::Event::Stopped { panicked: None, .. })
             ));
         }
         // Those that are served get a line, which says that the service is closed.
@@ -130,12 +130,16 @@ fn a_closed_service_neither_makes_nor_accepts_calls() {
     for message in ["a:1", "here:1", "none:1", "none:1,default$:{}"] {
         assert_eq!(caller.act::<Value>(message), Err(ActError::Stopped), "{message}");
         assert_eq!(caller.call(message).tell(), Err(ActError::Stopped), "{message}");
-        assert_eq!(caller.act_sharded::<Value>("k", message), Err(ActError::Stopped), "{message}");
+        assert_eq!(
+            caller.call(message).shard("k").send::<Value>(),
+            Err(ActError::Stopped),
+            "{message}"
+        );
     }
     assert!(matches!(caller.add("b:1", |_: Value| Ok(())), Err(Error::Stopped)));
     assert!(matches!(caller.remove("here:1"), Err(Error::Stopped)));
     assert!(matches!(caller.client("127.0.0.1:1", "c:1"), Err(Error::Stopped)));
-    assert!(!caller.wait_for("a:1", LONG) && caller.services().is_empty());
+    assert!(caller.wait_for("a:1", LONG).is_err() && caller.services().is_empty());
     assert!(caller.node().check().is_ok(), "the node keeps running");
     let mut client = Client::of(&provider);
     let addr = provider.local_addr().unwrap();
@@ -372,10 +376,12 @@ fn closing_races_with_added_actions() {
             scope.spawn(|| {
                 (0..).take_while(|n| service.remove(json!({"n": n % 50})).is_ok()).count()
             });
-            until("actions are advertised", || node.get("grapevine/service").is_some());
+            until("actions are advertised", || {
+                node.get(node.peer(), "grapevine/service").is_some()
+            });
             service.close();
         });
-        assert!(node.get("grapevine/service").is_none());
+        assert!(node.get(node.peer(), "grapevine/service").is_none());
     }
 }
 
@@ -410,7 +416,7 @@ fn a_stopped_node_finds_no_services() {
     until("no service is listed", || caller.services().is_empty());
     assert!(matches!(caller.act::<Value>("a:1"), Err(ActError::NotFound { .. })));
     assert_eq!(by(&caller.act::<Value>("here:1").unwrap()), "here", "local actions need no node");
-    assert!(!caller.wait_for("a:1", LONG));
+    assert!(caller.wait_for("a:1", LONG).is_err());
     assert!(matches!(Service::start(ServiceConfig::default(), caller.node()), Err(Error::Stopped)));
 }
 
@@ -449,7 +455,7 @@ fn a_handler_may_close_its_own_service() {
     finds_offers(&caller, "close:1", 0);
     let node = provider.node().subscribe();
     drop(provider);
-    assert!(matches!(node.iter().last(), Some(grapevine::Event::Stopped { panicked: None })));
+    assert!(matches!(node.iter().last(), Some(grapevine::Event::Stopped { panicked: None, .. })));
 }
 
 /// Three threads call two providers without a pause, while `end` closes one of them.

@@ -184,7 +184,7 @@ fn an_action_that_exceeds_the_limits_of_advertisements_is_refused() {
     let refused = provider.add(json!({"m": added}), by_n);
     assert!(matches!(refused, Err(Error::ValueTooLarge { .. })), "{refused:?}");
     let last = json!({"m": added - 1, "x": format!("1{long}")});
-    assert!(caller.wait_for(&last, LONG), "the last action within the limit is found");
+    assert!(caller.wait_for(&last, LONG).is_ok(), "the last action within the limit is found");
     assert!(caller.act::<Value>(&last).is_ok());
 }
 

@@ -67,7 +67,7 @@ fn cluster(keyring: Option<Keyring>) -> Vec<Service> {
     let mut services = vec![caller];
     for _ in 0..2 {
         let provider =
-            Service::builder().listen("127.0.0.1:0").gossip(node()).seed(&*seed).start().unwrap();
+            Service::builder().listen("127.0.0.1:0").gossip(node().seed(&*seed)).start().unwrap();
         let handler = |message: Value| {
             thread::sleep(ms(message["for"].as_u64().unwrap()));
             Ok(json!({}))
@@ -137,7 +137,7 @@ fn keys_with_the_same_id_on_the_wire_work_together() {
     let mut ring = Keyring::new(key(other));
     ring.add(key(one)).unwrap();
     let caller =
-        Service::builder().gossip(without_keys().keyring(ring)).seed(seed).start().unwrap();
+        Service::builder().gossip(without_keys().keyring(ring).seed(seed)).start().unwrap();
     finds(&caller, "a:1");
     assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
 }
@@ -193,7 +193,7 @@ fn an_idle_caller_closes_its_connection_after_a_key_change() {
     let caller = Service::builder().gossip(without_keys().keyring(keyring())).start().unwrap();
     let seed = caller.node().peer().to_string();
     let provider = Service::builder().listen("127.0.0.1:0").advertise(relay.addr());
-    let provider = provider.gossip(without_keys().keyring(keyring())).seed(seed).start().unwrap();
+    let provider = provider.gossip(without_keys().keyring(keyring()).seed(seed)).start().unwrap();
     relay.lead_to(provider.local_addr().unwrap());
     echo(&provider, "a:1", "it");
     finds(&caller, "a:1");

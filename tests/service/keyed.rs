@@ -30,8 +30,7 @@ fn by_way_of(relay: &Relay, node: impl Fn() -> Builder) -> (Service, Service) {
     let provider = Service::builder()
         .listen("127.0.0.1:0")
         .advertise(relay.addr())
-        .gossip(node())
-        .seed(seed)
+        .gossip(node().seed(seed))
         .start()
         .unwrap();
     relay.lead_to(provider.local_addr().unwrap());
@@ -160,8 +159,7 @@ fn callers_with_another_key_or_cluster_name_get_no_answer() {
         let liar = Service::builder()
             .listen("127.0.0.1:0")
             .advertise(relay.addr())
-            .gossip(other)
-            .seed(seed);
+            .gossip(other.seed(seed));
         let liar = liar.start().unwrap();
         echo(&liar, "a:1", "never");
         finds(&caller, "a:1");
@@ -206,7 +204,7 @@ fn the_encryption_setting_decides_whether_plain_calls_are_accepted() {
         // `Accept`.
         let seed = service.node().peer().to_string();
         let sends = with_key(7, encryption.max(Encryption::Send));
-        let caller = Service::builder().gossip(sends).seed(seed).start().unwrap();
+        let caller = Service::builder().gossip(sends.seed(seed)).start().unwrap();
         finds(&caller, "a:1");
         assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
     }
@@ -236,8 +234,7 @@ fn a_plain_address_accepts_calls_without_a_key() {
         "the pins apply to plain calls, too"
     );
     assert_eq!(service.stats().connections, 1);
-    let caller =
-        Service::builder().gossip(keyed()).seed(service.node().peer().to_string()).start().unwrap();
+    let caller = Service::builder().gossip(keyed().seed(service.node().peer())).start().unwrap();
     finds(&caller, "a:1");
     assert_eq!(caller.services()[0].addr, service.local_addr().unwrap().to_string());
     // It accepts only plain calls.
@@ -277,7 +274,7 @@ fn an_advertised_address_that_is_no_member_is_passed_over() {
     let caller = Service::builder().gossip(keyed()).start().unwrap();
     let seed = caller.node().peer().to_string();
     let join = |settings: grapevine::service::ServiceBuilder| {
-        settings.listen("127.0.0.1:0").gossip(keyed()).seed(&*seed).start().unwrap()
+        settings.listen("127.0.0.1:0").gossip(keyed().seed(&*seed)).start().unwrap()
     };
     let silent = Relay::start();
     let held = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -35,8 +35,7 @@ fn by_way_of(relay: &Relay, settings: ServiceBuilder) -> (Service, Service) {
     let provider = settings
         .listen("127.0.0.1:0")
         .advertise(relay.addr())
-        .gossip(keyed())
-        .seed(seed)
+        .gossip(keyed().seed(seed))
         .start()
         .unwrap();
     relay.lead_to(provider.local_addr().unwrap());
@@ -180,7 +179,7 @@ fn bad_frames_end_their_connection() {
         let seed = other.node().peer().to_string();
         let same =
             Service::builder().listen("127.0.0.1:0").advertise(provider.local_addr().unwrap());
-        let same = same.gossip(keyed()).seed(seed).start().unwrap();
+        let same = same.gossip(keyed().seed(seed)).start().unwrap();
         echo(&provider, "b:1", "it");
         echo(&same, "b:1", "nobody");
         finds(&other, "b:1");
@@ -303,7 +302,7 @@ fn incomplete_handshakes_do_not_block_members() {
     assert_eq!(relay.recorded().len(), 1, "the caller keeps its first connection");
     // A new caller can connect, too.
     let seed = provider.node().peer().to_string();
-    let newcomer = Service::builder().gossip(keyed()).seed(seed).start().unwrap();
+    let newcomer = Service::builder().gossip(keyed().seed(seed)).start().unwrap();
     finds(&newcomer, "a:1");
     assert_eq!(by(&newcomer.act::<Value>("a:1").unwrap()), "it");
 }

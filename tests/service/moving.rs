@@ -54,7 +54,7 @@ fn calls_move_from_an_unreachable_provider_which_gets_a_back_off() {
     // The back-off is one second, of which some has passed.
     assert!(stats.back_off <= secs(1) && stats.back_off + begun.elapsed() >= secs(1), "{stats:?}");
     assert_eq!((stats.calls, stats.connections, stats.in_flight), (0, 0, 0));
-    assert_eq!((caller.stats().calls_moved, caller.stats().call_errors), (1, 0));
+    assert_eq!((caller.stats().failovers, caller.stats().call_errors), (1, 0));
     assert_eq!(good.requests().len(), calls);
     // Calls that expect no answer behave the same.
     until("it was tried again", || {
@@ -90,10 +90,13 @@ fn errors_list_all_providers_that_were_tried() {
         assert!(sockets.iter().all(|(_, addr)| error.to_string().contains(addr)), "{error}");
     }
     assert!(matches!(caller.call("a:1").tell(), Err(ActError::Unreachable { .. })));
-    assert!(matches!(caller.act_sharded::<Value>("k", "a:1"), Err(ActError::Unreachable { .. })));
+    assert!(matches!(
+        caller.call("a:1").shard("k").send::<Value>(),
+        Err(ActError::Unreachable { .. })
+    ));
     caller.client("name.invalid:1", "b:1").unwrap();
     assert!(matches!(caller.act::<Value>("b:1"), Err(ActError::Unreachable { .. })));
-    assert_eq!(caller.stats().calls_moved, 5, "once for each call with a second provider");
+    assert_eq!(caller.stats().failovers, 5, "once for each call with a second provider");
 }
 
 #[test]
@@ -119,11 +122,11 @@ fn only_idempotent_calls_are_repeated() {
     caller.client(&broken.addr(), "a:1").unwrap();
     lost(&caller.act("a:1"));
     assert_eq!(broken.requests().len(), 1);
-    assert_eq!(caller.stats().calls_moved, 0);
+    assert_eq!(caller.stats().failovers, 0);
     // The call is repeated once at the same provider, which may have been restarted.
     lost(&caller.call("a:1").idempotent().send());
     assert_eq!(broken.requests().len(), 3);
-    assert_eq!(caller.stats().calls_moved, 1);
+    assert_eq!(caller.stats().failovers, 1);
     caller.client(&good.addr(), "a:1").unwrap();
     until("it is tried", || {
         assert_eq!(by(&caller.call("a:1").idempotent().send::<Value>().unwrap()), "good");
@@ -278,7 +281,7 @@ fn moving_does_not_extend_the_time_out_of_a_call() {
 fn when_a_node_fails_its_calls_move() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
-    let start = || server().gossip(alert()).seed(caller.node().peer().to_string()).start().unwrap();
+    let start = || server().gossip(alert().seed(caller.node().peer())).start().unwrap();
     let (failing, lasting) = (start(), start());
     let gate = Gate::named(&failing, "a:1", "failing");
     finds_offers(&caller, "a:1", 1);
@@ -381,7 +384,7 @@ fn keys_of_a_provider_in_back_off_go_to_the_next_one() {
         caller.client(&addr, "a:1").unwrap();
     }
     for key in 0..200 {
-        caller.act_sharded::<Value>(key.to_string(), "a:1").unwrap();
+        caller.call("a:1").shard(key.to_string()).send::<Value>().unwrap();
     }
     // About 100 keys belong to it. Each would wait for a connection.
     let stats = caller.stats();

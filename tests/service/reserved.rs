@@ -56,12 +56,12 @@ fn keys_of_a_program_advertise_no_actions() {
     provider.node().set("last", &1).unwrap();
     echo(&provider, "role:api", "api");
     finds(&caller, "role:api");
-    until("all of it came", || caller.node().get_from(provider.node().peer(), "last").is_some());
+    until("all of it came", || caller.node().get(provider.node().peer(), "last").is_some());
     assert!(matches!(caller.act::<serde_json::Value>("role:pay"), Err(ActError::NotFound { .. })));
     assert_eq!(caller.services().len(), 1);
     // The advertisement can be read.
     let key = format!("{RESERVED_PREFIX}service");
-    let advertisement = caller.node().get_from(provider.node().peer(), &key).unwrap().to_string();
+    let advertisement = caller.node().get(provider.node().peer(), &key).unwrap().to_string();
     assert!(
         advertisement.contains("role:api")
             && advertisement.contains(&provider.local_addr().unwrap().to_string()),

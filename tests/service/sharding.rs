@@ -12,7 +12,7 @@ use crate::harness::{Fake, by, echo, finds_offers, first, join, refusing, server
 /// Returns the provider of each key.
 fn places(caller: &Service, keys: std::ops::Range<usize>) -> BTreeMap<usize, String> {
     let place = |key: usize| {
-        (key, by(&caller.act_sharded::<Value>(key.to_string(), "a:1").unwrap()).to_owned())
+        (key, by(&caller.call("a:1").shard(key.to_string()).send::<Value>().unwrap()).to_owned())
     };
     let halves = [keys.start..keys.len() / 2, keys.len() / 2..keys.end];
     thread::scope(|scope| {
@@ -74,7 +74,7 @@ fn pins_do_not_change_the_provider_of_a_key() {
     };
     let providers = ["0", "1", "2"].map(start);
     for service in providers.iter().chain([&caller]) {
-        assert!(service.wait_for("a:1,cmd:x", crate::harness::LONG));
+        assert!(service.wait_for("a:1,cmd:x", crate::harness::LONG).is_ok());
     }
     finds_offers(&caller, "a:1,cmd:*", 3);
     for provider in &providers {
@@ -90,14 +90,18 @@ fn pins_do_not_change_the_provider_of_a_key() {
     let message = json!({"a": 1, "cmd": "x"});
     for key in 0..50 {
         let key = key.to_string();
-        let expected = caller.act_sharded::<Value>(&key, &message).unwrap();
+        let expected = caller.call(&message).shard(&key).send::<Value>().unwrap();
         for provider in &providers {
-            assert_eq!(provider.act_sharded::<Value>(&key, &message).unwrap(), expected, "{key}");
+            assert_eq!(
+                provider.call(&message).shard(&key).send::<Value>().unwrap(),
+                expected,
+                "{key}"
+            );
         }
     }
     // Actions outside of the pins run in this program.
     for (provider, name) in providers.iter().zip(["0", "1", "2"]) {
-        assert_eq!(by(&provider.act_sharded::<Value>("k", "b:1,cmd:x").unwrap()), name);
+        assert_eq!(by(&provider.call("b:1,cmd:x").shard("k").send::<Value>().unwrap()), name);
     }
 }
 

@@ -53,7 +53,7 @@ fn a_call_takes_no_longer_than_its_time_out() {
         }
         timed_out(&caller.act((message, json!({"timeout$": 60.5}))), Duration::from_micros(60_500));
         timed_out(&caller.act((message, json!({"timeout$": 0}))), ms(0));
-        timed_out(&caller.act_sharded("key", message), ms(150));
+        timed_out(&caller.call(message).shard("key").send(), ms(150));
         for wrong in [json!("x"), json!(-1), json!(1e300), json!([1])] {
             let result = caller.act::<Value>((message, json!({"timeout$": wrong})));
             assert!(matches!(result, Err(ActError::InvalidMessage(_))), "{wrong}: {result:?}");

@@ -1,6 +1,6 @@
 //! Clusters in which all members write.
 
-use grapevine::sim::Sim;
+use grapevine::internals::Engine;
 use grapevine::{Config, Peer};
 
 use crate::world::secs;
@@ -43,8 +43,8 @@ fn small_writes_of_all_members_cause_little_traffic() {
 }
 
 /// A settled cluster with this delay in each direction.
-fn cluster(seed: u64, delay: f64) -> (Sim, Vec<Peer>) {
-    let mut sim = Sim::new(seed);
+fn cluster(seed: u64, delay: f64) -> (Engine, Vec<Peer>) {
+    let mut sim = Engine::new(seed);
     sim.faults().delay = secs(delay + 0.000_1)..secs(delay + 0.000_5);
     let nodes = sim.cluster(MEMBERS, Config::default()).unwrap();
     sim.run_for(secs(15.0)).unwrap();
@@ -52,7 +52,12 @@ fn cluster(seed: u64, delay: f64) -> (Sim, Vec<Peer>) {
 }
 
 /// Each member writes once a second, one after the other.
-fn write_for(sim: &mut Sim, nodes: &[Peer], seconds: usize, write: impl Fn(&mut Sim, Peer, usize)) {
+fn write_for(
+    sim: &mut Engine,
+    nodes: &[Peer],
+    seconds: usize,
+    write: impl Fn(&mut Engine, Peer, usize),
+) {
     for second in 0..seconds {
         for node in nodes {
             write(sim, *node, second);

@@ -1,6 +1,6 @@
 //! The values that members read: large ones, those with a TTL, and all among random faults.
 
-use grapevine::sim::{Faults, Sim};
+use grapevine::internals::{Engine, Faults};
 use grapevine::{Config, Peer};
 
 use crate::world::{World, distant, lan, on, secs, shown};
@@ -64,7 +64,8 @@ fn ttl(mut w: World) -> Verdict {
     w.sim.set_with_ttl(owner[0], "lease", &1, secs(10.0)).unwrap();
     w.run(5.0);
     w.sim.crash(owner[0]);
-    let holders = |sim: &Sim| others.iter().flat_map(|at| sim.get(*at, owner[0], "lease")).count();
+    let holders =
+        |sim: &Engine| others.iter().flat_map(|at| sim.get(*at, owner[0], "lease")).count();
     let first = 5.0 + w.until(60.0, |sim| holders(sim) < others.len()).unwrap_or(60.0);
     let last = first + w.until(60.0, |sim| holders(sim) == 0).unwrap_or(60.0);
     w.verdict(first >= 9.9 && last <= 11.0, format!("it ends after {first:.1} to {last:.1} s"))
@@ -88,7 +89,8 @@ fn ttl_in_pause(mut w: World, stop: f64) -> Verdict {
 fn random_faults(seed: u64, runs: u64, grace: f64) -> Verdict {
     let (mut problems, mut slowest) = (Vec::new(), 0.0_f64);
     for seed in (0..runs).map(|run| seed * 10_000 + run) {
-        let config = Config { grace: secs(grace), ..Config::default() };
+        let mut config = Config::default();
+        config.grace = secs(grace);
         let mut w = World::with(seed, 3 + seed as usize % 6, config, Faults::NONE);
         w.follow(&w.nodes.clone());
         (0..300).for_each(|step| random_step(&mut w, step));

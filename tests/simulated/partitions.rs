@@ -1,7 +1,7 @@
 //! Complete partitions, and partial ones (Alfatafta et al., OSDI 2020).
 
 use grapevine::Config;
-use grapevine::sim::Faults;
+use grapevine::internals::Faults;
 
 use crate::world::{World, distant, lan, on, secs};
 use crate::{Verdict, check, sized};
@@ -29,7 +29,8 @@ fn halves_reunite_after_2_to_4_s_without_wrong_failures() {
 #[test]
 fn halves_reunite_after_the_grace_period() {
     check(|seed| {
-        let config = Config { grace: secs(30.0), ..Config::default() };
+        let mut config = Config::default();
+        config.grace = secs(30.0);
         let world = World::with(seed, sized(12, 30), config, Faults::NONE);
         partition(world, sized(6, 15), &[100.0; 3])
     });
@@ -68,7 +69,7 @@ fn zone_that_bridges_two_others_causes_no_wrong_failures() {
     });
 }
 
-/// Watchers remember the member that has reached both sides. Without that, they send 2.3 kB/s.
+/// Observers remember the member that has reached both sides. Without that, they send 2.3 kB/s.
 #[test]
 fn bridge_is_asked_first() {
     let mut w = lan(1, 21);

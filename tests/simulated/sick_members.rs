@@ -1,7 +1,7 @@
 //! Members that are slow or have a bad network. They must cause no wrong failures.
 
 use grapevine::PeerState;
-use grapevine::sim::{Faults, Scope};
+use grapevine::internals::{Faults, Scope};
 
 use crate::world::{World, lan, lossy, secs};
 use crate::{Verdict, check, sized};
@@ -144,7 +144,7 @@ fn stopped(mut w: World, count: usize, stop: f64, go: f64, rounds: usize) -> Ver
     w.run(5.0);
     let at_sick = w.tally.at_sick;
     let seen = format!("{at_sick} at the slow members, {:.1} flaps in {rounds} rounds", w.flaps());
-    // Watchers wait longer for a member that has refuted their reports.
+    // Observers wait longer for a member that has refuted their reports.
     let is_patient = w.flaps() <= 3.0;
     w.verdict(at_sick == 0 && is_patient, seen)
 }

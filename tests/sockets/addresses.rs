@@ -11,7 +11,7 @@ fn nodes_find_each_other_over_either_family() {
             continue;
         }
         let first = quick().bind(addr).start().unwrap();
-        let second = quick().bind(addr).seed(first.peer().to_string()).start().unwrap();
+        let second = quick().bind(addr).seed(first.peer()).start().unwrap();
         assert_eq!(first.peer().addr(), first.local_addr());
         all_alive(&[&first, &second]);
         first.set("greeting", "hello").unwrap();

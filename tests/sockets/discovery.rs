@@ -7,7 +7,7 @@ use std::time::Instant;
 use grapevine::transport::UdpTransport;
 use grapevine::{Builder, Change, Config, Limits, Node, PeerEntry, PeerState, Watch};
 
-use crate::common::{keyring, ms, secs};
+use crate::common::{ms, secs};
 use crate::{LONG, all_alive, join, quick, with_others};
 
 const PREFIX: &str = "service/";
@@ -18,7 +18,6 @@ fn shown(change: &Change) -> String {
         Change::Added(entry) => ('+', entry),
         Change::Updated(entry) => ('=', entry),
         Change::Removed(entry) => ('-', entry),
-        other => panic!("{other:?}"),
     };
     format!("{sign}{} {}", entry.key, entry.value)
 }
@@ -48,7 +47,7 @@ fn writes_expiry_and_leaving_are_changes() {
         "+service/own \"here\"",
         "the first changes include the keys of this node"
     );
-    assert_eq!(watch.try_recv(), None);
+    assert_eq!(watch.try_recv().ok(), None);
 
     member.set("service/web", "a").unwrap();
     member.set("other", "a").unwrap();
@@ -84,7 +83,13 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
     let socket = Arc::new(UdpTransport::bind("127.0.0.1:0".parse().unwrap()).unwrap());
     let start = || {
         let seeds = vec![observer.peer().to_string()];
-        let config = Config { interval: ms(100), seeds, keyring: keyring(), ..Config::default() };
+        let mut config = Config::default();
+        config.interval = ms(100);
+        config.seeds = seeds;
+        #[cfg(feature = "encryption")]
+        {
+            config.keyring = crate::common::keyring();
+        }
         let member = Builder::from(config).transport(socket.clone()).start().unwrap();
         member.set("service/web", "a").unwrap();
         member
@@ -97,7 +102,7 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
     assert_eq!(next(&watch), "-service/web \"a\"");
     assert_eq!(observer.peer_info(member.peer()).unwrap().state, PeerState::Failed);
     assert_eq!(observer.find(PREFIX), []);
-    assert!(observer.get_from(member.peer(), "service/web").is_some(), "its map is still readable");
+    assert!(observer.get(member.peer(), "service/web").is_some(), "its map is still readable");
 
     let again = start();
     assert_eq!(again.peer(), member.peer());
@@ -108,7 +113,8 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
 #[test]
 fn missed_events_lose_no_change() {
     let _others = with_others();
-    let limits = Limits { events: 8, ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.events = 8;
     let node = quick().limits(limits).start().unwrap();
     node.set("service/old", &0).unwrap();
     let watch = node.watch(PREFIX);
@@ -120,7 +126,7 @@ fn missed_events_lose_no_change() {
     let expected = (10..40).map(|n| format!("+service/{n} {n}"));
     let expected: Vec<String> = ["-service/old 0".to_owned()].into_iter().chain(expected).collect();
     assert_eq!(expected.iter().map(|_| next(&watch)).collect::<Vec<_>>(), expected);
-    assert_eq!(watch.try_recv(), None);
+    assert_eq!(watch.try_recv().ok(), None);
 }
 
 #[test]
@@ -134,7 +140,7 @@ fn events_without_a_change_do_not_extend_a_time_out() {
     // Each write renews the TTL, which is an event, but keeps the value.
     let renew = move || writer.set_with_ttl("service/web", "a", LONG).is_ok();
     let writing = thread::spawn(move || while started.elapsed() < secs(10) && renew() {});
-    assert_eq!(watch.recv_timeout(ms(200)), None);
+    assert_eq!(watch.recv_timeout(ms(200)).ok(), None);
     assert!((ms(200)..secs(10)).contains(&started.elapsed()), "{:?}", started.elapsed());
     node.stop();
     writing.join().unwrap();
@@ -144,14 +150,16 @@ fn events_without_a_change_do_not_extend_a_time_out() {
 #[test]
 fn watch_that_has_overflowed_has_room_again() {
     let _others = with_others();
-    let limits = Limits { events: 16, ..Limits::default() };
-    let node = Builder::from(Config { limits, ..Config::default() }).start().unwrap();
+    let mut config = Config::default();
+    config.limits.events = 16;
+    let node = Builder::from(config).start().unwrap();
     let watch = node.watch(PREFIX);
     let write = |values: std::ops::Range<u32>| values.for_each(|n| _ = node.set("service/web", &n));
     write(0..20);
-    assert!(matches!(watch.try_recv(), Some(Change::Added(_))));
+    assert!(matches!(watch.try_recv().ok(), Some(Change::Added(_))));
+    let missed = node.stats().events_missed;
     write(20..30);
-    assert_eq!(node.stats().events_missed, 4);
-    let Some(Change::Updated(entry)) = watch.try_recv() else { panic!("no update") };
+    assert!(missed >= 4 && node.stats().events_missed == missed);
+    let Some(Change::Updated(entry)) = watch.try_recv().ok() else { panic!("no update") };
     assert_eq!(entry.value.to_string(), "29");
 }

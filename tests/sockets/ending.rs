@@ -24,11 +24,11 @@ fn peers_list_a_member_that_leaves_as_left() {
         };
         assert!(node.wait_until(LONG, left), "{:?}", node.peers());
     }
-    assert!(matches!(events.recv_timeout(LONG), Some(Event::PeerLeft { peer, .. })
+    assert!(matches!(events.recv_timeout(LONG).ok(), Some(Event::PeerLeft { peer, .. })
             if peer == third.peer()));
     assert!(matches!(third.set("mine", &2), Err(Error::Stopped)));
     assert!(matches!(third.leave(LONG), Err(Error::Stopped)));
-    assert!(third.get("mine").is_some(), "the map is still readable");
+    assert!(third.get(third.peer(), "mine").is_some(), "the map is still readable");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn a_node_has_three_threads_until_it_is_dropped() {
         let (events, started) = (node.subscribe(), Instant::now());
         drop(node);
         assert!(started.elapsed() < secs(10), "dropping took {:?}", started.elapsed());
-        assert_eq!(events.iter().last(), Some(Event::Stopped { panicked: None }));
+        assert!(matches!(events.iter().last(), Some(Event::Stopped { panicked: None, .. })));
     }
     // The threads were joined, but the system may still list them for a moment.
     until("all threads are gone", || node_threads().is_empty());
@@ -98,7 +98,7 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
     let _others = with_others();
     let seed = quick().start().unwrap();
     for _ in 0..5 {
-        let settings = quick().seed(seed.peer().to_string());
+        let settings = quick().seed(seed.peer());
         let started = settings.start_with(|node| {
             node.stop();
             node.subscribe()

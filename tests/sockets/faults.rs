@@ -11,7 +11,6 @@ use grapevine::transport::{Transport, UdpTransport};
 use grapevine::{Builder, Config, Error, Event, EventFilter, Node};
 use parking_lot::Mutex;
 
-use crate::common::keyring;
 use crate::common::{ms, secs};
 use crate::{LONG, all_alive, arrives, join, until, with_others};
 
@@ -41,7 +40,13 @@ impl Faulty {
     }
 
     fn start(self: &Arc<Self>, seeds: Vec<String>) -> Node {
-        let config = Config { interval: ms(100), seeds, keyring: keyring(), ..Config::default() };
+        let mut config = Config::default();
+        config.interval = ms(100);
+        config.seeds = seeds;
+        #[cfg(feature = "encryption")]
+        {
+            config.keyring = crate::common::keyring();
+        }
         Builder::from(config).transport(self.clone()).start().unwrap()
     }
 
@@ -211,12 +216,12 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         let deadline = Instant::now() + LONG;
         let stopped = loop {
             let _ = node.set_with_ttl("brief", "x", ms(200));
-            match events.recv_timeout(ms(300)) {
+            match events.recv_timeout(ms(300)).ok() {
                 Some(event) => break event,
                 None => assert!(Instant::now() < deadline, "{name} has not panicked"),
             }
         };
-        assert_eq!(stopped, Event::Stopped { panicked: Some(name) });
+        assert!(matches!(stopped, Event::Stopped { panicked, .. } if panicked == Some(name)));
         assert!(matches!(node.check(), Err(Error::ThreadPanicked(panicked)) if panicked == name));
         assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked(_))));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked(_))));

@@ -9,21 +9,6 @@ use grapevine::{Limits, Node};
 use crate::common::ms;
 use crate::{LONG, all_alive, arrives, join, quick, until, with_others};
 
-/// A slow preparation is not a pause of the node.
-#[test]
-fn clock_starts_after_the_preparation() {
-    let _others = with_others();
-    let prepare = |node: &Node| {
-        let before = node.now();
-        thread::sleep(ms(20));
-        node.now() - before
-    };
-    let (node, passed) = quick().start_with(prepare).unwrap();
-    assert!(passed.is_zero(), "{passed:?}");
-    let start = node.now();
-    until("the clock runs", || node.now() > start);
-}
-
 #[test]
 fn handles_work_from_many_threads_and_inside_an_event_loop() {
     let _others = with_others();
@@ -42,9 +27,9 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
                 echo.set_value(&key.replace("work", "echo"), value, None).unwrap();
                 let known = (echo.peers().len(), echo.find("").len(), echo.stats().alive);
                 assert!(known.0 >= 1 && known.1 >= 1);
-                assert!(
-                    echo.wait_until(LONG, |node| node.get(&key.replace("work", "echo")).is_some())
-                );
+                assert!(echo.wait_until(LONG, |node| {
+                    node.get(node.peer(), &key.replace("work", "echo")).is_some()
+                }));
             }
         }
     });
@@ -56,7 +41,11 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
                 node.set_with_ttl(&format!("brief/{worker}"), &n, ms(30)).unwrap();
                 let events = node.subscribe();
                 node.delete(&format!("brief/{worker}")).unwrap();
-                let _ = (node.find(""), node.get(&format!("work/{worker}")), events.try_recv());
+                let _ = (
+                    node.find(""),
+                    node.get(node.peer(), &format!("work/{worker}")),
+                    events.try_recv(),
+                );
             }
             done.send(()).unwrap();
         });
@@ -86,10 +75,10 @@ fn events_arrive_in_order_and_match_the_filter() {
     assert_eq!(node.delete("a/x").unwrap(), None);
     let versions: Vec<u64> = (0..202).map(|_| version(&all.recv_timeout(LONG).unwrap())).collect();
     assert_eq!(versions, (2..204).collect::<Vec<_>>());
-    assert!(matches!(some.recv_timeout(LONG), Some(Event::Delete { key, version: 203, .. })
+    assert!(matches!(some.recv_timeout(LONG).ok(), Some(Event::Delete { key, version: 203, .. })
             if &*key == "a/x"));
-    assert_eq!(some.try_recv(), None);
-    assert_eq!(some.recv_timeout(ms(1)), None);
+    assert_eq!(some.try_recv().ok(), None);
+    assert_eq!(some.recv_timeout(ms(1)).ok(), None);
 }
 
 fn version(event: &Event) -> u64 {
@@ -103,9 +92,9 @@ fn version(event: &Event) -> u64 {
 fn value_of_another_type_is_an_error_that_names_the_key() {
     let _others = with_others();
     let node = quick().initial("load", "high").start().unwrap();
-    assert_eq!(node.read::<String>(node.peer(), "load").unwrap().as_deref(), Some("high"));
-    assert_eq!(node.read::<f64>(node.peer(), "none").unwrap(), None);
-    let problem = node.read::<f64>(node.peer(), "load").unwrap_err().to_string();
+    let entry = node.entry(node.peer(), "load").unwrap();
+    assert_eq!(entry.decode::<String>().unwrap(), "high");
+    let problem = entry.decode::<f64>().unwrap_err().to_string();
     assert!(["\"load\"", "f64", "a string"].iter().all(|part| problem.contains(part)), "{problem}");
 }
 
@@ -119,7 +108,7 @@ fn the_software_version_is_known_and_not_listed_as_a_key() {
     assert!(second.wait_until(LONG, |node| node.peer_info(peer).is_some()));
     assert_eq!(second.peer_info(peer).unwrap().software, env!("CARGO_PKG_VERSION"));
     assert_eq!(
-        (second.entries(peer), second.find(""), second.watch("").try_recv()),
+        (second.entries(peer), second.find(""), second.watch("").try_recv().ok()),
         (vec![], vec![], None)
     );
     assert_eq!(second.peer_info(peer).unwrap().keys, 0);
@@ -130,14 +119,15 @@ fn the_software_version_is_known_and_not_listed_as_a_key() {
 #[test]
 fn slow_subscribers_learn_how_many_events_they_missed() {
     let _others = with_others();
-    let limits = Limits { events: 8, ..Limits::default() };
+    let mut limits = Limits::default();
+    limits.events = 8;
     let node = quick().limits(limits).start().unwrap();
     let (slow, dropped) = (node.subscribe(), node.subscribe());
     drop(dropped);
     for n in 0..100 {
         node.set("n", &n).unwrap();
     }
-    assert_eq!(slow.recv(), Some(Event::Missed { count: 92 }));
+    assert!(matches!(slow.recv(), Some(Event::Missed { count: 92, .. })));
     assert_eq!(
         (0..8).map(|_| version(&slow.recv().unwrap())).collect::<Vec<_>>(),
         (94..102).collect::<Vec<_>>()
@@ -146,8 +136,11 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
     node.set("n", "last").unwrap();
     node.stop();
     assert_eq!(version(&slow.recv().unwrap()), 102);
-    assert_eq!(slow.recv(), Some(Event::Stopped { panicked: None }));
-    assert_eq!((slow.recv(), slow.try_recv(), slow.recv_timeout(LONG)), (None, None, None));
+    assert!(matches!(slow.recv(), Some(Event::Stopped { panicked: None, .. })));
+    assert_eq!(
+        (slow.recv(), slow.try_recv().ok(), slow.recv_timeout(LONG).ok()),
+        (None, None, None)
+    );
     assert_eq!(node.subscribe().recv(), None, "a new subscription does not wait");
 }
 
@@ -162,8 +155,9 @@ fn wait_until_ends_with_the_condition_the_time_out_or_the_node() {
     assert!(started.elapsed() >= ms(50));
     for (end, held) in [("set", true), ("stop", false)] {
         let waiter = node.clone();
-        let waiting =
-            thread::spawn(move || waiter.wait_until(Duration::MAX, |node| node.get("a").is_some()));
+        let waiting = thread::spawn(move || {
+            waiter.wait_until(Duration::MAX, |node| node.get(node.peer(), "a").is_some())
+        });
         if end == "set" {
             node.set("a", &1).unwrap();
             assert_eq!(waiting.join().unwrap(), held);

@@ -5,7 +5,6 @@ use std::net::UdpSocket;
 use grapevine::{Builder, Node};
 use parking_lot::{RwLock, RwLockReadGuard};
 
-use crate::common::keyring;
 use crate::common::ms;
 pub use crate::common::{LONG, until};
 
@@ -18,15 +17,16 @@ pub fn with_others() -> RwLockReadGuard<'static, ()> {
 
 pub fn quick() -> Builder {
     let builder = Node::builder().interval(ms(100));
-    match keyring() {
-        Some(keyring) => builder.keyring(keyring),
-        None => builder,
+    #[cfg(feature = "encryption")]
+    if let Some(keyring) = crate::common::keyring() {
+        return builder.keyring(keyring);
     }
+    builder
 }
 
 /// Starts a node with `first` as its seed.
 pub fn join(first: &Node) -> Node {
-    quick().seed(first.peer().to_string()).start().unwrap()
+    quick().seed(first.peer()).start().unwrap()
 }
 
 pub fn all_alive(nodes: &[&Node]) {
@@ -40,7 +40,7 @@ pub fn all_alive(nodes: &[&Node]) {
 }
 
 pub fn arrives(node: &Node, from: &Node, key: &str, value: &str) {
-    let shown = |node: &Node| node.get_from(from.peer(), key).map(|value| value.to_string());
+    let shown = |node: &Node| node.get(from.peer(), key).map(|value| value.to_string());
     assert!(
         node.wait_until(LONG, |node| shown(node).as_deref() == Some(value)),
         "{key}: {:?}",

@@ -10,6 +10,7 @@ mod addresses;
 mod ending;
 mod faults;
 mod handles;
+mod health;
 mod harness;
 mod maps;
 mod discovery;

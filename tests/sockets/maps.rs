@@ -18,8 +18,8 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
     let bytes: Vec<u8> = (0..limit).map(|n| (n * 7 + n / 251) as u8).collect();
     let value = Value::from_bytes(bytes);
     first.set_value("large", value.clone(), None).unwrap();
-    assert!(second.wait_until(LONG, |node| node.get_from(first.peer(), "large").is_some()));
-    assert_eq!(second.get_from(first.peer(), "large"), Some(value));
+    assert!(second.wait_until(LONG, |node| node.get(first.peer(), "large").is_some()));
+    assert_eq!(second.get(first.peer(), "large"), Some(value));
     let larger = Value::from_bytes(vec![0; limit + 1]);
     let refused = first.set_value("larger", larger, None);
     assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most })
@@ -49,9 +49,9 @@ fn a_new_member_receives_all_maps() {
     for node in [&late, &second] {
         assert!(node.wait_until(LONG, |node| keys(node) == (200, 300)), "{:?}", keys(node));
     }
-    assert_eq!(late.get_from(first.peer(), "key299").unwrap().decode::<u32>().unwrap(), 299);
+    assert_eq!(late.get(first.peer(), "key299").unwrap().decode::<u32>().unwrap(), 299);
     assert_eq!(
-        late.get_from(second.peer(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
+        late.get(second.peer(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
         vec![299; 20]
     );
     // key290 to key299 of two peers, and key29 of one.
@@ -78,10 +78,10 @@ fn a_key_expires_at_its_owner_and_at_the_peers() {
         let event = events.recv_timeout(LONG).unwrap();
         assert!(set.elapsed() >= secs(2));
         assert!(
-            matches!(&event, Event::Expire { peer, key, value, deadline: Some(_), .. }
+            matches!(&event, Event::Expire { peer, key, value, .. }
             if *peer == first.peer() && &**key == "brief" && value.to_string() == "\"x\""),
             "{event:?}"
         );
-        assert_eq!(node.get_from(first.peer(), "brief"), None);
+        assert_eq!(node.get(first.peer(), "brief"), None);
     }
 }

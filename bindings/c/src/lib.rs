@@ -10,8 +10,7 @@
 mod boundary;
 mod calls;
 mod events;
-mod keys;
+mod maps;
 mod node;
-mod offers;
 mod results;
-mod settings;
+mod watch;

@@ -4,17 +4,11 @@ use std::ffi::{CString, c_char, c_int};
 use std::thread;
 use std::time::Duration;
 
-use grapevine::KeyFileWatch;
-use grapevine::keyring::KeyFile;
-use grapevine::service::{Service, ServiceBuilder};
-use grapevine::{Builder, Error, Node};
+use grapevine::service::Service;
+use grapevine::settings::Settings;
+use grapevine::{Error, KeyFileWatch, Node};
 
 use crate::boundary::{self, Handle, Problem, SignalsBlocked, duration, run, text};
-use crate::offers::Offers;
-use crate::settings::Settings;
-
-/// The time between two checks of the key file.
-const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest time that leaving waits for calls that others have made.
 const ANSWERING_TIME: Duration = Duration::from_secs(1);
@@ -24,7 +18,6 @@ const LEAVING_TIME: Duration = Duration::from_secs(60);
 
 pub(crate) struct Started {
     pub(crate) service: Service,
-    pub(crate) offers: Offers,
     peer: CString,
     _keys: Option<KeyFileWatch>,
 }
@@ -40,8 +33,6 @@ impl Started {
 impl Drop for Started {
     /// Offers and calls that were not freed would keep the node running.
     fn drop(&mut self) {
-        // First, so that unread calls move to other members while the connections are open.
-        self.offers.close();
         self.service.close();
         self.node().stop();
     }
@@ -62,20 +53,10 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
             next = unsafe { next.add(2) };
         }
         let _blocked = SignalsBlocked::new();
-        Ok(Handle::give(start(chosen)?))
+        let (service, keys) = chosen.start()?;
+        let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
+        Ok(Handle::give(Started { service, peer, _keys: keys }))
     })
-}
-
-fn start(settings: Settings) -> Result<Started, Error> {
-    let Settings { mut node, service, key_file } = settings;
-    if let Some(file) = &key_file {
-        node.keyring = Some(file.load()?);
-    }
-    let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
-    let watch = |file: KeyFile| file.watch(service.node(), KEY_FILE_INTERVAL);
-    let keys = key_file.map(watch).transpose()?;
-    let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
-    Ok(Started { service, offers: Offers::default(), peer, _keys: keys })
 }
 
 #[unsafe(no_mangle)]
@@ -100,7 +81,7 @@ pub unsafe extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         // SAFETY: the promises of the header.
         let started = unsafe { boundary::borrow(node) }?;
-        leave(&started.service, &started.offers, duration(timeout))?;
+        leave(&started.service, duration(timeout))?;
         Ok(0)
     })
 }
@@ -110,25 +91,22 @@ pub unsafe extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_
     run(|| {
         // SAFETY: the promises of the header.
         let started = unsafe { boundary::borrow(node) }?;
-        let (service, offers) = (started.service.clone(), started.offers.clone());
+        let service = started.service.clone();
         service.node().check()?;
         let _blocked = SignalsBlocked::new();
         let leaving = thread::Builder::new().name("grapevine-leave".to_owned());
-        leaving
-            .spawn(move || leave(&service, &offers, duration(timeout)))
-            .map_err(Error::Thread)?;
+        leaving.spawn(move || leave(&service, duration(timeout))).map_err(Error::Thread)?;
         Ok(0)
     })
 }
 
-fn leave(service: &Service, offers: &Offers, timeout: Duration) -> Result<(), Error> {
+fn leave(service: &Service, timeout: Duration) -> Result<(), Error> {
     if service.stats().requests > 0 {
         // The answers of the program may still be on their way.
         service.drain(timeout.min(ANSWERING_TIME));
     } else {
         service.close();
     }
-    offers.close();
     service.node().leave(timeout.min(LEAVING_TIME))
 }
 

@@ -33,10 +33,7 @@ impl Texts {
     /// The text of a value, and the value as JSON.
     pub(crate) fn put_value(&mut self, value: &Value) -> [*const c_char; 2] {
         let json = value.to_string();
-        // Bytes may decode as a string, too. MessagePack marks each by its first byte.
-        let is_string = matches!(value.as_bytes().first(), Some(0xa0..=0xbf | 0xd9..=0xdb));
-        let text = value.decode::<String>().ok().filter(|_| is_string);
-        [self.put(text.as_ref().unwrap_or(&json)), self.put(&json)]
+        [self.put(value.as_str().unwrap_or(&json)), self.put(&json)]
     }
 }
 

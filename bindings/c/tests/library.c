@@ -87,6 +87,19 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     wait_for(later, GV_UPDATE, "service/load");
     gv_unsubscribe(later);
 
+    gv_changes *changes = gv_watch(second, "view");
+    for (int kind = GV_ADDED; kind <= GV_REMOVED; kind++) {
+        struct pollfd ready = {gv_changes_fd(changes), POLLIN, 0};
+        const char *value = kind == GV_ADDED ? "old" : "new";
+        CHECK(!gv_next_change(changes, 0) && fails_with("timed_out") && poll(&ready, 1, 0) == 0);
+        CHECK((kind == GV_REMOVED ? gv_delete(first, "view") : gv_set(first, "view", value, 0)) >= 0);
+        CHECK(poll(&ready, 1, LONG) == 1);
+        gv_change *change = gv_next_change(changes, LONG);
+        CHECK(change && (int)change->kind == kind && strcmp(change->entry.value, value) == 0);
+        gv_free(change);
+    }
+    gv_unwatch(changes);
+
     gv_entry *entry = gv_get(second, gv_peer(first), "service/load");
     CHECK(entry && strcmp(entry->json, "{\"now\":0.5}") == 0 && entry->ttl > 0 && entry->ttl <= 60000);
     gv_free(entry);
@@ -185,7 +198,7 @@ static void only_unread_calls_move_after_a_withdrawal(gv_node *first, gv_node *s
 /* The second offer would end when the first one is withdrawn. */
 static void a_pattern_is_offered_once(gv_node *node) {
     gv_calls *calls = gv_offer(node, "role:api,cmd:one");
-    CHECK(calls && !gv_offer(node, "cmd:one,role:api") && fails_with("config"));
+    CHECK(calls && !gv_offer(node, "cmd:one,role:api") && fails_with("already_served"));
     gv_withdraw(calls);
     calls = gv_offer(node, "role:api,cmd:one");
     CHECK(calls);

@@ -2,24 +2,23 @@
 
 use std::time::Duration;
 
-use grapevine::{EventFilter, Node, Peer, PeerEntry};
+use grapevine::service::ServiceInfo;
+use grapevine::{EventFilter, Node, Peer, Value, Watch, json};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use crate::agent::calls::Act;
 use crate::agent::offers::{CallReply, Serve};
-use crate::agent::{Agent, keys};
-use crate::json::{Fields, Json};
+use crate::agent::{Agent, keyring};
 use crate::lines::{Line, MAX_REQUEST_BYTES};
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{EntryLine, FoundLine, MemberLine, Problem, Reply, StatsLine};
+use crate::protocol::{Fields, Problem, Reply, StatsLine, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Set {
     key: String,
-    value: Json,
+    value: Box<RawValue>,
     ttl_ms: Option<u64>,
 }
 
@@ -67,15 +66,17 @@ struct Nothing {}
 
 /// The names of all requests.
 const NAMES: &str = "set, delete, get, find, keys, state, members, services, stats, subscribe, \
-                     act, serve, reply, forget, keyring, keyring_add, keyring_use, \
+                     watch, act, serve, reply, forget, keyring, keyring_add, keyring_use, \
                      keyring_remove, keyring_encryption, keyring_off and leave";
 
 /// The outcome of a request. The session carries out all but `Done`.
 pub enum Asked {
     /// The request was carried out.
-    Done(Box<Reply>),
+    Done(Reply),
     /// The client subscribes to these events.
     Events(EventFilter),
+    /// The client follows the live view.
+    Watch(Watch),
     Act(Act),
     Serve(Serve),
     Reply(CallReply),
@@ -83,7 +84,7 @@ pub enum Asked {
 }
 
 /// Carries out a request if that needs only the agent. Also returns the id of the request.
-pub fn answer(agent: &Agent, request: &Line<'_>) -> (Box<RawValue>, Result<Asked, Problem>) {
+pub fn answer(agent: &Agent, request: Line<'_>) -> (Box<RawValue>, Result<Asked, Problem>) {
     match parse(request) {
         Ok((id, name, fields)) => (id, carry_out(agent, &name, fields)),
         Err((id, problem)) => (id, Err(problem)),
@@ -94,7 +95,7 @@ pub fn answer(agent: &Agent, request: &Line<'_>) -> (Box<RawValue>, Result<Asked
 /// they are borrowed and not copied.
 type Parsed<'a> = (Box<RawValue>, String, Fields<'a>);
 
-fn parse<'a>(request: &Line<'a>) -> Result<Parsed<'a>, (Box<RawValue>, Problem)> {
+fn parse<'a>(request: Line<'a>) -> Result<Parsed<'a>, (Box<RawValue>, Problem)> {
     let bad = |text: String| Problem::new("bad_request", text);
     let bytes = match request {
         Line::Bytes(bytes) => bytes,
@@ -105,7 +106,7 @@ fn parse<'a>(request: &Line<'a>) -> Result<Parsed<'a>, (Box<RawValue>, Problem)>
             ));
         }
     };
-    let mut fields: Fields<'a> = serde_json::from_slice(bytes).map_err(|error| {
+    let mut fields: Fields<'a> = json::from_slice(bytes).map_err(|error| {
         // For valid JSON of another type, the error would show the value.
         let why =
             if error.is_data() { "it has another type".to_owned() } else { error.to_string() };
@@ -126,46 +127,37 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "delete" => delete(node, fields_of(name, fields)?)?,
         "get" => get(node, fields_of(name, fields)?)?,
         "keys" => {
-            let peer = whose(node, fields_of::<Whose>(name, fields)?.peer)?;
-            Reply {
-                keys: Some(node.entries(peer).iter().map(|entry| entry.key.to_string()).collect()),
-                ..Reply::default()
-            }
+            let entries = node.entries(whose(node, fields_of::<Whose>(name, fields)?.peer)?);
+            Reply::Keys { keys: entries.into_iter().map(|entry| entry.key).collect() }
         }
-        "find" => {
-            let Find { prefix } = fields_of(name, fields)?;
-            let (found, now) = (node.find(&prefix), node.now());
-            Reply {
-                found: Some(found.iter().map(|entry| FoundLine::new(entry, now)).collect()),
-                ..Reply::default()
-            }
+        "find" => Reply::Found { found: node.find(&fields_of::<Find>(name, fields)?.prefix) },
+        "state" => {
+            let entries = node.entries(whose(node, fields_of::<Whose>(name, fields)?.peer)?);
+            Reply::Entries { entries: entries.into_iter().map(|it| (it.key.clone(), it)).collect() }
         }
-        "state" => state(node, fields_of(name, fields)?)?,
         "members" => {
             fields_of::<Nothing>(name, fields)?;
-            let own = node.peer_info(node.peer());
-            let members = own.into_iter().chain(node.peers());
-            let members = members
-                .map(|info| MemberLine { is_self: info.peer == node.peer(), info })
-                .collect();
-            Reply { members: Some(members), ..Reply::default() }
+            Reply::Members { members: node.members() }
         }
         "stats" => {
             fields_of::<Nothing>(name, fields)?;
             let stats = StatsLine { node: node.stats(), service: agent.service.stats() };
-            Reply { stats: Some(stats), ..Reply::default() }
+            Reply::Stats { stats: Box::new(stats) }
         }
         "services" => {
             fields_of::<Nothing>(name, fields)?;
-            let services = agent.service.services().into_iter();
-            let services = services
-                .map(|info| ServiceLine { is_self: info.peer == Some(node.peer()), info })
-                .collect();
-            Reply { services: Some(services), ..Reply::default() }
+            let line =
+                |info: ServiceInfo| ServiceLine { is_self: info.peer == Some(node.peer()), info };
+            Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
         }
-        "act" => return fields_of(name, fields).map(Asked::Act),
+        "act" => return Act::new(fields).map(Asked::Act),
         "serve" => return fields_of(name, fields).map(Asked::Serve),
         "reply" => return fields_of(name, fields).map(Asked::Reply),
+        "watch" => {
+            let Find { prefix } = fields_of(name, fields)?;
+            node.check()?;
+            return Ok(Asked::Watch(node.watch(&prefix)));
+        }
         "subscribe" => {
             let Subscribe { prefix } = fields_of(name, fields)?;
             node.check()?;
@@ -178,9 +170,9 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "forget" => {
             let Forget { peer } = fields_of(name, fields)?;
             node.forget(address(&peer)?)?;
-            Reply::default()
+            Reply::Done {}
         }
-        name if keys::NAMES.contains(&name) => keys::answer(agent, name, fields)?,
+        name if keyring::NAMES.contains(&name) => keyring::answer(agent, name, fields)?,
         "leave" => {
             fields_of::<Nothing>(name, fields)?;
             return Ok(Asked::Leave);
@@ -192,40 +184,22 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
             return Err(Problem::new("unknown_command", text));
         }
     };
-    Ok(Asked::Done(Box::new(reply)))
+    Ok(Asked::Done(reply))
 }
 
-fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, Problem> {
-    let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
-    parsed.map_err(|error| Problem::new("bad_request", format!("{name}: {error}")))
-}
-
-fn set(node: &Node, Set { key, value: Json(value), ttl_ms }: Set) -> Result<Reply, Problem> {
-    let version = match ttl_ms {
-        Some(ttl) => node.set_with_ttl(&key, &value, Duration::from_millis(ttl))?,
-        None => node.set(&key, &value)?,
-    };
-    Ok(Reply { version: Some(version), ..Reply::default() })
+fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
+    let (value, ttl) = (Value::from_json(value.get())?, ttl_ms.map(Duration::from_millis));
+    Ok(Reply::Version { version: node.set_value(&key, value, ttl)? })
 }
 
 fn delete(node: &Node, Delete { key }: Delete) -> Result<Reply, Problem> {
     let version = node.delete(&key)?.ok_or_else(|| not_found(node.peer(), &key))?;
-    Ok(Reply { version: Some(version), ..Reply::default() })
+    Ok(Reply::Version { version })
 }
 
 fn get(node: &Node, Get { key, peer }: Get) -> Result<Reply, Problem> {
     let peer = whose(node, peer)?;
-    let entry = node.entry(peer, &key).ok_or_else(|| not_found(peer, &key))?;
-    let EntryLine { value, version, ttl_ms } = EntryLine::new(&entry, node.now());
-    Ok(Reply { value: Some(value), version: Some(version), ttl_ms, ..Reply::default() })
-}
-
-fn state(node: &Node, Whose { peer }: Whose) -> Result<Reply, Problem> {
-    let peer = whose(node, peer)?;
-    let now = node.now();
-    let line = |entry: &PeerEntry| (entry.key.to_string(), EntryLine::new(entry, now));
-    let entries = node.entries(peer).iter().map(line).collect();
-    Ok(Reply { entries: Some(entries), ..Reply::default() })
+    node.entry(peer, &key).map(Reply::Entry).ok_or_else(|| not_found(peer, &key))
 }
 
 /// Returns the peer with this address, or this node if there is none.
@@ -239,8 +213,7 @@ fn whose(node: &Node, peer: Option<String>) -> Result<Peer, Problem> {
 }
 
 fn address(peer: &str) -> Result<Peer, Problem> {
-    let text = || format!("`{peer}`: expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001");
-    peer.parse().map_err(|_| Problem::new("bad_request", text()))
+    peer.parse().map_err(|error| Problem::new("bad_request", format!("`{peer}`: {error}")))
 }
 
 fn not_found(peer: Peer, key: &str) -> Problem {

@@ -3,20 +3,16 @@
 use std::io;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use grapevine::Peer;
-use grapevine::service::{ActError, IntoMessage, Message};
+use grapevine::service::{self, ActError, CallOptions, Message};
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::agent::Agent;
 use crate::agent::handled::{Handling, InFlight};
-use crate::json::Json;
 use crate::lines::Writer;
-use crate::protocol::{Problem, Reply, line};
+use crate::protocol::{Fields, Problem, Reply, fields_of, reply_line};
 
 /// The limit of concurrent calls per connection. Further ones are refused, not left unread, because
 /// the client may answer calls over the same connection.
@@ -27,24 +23,20 @@ const CALLS_IN_ALL: usize = 512;
 /// otherwise programs that call each other could block each other.
 const CALLS_FOR_ONE: usize = 16;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct Act {
-    message: Json,
-    timeout_ms: Option<u64>,
-    #[serde(default)]
-    idempotent: bool,
-    shard: Option<String>,
-    to: Option<Peer>,
-    custom: Option<Json>,
+    message: Message,
     /// The number of the call that the client answers by making this one.
     for_call: Option<u64>,
-    /// Whether to pass that call on to the next best action.
-    #[serde(default)]
-    prior: bool,
-    /// Whether to send the message to every member that offers the action.
-    #[serde(default)]
-    all: bool,
+    options: CallOptions,
+}
+
+#[derive(Deserialize)]
+struct Subject {
+    /// An object, or a text like `role:api,cmd:add`.
+    message: Box<RawValue>,
+    /// Further fields of the message.
+    data: Option<Box<RawValue>>,
+    for_call: Option<u64>,
 }
 
 /// Starts a call, and writes the reply when it has ended. `replying` is held until then.
@@ -76,19 +68,18 @@ pub fn start(
             ]
         }
     };
-    let (message, agent, writer, id) =
-        (act.message()?, agent.clone(), writer.clone(), id.to_owned());
+    let (agent, writer, id) = (agent.clone(), writer.clone(), id.to_owned());
     let call = move || {
         let _replying = replying;
         // The end of the agent waits for the reply.
         let _writing = agent.writing();
-        let reply = act.call(&agent, message, handling);
+        let reply = act.call(&agent, handling);
         let [of_connection, in_all] = counted;
         // Release this first: a client that does not read its reply must not use up the calls of
         // others.
         drop(in_all);
         // The client may have closed the connection.
-        let _ = writer.write(&line(&Reply::to(id, reply.map_err(Problem::from))));
+        let _ = writer.write(&reply_line(&id, reply.map_err(Problem::from)));
         drop(of_connection);
     };
     let started = thread::Builder::new().name("call".to_owned()).spawn(call);
@@ -102,46 +93,27 @@ fn overloaded(text: String) -> Problem {
 }
 
 impl Act {
-    fn message(&self) -> Result<Message, Problem> {
-        let Json(message) = &self.message;
-        let message = match message {
-            Value::String(text) => text.into_message(),
-            other => other.into_message(),
-        };
-        message.map_err(Problem::from)
+    pub fn new(fields: Fields<'_>) -> Result<Act, Problem> {
+        let is_subject =
+            |(name, _): &(String, _)| ["message", "data", "for_call"].contains(&&**name);
+        let (subject, options) = fields.into_iter().partition(is_subject);
+        let Subject { message, data, for_call } = fields_of("act", subject)?;
+        let options = fields_of("act", options)?;
+        let pattern: String =
+            serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
+        let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;
+        Ok(Act { message, for_call, options })
     }
 
-    fn call(
-        self,
-        agent: &Agent,
-        message: Message,
-        handling: Option<Handling>,
-    ) -> Result<Reply, ActError> {
-        let mut call = agent.service.call(message);
-        if let Some(timeout) = self.timeout_ms {
-            call = call.timeout(Duration::from_millis(timeout));
-        }
-        if self.idempotent {
-            call = call.idempotent();
-        }
-        if let Some(key) = &self.shard {
-            call = call.shard(key);
-        }
-        if let Some(peer) = self.to {
-            call = call.to(peer);
-        }
-        if let Some(Json(custom)) = self.custom {
-            call = call.custom(custom);
-        }
+    fn call(self, agent: &Agent, handling: Option<Handling>) -> Result<Reply, ActError> {
+        let to_all = self.options.all;
+        let mut call = agent.service.call(self.message).options(self.options);
         if let Some(handling) = &handling {
             call = call.context(&handling.context);
         }
-        if self.prior {
-            call = call.prior();
-        }
-        let send = || match self.all {
-            true => call.tell_all().map(|sent| Reply { sent: Some(sent), ..Reply::default() }),
-            false => call.send().map(|result| Reply { result: Some(result), ..Reply::default() }),
+        let send = || match to_all {
+            true => call.send().map(|sent| Reply::Sent { sent }),
+            false => call.send().map(|result| Reply::Result { result }),
         };
         match &handling {
             Some(handling) => handling.wait(send),

@@ -17,7 +17,7 @@ use rustix::process::umask;
 use crate::agent::Agent;
 use crate::agent::session;
 use crate::failure::Failure;
-use crate::protocol::{Problem, Reply, line};
+use crate::protocol::{Problem, reply_line};
 
 /// The most clients at the same time. Commands that answer calls are clients while they call
 /// others.
@@ -238,10 +238,10 @@ fn accept(listener: &UnixListener, agent: &Arc<Agent>) {
 
 fn refuse(mut stream: UnixStream) -> io::Result<()> {
     let text = format!("there are {MAX_CLIENTS} connections already; close one");
-    let error = Some(Problem::new("too_many_connections", text));
+    let error = Problem::new("too_many_connections", text);
     // A client that does not read must not delay the others.
     stream.set_nonblocking(true)?;
-    let _ = stream.write_all(line(&Reply { error, ..Reply::default() }).as_bytes());
+    let _ = stream.write_all(reply_line(serde_json::value::RawValue::NULL, Err(error)).as_bytes());
     Ok(())
 }
 

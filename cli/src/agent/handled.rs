@@ -4,80 +4,73 @@
 //! the same context, and another command may run while it waits.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use grapevine::service::Context;
+use grapevine::service::{Context, Inbox};
 
-/// The calls that are being answered, by number.
-pub struct Handled {
-    last: AtomicU64,
-    calls: Mutex<HashMap<u64, Handling>>,
-}
+/// With so many calls, those that have timed out in an inbox are removed.
+const TIDY_AT: usize = 1_024;
 
-impl Default for Handled {
-    /// Starts at a random number, so that no other agent has a call with the same one. JavaScript
-    /// can represent all of them.
-    fn default() -> Handled {
-        let last = RandomState::new().hash_one("call") >> 12;
-        Handled { last: AtomicU64::new(last), calls: Mutex::default() }
-    }
-}
+/// The calls that are being answered, by [number](Context::id).
+#[derive(Default)]
+pub struct Handled(Mutex<HashMap<u64, Handling>>);
 
 /// A call that is being answered.
 #[derive(Clone)]
 pub struct Handling {
     pub context: Context,
-    places: Places,
+    handler: Handler,
     /// The calls that the handler makes.
     pub calls: InFlight,
     /// The number of these calls that it waits for.
     waits: Arc<AtomicUsize>,
 }
 
-/// The number of a call, valid until this is dropped.
-pub struct Numbered<'a> {
-    handled: &'a Handled,
-    pub number: u64,
+#[derive(Clone)]
+pub enum Handler {
+    /// A command, which holds a permit of this semaphore.
+    Command(Semaphore),
+    Program(Weak<Inbox>),
 }
 
 impl Handled {
-    pub fn begin(&self, context: Context, places: &Places) -> Numbered<'_> {
-        let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let handling = Handling {
-            context,
-            places: places.clone(),
-            calls: InFlight::default(),
-            waits: Arc::default(),
-        };
-        lock(&self.calls).insert(number, handling);
-        Numbered { handled: self, number }
+    pub fn begin(&self, context: Context, handler: Handler) {
+        let mut calls = lock(&self.0);
+        if calls.len() >= TIDY_AT {
+            calls.retain(|_, handling| handling.is_under_way());
+        }
+        let (id, waits) = (context.id(), Arc::default());
+        calls.insert(id, Handling { context, handler, calls: InFlight::default(), waits });
+    }
+
+    pub fn end(&self, number: u64) {
+        lock(&self.0).remove(&number);
     }
 
     /// Returns the call with this number. `None` if it has ended.
     pub fn get(&self, number: u64) -> Option<Handling> {
-        lock(&self.calls).get(&number).cloned()
-    }
-}
-
-impl Drop for Numbered<'_> {
-    fn drop(&mut self) {
-        lock(&self.handled.calls).remove(&self.number);
+        lock(&self.0).get(&number).cloned().filter(Handling::is_under_way)
     }
 }
 
 impl Handling {
-    /// Waits for a call that the handler makes. The handler's place is free meanwhile: otherwise
-    /// two services that call each other could block each other.
+    fn is_under_way(&self) -> bool {
+        let Handler::Program(inbox) = &self.handler else { return true };
+        inbox.upgrade().is_some_and(|inbox| inbox.context(self.context.id()).is_some())
+    }
+
+    /// Waits for a call that the handler makes. The permit of a command is free meanwhile:
+    /// otherwise two services that call each other could block each other.
     pub fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
+        let Handler::Command(permits) = &self.handler else { return wait() };
         if self.waits.fetch_add(1, Ordering::SeqCst) == 0 {
-            self.places.give_back();
+            permits.give_back();
         }
         let result = wait();
         if self.waits.fetch_sub(1, Ordering::SeqCst) == 1 {
-            lock(&self.places.0.taken).busy += 1;
+            lock(&permits.0.taken).busy += 1;
         }
         result
     }
@@ -104,10 +97,9 @@ impl InFlight {
     }
 }
 
-/// The places of handlers, which are commands or programs: a limited number may run at the same
-/// time.
+/// Limits the number of commands that run at the same time.
 #[derive(Clone)]
-pub struct Places(Arc<Inner>);
+pub struct Semaphore(Arc<Inner>);
 
 struct Inner {
     limit: usize,
@@ -125,24 +117,25 @@ struct Taken {
 }
 
 /// The right to run a handler, until this is dropped.
-pub struct Place<'a>(&'a Places);
+pub struct Permit<'a>(&'a Semaphore);
 
-impl Places {
+impl Semaphore {
     /// The most commands that run or wait for calls. Each is a process with four open files here.
     const MAX: usize = 256;
 
-    pub fn new(limit: usize) -> Places {
-        Places(Arc::new(Inner { limit, taken: Mutex::default(), given_back: Condvar::new() }))
+    pub fn new(limit: usize) -> Semaphore {
+        Semaphore(Arc::new(Inner { limit, taken: Mutex::default(), given_back: Condvar::new() }))
     }
 
     pub fn limit(&self) -> usize {
         self.0.limit
     }
 
-    /// Waits for a place. `None` if there is none within `patience`.
-    pub fn take(&self, patience: Duration) -> Option<Place<'_>> {
+    /// Waits for a permit. `None` if there is none within `patience`.
+    pub fn take(&self, patience: Duration) -> Option<Permit<'_>> {
         let Inner { limit, taken, given_back } = &*self.0;
-        let is_full = |taken: &mut Taken| taken.busy >= *limit as isize || taken.all >= Places::MAX;
+        let is_full =
+            |taken: &mut Taken| taken.busy >= *limit as isize || taken.all >= Semaphore::MAX;
         let waited = given_back.wait_timeout_while(lock(taken), patience, is_full);
         let (mut taken, timed_out) = waited.unwrap_or_else(PoisonError::into_inner);
         if timed_out.timed_out() {
@@ -150,7 +143,7 @@ impl Places {
         }
         taken.busy += 1;
         taken.all += 1;
-        Some(Place(self))
+        Some(Permit(self))
     }
 
     fn give_back(&self) {
@@ -159,7 +152,7 @@ impl Places {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         lock(&self.0.0.taken).all -= 1;
         self.0.give_back();

@@ -11,9 +11,9 @@ use grapevine::service::Service;
 use grapevine::{EventFilter, EventKind, Node};
 
 use crate::agent::Agent;
-use crate::agent::events::Events;
 use crate::agent::shell::{self, FINISH_TIME, Groups};
 use crate::args::AgentArgs;
+use crate::events::Events;
 use crate::failure::Failure;
 use crate::protocol::services::SERVICE_EVENTS;
 use crate::protocol::{EventLine, line};
@@ -58,9 +58,13 @@ impl Hook {
 
     /// Subscribes to the events for which the command runs.
     pub fn subscribe(&self, node: &Node, service: &Service) -> Events {
-        let kinds = EventKind::ALL.into_iter().filter(|kind| self.names.contains(&kind.as_str()));
+        let kinds =
+            EventKind::ALL.iter().copied().filter(|kind| self.names.contains(&kind.as_str()));
         let of_services = SERVICE_EVENTS.iter().any(|name| self.names.contains(name));
-        Events::new(node, EventFilter::all().kinds(kinds), of_services.then_some(service))
+        Events::new(
+            node.subscribe_to(EventFilter::all().kinds(kinds)),
+            of_services.then_some(service),
+        )
     }
 
     /// Runs the command for these events, on `jobs` threads. Events wait in the subscription, which
@@ -82,13 +86,13 @@ impl Hook {
 
     fn work(&self, events: &Events, agent: &Agent, groups: &Groups) {
         while let Some(line) = events.next(&never()) {
-            if let Some(count) = line.count {
+            if let EventLine::Missed { count } = line {
                 log::warn!(
                     "missed {count} events, because the commands for earlier ones take too long"
                 );
             }
             // Every subscription also receives `missed` and `stopped`.
-            if !self.names.contains(&line.event) {
+            if !self.names.contains(&line.name()) {
                 continue;
             }
             let started = Instant::now();
@@ -98,7 +102,7 @@ impl Hook {
                 Ok(None) => format!("it took longer than {:?} and was killed", self.limit),
                 Err(error) => format!("it could not be run: {error}"),
             };
-            let event = line.event;
+            let event = line.name();
             log::warn!("the command for {event} failed after {:?}: {problem}", started.elapsed());
         }
     }
@@ -113,9 +117,9 @@ impl Hook {
         let mut command = shell::command(&self.command, agent.control.as_deref());
         // Standard output may carry the line protocol.
         command.stdout(io::stderr());
-        command.env("GRAPEVINE_EVENT", event.event);
-        if let Some(peer) = &event.peer {
-            command.env("GRAPEVINE_EVENT_PEER", peer);
+        command.env("GRAPEVINE_EVENT", event.name());
+        if let Some(peer) = event.peer() {
+            command.env("GRAPEVINE_EVENT_PEER", peer.to_string());
         }
         groups.start(command, &line(event))?.wait(self.limit)
     }

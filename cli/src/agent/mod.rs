@@ -3,50 +3,49 @@
 mod answer;
 mod calls;
 mod control;
-mod events;
 mod handled;
 mod hook;
-mod keys;
+mod keyring;
 mod offers;
 mod output;
 mod remember;
 mod serve;
 mod services;
 mod session;
-mod settings;
+mod configuration;
 mod shell;
 mod system;
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded, never, select};
-use grapevine::http::HttpServer;
-use grapevine::keyring::KeyFile;
-use grapevine::service::{Pattern, Service};
-use grapevine::{Builder, DetectorConfig, Error, EventFilter, Limits, Node};
+use crossbeam_channel::{Sender, bounded, never, select};
+use grapevine::service::Service;
+use grapevine::settings::Settings;
+use grapevine::{Builder, Error, EventFilter, Node};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
-use crate::agent::events::Events;
 use crate::agent::handled::{Handled, InFlight};
-use crate::agent::keys::Keys;
+use crate::agent::keyring::Keys;
 use crate::agent::serve::Commands;
-use crate::agent::settings::SettingsFile;
 use crate::agent::shell::{FINISH_TIME, Groups};
 use crate::args::AgentArgs;
+use crate::events::Events;
 use crate::failure::Failure;
-use crate::json;
+use crate::http::HttpServer;
+use crate::logging;
 use crate::place;
 use crate::plain;
-use crate::protocol::{EventLine, Problem, line};
+use crate::protocol::{EventLine, Ready, line};
+use grapevine::json;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
 /// a process after 30 s.
@@ -58,32 +57,24 @@ const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 /// Signals within this time count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
-/// The number of events that wait for a slow reader, about 100 bytes each. When the limit is
-/// reached, the oldest event is lost and counted.
-const EVENTS_WAITING: usize = 512;
 
 /// The state that the parts of a running agent share.
 pub struct Agent {
     pub node: Node,
     pub service: Service,
     http: Option<HttpServer>,
-    pub cluster: String,
     pub control: Option<PathBuf>,
     leave_time: Duration,
     end: Sender<End>,
     /// Threads with output to write hold a clone. At the end, `run` drops this one and waits for
     /// them.
     writing: Mutex<Option<Sender<()>>>,
-    /// Closed when the node has left.
-    left: Receiver<()>,
     /// The calls that clients make.
     calls: InFlight,
     /// The calls that commands and clients answer.
     handled: Arc<Handled>,
     commands: Commands,
     keys: Keys,
-    /// The patterns that commands and clients serve.
-    served: Mutex<BTreeSet<Pattern>>,
 }
 
 /// Why an agent ends.
@@ -100,7 +91,16 @@ enum End {
 }
 
 /// Runs a node until a signal, a client or an error ends it.
-pub fn run(args: AgentArgs) -> Result<(), Failure> {
+pub fn run() -> Result<(), Failure> {
+    let mut configuration = Configuration::load()?;
+    run_with(&mut configuration).map_err(|failure| configuration.locate(failure))
+}
+
+fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
+    let args = &configuration.args;
+    let Settings { node: mut config, service: service_config, key_file, .. } =
+        configuration.settings.clone();
+    logging::set_level(args.log);
     system::allow_open_files();
     let (end, ends) = bounded(8);
     let (reload, reloads) = bounded(1);
@@ -108,33 +108,22 @@ pub fn run(args: AgentArgs) -> Result<(), Failure> {
     let all_commands = [for_calls.clone(), for_events.clone()];
     watch_signals(end.clone(), reload, all_commands)
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
-    let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, &args)).transpose()?;
-    let leave_time = leave_time(&args)?;
-    let service_config = services::config(&args)?;
-    let bind = services::bind(&args, &service_config)?;
-    let key_file = args.key_file.as_deref().map(KeyFile::new);
-    let mut settings = args.settings.as_deref().map(SettingsFile::load).transpose()?;
-    let mut builder = builder(&args, &bind)?;
-    for (key, value) in settings.iter().flat_map(SettingsFile::keys) {
-        builder = builder.initial(key, value);
-    }
-    if let Some(file) = &key_file {
-        builder = builder.keyring(keys::load(file)?);
-    }
-    let control = bind_control(&args, &bind)?;
+    let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, args)).transpose()?;
+    let leave_time = leave_time(args, config.interval)?;
+    services::check_addresses(&service_config)?;
+    config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
+    let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let handled = Arc::default();
-    let commands = Commands::new(&args, path.clone(), &handled, for_calls)?;
+    let commands = Commands::new(args, path.clone(), &handled, for_calls)?;
     let remembered =
-        args.remember.clone().map(|file| remember::Remembered::load(file, &args.cluster));
+        args.remember.clone().map(|file| remember::Remembered::load(file, &config.cluster));
     // Subscribe before the node starts: a seed on the same network answers within a millisecond.
     let mut refused = None;
     let prepare = |node: &Node| {
         let started = Keys::start(key_file.as_ref(), node)
             .and_then(|keys| Ok((services::start(service_config, &commands, node)?, keys)))
-            .and_then(|(service, keys)| {
-                Ok((services::start_http(&args, &service)?, service, keys))
-            });
+            .and_then(|(service, keys)| Ok((services::start_http(args, &service)?, service, keys)));
         // Without the requested service or keys, the node must stop before it contacts other
         // members.
         let (http, service, keys) = started
@@ -142,34 +131,29 @@ pub fn run(args: AgentArgs) -> Result<(), Failure> {
             .inspect_err(|()| node.stop())
             .ok()?;
         let hook_events = hook.as_ref().map(|hook| hook.subscribe(node, &service));
-        let events = Events::new(node, EventFilter::all(), Some(&service));
+        let events = Events::new(node.subscribe(), Some(&service));
         let stopped = node.subscribe_to(EventFilter::all().kinds([]));
         Some((http, service, keys, events, hook_events, stopped))
     };
-    let started = builder.start_with(prepare);
+    let started = Builder::from(config).start_with(prepare);
     if let Some(failure) = refused {
         return Err(failure);
     }
     let (node, prepared) = started?;
     let (http, service, keys, events, hook_events, stopped) = prepared.ok_or(Error::Stopped)?;
     let (writing, written) = bounded(0);
-    let (leaving, left) = bounded(0);
-    let served = commands.patterns().cloned().collect();
     let agent = Arc::new(Agent {
         node,
         service,
         http,
-        cluster: args.cluster.clone(),
         control: path,
         leave_time,
         end,
         writing: Mutex::new(Some(writing)),
-        left,
         calls: InFlight::default(),
         handled,
         commands,
         keys,
-        served: Mutex::new(served),
     });
     let running = match hook.zip(hook_events) {
         Some((hook, events)) => {
@@ -194,13 +178,12 @@ pub fn run(args: AgentArgs) -> Result<(), Failure> {
         select! {
             recv(ends) -> end => break end.unwrap_or(End::Stopped),
             recv(stopped.receiver()) -> _ => break End::Stopped,
-            recv(reloads) -> _ => agent.reload(settings.as_mut()),
+            recv(reloads) -> _ => agent.reload(configuration),
         }
     };
     system::notify(system::STOPPING);
     let ended = leave(&agent, &end, control);
     // Calls that are still under way now end in an error.
-    drop(leaving);
     agent.service.close();
     agent.kill_commands();
     drop(agent.writing.lock().unwrap_or_else(PoisonError::into_inner).take());
@@ -216,52 +199,26 @@ fn thread_failed(error: io::Error) -> Failure {
     Failure::Failed(format!("cannot start a thread: {error}"))
 }
 
-fn builder(args: &AgentArgs, bind: &str) -> Result<Builder, Failure> {
-    let mut builder = Node::builder()
-        .bind(bind)
-        .seeds(args.seed.iter().map(|seed| seed.trim()).filter(|seed| !seed.is_empty()))
-        .cluster(args.cluster.as_str())
-        .interval(args.interval)
-        .fanout(args.fanout)
-        .grace(args.grace)
-        .limits(Limits { events: EVENTS_WAITING, ..Limits::default() })
-        .detector(DetectorConfig {
-            threshold: args.phi,
-            pause: args.pause,
-            isolation: args.isolation,
-        });
-    if let Some(advertise) = args.advertise.as_deref().filter(|advertise| !advertise.is_empty()) {
-        builder = builder.advertise(advertise);
-    }
-    for setting in &args.set {
-        let parsed = settings::key_and_value(setting);
-        let (key, value) = parsed.map_err(|problem| Failure::Usage(format!("--set {problem}")))?;
-        builder = builder.initial(key, &value);
-    }
-    Ok(builder)
-}
-
-fn leave_time(args: &AgentArgs) -> Result<Duration, Failure> {
+fn leave_time(args: &AgentArgs, interval: Duration) -> Result<Duration, Failure> {
     match args.leave_time {
         Some(time) if time > MAX_LEAVE_TIME => {
             Err(Failure::Usage(format!("--leave-time {time:?}: the maximum is 1 h")))
         }
         Some(time) => Ok(time),
-        None => Ok(args.interval.clamp(*LEAVE_TIME.start(), *LEAVE_TIME.end())),
+        None => Ok(interval.clamp(*LEAVE_TIME.start(), *LEAVE_TIME.end())),
     }
 }
 
 /// Binds the requested control socket, or the default one if there is a place for it.
-fn bind_control(args: &AgentArgs, bind: &str) -> Result<Option<Control>, Failure> {
+fn bind_control(args: &AgentArgs, port: u16) -> Result<Option<Control>, Failure> {
     if let Some(path) = args.control.clone() {
         let group = args.control_group.as_deref().map(ControlGroup::find).transpose()?;
         return Control::bind(path, group.as_ref()).map(Some).map_err(Failure::failed);
     }
-    let port = place::gossip_port(Some(bind), None);
-    if args.stdio || port == Some(0) {
+    if args.stdio || port == 0 {
         return Ok(None);
     }
-    let path = place::default_control(port);
+    let path = place::default_control(Some(port));
     let prepared = place::prepare_default(&path).map_err(control::Refusal::NoPlace);
     match prepared.and_then(|()| Control::bind(path, None)) {
         Ok(control) => Ok(Some(control)),
@@ -353,18 +310,19 @@ impl Agent {
     /// Returns the event `ready`, which is always the first one. It says that the sockets are
     /// bound.
     fn ready(&self) -> EventLine {
-        let [listen, listen_plain] = self.listens().map(|addr| addr.map(|addr| addr.to_string()));
-        EventLine {
-            event: "ready",
-            peer: Some(self.node.peer().to_string()),
-            generation: Some(self.node.generation()),
-            cluster: Some(self.cluster.clone()),
-            control: self.control.as_ref().map(|path| path.display().to_string()),
-            listen,
-            listen_plain,
-            http: self.http.as_ref().map(|http| http.local_addr().to_string()),
-            ..EventLine::default()
-        }
+        let [listen, plain] = self.listens();
+        let http = self.http.as_ref().map(HttpServer::local_addr);
+        let addrs = [("listen", listen), ("listen_plain", plain), ("http", http)].into_iter();
+        let addrs = addrs.filter_map(|(name, addr)| Some((name, addr?.to_string())));
+        let control = self.control.iter().map(|path| ("control", path.display().to_string()));
+        let (peer, generation, cluster) =
+            (self.node.peer(), self.node.generation(), self.node.cluster());
+        EventLine::Ready(Ready {
+            peer,
+            generation,
+            cluster,
+            sockets: addrs.chain(control).collect(),
+        })
     }
 
     /// The addresses of `--listen` and `--listen-plain`.
@@ -378,10 +336,6 @@ impl Agent {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn served(&self) -> MutexGuard<'_, BTreeSet<Pattern>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Leaves the cluster. Before that, calls under way are answered.
     pub fn leave(&self) -> Result<(), Error> {
         self.finish_calls();
@@ -390,22 +344,24 @@ impl Agent {
 
     /// Withdraws all actions, and waits for calls under way for up to `FINISH_TIME`.
     fn finish_calls(&self) {
-        let is_called = self.listens().iter().any(Option::is_some) && !self.served().is_empty();
+        let is_called =
+            self.listens().iter().any(Option::is_some) && !self.service.patterns().is_empty();
         if is_called && self.node.check().is_ok() && !self.service.drain(FINISH_TIME) {
             self.kill_commands();
         }
     }
 
-    /// Reads the key file and the settings file again.
-    fn reload(&self, settings: Option<&mut SettingsFile>) {
-        if !self.keys.have_file() && settings.is_none() {
-            log::warn!(
-                "SIGHUP: nothing to reload, because there is no --key-file and no --settings"
-            );
-        }
+    /// Reads the key file and the configuration file again.
+    fn reload(&self, configuration: &mut Configuration) {
         self.keys.reload(&self.node);
-        if let Some(settings) = settings {
-            settings.reload(&self.node);
+        if configuration.args.config.is_some() {
+            if let Err(Failure::Usage(problem) | Failure::Failed(problem)) =
+                configuration.reload(&self.node)
+            {
+                log::warn!("cannot reload the settings, keeping the current ones: {problem}");
+            }
+        } else if !self.keys.have_file() {
+            log::warn!("SIGHUP: nothing to reload, because there is no --key-file and no --config");
         }
     }
 
@@ -436,7 +392,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     match agent.node.leave(agent.leave_time) {
         Ok(()) | Err(Error::Stopped) => Ok(()),
         Err(error @ Error::TimedOut(_)) => {
-            log::warn!("{}", Problem::from(error).message);
+            log::warn!("{error}: --leave-time");
             Ok(())
         }
         Err(error) => Err(Failure::failed(error)),

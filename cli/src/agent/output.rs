@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use grapevine::service::replace_lone_surrogates;
+use grapevine::json;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::value::RawValue;
 
@@ -77,13 +77,11 @@ impl Output {
 
     /// Returns the printed object or array, or null if nothing was printed.
     pub fn result(mut self) -> Result<Box<RawValue>, String> {
-        replace_lone_surrogates(&mut self.stdout);
-        let text = String::from_utf8(self.stdout).map_err(|error| error.to_string())?;
-        if text.trim_ascii().is_empty() {
+        if self.stdout.trim_ascii().is_empty() {
             return Ok(RawValue::NULL.to_owned());
         }
-        let result =
-            RawValue::from_string(text).map_err(|error| format!("it is not JSON: {error}"))?;
+        let result: Box<RawValue> = json::from_slice(&mut self.stdout)
+            .map_err(|error| format!("it is not JSON: {error}"))?;
         match result.get().as_bytes().first() {
             Some(b'{' | b'[' | b'n') => Ok(result),
             _ => Err("it is neither an object nor an array".to_owned()),

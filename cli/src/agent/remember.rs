@@ -100,7 +100,7 @@ impl Remembered {
                 .written
                 .map_or(Duration::ZERO, |written| PAUSE.saturating_sub(written.elapsed()));
             if has_changed && pause_left.is_zero() {
-                self.keep(peers.clone(), &agent.cluster);
+                self.keep(peers.clone(), &agent.node.cluster());
             }
             let wait = if has_changed && (!pause_left.is_zero() || self.warned) {
                 Some(pause_left.max(Duration::from_millis(100)))
@@ -108,14 +108,14 @@ impl Remembered {
                 is_alone.then(|| tries.next.saturating_duration_since(Instant::now()))
             };
             let event = match wait {
-                Some(wait) => events.recv_timeout(wait),
+                Some(wait) => events.recv_timeout(wait).ok(),
                 None => events.recv(),
             };
             if matches!(event, Some(Event::Stopped { .. })) || agent.node.check().is_err() {
                 // The members that are alive now are the best ones to contact at the next start.
                 let peers = self.with(agent.node.live_peers(), agent.node.peer());
                 if peers != self.peers {
-                    self.keep(peers, &agent.cluster);
+                    self.keep(peers, &agent.node.cluster());
                 }
                 return;
             }
@@ -129,7 +129,7 @@ impl Remembered {
             "no other member is alive; contacting {some} of {} remembered peers",
             self.peers.len()
         );
-        if let Err(error) = agent.node.contact(&self.peers[..some]) {
+        if let Err(error) = agent.node.join(&self.peers[..some]) {
             log::debug!("cannot contact the remembered peers: {error}");
         }
         self.peers.rotate_left(some);

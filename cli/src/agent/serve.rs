@@ -11,7 +11,7 @@ use grapevine::service::{self, Context, Pattern, Service};
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::agent::handled::{Handled, Place, Places};
+use crate::agent::handled::{Handled, Handler, Permit, Semaphore};
 use crate::agent::output::{self, Output, Stopped};
 use crate::agent::shell::{self, Groups};
 use crate::args::AgentArgs;
@@ -28,7 +28,7 @@ pub struct Commands {
 struct Runner {
     control: Option<PathBuf>,
     limit: Duration,
-    places: Places,
+    permits: Semaphore,
     handled: Arc<Handled>,
     groups: Groups,
 }
@@ -51,19 +51,14 @@ impl Commands {
             }
             commands.push((pattern, command.to_owned()));
         }
-        let (limit, places, handled) =
-            (args.serve_limit, Places::new(args.serve_jobs), handled.clone());
-        let runner = Runner { control, limit, places, handled, groups };
+        let (limit, permits, handled) =
+            (args.serve_limit, Semaphore::new(args.serve_jobs), handled.clone());
+        let runner = Runner { control, limit, permits, handled, groups };
         Ok(Commands { commands, runner: Arc::new(runner) })
     }
 
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
-    }
-
-    /// The patterns that the commands answer. Clients cannot serve them.
-    pub fn patterns(&self) -> impl Iterator<Item = &Pattern> {
-        self.commands.iter().map(|(pattern, _)| pattern)
     }
 
     pub fn offer(&self, service: &Service) -> Result<(), Error> {
@@ -119,19 +114,22 @@ impl Runner {
     ) -> Result<Box<RawValue>, service::Failure> {
         let context = Context::current()
             .ok_or_else(|| service::Failure::new("act_execute", "there is no call"))?;
-        let _place = self.place(&context)?;
-        self.run(pattern, command, message, context)
+        let _permit = self.permit(&context)?;
+        self.handled.begin(context.clone(), Handler::Command(self.permits.clone()));
+        let result = self.run(pattern, command, message, context.id());
+        self.handled.end(context.id());
+        result
     }
 
-    /// Waits for a place for half of the time that the call has left. The other half is for another
-    /// provider, or for the command.
-    fn place(&self, context: &Context) -> Result<Place<'_>, service::Failure> {
+    /// Waits for a permit for half of the time that the call has left. The other half is for
+    /// another provider, or for the command.
+    fn permit(&self, context: &Context) -> Result<Permit<'_>, service::Failure> {
         let patience = context.time_left() / 2;
-        let Some(place) = self.places.take(patience) else {
+        let Some(permit) = self.permits.take(patience) else {
             let text = format!(
                 "{} commands already run here, and none ended within {patience:.0?}, half of the \
                  time for the call",
-                self.places.limit()
+                self.permits.limit()
             );
             return Err(service::Failure::new("overloaded", text).not_run());
         };
@@ -139,7 +137,7 @@ impl Runner {
             let text = "the call timed out before a command could be run";
             return Err(service::Failure::new("action_timeout", text).not_run());
         }
-        Ok(place)
+        Ok(permit)
     }
 
     fn run(
@@ -147,13 +145,12 @@ impl Runner {
         pattern: &Pattern,
         command: &str,
         message: &RawValue,
-        context: Context,
+        number: u64,
     ) -> Result<Box<RawValue>, service::Failure> {
         let mut command = shell::command(command, self.control.as_deref());
-        let call = self.handled.begin(context, &self.places);
         command
             .env("GRAPEVINE_PATTERN", pattern.to_string())
-            .env("GRAPEVINE_CALL", call.number.to_string());
+            .env("GRAPEVINE_CALL", number.to_string());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let not_run = |error| {
             let text = format!("the command for {pattern} was not run: {error}");

@@ -7,18 +7,19 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
+use grapevine::{Change, Watch};
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
 use crate::agent::answer::{self, Asked};
 use crate::agent::calls;
-use crate::agent::events::Events;
 use crate::agent::handled::InFlight;
 use crate::agent::offers::Offers;
 use crate::agent::{Agent, End};
+use crate::events::Events;
 use crate::lines::{Line, Lines, MAX_REQUEST_BYTES, Writer, has_hung_up};
-use crate::protocol::{Problem, Reply, line};
+use crate::protocol::{Problem, Reply, line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
@@ -87,7 +88,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
         let mut session = Session::new(&agent, Writer::new(io::stdout()));
         let ready = session.write(&line(&agent.ready()));
         let talked = ready
-            .and_then(|()| session.follow(events, writing))
+            .and_then(|()| session.follow(events, write_events, writing))
             .and_then(|()| session.run(io::stdin()));
         if let Err(error) = talked {
             log::warn!("the conversation over standard input and output failed: {error}");
@@ -129,7 +130,7 @@ impl Session {
         let mut lines = Lines::new(input, MAX_REQUEST_BYTES);
         let mut end = lines.next();
         while let Ok(Some(request)) = end {
-            end = match self.answer(&request) {
+            end = match self.answer(request) {
                 Err(error) if !has_disconnected(&error) => Err(error),
                 // A client may disconnect without reading replies. The requests that it sent count.
                 _ => lines.next(),
@@ -145,20 +146,28 @@ impl Session {
         while !has_gone() && self.replied.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {}
     }
 
-    fn answer(&mut self, request: &Line<'_>) -> io::Result<()> {
+    fn answer(&mut self, request: Line<'_>) -> io::Result<()> {
         // The end of the agent waits until this is dropped, after the reply or after the last
         // event.
         let writing = self.agent.writing();
         let (id, asked) = answer::answer(&self.agent, request);
         match asked {
-            Ok(Asked::Done(reply)) => self.reply(id, Ok(*reply)),
+            Ok(Asked::Done(reply)) => self.reply(id, Ok(reply)),
             Ok(Asked::Events(filter)) => {
                 // Subscribe before the earlier subscription ends. A few events may then be written
                 // twice, but none is lost.
-                let events = Events::new(&self.agent.node, filter, Some(&self.agent.service));
+                let events = Events::new(
+                    self.agent.node.subscribe_with_state(filter),
+                    Some(&self.agent.service),
+                );
                 self.stop_following();
-                self.reply(id, Ok(Reply::default()))?;
-                self.follow(events, writing)
+                self.reply(id, Ok(Reply::Done {}))?;
+                self.follow(events, write_events, writing)
+            }
+            Ok(Asked::Watch(watch)) => {
+                self.stop_following();
+                self.reply(id, Ok(Reply::Done {}))?;
+                self.follow(watch, write_changes, writing)
             }
             Ok(Asked::Act(act)) => {
                 match calls::start(
@@ -190,14 +199,14 @@ impl Session {
         let leave = move || {
             let _writing = (writing, replying);
             log::info!("leaving on request");
-            let left = agent.leave().map(|()| Reply::default());
-            let _ = writer.write(&line(&Reply::to(id, left.map_err(Problem::from))));
+            let left = agent.leave().map(|()| Reply::Done {});
+            let _ = writer.write(&reply_line(&id, left.map_err(Problem::from)));
         };
         thread::Builder::new().name("leave".to_owned()).spawn(leave).map(drop)
     }
 
     fn reply(&self, id: Box<RawValue>, carried_out: Result<Reply, Problem>) -> io::Result<()> {
-        self.write(&line(&Reply::to(id, carried_out)))
+        self.write(&reply_line(&id, carried_out))
     }
 
     fn write(&self, text: &str) -> io::Result<()> {
@@ -212,14 +221,19 @@ impl Session {
         }
     }
 
-    /// Writes events from now on.
-    fn follow(&mut self, events: Events, writing: Option<Sender<()>>) -> io::Result<()> {
+    /// Writes events or changes from now on.
+    fn follow<T: Send + 'static>(
+        &mut self,
+        source: T,
+        write: fn(&T, &Receiver<()>, &Writer) -> io::Result<()>,
+        writing: Option<Sender<()>>,
+    ) -> io::Result<()> {
         let writer = self.writer.clone();
         let (stop, stopped) = bounded(0);
         let thread = thread::Builder::new().name("events".to_owned()).spawn(move || {
             let _writing = writing;
             // An error means that the client has gone.
-            let _ = write_events(&events, &stopped, &writer);
+            let _ = write(&source, &stopped, &writer);
         })?;
         self.following = Some(Following { stop, thread });
         Ok(())
@@ -236,4 +250,22 @@ fn write_events(events: &Events, stopped: &Receiver<()>, writer: &Writer) -> io:
         writer.write(&line(&event))?;
     }
     events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
+}
+
+/// Writes changes until `stopped` is closed or the node has stopped.
+fn write_changes(watch: &Watch, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
+    #[derive(serde::Serialize)]
+    #[serde(tag = "event", rename = "change")]
+    struct ChangeLine {
+        #[serde(flatten)]
+        change: Change,
+    }
+    while stopped.try_recv() == Err(TryRecvError::Empty) {
+        match watch.recv_timeout(LOOK) {
+            Ok(change) => writer.write(&line(&ChangeLine { change }))?,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+    }
+    Ok(())
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use grapevine::service::{IntoMessage, ServiceConfig};
+use grapevine::service::{self, ServiceConfig};
 use serde_json::{Map, Value};
 
 use super::{aligned, counters, json as shown_json, print};
 use crate::args::ActArgs;
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::json;
 use crate::plain::{self, printable};
-use crate::protocol::milliseconds;
 use crate::table::{self, Cell};
+use grapevine::json;
+use grapevine::whole_milliseconds;
 
 /// The members that offer actions, with one pattern per line.
 pub fn list(reply: &Map<String, Value>) -> Vec<String> {
@@ -42,7 +42,7 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
     client.allow(args.timeout.or(own).unwrap_or(ServiceConfig::default().timeout))?;
     let fields = [
         ("message", message),
-        ("timeout_ms", args.timeout.map(milliseconds).into()),
+        ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
         ("idempotent", args.idempotent.into()),
         ("shard", args.shard.as_deref().into()),
         ("to", args.to.map(|peer| peer.to_string()).into()),
@@ -69,8 +69,7 @@ fn failure(error: &Value) -> Failure {
 
 /// Combines both parts of the message. If they share a key, the value in the pattern is used.
 fn message(pattern: &str, message: Option<&str>) -> Result<Value, Failure> {
-    let object = message.map_or(Ok(Map::new()), |text| object("JSON", text))?;
-    let message = (pattern, object).into_message();
+    let message = service::message(pattern, message);
     message.map(Value::Object).map_err(|error| Failure::Usage(error.to_string()))
 }
 

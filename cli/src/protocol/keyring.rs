@@ -25,11 +25,23 @@ impl From<SecretKeyInfo> for SecretKeyLine {
     }
 }
 
+/// The keys of a node, and its key file.
+#[derive(Debug, Serialize)]
+pub struct KeyringLine {
+    keyring: Vec<SecretKeyLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encryption: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_file: Option<String>,
+    /// Whether the key file was changed too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    saved: Option<bool>,
+}
+
 impl Reply {
-    /// The keys of a node, and its key file.
-    pub fn keyring(node: &Node, file: Option<String>) -> Reply {
+    pub fn keyring(node: &Node, key_file: Option<String>, saved: Option<bool>) -> Reply {
         let keyring = node.secret_keys().into_iter().map(SecretKeyLine::from).collect();
         let encryption = node.keyring().map(|keyring| keyring.encryption().as_str());
-        Reply { keyring: Some(keyring), encryption, key_file: file, ..Reply::default() }
+        Reply::Keyring(KeyringLine { keyring, encryption, key_file, saved })
     }
 }

@@ -1,11 +1,10 @@
 //! Services in the line protocol.
 
 use grapevine::Error;
-use grapevine::service::{ActError, Context, Pattern, ServiceEvent, ServiceInfo};
+use grapevine::service::{ActError, ServiceInfo};
 use serde::Serialize;
-use serde_json::value::RawValue;
 
-use super::{EventLine, Problem, milliseconds};
+use super::Problem;
 
 /// The names of events about services of other members.
 pub const SERVICE_EVENTS: [&str; 3] = ["service_offered", "service_changed", "service_withdrawn"];
@@ -50,46 +49,6 @@ impl Problem {
                 Problem::new("value_too_large", text)
             }
             error => error.into(),
-        }
-    }
-}
-
-impl EventLine {
-    /// Converts an event of a service. Returns `None` for its end, which the node reports too.
-    pub fn of_service(event: &ServiceEvent) -> Option<EventLine> {
-        let [offered, changed, withdrawn] = SERVICE_EVENTS;
-        let (event, info) = match event {
-            ServiceEvent::Offered(info) => (offered, info),
-            ServiceEvent::Changed(info) => (changed, info),
-            ServiceEvent::Withdrawn(info) => (withdrawn, info),
-            ServiceEvent::Missed { count } => return Some(EventLine::missed(*count)),
-            _ => return None,
-        };
-        Some(EventLine {
-            event,
-            peer: info.peer.map(|peer| peer.to_string()),
-            addr: Some(info.addr.clone()),
-            patterns: Some(info.patterns.clone()),
-            ..EventLine::default()
-        })
-    }
-
-    /// A call for a program that serves this pattern.
-    pub fn call(
-        number: u64,
-        pattern: &Pattern,
-        message: Box<RawValue>,
-        context: &Context,
-    ) -> EventLine {
-        EventLine {
-            event: "call",
-            call: Some(number),
-            pattern: Some(pattern.clone()),
-            message: Some(message),
-            timeout_ms: Some(milliseconds(context.time_left())),
-            transaction: Some(context.transaction().to_owned()),
-            custom: Some(context.custom()).filter(|custom| !custom.is_empty()),
-            ..EventLine::default()
         }
     }
 }

@@ -96,7 +96,8 @@ fn deeply_nested_lines_are_refused() {
     talk.send(set(64) + "\n");
     assert!(refusal("encode", &talk.reply()).contains("nested too deep"));
     for depth in [200, 100_000, 500_000] {
-        assert!(refused(&mut talk, set(depth)).contains("recursion limit"), "{depth}");
+        talk.send(set(depth) + "\n");
+        assert!(refusal("encode", &talk.reply()).contains("recursion limit"), "{depth}");
         refused(&mut talk, "[".repeat(depth));
         refused(&mut talk, "{\"a\":".repeat(depth / 5));
         refused(&mut talk, format!("{{\"id\":{}", "[".repeat(depth)));
@@ -161,7 +162,10 @@ fn requests_are_answered_after_the_end_of_input() {
     );
     talk.close();
     assert_eq!(talk.reply(), json!({"id": 1, "ok": true, "version": 2}));
-    assert_eq!(talk.reply(), json!({"id": 2, "ok": true, "value": 1, "version": 2}));
+    assert_eq!(
+        talk.reply(),
+        json!({"id": 2, "ok": true, "peer": agent.peer, "key": "a", "value": 1, "version": 2})
+    );
     assert_eq!(talk.next_event(), None, "the end");
 }
 

@@ -55,16 +55,16 @@ fn unreadable_values_are_refused() {
         ("--interval", "5"),
         ("--fanout", "many"),
         ("--fanout", "1.5"),
-        ("--phi", "high"),
+        ("--detector-threshold", "high"),
         ("--grace", ""),
         ("--on-event-jobs", "x"),
         ("--on-event-names", "update"),
         ("--on-event-jobs", "2"),
     ] {
-        let error = start(&[option, value]).refused();
+        let ended = start(&[option, value]);
         assert!(
-            error.contains(option) || error.contains("--on-event <COMMAND>"),
-            "{option} {value}: {error}"
+            ended.status == Some(2) && ended.err.contains(option),
+            "{option} {value}: {ended:?}"
         );
     }
 }
@@ -85,11 +85,14 @@ fn settings_out_of_range_are_refused() {
         (&["--cluster", ""], "--cluster: "),
         (&["--interval", "1ms"], "--interval: 1ms is not in the range 10 ms to 1 h"),
         (&["--fanout", "0"], "--fanout: 0 is not in the range 1 to 16"),
-        (&["--phi", "0"], "--phi: "),
-        (&["--pause", "nan"], "--pause: "),
-        (&["--isolation", "1001"], "--isolation: 1001 is not in the range 0 to 1000"),
+        (&["--detector-threshold", "0"], "--detector-threshold: "),
+        (&["--detector-tolerance", "nan"], "--detector-tolerance: "),
+        (
+            &["--detector-isolation", "1001"],
+            "--detector-isolation: 1001 is not in the range 0 to 1000",
+        ),
         (&["--grace", "1ms"], "--grace: "),
-        (&["--set", "colour"], "--set colour: it has no `=`; write KEY=VALUE, like colour=red"),
+        (&["--set", "colour"], "--set: colour: it has no `=`; write KEY=VALUE, like colour=red"),
         (&[hook[0], hook[1], "--on-event-jobs", "0"], "--on-event-jobs 0: the range is 1 to 64"),
         (
             &[hook[0], hook[1], "--on-event-limit", "0s"],
@@ -114,9 +117,15 @@ fn settings_out_of_range_are_refused() {
 fn too_large_keys_are_refused() {
     let (long, large) = (format!("{}=1", "k".repeat(257)), format!("k={}", "v".repeat(65_536)));
     let error = start(&["--set", &long]).misused();
-    assert!(error.ends_with("k=…: the key has 257 bytes; the maximum is 256"), "{error}");
+    assert!(
+        error.ends_with("k=…: the key has 257 bytes, but the limit is 256; shorten it"),
+        "{error}"
+    );
     let error = start(&["--set", &large]).misused();
-    assert_eq!(error, "--set k=…: the value has 65541 bytes; the maximum is 65536");
+    assert!(
+        error.starts_with("--set: k=…: the encoded value has 65541 bytes, but the limit is 65536"),
+        "{error}"
+    );
 }
 
 #[test]

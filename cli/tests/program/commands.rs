@@ -63,7 +63,9 @@ fn replies_are_printed_as_json() {
     );
     assert_eq!(
         agent.run(&["get", "colour", "--json"]).done(),
-        "{\"ok\":true,\"value\":\"red\",\"version\":2}\n"
+        json!({"ok": true, "peer": agent.peer, "key": "colour", "value": "red", "version": 2})
+            .to_string()
+            + "\n"
     );
     assert_eq!(agent.run(&["keys", "--json"]).done(), "{\"ok\":true,\"keys\":[\"colour\"]}\n");
     assert_eq!(agent.run(&["delete", "colour", "--json"]).done(), "{\"ok\":true,\"version\":3}\n");
@@ -255,7 +257,7 @@ fn watch_prints_events() {
     let left = printed[2].strip_prefix(&format!("update           {me}  b = 1  for "));
     let left = left.and_then(|left| left.strip_suffix(" ms")).map(str::parse::<u64>);
     assert!(matches!(left, Some(Ok(0..=40))), "{printed:?}");
-    assert_eq!(printed[3], format!("expire           {me}  b"));
+    assert_eq!(printed[3], format!("expire           {me}  b = 1"));
     let events: Vec<Value> =
         lines(&json, "expire").iter().map(|line| serde_json::from_str(line).unwrap()).collect();
     let update = json!({
@@ -299,10 +301,7 @@ fn special_names_of_serde_json_are_ordinary() {
         assert_eq!(talk.reply()["ok"], true, "{object}");
         talk.send("{\"id\":2,\"do\":\"get\",\"key\":\"by request\"}\n");
         let reply = talk.raw_line();
-        assert!(
-            reply.starts_with(&format!("{{\"id\":2,\"ok\":true,\"value\":{object},\"version\":")),
-            "{reply}"
-        );
+        assert!(reply.contains(&format!("\"value\":{object},\"version\":")), "{reply}");
         agent.run(&["set", "by command", &object]).done();
         for key in ["by request", "by command"] {
             assert_eq!(agent.run(&["get", key]).done(), format!("{object}\n"));
@@ -389,7 +388,10 @@ fn failures_are_one_line_each() {
                 "cannot forget {me}: it is alive; stop it and wait until it is reported as failed"
             ),
         ),
-        (&["set", &long, "1"], "the key has 257 bytes; the maximum is 256".to_owned()),
+        (
+            &["set", &long, "1"],
+            "the key has 257 bytes, but the limit is 256; shorten it".to_owned(),
+        ),
     ];
     for (args, error) in cases {
         assert_eq!(agent.run(args).failed(), error, "{args:?}");

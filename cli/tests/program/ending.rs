@@ -316,8 +316,7 @@ fn leave_time_can_be_set() {
     paused.process.pause();
     let error = agent.run(&["leave"]).failed();
     assert!(
-        error.starts_with("too few peers confirmed within 100ms")
-            && error.ends_with("--leave-time"),
+        error.contains("too few peers confirmed within 100ms") && error.ends_with("--leave-time"),
         "{error}"
     );
 }

@@ -136,7 +136,7 @@ fn updates_deletions_and_expiry_are_reported() {
             event,
             json!({
                 "event": "expire", "peer": peer, "generation": generation, "key": "lock",
-                "version": 4
+                "value": 1, "version": 4
             })
         );
     }
@@ -206,7 +206,7 @@ fn address_conflict_is_reported() {
         conflict.is_some()
     });
     let event = conflict.unwrap();
-    assert_eq!(fields(&event), ["event", "generation", "addr"]);
+    assert_eq!(fields(&event), ["event", "addr", "generation"]);
     assert!(event["generation"].is_u64(), "{event}");
     assert_eq!(event["addr"], seed.peer, "the member that reported it");
 }

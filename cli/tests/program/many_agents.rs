@@ -12,7 +12,7 @@ const CLIENTS: usize = 20;
 #[test]
 fn twenty_agents_join_through_one_seed() {
     // Tolerate more silence, because 20 agents start at once on a busy machine.
-    let options = ["--interval", "200ms", "--pause", "50"];
+    let options = ["--interval", "200ms", "--detector-tolerance", "50"];
     let seed = Agent::start(&[&options[..], &["--set", "number=0"]].concat());
     let mut agents: Vec<Agent> = (1..AGENTS)
         .map(|number| {

@@ -16,7 +16,7 @@ fn bad_request_names_the_problem() {
         (
             json!({}),
             "missing field `do`; the requests are set, delete, get, find, keys, state, members, \
-             services, stats, subscribe, act, serve, reply, forget, keyring, keyring_add, \
+             services, stats, subscribe, watch, act, serve, reply, forget, keyring, keyring_add, \
              keyring_use, keyring_remove, keyring_encryption, keyring_off and leave",
         ),
         (json!({"do": null}), "`do` is not a string"),
@@ -85,15 +85,21 @@ fn too_large_keys_and_values_change_nothing() {
     talk.done(json!({"do": "set", "key": "a", "value": 1}));
     let error =
         talk.refused("key_too_long", json!({"do": "set", "key": "ü".repeat(129), "value": 1}));
-    assert!(error.starts_with("the key has 258 bytes; the maximum is 256"), "{error}");
+    assert!(
+        error.starts_with("the key has 258 bytes, but the limit is 256; shorten it"),
+        "{error}"
+    );
     let error = talk.refused(
         "value_too_large",
         json!({"do": "set", "key": "a", "value": "v".repeat(65_536 - 2)}),
     );
-    assert!(error.starts_with("the value has 65537 bytes; the maximum is 65536"), "{error}");
+    assert!(
+        error.starts_with("the encoded value has 65537 bytes, but the limit is 65536"),
+        "{error}"
+    );
     assert_eq!(
         talk.done(json!({"do": "state"})),
-        json!({"entries": {"a": {"value": 1, "version": 2}}})
+        json!({"entries": {"a": {"peer": agent.peer, "key": "a", "value": 1, "version": 2}}})
     );
 }
 
@@ -111,7 +117,7 @@ fn full_map_refuses_keys() {
         assert_eq!((&reply["id"], &reply["ok"]), (&json!(n), &json!(true)), "{reply}");
     }
     let error = refusal("map_full", &talk.reply());
-    assert!(error.starts_with("the map is full with 65536 keys"), "{error}");
+    assert!(error.starts_with("the map is full (65536 keys"), "{error}");
     // Existing keys can still be changed, and a deleted key makes room for another one.
     talk.done(json!({"do": "set", "key": "0", "value": 1}));
     talk.done(json!({"do": "delete", "key": "1"}));
@@ -142,7 +148,7 @@ fn leave_without_confirmation_times_out() {
     let reply = leaving.reply();
     assert_eq!(reply["id"], "bye");
     let error = refusal("timed_out", &reply);
-    assert!(error.starts_with("too few peers confirmed within 5s"), "{error}");
+    assert!(error.contains("too few peers confirmed within 5s"), "{error}");
     // The agent has ended nevertheless.
     assert_eq!(second.stdio.event(json!({"event": "stopped"})), json!({"event": "stopped"}));
     assert_eq!(second.process.end().status, Some(0));

@@ -50,7 +50,10 @@ fn own_keys_are_set_read_and_deleted() {
             json!({"id": 2, "do": "set", "key": "b", "value": null}),
             json!({"id": 2, "ok": true, "version": 3}),
         );
-        let value = json!({"id": 3, "ok": true, "value": {"x": [1, 2.5, null, "ü"]}, "version": 2});
+        let value = json!({
+            "id": 3, "ok": true, "peer": agent.peer, "key": "a",
+            "value": {"x": [1, 2.5, null, "ü"]}, "version": 2
+        });
         exact(talk, json!({"id": 3, "do": "get", "key": "a"}), value.clone());
         exact(talk, json!({"id": 3, "do": "get", "key": "a", "peer": agent.peer}), value);
         exact(
@@ -59,8 +62,8 @@ fn own_keys_are_set_read_and_deleted() {
             json!({"id": 4, "ok": true, "keys": ["a", "b"]}),
         );
         let entries = json!({
-            "a": {"value": {"x": [1, 2.5, null, "ü"]}, "version": 2},
-            "b": {"value": null, "version": 3}
+            "a": {"peer": agent.peer, "key": "a", "value": {"x": [1, 2.5, null, "ü"]}, "version": 2},
+            "b": {"peer": agent.peer, "key": "b", "value": null, "version": 3}
         });
         exact(
             talk,

@@ -1,4 +1,4 @@
-//! Settings from the environment, and the path of the control socket.
+//! Settings from the environment and a file, and the path of the control socket.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -33,7 +33,7 @@ fn agent_is_configured_by_the_environment() {
     let (control, file) = (folder.path().join("control"), folder.path().join("peers"));
     let bind = free_address();
     let advertise = format!("127.0.0.1:{}", bind.rsplit_once(':').unwrap().1);
-    let mut command = program(&["agent", "--pause", "20"]);
+    let mut command = program(&["agent", "--detector-tolerance", "20"]);
     command.envs([
         ("GRAPEVINE_BIND", bind.replace("127.0.0.1", "0.0.0.0")),
         ("GRAPEVINE_ADVERTISE", advertise.clone()),
@@ -72,8 +72,8 @@ fn empty_variables_count_as_not_set() {
         "CLUSTER",
         "INTERVAL",
         "FANOUT",
-        "PHI",
-        "PAUSE",
+        "DETECTOR_THRESHOLD",
+        "DETECTOR_TOLERANCE",
         "GRACE",
         "LEAVE_TIME",
         "JSON",
@@ -98,9 +98,21 @@ fn options_override_variables() {
     for (variable, bad, option, good, named) in [
         ("GRAPEVINE_INTERVAL", "1ms", "--interval", "50ms", "--interval"),
         ("GRAPEVINE_FANOUT", "0", "--fanout", "3", "--fanout"),
-        ("GRAPEVINE_PHI", "0.1", "--phi", "8", "--phi"),
-        ("GRAPEVINE_PAUSE", "-1", "--pause", "20", "--pause"),
-        ("GRAPEVINE_ISOLATION", "-1", "--isolation", "0", "--isolation"),
+        (
+            "GRAPEVINE_DETECTOR_THRESHOLD",
+            "0.1",
+            "--detector-threshold",
+            "8",
+            "--detector-threshold",
+        ),
+        (
+            "GRAPEVINE_DETECTOR_TOLERANCE",
+            "-1",
+            "--detector-tolerance",
+            "20",
+            "--detector-tolerance",
+        ),
+        ("GRAPEVINE_DETECTOR_ISOLATION", "-1", "--detector-isolation", "0", "--detector-isolation"),
         ("GRAPEVINE_GRACE", "1ms", "--grace", "1h", "--grace"),
         ("GRAPEVINE_SEED", "nobody", "--seed", "127.0.0.1:1", "--seed"),
         ("GRAPEVINE_ADVERTISE", "nobody", "--advertise", "127.0.0.1:0", "--advertise"),
@@ -116,6 +128,53 @@ fn options_override_variables() {
     start_in(&[("GRAPEVINE_BIND", "nobody"), ("GRAPEVINE_CONTROL", "/nowhere/control")], &[]);
     let error = refused_in(&[("GRAPEVINE_CONTROL", "/nowhere/control")], &[]).failed();
     assert!(error.contains("/nowhere/control"), "{error}");
+}
+
+fn configuration(text: &str) -> tempfile::NamedTempFile {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    file
+}
+
+#[test]
+fn options_override_variables_which_override_the_file() {
+    let file = configuration("cluster = 'file'\n[limits]\nkeys = 2\n[set]\na = 1\nb = 'file'\n");
+    let config = ["--config", file.path().to_str().unwrap()];
+    let variable = [("GRAPEVINE_CLUSTER", "variable")];
+    assert_eq!(start_in(&[], &config).ready["cluster"], "file");
+    let agent = start_in(&[variable[0], ("GRAPEVINE_SET", "b=variable")], &config);
+    assert_eq!(agent.ready["cluster"], "variable");
+    agent.reads(&agent.peer, "a", &json!(1));
+    agent.reads(&agent.peer, "b", &json!("variable"));
+    let options = ["--cluster", "option", "--set", "b=option"];
+    let agent = start_in(&variable, &[&config[..], &options].concat());
+    assert_eq!(agent.ready["cluster"], "option");
+    agent.reads(&agent.peer, "a", &json!(1));
+    agent.reads(&agent.peer, "b", &json!("option"));
+    let error = agent.run(&["set", "c", "3"]).failed();
+    assert!(error.contains("2 keys"), "{error}");
+}
+
+#[test]
+fn error_in_the_file_has_its_line() {
+    for (text, wanted) in [
+        ("\nintervall = '1s'", "line 2: unknown setting `intervall`"),
+        ("\n\ninterval = 'soon'", "line 3: interval"),
+        ("\ninterval = '1000us'", "line 2: interval"),
+        ("fanout = 2\n[detector]\nthreshold = 0", "line 3: detector-threshold"),
+        ("[limits]\nkeys = -1", "line 2: limits-keys"),
+        ("[limits]\nnone = 1", "line 2: unknown setting `limits.none`"),
+        ("\nseed = ['127.0.0.1:1', 'nobody']", "line 2: seed"),
+        ("[set]\n'a=b' = 1", "line 2: an initial key cannot contain `=`"),
+        ("\nlog = 'loud'", "line 2: log"),
+        ("fanout = 2\nfanout = 3", "line 2: duplicate key"),
+        ("\ncluster = blue", "line 2: "),
+    ] {
+        let file = configuration(text);
+        let path = file.path().to_str().unwrap();
+        let error = refused_in(&[("GRAPEVINE_CONFIG", path)], &[]).misused();
+        assert!(error.contains(&format!("{path}, {wanted}")), "{text}: {error}");
+    }
 }
 
 /// The name may resolve to several addresses.

@@ -26,7 +26,7 @@ pub fn sees_value(
     key: &str,
     expected: Option<&str>,
 ) -> Result<(), String> {
-    let found = node.get_from(peer, key);
+    let found = node.get(peer, key);
     if found == expected.map(|text| Value::encode(text).expect("text can be encoded")) {
         return Ok(());
     }

@@ -63,7 +63,7 @@ impl Cluster {
         let name = format!("node {}", self.members.len());
         let mut builder = Node::builder().bind((self.ip, 0)).initial("name", &name);
         if let Some(seed) = self.members.first() {
-            builder = builder.seed(seed.node.peer().to_string());
+            builder = builder.seed(seed.node.peer());
         }
         let member = Member::start(name, builder)?;
         self.names.insert(member.node.peer(), member.name.clone());
@@ -177,7 +177,7 @@ impl Cluster {
     /// Appends the events since the last call to the log.
     pub fn gather_events(&mut self) {
         for Member { name, events, .. } in &self.members {
-            let new = std::iter::from_fn(|| events.try_recv());
+            let new = std::iter::from_fn(|| events.try_recv().ok());
             self.log.extend(new.map(|event| (name.clone(), event)));
         }
     }

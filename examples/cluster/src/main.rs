@@ -159,7 +159,7 @@ fn set_key_with_ttl(cluster: &Cluster, screen: &mut Screen) -> Result<Step, Stri
     let title = format!("{name} sets a key with a TTL of {} s", TTL.as_secs());
     cluster.everywhere_after(screen, &title, set, read)?;
     for Member { name, node, .. } in &cluster.members {
-        let left = node.entry(peer, "offer").and_then(|entry| Some(entry.deadline? - node.now()));
+        let left = node.entry(peer, "offer").and_then(|entry| entry.ttl);
         let theirs = left.map(|left| Instant::now() + left);
         let off = seconds(theirs.ok_or(format!("{name} has no deadline for the key"))?, deadline);
         if off.abs() > INTERVAL.as_secs_f64() {

@@ -53,8 +53,8 @@ pub struct Client(Service);
 
 impl Client {
     pub fn start(seed: &str, is_keyed: bool) -> Outcome<Client> {
-        let service = Service::builder().seed(seed).gossip(node(is_keyed)?).start()?;
-        if !service.wait_for(PATTERN, TIMEOUT) {
+        let service = Service::builder().gossip(node(is_keyed)?.seed(seed)).start()?;
+        if service.wait_for(PATTERN, TIMEOUT).is_err() {
             return Err(format!("no provider of {PATTERN} was found within {TIMEOUT:?}").into());
         }
         Ok(Client(service))

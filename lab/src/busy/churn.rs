@@ -15,7 +15,8 @@ pub fn run(settings: Settings) {
     let entry = |key| (format!("key{key}"), Value::encode(&"x".repeat(32)).unwrap());
     let initial: Vec<_> = (0..settings.number("keys", 10)).map(entry).collect();
     let member = RECORD + initial.iter().map(|(k, v)| k.len() + v.as_bytes().len()).sum::<usize>();
-    let config = Config { initial, ..Config::default() };
+    let mut config = Config::default();
+    config.initial = initial;
     let (steps, every) = (settings.number("steps", 10) as usize, settings.number("every", 1_000));
     println!("{}", settings.0);
 

@@ -1,13 +1,14 @@
-//! Cores of nodes on virtual time. `grapevine::sim::Sim` does the same, but it formats every
-//! event as text, which would hide the CPU time of the nodes.
+//! Cores of nodes on virtual time. `grapevine::internals::Engine` does the same, but it formats
+//! every event as text, which would hide the CPU time of the nodes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 use std::ops::Range;
 
+use grapevine::internals::Instant;
 use grapevine::internals::{Core, Message, Output};
-use grapevine::{Config, Event, Instant, Peer};
+use grapevine::{Config, Event, Peer};
 
 use crate::Settings;
 

@@ -82,7 +82,10 @@ fn run() -> Outcome<()> {
         eprintln!("error: not finished after {WATCHDOG:?}; this is a bug");
         process::exit(1);
     });
-    let service = Service::builder().interval(INTERVAL).timeout(TIMEOUT).start()?;
+    let service = Service::builder()
+        .gossip(grapevine::Node::builder().interval(INTERVAL))
+        .timeout(TIMEOUT)
+        .start()?;
     let seed = service.node().peer().to_string();
     let mut providers = Vec::new();
     for name in NAMES {
@@ -99,7 +102,7 @@ fn run() -> Outcome<()> {
         calls.is_over.store(true, Ordering::Relaxed);
         outcome
     })?;
-    println!("{} calls moved to another provider", service.stats().calls_moved);
+    println!("{} calls moved to another provider", service.stats().failovers);
     match calls.errors.into_inner() {
         errors if errors.is_empty() => Ok(()),
         errors => Err(format!("{} calls failed: {}", errors.len(), errors[0]).into()),

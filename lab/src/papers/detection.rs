@@ -1,10 +1,11 @@
 //! Experiment 3, the figures of the second paper: mistakes and detection times of detectors on the
 //! same trace of heartbeats.
 
+use std::f64::consts::LN_10;
 use std::time::Duration;
 
-use grapevine::Instant;
-use grapevine::internals::{Detector, Judge, Tuning};
+use grapevine::internals::Instant;
+use grapevine::internals::{Detector, Parameters, Tuning};
 use plotters::prelude::{IntoLogRange, SeriesLabelPosition::UpperRight};
 use rayon::prelude::*;
 
@@ -30,21 +31,38 @@ struct Performance {
     detection_p99: f64,
 }
 
+/// The rule for the timeout.
+enum Form {
+    /// The library's detector.
+    Normal(Tuning),
+    /// As in Cassandra, with φ = 8 and a moving mean over about 1,000 intervals.
+    Exponential,
+    Fixed,
+}
+
 /// Runs a detector. Without a tuning it is a fixed time-out of 0.25 s.
-fn run(tuning: Option<&Tuning>, arrivals: &[u64]) -> Performance {
+fn run(form: &Form, arrivals: &[u64]) -> Performance {
     let period = Duration::from_secs_f64(PERIOD_MS / 1e3);
-    let judge = tuning.map(|tuning| Judge::new(tuning, period));
     let mut detector = Detector::default();
+    let parameters = match form {
+        Form::Normal(tuning) => Parameters::new(tuning, period),
+        _ => Parameters::new(&Tuning::default(), period),
+    };
     let mut timeouts = Vec::with_capacity(arrivals.len());
-    let mut mistakes = 0;
+    let (mut mistakes, mut mean_interval) = (0, period.as_secs_f64());
     for pair in arrivals.windows(2) {
-        let timeout = match &judge {
-            Some(judge) => {
-                detector.heartbeat(Instant::from_micros(pair[0]), judge);
-                detector.timeout(judge)
+        let timeout = match form {
+            Form::Normal(_) => {
+                detector.heartbeat(Instant::from_micros(pair[0]), &parameters);
+                detector.timeout(&parameters)
             }
-            None => Duration::from_millis(250),
+            Form::Exponential => Duration::from_secs_f64(8.0 * LN_10 * mean_interval),
+            Form::Fixed => Duration::from_millis(250),
         };
+        let interval = (pair[1] - pair[0]) as f64 / 1e6;
+        if interval <= 10.0 * mean_interval {
+            mean_interval += (interval - mean_interval) / 1_000.0;
+        }
         mistakes += u64::from(Duration::from_micros(pair[1] - pair[0]) >= timeout);
         timeouts.push(timeout.as_secs_f64());
     }
@@ -83,7 +101,7 @@ fn plain(threshold: f64) -> Tuning {
 }
 
 fn with_floor_and_pause(tuning: Tuning) -> Tuning {
-    Tuning { min_std_dev_ratio: 0.05, pause: 1.0, ..tuning }
+    Tuning { min_std_dev_ratio: 0.05, tolerance: 1.0, ..tuning }
 }
 
 /// Runs the plain normal form at every threshold and other forms at 8, and draws the plot.
@@ -91,21 +109,20 @@ pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
     let hardened = with_floor_and_pause(plain(8.0));
     let clamped = Tuning { max_std_dev: 3.0, ..hardened.clone() };
     let ours = with_floor_and_pause(Tuning { threshold: 8.0, ..Tuning::default() });
-    let exponential = Tuning { window: 1_000, threshold: 8.0, ..Tuning::exponential() };
     // With the mistakes per second, the detection time and its 99th percentile in the reference
     // simulation.
     let forms = [
-        ("plain normal", Some(plain(8.0)), [Some(0.0213), Some(0.333), Some(2.87)]),
-        ("floor 5 %, pause 1", Some(hardened), [Some(0.00115), Some(0.448), Some(2.99)]),
-        ("the same, clamp 3", Some(clamped), [Some(0.00129), Some(0.415), Some(1.98)]),
-        ("the library's, floor 5 %, pause 1", Some(ours), [None; 3]),
-        ("exponential", Some(exponential), [Some(0.00116), Some(2.04), None]),
-        ("fixed, 0.25 s", None, [Some(0.0033), Some(0.392), None]),
+        ("plain normal", Form::Normal(plain(8.0)), [Some(0.0213), Some(0.333), Some(2.87)]),
+        ("floor 5 %, pause 1", Form::Normal(hardened), [Some(0.00115), Some(0.448), Some(2.99)]),
+        ("the same, clamp 3", Form::Normal(clamped), [Some(0.00129), Some(0.415), Some(1.98)]),
+        ("the library's, floor 5 %, pause 1", Form::Normal(ours), [None; 3]),
+        ("exponential", Form::Exponential, [Some(0.00116), Some(2.04), None]),
+        ("fixed, 0.25 s", Form::Fixed, [Some(0.0033), Some(0.392), None]),
     ];
     let traces: Vec<_> =
         options.seeds().into_par_iter().map(|seed| trace::arrivals(BEATS, seed)).collect();
-    let perform = |tuning: Option<&Tuning>| {
-        let of_traces: Vec<_> = traces.par_iter().map(|arrivals| run(tuning, arrivals)).collect();
+    let perform = |form: &Form| {
+        let of_traces: Vec<_> = traces.par_iter().map(|arrivals| run(form, arrivals)).collect();
         let over_traces = |what: fn(&Performance) -> f64| mean(of_traces.iter().map(what));
         Performance {
             mistakes: over_traces(|one| one.mistakes),
@@ -117,7 +134,7 @@ pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
     let mut figures = of_intervals(&traces);
     let (mut mistakes, mut detection) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
     for (threshold, references) in PLAIN {
-        let found = perform(Some(&plain(threshold)));
+        let found = perform(&Form::Normal(plain(threshold)));
         let mut rate = Figure::new(format!("phi {threshold}: mistakes a second"), found.mistakes);
         let mut time = Figure::new(format!("phi {threshold}: detection, s"), found.detection);
         mistakes[0].push((threshold, found.mistakes));
@@ -131,7 +148,7 @@ pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
         figures.extend([rate, time]);
     }
     for (name, tuning, references) in forms {
-        let found = perform(tuning.as_ref());
+        let found = perform(&tuning);
         let all = [
             ("mistakes a second", found.mistakes, MISTAKES),
             ("detection, s", found.detection, DETECTION),
@@ -199,13 +216,14 @@ mod tests {
     #[test]
     fn detectors_have_the_expected_mistake_rates() {
         let arrivals = trace::arrivals(600_000, 1);
-        let [low, high] = [1.0, 8.0].map(|threshold| run(Some(&plain(threshold)), &arrivals));
+        let [low, high] =
+            [1.0, 8.0].map(|threshold| run(&Form::Normal(plain(threshold)), &arrivals));
         assert!((0.045..0.075).contains(&low.mistakes), "{low:?}");
         assert!((0.016..0.028).contains(&high.mistakes), "{high:?}");
         // This tenth of the trace contains the longest outages.
         assert!((0.26..0.30).contains(&low.detection), "{low:?}");
         assert!((0.38..0.43).contains(&high.detection), "{high:?}");
-        let hardened = run(Some(&with_floor_and_pause(plain(8.0))), &arrivals);
+        let hardened = run(&Form::Normal(with_floor_and_pause(plain(8.0))), &arrivals);
         assert!(hardened.mistakes < 0.1 * high.mistakes, "{hardened:?}");
     }
 }

@@ -6,9 +6,10 @@
 //! messages and the order `Breadth`.
 
 use fastrand::Rng;
+use grapevine::internals::Instant;
 use grapevine::internals::{Delta, DeltaEntry, Map, OwnMap, Progress, Replica};
 use grapevine::internals::{deepest_first, waiting_entries};
-use grapevine::{Error, Instant, Key, Limits, Value};
+use grapevine::{Error, Key, Limits, Value};
 
 /// The size of a message without a limit.
 pub const UNLIMITED: usize = usize::MAX;

@@ -14,7 +14,7 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use grapevine::sim::{Faults, Sim};
+use grapevine::internals::{Engine, Faults};
 use grapevine::{Config, Event, Peer, PeerState};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -86,8 +86,8 @@ fn main() -> ExitCode {
 }
 
 /// Starts a cluster, and waits until all members are alive everywhere.
-fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Sim, Vec<Peer>)> {
-    let mut sim = Sim::new(seed);
+fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Engine, Vec<Peer>)> {
+    let mut sim = Engine::new(seed);
     let nodes = sim.cluster(size, config)?;
     while nodes.iter().any(|at| sim.listed(*at, PeerState::Alive).len() + 1 < size) {
         sim.run_for(Duration::from_millis(100))?;
@@ -104,7 +104,7 @@ fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Sim, Vec<Peer>)> 
 /// Idle traffic, and the time until all others report a crashed member as failed.
 fn crash(size: usize, crashes: usize) -> Outcome<Vec<Figure>> {
     let (mut sim, nodes) = cluster(1, size, Config::default())?;
-    let sent = |sim: &Sim| -> u64 {
+    let sent = |sim: &Engine| -> u64 {
         nodes.iter().filter_map(|at| Some(sim.node(*at)?.stats().bytes_sent)).sum()
     };
     let before = sent(&sim);
@@ -272,7 +272,7 @@ fn newcomer() -> Outcome<Vec<Figure>> {
     *sim.faults() = network(Duration::from_millis(50), 0.0);
     let (start, config) = (sim.now(), Config::default());
     let new = sim.join(config.clone(), &nodes[..1])?;
-    let size = |sim: &Sim| sim.node(new)?.map(nodes[1]).map(|map| map.len());
+    let size = |sim: &Engine| sim.node(new)?.map(nodes[1]).map(|map| map.len());
     while size(&sim) != Some(10_000) {
         sim.run_for(Duration::from_millis(1))?;
     }
@@ -289,7 +289,7 @@ fn newcomer() -> Outcome<Vec<Figure>> {
 fn path() -> Outcome<Vec<Figure>> {
     let mut figures = Vec::new();
     for mtu in [1_280, 1_200] {
-        let mut sim = Sim::new(7);
+        let mut sim = Engine::new(7);
         // IP and UDP take 48 bytes in IPv6.
         sim.faults().largest = Some(mtu - 48);
         let nodes = sim.cluster(3, Config::default())?;

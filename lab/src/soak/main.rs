@@ -109,13 +109,11 @@ impl Cluster {
     fn start_node(&self, addr: Option<SocketAddr>) -> Result<Node, Error> {
         let seeds = self.places.iter().take(SEEDS);
         let seeds = seeds.filter_map(|place| Some(place.lock().as_ref()?.peer().to_string()));
-        let limits = Limits {
-            // Forgotten peers keep a record, which counts toward this limit. The limit is low, so
-            // that it is reached in the first half of a run. After that, memory must not grow.
-            peers: self.places.len() + self.places.len() / 2 + 10,
-            events: 256,
-            ..Limits::default()
-        };
+        let mut limits = Limits::default();
+        // Forgotten peers keep a record, which counts toward this limit. The limit is low, so
+        // that it is reached in the first half of a run. After that, memory must not grow.
+        limits.peers = self.places.len() + self.places.len() / 2 + 10;
+        limits.events = 256;
         Node::builder()
             .bind(addr.unwrap_or(([127, 0, 0, 1], 0).into()))
             .seeds(seeds)
@@ -244,7 +242,7 @@ fn act(
                 subscriptions.pop_front();
             }
             let read = &subscriptions[rng.usize(..subscriptions.len())];
-            iter::from_fn(|| read.try_recv()).for_each(drop);
+            iter::from_fn(|| read.try_recv().ok()).for_each(drop);
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use grapevine::sim::{FaultKind, Happened, Outcome, Plan, Torture, shrink, torture};
+use grapevine::internals::{FaultKind, Outcome, Plan, Statistics, Torture, shrink, torture};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
@@ -101,7 +101,7 @@ struct Sum {
     steps: u64,
     simulated: Duration,
     slowest: (Duration, u64),
-    happened: Happened,
+    statistics: Statistics,
     failed: Vec<u64>,
 }
 
@@ -141,7 +141,7 @@ impl Sum {
         self.steps += outcome.steps;
         self.simulated += outcome.simulated;
         self.slowest = self.slowest.max((outcome.settled, seed));
-        self.happened.add(&outcome.happened);
+        self.statistics.add(&outcome.statistics);
         if outcome.violation.is_some() {
             self.failed.push(seed);
         }
@@ -150,7 +150,7 @@ impl Sum {
 
 fn report(options: &Options, sum: &Sum) -> ExitCode {
     println!("\nfaults:");
-    for (name, count) in sum.happened.fields() {
+    for (name, count) in sum.statistics.fields() {
         println!("  {name:16} {count}");
     }
     let (slowest, seed) = sum.slowest;
@@ -170,11 +170,11 @@ fn report(options: &Options, sum: &Sum) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let idle: Vec<FaultKind> =
-        options.kinds().filter(|kind| count(*kind, &sum.happened) == 0).collect();
+        options.kinds().filter(|kind| count(*kind, &sum.statistics) == 0).collect();
     // A few runs may miss a kind by chance.
     if !idle.is_empty() && sum.runs >= 16 && options.faults.is_none() {
         println!(
-            "\nFAILED: these faults never happened: {}",
+            "\nFAILED: these faults never statistics: {}",
             joined(idle.iter().map(|kind| kind.as_str()))
         );
         return ExitCode::FAILURE;
@@ -183,29 +183,29 @@ fn report(options: &Options, sum: &Sum) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Returns how often this kind of fault has happened.
-fn count(kind: FaultKind, happened: &Happened) -> u64 {
+/// Returns how often this kind of fault has statistics.
+fn count(kind: FaultKind, statistics: &Statistics) -> u64 {
     match kind {
-        FaultKind::Loss => happened.lost,
-        FaultKind::Duplication => happened.duplicated,
-        FaultKind::Delay => happened.delayed,
-        FaultKind::Reordering => happened.reordered,
-        FaultKind::Corruption => happened.corrupted,
-        FaultKind::Truncation => happened.truncated,
-        FaultKind::Replay => happened.replayed,
-        FaultKind::SlowLink => happened.slowed,
-        FaultKind::Cut => happened.cut,
-        FaultKind::OneWayCut => happened.cut_one_way,
-        FaultKind::Crash => happened.crashes.min(happened.restarts),
-        FaultKind::ClockSetBack => happened.clocks_set_back,
-        FaultKind::Replacement => happened.replacements,
-        FaultKind::Leave => happened.leaves,
-        FaultKind::Pause => happened.pauses,
-        FaultKind::Sleep => happened.sleeps,
-        FaultKind::Drift => happened.drifts,
-        FaultKind::StalledSubscriber => happened.events_missed,
-        FaultKind::Recorder => happened.recorded,
-        FaultKind::Lies => happened.lies,
+        FaultKind::Loss => statistics.lost,
+        FaultKind::Duplication => statistics.duplicated,
+        FaultKind::Delay => statistics.delayed,
+        FaultKind::Reordering => statistics.reordered,
+        FaultKind::Corruption => statistics.corrupted,
+        FaultKind::Truncation => statistics.truncated,
+        FaultKind::Replay => statistics.replayed,
+        FaultKind::SlowLink => statistics.slowed,
+        FaultKind::Cut => statistics.cut,
+        FaultKind::OneWayCut => statistics.cut_one_way,
+        FaultKind::Crash => statistics.crashes.min(statistics.restarts),
+        FaultKind::ClockSetBack => statistics.clocks_set_back,
+        FaultKind::Replacement => statistics.replacements,
+        FaultKind::Leave => statistics.leaves,
+        FaultKind::Pause => statistics.pauses,
+        FaultKind::Sleep => statistics.sleeps,
+        FaultKind::Drift => statistics.drifts,
+        FaultKind::StalledSubscriber => statistics.events_missed,
+        FaultKind::Recorder => statistics.recorded,
+        FaultKind::Lies => statistics.lies,
     }
 }
 

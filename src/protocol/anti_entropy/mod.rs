@@ -66,7 +66,8 @@ impl AntiEntropy {
         if Peer::from(to) != cx.me() {
             let mut path = Path { is_validated: false, ..cx.path_to(to.into()) };
             if !cx.members.is_alive(to.into()) {
-                // It may have returned a token without knowing this node, and so without keeping it.
+                // It may have returned a token without knowing this node, and so without keeping
+                // it.
                 path.token = Some(cx.tokens.give(cx.now, to));
             }
             self.compare(cx, &path);

@@ -30,8 +30,8 @@ impl Pacer {
         self.next
     }
 
-    /// Notes a batch. `jitter`, from 0 to 1, varies the gap. Neighbours would otherwise send in step,
-    /// and each hop would take a whole period.
+    /// Notes a batch. `jitter`, from 0 to 1, varies the gap. Neighbours would otherwise send in
+    /// step, and each hop would take a whole period.
     pub(super) fn sent(&mut self, now: Instant, jitter: f64) {
         let idle = (now - self.next).div_duration_f64(self.period) as u32;
         self.step = (self.step + 1).saturating_sub(idle).min(STEPS);

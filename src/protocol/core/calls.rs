@@ -1,5 +1,6 @@
 //! The calls of the program: writing the map, reading all maps, leaving.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -145,16 +146,25 @@ impl Core {
         self.unless_left(now, out, |cx| maps::delete(cx, key))
     }
 
+    /// Sets several keys, and deletes those without a value. After an error nothing has changed.
+    ///
+    /// # Errors
+    /// Those of [`Core::set`].
+    pub fn update(
+        &mut self,
+        now: Instant,
+        changes: BTreeMap<&str, Option<Value>>,
+        out: &mut Output,
+    ) -> Result<(), Error> {
+        changes.keys().try_for_each(|key| check_not_reserved(key))?;
+        self.unless_left(now, out, |cx| maps::update(cx, changes))?
+    }
+
     /// Contacts an address like a seed. Addresses that no member can have are ignored.
     ///
     /// # Errors
     /// [`Error::Stopped`] after [`Core::leave`].
-    pub fn contact(
-        &mut self,
-        now: Instant,
-        addr: SocketAddr,
-        out: &mut Output,
-    ) -> Result<(), Error> {
+    pub fn join(&mut self, now: Instant, addr: SocketAddr, out: &mut Output) -> Result<(), Error> {
         self.unless_left(now, out, |cx| {
             if Peer::from(addr).unreachable_because().is_none() {
                 cx.notify(Notice::Join(addr));
@@ -215,13 +225,14 @@ impl Core {
         Some(PeerInfo {
             peer,
             generation: progress.generation,
+            is_self: member.is_none(),
             state,
             suspected: state == PeerState::Alive
                 && member
                     .is_some_and(|member| member.is_suspected() || self.isolation.is_isolated()),
             since: now - member.map_or(self.seeds.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
-            phi: self.watchers.phi(awake, peer),
+            phi: self.observers.phi(awake, peer),
             version: progress.max_version,
             keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
             bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),
@@ -232,9 +243,9 @@ impl Core {
         })
     }
 
-    /// The time since the last heartbeat of a peer, if this node watches it.
+    /// The time since the last heartbeat of a peer, if this node observes it.
     pub fn last_heartbeat(&self, now: Instant, peer: Peer) -> Option<Duration> {
-        self.watchers.last_heartbeat(peer).map(|(_, at)| self.clock.at(now) - at)
+        self.observers.last_heartbeat(peer).map(|(_, at)| self.clock.at(now) - at)
     }
 
     /// All peers with their states, in the order of their addresses.

@@ -27,7 +27,7 @@ use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};
 use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::detector::{Isolation, Suspicions, Watchers};
+use crate::protocol::detector::{Isolation, Observers, Suspicions};
 use crate::protocol::maps;
 use crate::protocol::membership::{self, Refutation, Seeds};
 use crate::protocol::output::Output;
@@ -49,7 +49,7 @@ pub struct Core {
     admission: Admission,
     seeds: Seeds,
     refutation: Refutation,
-    watchers: Watchers,
+    observers: Observers,
     suspicions: Suspicions,
     isolation: Isolation,
     broadcast: Broadcast,
@@ -91,7 +91,7 @@ impl Core {
             admission: Admission::default(),
             seeds: Seeds::new(&cx),
             refutation: Refutation::default(),
-            watchers: Watchers::new(&mut cx),
+            observers: Observers::new(&mut cx),
             suspicions: Suspicions::default(),
             isolation: Isolation::default(),
             broadcast: Broadcast::new(&mut cx),
@@ -111,7 +111,7 @@ impl Core {
 
     /// The time at which [`Core::gossip`] has something to do.
     pub fn next_gossip(&self) -> Instant {
-        let heartbeat = (!self.has_left()).then(|| self.watchers.next_heartbeat());
+        let heartbeat = (!self.has_left()).then(|| self.observers.next_heartbeat());
         let deadlines = [
             heartbeat,
             self.seeds.next_deadline(),
@@ -127,8 +127,8 @@ impl Core {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
             core.seeds.handle_deadline(cx);
-            if now >= core.watchers.next_heartbeat() && !core.broadcast.has_left() {
-                core.watchers.beat(cx);
+            if now >= core.observers.next_heartbeat() && !core.broadcast.has_left() {
+                core.observers.beat(cx);
                 core.seeds.handle_interval(cx);
                 let substitute =
                     core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
@@ -141,7 +141,7 @@ impl Core {
 
     /// The time at which [`Core::detect`] has something to do.
     pub fn next_detect(&self) -> Instant {
-        let awake = earliest([self.watchers.next_deadline(), self.next_failure()]);
+        let awake = earliest([self.observers.next_deadline(), self.next_failure()]);
         let check = (!self.has_left()).then(|| self.clock.when(awake));
         let forgotten = membership::next_forgotten(&self.cx).map(|(due, _)| due);
         earliest([check, forgotten, maps::next_deadline(&self.cx)])
@@ -162,7 +162,7 @@ impl Core {
             let is_due = core.next_failure().is_some_and(|due| due <= core.cx.awake);
             // An isolated node keeps probing, but reports nobody before its deadline.
             let may_report =
-                !core.isolation.is_isolated() && core.watchers.may_report(core.cx.awake);
+                !core.isolation.is_isolated() && core.observers.may_report(core.cx.awake);
             !core.has_left() && (is_due || may_report)
         })
     }
@@ -170,7 +170,7 @@ impl Core {
     /// Asks all silent peers again, because the system has dropped datagrams that arrived here.
     pub fn probe_again(&mut self) {
         if self.isolation.excuses_silence(&self.cx) {
-            self.watchers.probe_again();
+            self.observers.probe_again();
             self.suspicions.ask_again();
         }
     }
@@ -185,7 +185,7 @@ impl Core {
             if core.broadcast.has_left() {
                 return;
             }
-            core.watchers.handle_deadline(cx, &mut core.isolation);
+            core.observers.handle_deadline(cx, &mut core.isolation);
             if core.isolation.is_isolated() {
                 return core.isolation.handle_deadline(cx);
             }
@@ -193,7 +193,7 @@ impl Core {
             core.route_notices();
             let may_miss = |peer| core.broadcast.may_miss(now, peer);
             for peer in core.suspicions.handle_deadline(&mut core.cx, may_miss) {
-                core.watchers.failed(&mut core.cx, peer);
+                core.observers.failed(&mut core.cx, peer);
             }
         });
     }
@@ -229,7 +229,7 @@ impl Core {
             return Err(Refusal::OwnMessage);
         }
         if self.isolation.hear(cx, sender.peer) {
-            self.watchers.probe_again();
+            self.observers.probe_again();
             self.suspicions.ask_again();
         }
         membership::free_memory(cx);
@@ -248,13 +248,13 @@ impl Core {
         match message {
             Message::Heartbeat(heartbeat) => {
                 if membership::heartbeat(cx, sender, heartbeat.status) {
-                    self.watchers.handle_heartbeat(cx, peer, heartbeat.counter);
+                    self.observers.handle_heartbeat(cx, peer, heartbeat.counter);
                     let is_busy = self.broadcast.is_busy(cx.now);
                     self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
                 }
             }
-            Message::Probe(probe) => self.watchers.handle_probe(cx, sender, probe.peer),
-            Message::Report(report) => self.watchers.handle_report(cx, sender, report),
+            Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),
+            Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
                 let records: Vec<Record> = message.records(base).flatten().collect();
@@ -330,13 +330,13 @@ impl Core {
                 Notice::RecordChanged(peer) => self.broadcast.add(cx, Item::Record(peer)),
                 Notice::MapChanged(owner, from) => self.broadcast.add(cx, Item::Map(owner, from)),
                 Notice::StateChanged(peer) => {
-                    self.watchers.state_changed(cx, peer);
+                    self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
                 }
-                Notice::Restarted(peer) => self.watchers.restarted(cx, peer),
+                Notice::Restarted(peer) => self.observers.restarted(cx, peer),
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
-                    self.watchers.refuted(cx, peer);
+                    self.observers.refuted(cx, peer);
                     self.anti_entropy.catch_up();
                 }
                 Notice::MissingEntries { owner, progress, source, is_recent } => {

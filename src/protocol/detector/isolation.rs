@@ -50,7 +50,8 @@ impl Isolation {
         std::mem::take(&mut self.is_isolated)
     }
 
-    /// Notes that the system has dropped datagrams. Returns whether silent peers get another chance.
+    /// Notes that the system has dropped datagrams. Returns whether silent peers get another
+    /// chance.
     pub(crate) fn excuses_silence(&mut self, cx: &Context) -> bool {
         let longest = cx.config.interval * MAX_EXCUSE;
         self.dropping_since.take_if(|since| cx.awake - *since >= longest * 2);

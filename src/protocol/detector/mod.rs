@@ -1,6 +1,6 @@
 //! Failure detection, in three stages.
 //!
-//! 1. The `watchers` of a member judge its heartbeats by `phi`, probe it, and report it.
+//! 1. The `observers` of a member judge its heartbeats by `phi`, probe it, and report it.
 //! 2. The report begins a `suspicion` on all members. Programs see a failure only if the member
 //!    does not refute it in time.
 //! 3. A node in `isolation` cannot judge anybody. It keeps its view for a while.
@@ -10,8 +10,8 @@ mod isolation;
 mod phi;
 mod suspicion;
 mod tuning;
-mod watchers;
+mod observers;
 
-pub use phi::{Detector, Judge};
-pub use tuning::{Distribution, Tuning};
-pub(super) use {isolation::Isolation, suspicion::Suspicions, watchers::Watchers};
+pub(super) use {isolation::Isolation, observers::Observers, suspicion::Suspicions};
+#[cfg(feature = "sim")]
+pub use {phi::Detector, phi::Parameters, tuning::Tuning};

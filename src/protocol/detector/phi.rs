@@ -1,4 +1,4 @@
-//! The φ accrual failure detector: how sure a watcher is that a peer has stopped.
+//! The φ accrual failure detector: how sure an observer is that a peer has stopped.
 //!
 //! After Hayashibara, Défago, Yared and Katayama, "The φ Accrual Failure Detector" (2004). A window
 //! of intervals between heartbeats gives a mean and a standard deviation, and these give φ = −log10
@@ -11,49 +11,44 @@
 mod tests;
 
 use std::collections::VecDeque;
-use std::f64::consts::LN_10;
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::protocol::detector::gauss;
-use crate::protocol::detector::tuning::{Distribution, Tuning};
+use crate::protocol::detector::tuning::Tuning;
 
-/// The rule by which a node judges its peers: a valid [`Tuning`] for one expected interval.
+/// The parameters of the detectors of a node: a valid [`Tuning`] for one expected interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Judge {
-    distribution: Distribution,
-    /// The threshold, in standard deviations above the mean (normal) or in means (exponential).
+pub struct Parameters {
+    /// The threshold, in standard deviations above the mean.
     reach: f64,
     window: usize,
     min_std_dev_ratio: f64,
     max_sample: f64,
     /// The fields below are times in microseconds.
     expected: f64,
-    pause: f64,
+    tolerance: f64,
     max_std_dev: f64,
 }
 
-impl Judge {
+impl Parameters {
     /// Creates the rule for peers that send a heartbeat every `interval`.
     pub fn new(tuning: &Tuning, interval: Duration) -> Self {
         let expected = micros(interval).max(1) as f64;
-        Judge {
-            distribution: tuning.distribution,
-            reach: match tuning.distribution {
-                Distribution::Normal => gauss::z_of(tuning.threshold),
-                Distribution::Exponential => tuning.threshold * LN_10,
-            },
+        Parameters {
+            reach: gauss::z_of(tuning.threshold),
             window: tuning.window.max(2),
             min_std_dev_ratio: tuning.min_std_dev_ratio,
             max_sample: tuning.max_sample,
             expected,
-            pause: tuning.pause * expected,
+            tolerance: tuning.tolerance * expected,
             max_std_dev: tuning.max_std_dev * expected,
         }
     }
 }
 
-/// The intervals between the heartbeats of one peer. All methods take the [`Judge`] of the node.
+/// The intervals between the heartbeats of one peer. All methods take the [`Parameters`] of the
+/// node.
 #[derive(Clone, Debug, Default)]
 pub struct Detector {
     /// Intervals in microseconds.
@@ -70,16 +65,16 @@ impl Detector {
     ///
     /// The first one starts the window with two likely intervals. An interval beyond `max_sample`
     /// was an outage, and is left out.
-    pub fn heartbeat(&mut self, at: Instant, judge: &Judge) {
+    pub fn heartbeat(&mut self, at: Instant, parameters: &Parameters) {
         if self.window.is_empty() {
             for factor in [1.0 - LIKELY_DEVIATION, 1.0 + LIKELY_DEVIATION] {
-                self.record(judge.expected * factor, judge);
+                self.record(parameters.expected * factor, parameters);
             }
         }
         if let Some(last) = self.last_heartbeat {
             let interval = micros(at - last) as f64;
-            if interval <= judge.max_sample * self.moments().0.max(judge.expected) {
-                self.record(interval, judge);
+            if interval <= parameters.max_sample * self.moments().0.max(parameters.expected) {
+                self.record(interval, parameters);
             }
         }
         self.last_heartbeat = Some(at);
@@ -98,30 +93,24 @@ impl Detector {
 
     /// φ at `now`: 1 means that a live peer is silent for so long once in 10 intervals, 8 once in
     /// 100 million. It is never negative, infinite or NaN; 0 before the first heartbeat.
-    pub fn phi(&self, now: Instant, judge: &Judge) -> f64 {
+    pub fn phi(&self, now: Instant, parameters: &Parameters) -> f64 {
         let Some(last) = self.last else { return 0.0 };
         let silence = micros(now - last) as f64;
-        let (mean, std_dev) = self.limited_moments(judge);
-        match judge.distribution {
-            Distribution::Normal => gauss::phi_of((silence - mean - judge.pause) / std_dev),
-            Distribution::Exponential => (silence - judge.pause).max(0.0) / mean / LN_10,
-        }
+        let (mean, std_dev) = self.limited_moments(parameters);
+        gauss::phi_of((silence - mean - parameters.tolerance) / std_dev)
     }
 
     /// The silence after which φ reaches the threshold.
-    pub fn timeout(&self, judge: &Judge) -> Duration {
-        let (mean, std_dev) = self.limited_moments(judge);
-        let timeout = match judge.distribution {
-            Distribution::Normal => mean + judge.pause + judge.reach * std_dev,
-            Distribution::Exponential => judge.pause + judge.reach * mean,
-        };
+    pub fn timeout(&self, parameters: &Parameters) -> Duration {
+        let (mean, std_dev) = self.limited_moments(parameters);
+        let timeout = mean + parameters.tolerance + parameters.reach * std_dev;
         Duration::from_micros(timeout.ceil() as u64)
     }
 
     /// The time at which φ reaches the threshold if the peer stays silent. `None` before the first
     /// heartbeat.
-    pub fn suspect_at(&self, judge: &Judge) -> Option<Instant> {
-        self.last.map(|last| last + self.timeout(judge))
+    pub fn suspect_at(&self, parameters: &Parameters) -> Option<Instant> {
+        self.last.map(|last| last + self.timeout(parameters))
     }
 
     /// The time of the last sign of life.
@@ -129,8 +118,8 @@ impl Detector {
         self.last
     }
 
-    fn record(&mut self, interval: f64, judge: &Judge) {
-        if self.window.len() >= judge.window {
+    fn record(&mut self, interval: f64, parameters: &Parameters) {
+        if self.window.len() >= parameters.window {
             let oldest = self.window.pop_front().map_or(0, u64::from);
             self.sum -= oldest;
             self.sum_of_squares -= u128::from(oldest * oldest);
@@ -151,14 +140,17 @@ impl Detector {
     }
 
     /// The same within the limits of the rule. Neither is 0.
-    fn limited_moments(&self, judge: &Judge) -> (f64, f64) {
+    fn limited_moments(&self, parameters: &Parameters) -> (f64, f64) {
         let (mean, std_dev) = match self.window.is_empty() {
-            true => (judge.expected, judge.expected * LIKELY_DEVIATION),
+            true => (parameters.expected, parameters.expected * LIKELY_DEVIATION),
             false => self.moments(),
         };
         (
             mean.max(1.0),
-            std_dev.min(judge.max_std_dev).max(judge.min_std_dev_ratio * mean).max(MIN_STD_DEV),
+            std_dev
+                .min(parameters.max_std_dev)
+                .max(parameters.min_std_dev_ratio * mean)
+                .max(MIN_STD_DEV),
         )
     }
 }

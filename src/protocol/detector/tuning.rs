@@ -2,25 +2,12 @@
 
 use crate::config::DetectorConfig;
 
-/// The assumed distribution of the intervals between two heartbeats.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Distribution {
-    /// Normal, with the mean and standard deviation of the window (Hayashibara et al. 2004, section
-    /// 5.3).
-    #[default]
-    Normal,
-    /// Exponential, with the mean of the window, as in Cassandra.
-    Exponential,
-}
-
 /// All parameters of the failure detector.
 ///
 /// Nodes use the default, with two settings of [`DetectorConfig`]. The experiments with the
 /// papers change the others.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Tuning {
-    /// The assumed distribution.
-    pub distribution: Distribution,
     /// The φ at which a peer is suspected; 0.5 to 100, default 8.
     pub threshold: f64,
     /// The number of intervals that are remembered; 2 to 10,000, default 128.
@@ -32,7 +19,7 @@ pub struct Tuning {
     /// it, a series of outages delays detection for a whole window.
     pub max_std_dev: f64,
     /// The time added to the timeout, in expected intervals; 0 to 1,000, default 1.
-    pub pause: f64,
+    pub tolerance: f64,
     /// The longest interval that enters the window, in means; 2 to infinity, default 10. A longer
     /// one was an outage.
     pub max_sample: f64,
@@ -40,33 +27,28 @@ pub struct Tuning {
 
 impl Tuning {
     /// The parameters of the paper: no pause and no limits.
+    #[cfg(any(test, feature = "sim"))]
     pub fn plain_normal() -> Self {
         let none = f64::INFINITY;
         Tuning {
             min_std_dev_ratio: 0.0,
             max_std_dev: none,
-            pause: 0.0,
+            tolerance: 0.0,
             max_sample: none,
             ..Tuning::default()
         }
-    }
-
-    /// The exponential distribution without a pause: φ = 0.434 · elapsed / mean.
-    pub fn exponential() -> Self {
-        Tuning { distribution: Distribution::Exponential, pause: 0.0, ..Tuning::default() }
     }
 }
 
 impl Default for Tuning {
     fn default() -> Self {
-        let DetectorConfig { threshold, pause, .. } = DetectorConfig::default();
+        let DetectorConfig { threshold, tolerance, .. } = DetectorConfig::default();
         Tuning {
-            distribution: Distribution::Normal,
             threshold,
             window: 128,
             min_std_dev_ratio: 0.05,
             max_std_dev: 3.0,
-            pause,
+            tolerance,
             max_sample: 10.0,
         }
     }

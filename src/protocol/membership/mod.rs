@@ -48,7 +48,7 @@ pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bo
         }
         Some(member) if member.state() != PeerState::Forgotten => {
             set_status(cx, sender.peer, status);
-            return true;
+            return status.state() == PeerState::Alive;
         }
         _ => cx.notify(Notice::Join(sender.from)),
     }
@@ -97,8 +97,8 @@ fn restart(cx: &mut Context, record: &Record) {
     let state = state_after(cx, peer, record.status);
     cx.members.change(peer, |member| {
         // If the new map is empty, the old entries disappear at once.
-        let changed = |change| cx.out.events.push(event_of(peer, generation, change));
-        member.begin_run(cx.now, record, changed);
+        let changed = |change| cx.out.events.push(event_of(peer, generation, cx.now, change));
+        member.restart(cx.now, record, changed);
         member.change_state(cx.now, record.status, state);
     });
     publish(cx, peer, None);

@@ -72,7 +72,8 @@ fn epoch(now: Instant) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Path {
     pub(crate) to: SocketAddr,
-    /// The [hash](crate::protocol::wire::run_hash) of the run there. 0 if it is unknown.
+    /// The [hash](crate::protocol::wire::generation_hash) of the generation there. 0 if it is
+    /// unknown.
     pub(crate) receiver: u32,
     /// The token that validates this node there.
     pub(crate) echo: Option<NonZeroU32>,
@@ -89,7 +90,7 @@ impl Path {
     }
 }
 
-/// The sender of a datagram that was made for this run of the node.
+/// The sender of a datagram that was made for this generation of the node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
     pub(crate) peer: Peer,

@@ -37,8 +37,8 @@ pub struct Map {
     stale: usize,
     /// The sum (wrapping) of the hashes of all entries except stale ones.
     sum: u64,
-    /// Whether some stale entries may be of the current run.
-    has_stale_of_this_run: bool,
+    /// Whether some stale entries may be of the current generation.
+    has_stale_of_this_generation: bool,
     /// A version that the owner is known to have reached. Until the copy reaches it too, keys may
     /// be missing, because the owner has overwritten their earlier entries.
     pub(crate) owner_version: u64,
@@ -57,7 +57,7 @@ impl Map {
         tombstones: (0, 0),
         stale: 0,
         sum: 0,
-        has_stale_of_this_run: false,
+        has_stale_of_this_generation: false,
         owner_version: 1,
     };
 
@@ -67,6 +67,7 @@ impl Map {
     }
 
     /// All entries, tombstones included, in the order of their keys.
+    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.iter()
     }
@@ -106,6 +107,7 @@ impl Map {
     }
 
     /// The entries whose values have not arrived yet, in the order of their keys.
+    #[cfg(any(test, feature = "sim"))]
     pub fn awaited(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.awaited.iter().map(|(key, awaited)| (key, &awaited.entry))
     }
@@ -132,6 +134,7 @@ impl Map {
     }
 
     /// Whether there are no keys.
+    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -151,6 +154,7 @@ impl Map {
     }
 
     /// Whether there are stale entries.
+    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn has_stale(&self) -> bool {
         self.stale > 0
     }
@@ -269,8 +273,8 @@ impl Map {
         Some((key, old))
     }
 
-    /// Marks all entries as stale, for a transfer within the same run. Expired entries are kept, so
-    /// that the transfer does not restore their values.
+    /// Marks all entries as stale, for a transfer within the same generation. Expired entries are
+    /// kept, so that the transfer does not restore their values.
     ///
     /// Only confirmed entries are visited. Otherwise many forged deltas, each with a higher GC
     /// version, would cost a pass over the whole map each.
@@ -280,22 +284,22 @@ impl Map {
         for key in std::mem::take(&mut self.by_version).into_values() {
             if let Some(entry) = self.entries.get_mut(&key) {
                 entry.stale = true;
-                self.has_stale_of_this_run = true;
+                self.has_stale_of_this_generation = true;
             }
         }
         self.drop_awaited();
         self.stale = self.entries.len();
     }
 
-    /// Marks all values as stale entries of an older run. Their versions become 0, which no owner
-    /// uses, so that they are not taken for entries of the new run.
+    /// Marks all values as stale entries of an older generation. Their versions become 0, which no
+    /// owner uses, so that they are not taken for entries of the new generation.
     ///
     /// Entries that are marked already are not visited again. Otherwise many forged records, each
     /// with a higher generation, would cost a pass over the whole map each.
-    pub(crate) fn mark_old_run_stale(&mut self) {
+    pub(crate) fn mark_old_generation_stale(&mut self) {
         self.owner_version = 0;
         let mut keys: Vec<Key> = std::mem::take(&mut self.by_version).into_values().collect();
-        if std::mem::take(&mut self.has_stale_of_this_run) {
+        if std::mem::take(&mut self.has_stale_of_this_generation) {
             keys = self.entries.keys().cloned().collect();
         }
         for key in keys {
@@ -360,7 +364,7 @@ impl Map {
         self.values += usize::from(matches!(entry.content, Content::Value(_)));
         if entry.stale {
             self.stale += 1;
-            self.has_stale_of_this_run |= entry.version > 0;
+            self.has_stale_of_this_generation |= entry.version > 0;
         } else {
             self.by_version.insert(entry.version, key.clone());
             self.sum = self.sum.wrapping_add(entry.hash(key));
@@ -378,7 +382,7 @@ impl Map {
         self.values -= usize::from(matches!(entry.content, Content::Value(_)));
         if entry.stale {
             self.stale -= 1;
-            self.has_stale_of_this_run &= self.stale > 0;
+            self.has_stale_of_this_generation &= self.stale > 0;
         } else {
             self.by_version.remove(&entry.version);
             self.sum = self.sum.wrapping_sub(entry.hash(key));
@@ -427,7 +431,7 @@ mod tests {
                 values.filter_map(|(key, entry)| Some((entry.deadline?, key.clone())));
             assert_eq!(self.by_deadline, by_deadline.collect());
             let of_this_run = self.entries.values().any(|entry| entry.stale && entry.version > 0);
-            assert!(self.has_stale_of_this_run || !of_this_run);
+            assert!(self.has_stale_of_this_generation || !of_this_run);
             assert!(
                 self.awaited
                     .keys()
@@ -458,7 +462,7 @@ mod tests {
             let key = Key::from(["a", "b", "c", "d", "e", "grapevine/f"][rng.usize(..6)]);
             match rng.u8(..20) {
                 0 => map.mark_stale(),
-                1 => map.mark_old_run_stale(),
+                1 => map.mark_old_generation_stale(),
                 2 => map.drop_stale(Some(&*key).filter(|_| rng.bool()), |_, _| ()),
                 3 => map.drop_tombstones(0, version.saturating_sub(rng.u64(..5))),
                 4 => drop(map.remove(&key)),

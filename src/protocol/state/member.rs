@@ -41,14 +41,15 @@ impl Member {
             copy: None,
             contact: Contact::default(),
         };
-        member.begin_run(now, record, |_| ());
+        member.restart(now, record, |_| ());
         member
     }
 
-    /// Starts a later run. The old entries stay readable until the map of the new run is complete.
-    pub fn begin_run(&mut self, now: Instant, record: &Record, changed: impl FnMut(Change)) {
+    /// Starts a later generation. The old entries stay readable until the map of the new generation
+    /// is complete.
+    pub fn restart(&mut self, now: Instant, record: &Record, changed: impl FnMut(Change)) {
         let mut copy = self.copy.take().unwrap_or_default();
-        copy.begin_run(now, &record.progress, changed);
+        copy.restart(now, &record.progress, changed);
         self.generation = record.progress.generation;
         if record.status.state() == PeerState::Alive {
             self.since = now;
@@ -58,12 +59,12 @@ impl Member {
         self.keep(copy);
     }
 
-    /// The run of the peer.
+    /// The generation of the peer.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The status of that run.
+    /// The status of that generation.
     pub fn status(&self) -> Status {
         self.status
     }

@@ -413,8 +413,7 @@ mod tests {
                     members.insert(now, &record(one.addr().port(), step))
                 }
                 3 => drop(
-                    members
-                        .change(one, |member| member.begin_run(now, &record(1, step + 1), |_| ())),
+                    members.change(one, |member| member.restart(now, &record(1, step + 1), |_| ())),
                 ),
                 _ => {
                     let states = [

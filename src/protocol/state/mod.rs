@@ -13,9 +13,11 @@ mod progress;
 mod record;
 mod replica;
 
+#[cfg(feature = "sim")]
 pub use contact::{Contact, Window};
 pub use entry::{Content, Entry, ValueId};
 pub use map::{Awaited, Map};
+#[cfg(any(feature = "sim", all(test, not(shuttle))))]
 pub use member::Member;
 pub use members::{Members, Span};
 pub use own::{Change, OwnMap};

@@ -37,13 +37,12 @@ pub enum Change {
         value: Value,
         /// The version of the expired value.
         version: u64,
-        /// The end of the TTL. `None` if it was unknown.
-        deadline: Option<Instant>,
     },
 }
 
 impl Change {
     /// The key that changed.
+    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn key(&self) -> &Key {
         match self {
             Change::Update { key, .. }
@@ -69,8 +68,8 @@ pub struct OwnMap {
 }
 
 impl OwnMap {
-    /// Creates an empty map for this run. It starts at version 1, so that peers can distinguish an
-    /// empty map from one that has not arrived.
+    /// Creates an empty map for this generation. It starts at version 1, so that peers can
+    /// distinguish an empty map from one that has not arrived.
     pub fn new(generation: u64) -> Self {
         OwnMap {
             generation,
@@ -133,9 +132,7 @@ impl OwnMap {
         let (key, old) = self.map.expire_next(now)?;
         self.bury(now, &key, Content::Expired);
         match old.content {
-            Content::Value(value) => {
-                Some(Change::Expire { key, value, version: old.version, deadline: old.deadline })
-            }
+            Content::Value(value) => Some(Change::Expire { key, value, version: old.version }),
             _ => None,
         }
     }

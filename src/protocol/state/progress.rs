@@ -12,7 +12,7 @@ use crate::value::Key;
 /// section 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// The run of the owner. 0 without a copy.
+    /// The generation of the owner. 0 without a copy.
     pub generation: u64,
     /// The copy has all entries up to this version. While `max_version < gc_version`, the whole map
     /// is being transferred.
@@ -37,8 +37,8 @@ impl Progress {
     ///    asker are below this `gc_version`. An asker that has adopted the `gc_version` is in the
     ///    middle of the transfer, and continues from its `max_version`.
     /// 3. An asker in transfer is served only by a copy whose `max_version` has reached the
-    ///    `gc_version` of the asker. [`Replica::apply`](crate::protocol::state::Replica::apply) checks this
-    ///    too.
+    ///    `gc_version` of the asker. [`Replica::apply`](crate::protocol::state::Replica::apply)
+    ///    checks this too.
     /// 4. A copy in transfer offers nothing, because it does not know which keys were deleted.
     pub fn answer_from(&self, asker: &Progress) -> Option<u64> {
         if self.in_transfer() || asker.generation > self.generation {
@@ -65,7 +65,7 @@ impl Progress {
 /// The head of a delta. A delta has all entries of one owner with versions in (from, to].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Delta {
-    /// The run of the owner.
+    /// The generation of the owner.
     pub generation: u64,
     /// The delta applies only to a copy that has all entries up to this version.
     pub from: u64,
@@ -147,9 +147,9 @@ impl Progress {
         let owner_version = last.max(map.owner_version);
         // Rule 3: this copy has reached the GC version of the asker. The delta has to show it, or
         // it is ignored.
-        let same_run = asker.generation == self.generation;
+        let same_generation = asker.generation == self.generation;
         let gc_version =
-            if same_run { self.gc_version.max(asker.gc_version) } else { self.gc_version };
+            if same_generation { self.gc_version.max(asker.gc_version) } else { self.gc_version };
         let mut delta =
             Delta { generation: self.generation, from, to: from, gc_version, owner_version };
         for (key, entry) in map.after(from) {
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(
             gc_version(Progress { generation: 0, max_version: 99, gc_version: 50 }),
             Some(20),
-            "a GC version of another run"
+            "a GC version of another generation"
         );
     }
 

@@ -8,7 +8,7 @@ use siphasher::sip::SipHasher13;
 use crate::member::{Peer, PeerState};
 use crate::protocol::state::progress::Progress;
 
-/// The status of one run of a member: an incarnation and a state.
+/// The status of one generation of a member: an incarnation and a state.
 ///
 /// Of two statuses the higher one wins. It is ordered by incarnation first, and then alive < failed
 /// < left < forgotten. Only the member itself raises its incarnation, to refute a false claim (the
@@ -17,7 +17,7 @@ use crate::protocol::state::progress::Progress;
 pub struct Status(u32);
 
 impl Status {
-    /// The status at the start of a run.
+    /// The status at the start of a generation.
     pub const ALIVE: Status = Status(0);
     /// The highest incarnation. To refute a claim beyond it, a member takes a new generation.
     pub const MAX_INCARNATION: u32 = (1 << 30) - 1;
@@ -100,19 +100,19 @@ impl fmt::Display for Software {
 pub struct Record {
     /// The member.
     pub peer: Peer,
-    /// Its status in the run that `progress` names.
+    /// Its status in the generation that `progress` names.
     pub status: Status,
     /// The software that it runs.
     pub software: Software,
-    /// The run of the member, and how far the sender's copy of its map is.
+    /// The generation of the member, and how far the sender's copy of its map is.
     pub progress: Progress,
     /// The [sum](crate::protocol::state::Map::sum) of that copy. `None` while it is incomplete.
     pub sum: Option<u32>,
 }
 
 impl Record {
-    /// Whether this record belongs to a later run than another one of the same member, or has a
-    /// higher status.
+    /// Whether this record belongs to a later generation than another one of the same member, or
+    /// has a higher status.
     pub fn is_later_than(&self, other: &Record) -> bool {
         (self.progress.generation, self.status) > (other.progress.generation, other.status)
     }

@@ -103,31 +103,33 @@ impl Replica {
             self.map.mark_stale();
         } else {
             // The copy is complete but wrong, so it may contain forged entries with versions above
-            // the true ones. Marked as entries of an older run, they cannot hide the true ones.
-            self.map.mark_old_run_stale();
+            // the true ones. Marked as entries of an older generation, they cannot hide the true
+            // ones.
+            self.map.mark_old_generation_stale();
         }
         self.map.owner_version = max_version;
         self.progress.max_version = 0;
         self.skipped = None;
     }
 
-    /// Starts a newer run of the owner, without confirmed entries. Stale entries stay until the
-    /// transfer ends.
+    /// Starts a newer generation of the owner, without confirmed entries. Stale entries stay until
+    /// the transfer ends.
     fn begin_generation(&mut self, generation: u64) {
         if generation <= self.progress.generation {
             return;
         }
-        self.map.mark_old_run_stale();
+        self.map.mark_old_generation_stale();
         self.progress = Progress { generation, max_version: 0, gc_version: 0 };
         self.skipped = None;
         self.has_refetched = false;
     }
 
-    /// Starts a later run of the owner. `sent` is the progress of the copy that the sender has.
+    /// Starts a later generation of the owner. `sent` is the progress of the copy that the sender
+    /// has.
     ///
-    /// Version 1 is the start of a run, and has no entry. So a copy at version 1 is complete
+    /// Version 1 is the start of a generation, and has no entry. So a copy at version 1 is complete
     /// without a transfer.
-    pub fn begin_run(&mut self, now: Instant, sent: &Progress, changed: impl FnMut(Change)) {
+    pub fn restart(&mut self, now: Instant, sent: &Progress, changed: impl FnMut(Change)) {
         self.begin_generation(sent.generation);
         if (sent.max_version, sent.gc_version) == (1, 0) {
             let generation = sent.generation;
@@ -220,9 +222,7 @@ impl Replica {
     pub fn expire_next(&mut self, now: Instant) -> Option<Change> {
         let (key, old) = self.map.expire_next(now)?;
         match old.content {
-            Content::Value(value) => {
-                Some(Change::Expire { key, value, version: old.version, deadline: old.deadline })
-            }
+            Content::Value(value) => Some(Change::Expire { key, value, version: old.version }),
             _ => None,
         }
     }
@@ -370,15 +370,15 @@ impl Replica {
         let old =
             if collected { self.map.remove(&key) } else { self.map.insert(&key, new.clone()) };
         let old_value = old.and_then(|old| match old.content {
-            Content::Value(value) => Some((value, old.version, old.deadline)),
+            Content::Value(value) => Some((value, old.version)),
             _ => None,
         });
         match (new.content, old_value) {
             (Content::Value(value), Some((old, ..))) if confirms && value == old => {}
             // A different value with the same version is forged, but it is readable now.
             (Content::Value(value), _) => changed(Change::Update { key, value, version, deadline }),
-            (Content::Expired, Some((value, version, deadline))) => {
-                changed(Change::Expire { key, value, version, deadline });
+            (Content::Expired, Some((value, version))) => {
+                changed(Change::Expire { key, value, version });
             }
             (Content::Deleted, Some(_)) => changed(Change::Delete { key, version }),
             _ => {}

@@ -24,10 +24,11 @@ pub struct Header<'a> {
     pub cluster: &'a str,
     /// The sender's identity.
     pub sender: Peer,
-    /// The run of the sender. Generations in the message are encoded as differences from this one.
+    /// The generation of the sender. Generations in the message are encoded as differences from
+    /// this one.
     pub generation: u64,
-    /// The [hash](run_hash) of the run that the datagram was made for. 0 if the sender does not
-    /// know it.
+    /// The [hash](generation_hash) of the generation that the datagram was made for. 0 if the
+    /// sender does not know it.
     pub receiver: u32,
     /// The token that the receiver gave. It validates the address of the sender.
     pub echo: Option<NonZeroU32>,
@@ -97,8 +98,8 @@ pub(super) fn open<'a>(
     Ok((kind, header, reader, key))
 }
 
-/// The hash of a run of a node, for [`Header::receiver`]. It is never 0.
-pub fn run_hash(peer: Peer, generation: u64) -> u32 {
+/// The hash of a generation of a node, for [`Header::receiver`]. It is never 0.
+pub fn generation_hash(peer: Peer, generation: u64) -> u32 {
     let mut hasher = SipHasher13::new();
     hasher.write(&peer.to_wire());
     hasher.write(&generation.to_le_bytes());

@@ -17,26 +17,27 @@ use crate::stats::Refusal;
 /// the most: id 5, limit 6, owner 20, two numbers and a hash 27, size 5, two lengths 6.
 pub const FIELD_BYTES: usize = 69;
 
-/// Sent to the watchers of a member once in an interval.
+/// Sent to the observers of a member once in an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Rises with each heartbeat of a run.
+    /// Rises with each heartbeat of a generation.
     pub counter: u64,
     /// The status of the sender.
     pub status: Status,
-    /// The sender's [fingerprint](crate::protocol::state::Members::fingerprint) of all live members.
+    /// The sender's [fingerprint](crate::protocol::state::Members::fingerprint) of all live
+    /// members.
     pub fingerprint: u64,
 }
 
 /// Asks for a sign of life of a member. The member itself answers with a [`Heartbeat`], its other
-/// watchers with a [`Report`].
+/// observers with a [`Report`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The member.
     pub peer: Peer,
 }
 
-/// The last heartbeat that a watcher has received.
+/// The last heartbeat that an observer has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The member.
@@ -72,7 +73,7 @@ pub struct RecordsMessage<'a> {
 /// Compares the records of live members in a range of addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compare<'a> {
-    /// Rises with each request of a run.
+    /// Rises with each request of a generation.
     pub id: u32,
     /// The start of the range. `None` for that of all addresses.
     pub from: Option<Peer>,
@@ -92,7 +93,7 @@ pub struct AnswerLimit {
 /// Asks for the entries that the sender lacks, as the digest of Scuttlebutt does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestMessage<'a> {
-    /// Returned by the answer. Rises with each request of a run.
+    /// Returned by the answer. Rises with each request of a generation.
     pub id: u32,
     /// The datagrams that may answer.
     pub limit: AnswerLimit,
@@ -123,13 +124,13 @@ pub struct DeltaMessage<'a> {
 /// Asks for a value that is too large for a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch<'a> {
-    /// Returned by the answer. Rises with each request of a run.
+    /// Returned by the answer. Rises with each request of a generation.
     pub id: u32,
     /// The datagrams that may answer.
     pub limit: AnswerLimit,
     /// The owner of the value.
     pub owner: Peer,
-    /// The run of the owner.
+    /// The generation of the owner.
     pub generation: u64,
     /// The key of the value.
     pub key: &'a str,
@@ -170,8 +171,8 @@ pub enum End {
     LimitReached,
 }
 
-/// Refuses a request until the sender's address is validated, or until the sender knows the run of
-/// the receiver. The header has the token and the generation that the sender needs.
+/// Refuses a request until the sender's address is validated, or until the sender knows the
+/// generation of the receiver. The header has the token and the generation that the sender needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retry {
     /// The id of the request; 0 for any other datagram.

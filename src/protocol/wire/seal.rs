@@ -31,8 +31,8 @@ impl Seal {
         self.keys.as_ref().is_none_or(Keys::takes_plain)
     }
 
-    /// Encrypts a datagram that was [encoded](crate::protocol::wire::Message::encode) with this key id, and
-    /// appends it to `out`. A nonce must never repeat; 24 random bytes do not.
+    /// Encrypts a datagram that was [encoded](crate::protocol::wire::Message::encode) with this key
+    /// id, and appends it to `out`. A nonce must never repeat; 24 random bytes do not.
     pub fn seal(&self, datagram: &[u8], nonce: &[u8; 24], out: &mut Vec<u8>) {
         if let Some(keys) = &self.keys {
             keys.seal(datagram, nonce, out);

@@ -10,8 +10,8 @@ use std::net::SocketAddr;
 
 pub use udp::UdpTransport;
 
-/// Sends and receives datagrams. [`Builder::transport`](crate::node::builder::Builder::transport) uses
-/// it.
+/// Sends and receives datagrams. [`Builder::transport`](crate::node::builder::Builder::transport)
+/// uses it.
 ///
 /// Several threads call the methods at the same time.
 pub trait Transport: Send + Sync + 'static {

@@ -104,7 +104,7 @@ impl Attempt<'_> {
         let mut moves = false;
         while let Some(place) = self.next_place(fields, &tried) {
             if std::mem::replace(&mut moves, true) {
-                count(&self.shared.counters.calls_moved);
+                count(&self.shared.counters.failovers);
             }
             let result = match place {
                 Place::Local(own, action) => match self.run_local(own, action, sync) {

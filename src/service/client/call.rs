@@ -1,9 +1,11 @@
 //! Calls with their own settings.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::member::Peer;
@@ -36,14 +38,52 @@ use crate::sync;
 pub struct Call<'a> {
     shared: &'a Arc<Shared>,
     message: Result<Message, ActError>,
-    timeout: Option<Duration>,
-    idempotent: bool,
-    shard: Option<Vec<u8>>,
-    to: Option<Peer>,
+    options: CallOptions,
     default: Option<Value>,
     custom: Result<Message, ActError>,
     context: Option<Context>,
-    is_prior: bool,
+}
+
+/// The options of a call as data, for programs that receive them from elsewhere. The methods of
+/// [`Call`] describe them.
+///
+/// With serde, all fields are optional, unknown ones are refused, and the time-out is `timeout_ms`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CallOptions {
+    /// [`Call::timeout`].
+    #[serde(rename = "timeout_ms", deserialize_with = "milliseconds")]
+    pub timeout: Option<Duration>,
+    /// [`Call::idempotent`].
+    pub idempotent: bool,
+    /// [`Call::shard`].
+    #[serde(deserialize_with = "text_bytes")]
+    pub shard: Option<Vec<u8>>,
+    /// [`Call::to`].
+    pub to: Option<Peer>,
+    /// [`Call::custom`].
+    pub custom: Option<crate::value::Value>,
+    /// [`Call::prior`].
+    pub prior: bool,
+    /// Whether [`Call::send`] does the same as [`Call::tell_all`]. Its result is then the number of
+    /// nodes.
+    pub all: bool,
+}
+
+fn milliseconds<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Duration>, D::Error> {
+    Ok(Option::deserialize(reader)?.map(Duration::from_millis))
+}
+
+fn text_bytes<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Vec<u8>>, D::Error> {
+    Ok(Option::deserialize(reader)?.map(String::into_bytes))
+}
+
+impl fmt::Debug for Call<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Call { message, options, .. } = self;
+        f.debug_struct("Call").field("message", message).field("options", options).finish()
+    }
 }
 
 impl<'a> Call<'a> {
@@ -51,28 +91,32 @@ impl<'a> Call<'a> {
         Call {
             shared,
             message,
-            timeout: None,
-            idempotent: false,
-            shard: None,
-            to: None,
+            options: CallOptions::default(),
             default: None,
             custom: Ok(Message::new()),
             context: Context::current(),
-            is_prior: false,
         }
+    }
+
+    /// Sets all options at once.
+    pub fn options(mut self, options: CallOptions) -> Self {
+        if let Some(custom) = &options.custom {
+            self.custom = serde_json::to_value(custom).unwrap_or_default().into_message();
+        }
+        Call { options, ..self }
     }
 
     /// Sets the time that the call may take. Default: the `timeout$` of the message in
     /// milliseconds, or [`ServiceConfig::timeout`](crate::service::ServiceConfig::timeout).
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = Some(timeout);
+        self.options.timeout = Some(timeout);
         self
     }
 
-    /// Declares that the action may run twice. The call then moves to another provider if the
+    /// Declares that the action may run twice. The call then fails over to another provider if the
     /// connection breaks after the message was sent.
     pub fn idempotent(mut self) -> Self {
-        self.idempotent = true;
+        self.options.idempotent = true;
         self
     }
 
@@ -82,14 +126,14 @@ impl<'a> Call<'a> {
     /// When a provider joins or leaves, only its share of the keys moves. If the provider of a key
     /// cannot be reached, the call goes to the next one.
     pub fn shard(mut self, key: impl AsRef<[u8]>) -> Self {
-        self.shard = Some(key.as_ref().to_vec());
+        self.options.shard = Some(key.as_ref().to_vec());
         self
     }
 
     /// Sends the call to the member `peer` only, which may be the caller's own node. Default: any
     /// node that has the action.
     ///
-    /// The call does not move to another node. After [`ActError::ConnectionLost`] or
+    /// The call does not fail over to another node. After [`ActError::ConnectionLost`] or
     /// [`ActError::Unreachable`], choose another one yourself: a node that crashed still counts as
     /// alive for one to three intervals. If the node has no action for the message, the call fails
     /// with [`ActError::NotFound`].
@@ -105,7 +149,7 @@ impl<'a> Call<'a> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn to(mut self, peer: Peer) -> Self {
-        self.to = Some(peer);
+        self.options.to = Some(peer);
         self
     }
 
@@ -157,7 +201,7 @@ impl<'a> Call<'a> {
     /// # Errors
     /// Outside of a handler, `send` and `tell` return [`ActError::InvalidMessage`].
     pub fn prior(mut self) -> Self {
-        self.is_prior = true;
+        self.options.prior = true;
         self
     }
 
@@ -166,6 +210,10 @@ impl<'a> Call<'a> {
     /// # Errors
     /// Every [`ActError`].
     pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
+        if self.options.all {
+            let nodes = serde_json::from_str(&self.tell_all()?.to_string());
+            return nodes.map_err(|error| ActError::InvalidResult(error.to_string()));
+        }
         let shared = self.shared;
         let begun = sync::now();
         let outcome = self.prepare(begun).and_then(|attempt| attempt.make(true));
@@ -206,7 +254,7 @@ impl<'a> Call<'a> {
 
     fn prepare(mut self, begun: Instant) -> Result<Attempt<'a>, ActError> {
         let mut message = std::mem::replace(&mut self.message, Ok(Message::new()))?;
-        let timeout = match (self.timeout, message.get("timeout$")) {
+        let timeout = match (self.options.timeout, message.get("timeout$")) {
             (Some(timeout), _) => timeout,
             (None, Some(milliseconds)) => milliseconds
                 .as_f64()
@@ -233,7 +281,7 @@ impl<'a> Call<'a> {
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
         let timeout = timeout.min(LONGEST);
         let deadline = begun + timeout;
-        let Call { shared, context, idempotent, shard, to, .. } = self;
+        let Call { shared, context, options: CallOptions { idempotent, shard, to, .. }, .. } = self;
         let message = message.into();
         Ok(Attempt {
             shared,
@@ -250,7 +298,7 @@ impl<'a> Call<'a> {
     }
 
     fn metadata(&self, message: &Message, custom: Option<Value>) -> Result<Metadata, ActError> {
-        let mut metadata = match (&self.context, self.is_prior) {
+        let mut metadata = match (&self.context, self.options.prior) {
             (None, true) => {
                 return Err(ActError::InvalidMessage(
                     "`prior` passes a call on, and there is none".to_owned(),
@@ -259,7 +307,7 @@ impl<'a> Call<'a> {
             (None, false) => Metadata { transaction: random_name().into(), ..Metadata::default() },
             (Some(context), false) => context.for_call(),
             (Some(context), true) => {
-                let (mut metadata, own) = (context.for_prior(), context.own());
+                let (mut metadata, own) = (context.for_prior(), context.pattern());
                 metadata.passed_here.push(own.clone());
                 let offered = self.shared.offered_as(own);
                 if !offered.is_empty() {

@@ -53,17 +53,24 @@ pub struct ServiceInfo {
 }
 
 /// A change of the actions that other nodes have.
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// With serde, the field `event` has a name like `service_offered`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ServiceEvent {
     /// A node has actions.
+    #[serde(rename = "service_offered")]
     Offered(ServiceInfo),
     /// The actions of a node have changed, or their address.
+    #[serde(rename = "service_changed")]
     Changed(ServiceInfo),
     /// A node no longer has actions: it failed, left, or closed its service.
+    #[serde(rename = "service_withdrawn")]
     Withdrawn(ServiceInfo),
     /// The subscriber read too slowly and lost the oldest events. Call
     /// [`Service::services`](crate::service::Service::services) again.
+    #[non_exhaustive]
     Missed {
         /// The number of lost events.
         count: u64,
@@ -200,7 +207,7 @@ impl Directory {
     /// Reads the actions of all nodes.
     pub(crate) fn refresh_all(&self, node: &Node) {
         let mut peers: Vec<Peer> =
-            node.shared().read(|core, _| core.peers().map(|(peer, _)| peer).collect());
+            node.with_core(|core, _| core.peers().map(|(peer, _)| peer).collect());
         let is_node = |source: &Source| match source {
             Source::Node(peer) => Some(*peer),
             Source::Client(_) => None,
@@ -215,7 +222,7 @@ impl Directory {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
-        let generation = node.shared().read(|core, _| {
+        let generation = node.with_core(|core, _| {
             let member = core.members().get(peer);
             member
                 .filter(|member| member.state() == PeerState::Alive)

@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::json::replace_lone_surrogates;
 use crate::service::net::budget::{MemoryBudget, Reservation, SMALL};
 use crate::service::net::frames::Incoming;
-use crate::service::seneca::json::replace_lone_surrogates;
 use crate::sync;
 
 /// The initial size of the buffer, in bytes. Idle connections keep up to [`SMALL`].

@@ -12,6 +12,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::json::utf16_unit;
 use crate::service::pattern::compare::{Compared, STRUCTURE, as_text};
 
 /// serde_json parses the string after this key as JSON again. That JSON can contain the key again,
@@ -48,40 +49,6 @@ fn without_ascii_escapes(json: &[u8]) -> Vec<u8> {
         rest = &rest[if escaped.is_some() { 6 } else { 1 }..];
     }
     plain
-}
-
-/// Returns the UTF-16 unit of an escape like `\ud83d` at the beginning of a text.
-fn utf16_unit(text: &[u8]) -> Option<u16> {
-    let digits = text.strip_prefix(b"\\u")?.get(..4)?;
-    let is_hex = digits.iter().all(u8::is_ascii_hexdigit);
-    u16::from_str_radix(str::from_utf8(digits).ok().filter(|_| is_hex)?, 16).ok()
-}
-
-/// Replaces lone surrogates in a JSON text by U+FFFD, in place.
-///
-/// JavaScript can cut a text within an emoji. `JSON.stringify` then writes `\ud83d`, which is not a
-/// character, and a parser would refuse the whole text. Invalid JSON is left unchanged.
-///
-/// ```
-/// let mut text = br#"{"name": "ab\ud83d", "emoji": "\ud83c\udf47"}"#.to_vec();
-/// grapevine::service::replace_lone_surrogates(&mut text);
-/// assert_eq!(text, br#"{"name": "ab\ufffd", "emoji": "\ud83c\udf47"}"#);
-/// ```
-pub fn replace_lone_surrogates(json: &mut [u8]) {
-    let mut at = 0;
-    while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
-        at += next;
-        at += match (utf16_unit(&json[at..]), json.get(at + 6..).and_then(utf16_unit)) {
-            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
-            (Some(0xd800..=0xdfff), _) => {
-                json[at + 2..at + 6].copy_from_slice(b"fffd");
-                6
-            }
-            (Some(_), _) => 6,
-            // Another escape, such as `\\`.
-            (None, _) => 2,
-        };
-    }
 }
 
 /// Returns the text of an error without its position, because the user does not see the JSON.
@@ -172,7 +139,7 @@ impl<'a> Fields<'a> {
         let text = self.without_directives();
         match text.char_indices().nth(MAX_SHOWN) {
             Some((end, _)) => format!("{}...", &text[..end]),
-            None => inspected(&serde_json::from_str(&text).unwrap_or_default(), 0),
+            None => text.into_owned(),
         }
     }
 }
@@ -185,51 +152,6 @@ impl Compared for Fields<'_> {
         }
         as_text(&serde_json::from_str(text).ok()?).map(|text| text.into_owned().into())
     }
-}
-
-/// Formats a value like `util.inspect` of Node.js, as Seneca's errors do:
-/// `{ role: 'api', left: 2 }`.
-fn inspected(value: &Value, depth: usize) -> String {
-    let is_name = |key: &str| {
-        key.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
-            && key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-    };
-    let field = |(key, value): (&String, &Value)| {
-        let key = if is_name(key) { key.clone() } else { quoted(key) };
-        format!("{key}: {}", inspected(value, depth + 1))
-    };
-    match value {
-        Value::String(text) => quoted(text),
-        Value::Object(fields) if !fields.is_empty() => match depth {
-            0..=2 => format!("{{ {} }}", fields.iter().map(field).collect::<Vec<_>>().join(", ")),
-            _ => "[Object]".to_owned(),
-        },
-        Value::Array(items) if !items.is_empty() => match depth {
-            0..=2 => {
-                let items: Vec<_> = items.iter().map(|item| inspected(item, depth + 1)).collect();
-                format!("[ {} ]", items.join(", "))
-            }
-            _ => "[Array]".to_owned(),
-        },
-        other => other.to_string(),
-    }
-}
-
-/// Writes a text in the quotes that need no escapes, like Node.js.
-fn quoted(text: &str) -> String {
-    let quote = ['\'', '"', '`'].into_iter().find(|quote| !text.contains(*quote));
-    let quote = quote.filter(|quote| *quote != '`' || !text.contains("${")).unwrap_or('\'');
-    let escaped = text.chars().map(|c| match c {
-        '\n' => "\\n".to_owned(),
-        '\t' => "\\t".to_owned(),
-        '\r' => "\\r".to_owned(),
-        '\u{8}' => "\\b".to_owned(),
-        '\u{c}' => "\\f".to_owned(),
-        c if c == '\\' || c == quote => format!("\\{c}"),
-        c if c.is_control() => format!("\\x{:02X}", u32::from(c)),
-        c => c.to_string(),
-    });
-    format!("{quote}{}{quote}", escaped.collect::<String>())
 }
 
 /// Reads an object into a map, which keeps the fields before an error.
@@ -265,6 +187,7 @@ impl<'a> Visitor<'a> for FieldsInto<'_, 'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::json::replace_lone_surrogates;
     use crate::service::message::Message;
 
     #[test]
@@ -360,27 +283,6 @@ mod tests {
         assert!(matches!(fields(r#"{"b": 1}"#).without_directives(), Cow::Borrowed(r#"{"b": 1}"#)));
         let long = format!(r#"{{"role":"api","text":"{}"}}"#, "ä".repeat(MAX_SHOWN));
         assert!(fields(&long).shown().ends_with("ää...") && fields(&long).shown().len() < 2_003);
-    }
-
-    #[test]
-    fn formats_messages_like_node_js() {
-        for (message, expected) in [
-            ("{}", "{}"),
-            (r#"{"a":{"b":{"c":{"d":1}},"e":[]}}"#, "{ a: { b: { c: [Object] }, e: [] } }"),
-            (r#"{"a":[[[[1]]],null]}"#, "{ a: [ [ [Array] ], null ] }"),
-            (
-                r#"{"my-key":1,"ä":2,"":3,"1a":4,"_a1":5}"#,
-                "{ 'my-key': 1, 'ä': 2, '': 3, '1a': 4, _a1: 5 }",
-            ),
-            (r#"{"a":"it's"}"#, r#"{ a: "it's" }"#),
-            (r#"{"a":"\"x\""}"#, r#"{ a: '"x"' }"#),
-            (r#"{"a":"'\""}"#, r#"{ a: `'"` }"#),
-            (r#"{"a":"'\"`"}"#, r#"{ a: '\'"`' }"#),
-            (r#"{"a":"'\"${"}"#, r#"{ a: '\'"${' }"#),
-            (r#"{"a":"\n\\\u001b"}"#, r#"{ a: '\n\\\x1B' }"#),
-        ] {
-            assert_eq!(Fields::read(message).unwrap().shown(), expected);
-        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ pub(crate) mod actions;
 pub(crate) mod answers;
 pub(crate) mod caller;
 pub(crate) mod pool;
+pub(crate) mod queue;
 pub(crate) mod requests;
 
 use std::collections::HashMap;

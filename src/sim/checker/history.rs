@@ -77,10 +77,11 @@ impl History {
             })?;
         }
         for event in &view.events {
-            if let Event::Update { peer, key, value, version, deadline, .. } = event
+            if let Event::Update { peer, key, value, version, ttl, .. } = event
                 && *peer == view.me
             {
-                let entry = Entry::new(*version, Content::Value(value.clone()), *deadline);
+                let deadline = ttl.map(|ttl| view.local + ttl);
+                let entry = Entry::new(*version, Content::Value(value.clone()), deadline);
                 run.write(view, before.max_version, key, &entry)?;
             }
         }

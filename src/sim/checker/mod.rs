@@ -25,7 +25,7 @@ use maps::MapLog;
 use members::MemberLog;
 use view::{Held, Outlines, View};
 
-/// The invariants that a [watched](crate::sim::Sim::watched) simulation checks.
+/// The invariants that a [checked](crate::sim::Engine::checked) simulation checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Rule {

@@ -11,14 +11,14 @@ use crate::config::Config;
 use crate::event::Event;
 use crate::member::PeerState;
 use crate::protocol::state::{Content, Entry, Status};
-use crate::sim::{Intruder, Liar, Outbox, Sim};
+use crate::sim::{Engine, Intruder, Liar, Outbox};
 use crate::value::{Key, Value};
 
 const LONG: Duration = Duration::from_secs(3_600);
 
 /// The views of a valid run with writes, deletes, TTLs, a crash and a restart.
 static VALID: LazyLock<Vec<View>> = LazyLock::new(|| {
-    let mut sim = Sim::new(11).watched();
+    let mut sim = Engine::new(11).checked();
     let config = Config { grace: Duration::from_secs(12), ..Config::default() };
     let nodes = sim.cluster(4, config).unwrap();
     for round in 0..12 {
@@ -211,7 +211,7 @@ fn ttl_that_ends_late_or_early_is_detected() {
             copied(view, |entry| is_value(entry) && entry.deadline.is_none())?;
         let Content::Value(value) = entry.content.clone() else { return None };
         let version = entry.version;
-        view.events.push(Event::Expire { peer, generation, key, value, version, deadline: None });
+        view.events.push(Event::Expire { peer, generation, key, value, version });
         Some(())
     });
 }
@@ -239,7 +239,7 @@ fn late_ttl_is_detected_after_long_delays() {
 
 #[test]
 fn clock_at_half_speed_breaks_no_rule() {
-    let mut sim = Sim::new(1).watched();
+    let mut sim = Engine::new(1).checked();
     let nodes = sim.cluster(2, Config::default()).unwrap();
     sim.drift(nodes[0], -500_000);
     sim.set_with_ttl(nodes[0], "brief", &1, Duration::from_secs(5)).unwrap();
@@ -347,11 +347,11 @@ impl Intruder for Restless {
 
 #[test]
 fn endless_loop_and_lasting_disagreement_are_detected() {
-    let mut sim = Sim::new(1).watched();
+    let mut sim = Engine::new(1).checked();
     sim.intrude(SocketAddr::from(([10, 9, 9, 9], 9)), Restless);
     assert_eq!(sim.run_for(LONG).unwrap_err().rule, Rule::TimePasses);
 
-    let mut sim = Sim::new(1).watched();
+    let mut sim = Engine::new(1).checked();
     let strangers = [sim.start(Config::default()).unwrap(), sim.start(Config::default()).unwrap()];
     let violation = sim.settle(Duration::from_secs(20)).unwrap_err();
     assert_eq!(violation.rule, Rule::Agreement);
@@ -363,7 +363,7 @@ fn endless_loop_and_lasting_disagreement_are_detected() {
 fn node_that_accepts_forged_entries_is_detected() {
     let addr = SocketAddr::from(([10, 6, 6, 6], 66));
     let run = |seed| {
-        let mut sim = Sim::new(seed).watched();
+        let mut sim = Engine::new(seed).checked();
         let nodes = sim.cluster(4, Config::default()).unwrap();
         sim.run_for(Duration::from_secs(5)).unwrap();
         sim.intrude(addr, Liar::new(seed, addr, &Config::default(), &nodes));

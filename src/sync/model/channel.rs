@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+
 use crate::sync::model::lock::{Condvar, Mutex};
 use crate::sync::model::time::now;
 
@@ -33,18 +35,6 @@ pub struct Receiver<T>(Arc<Channel<T>>);
 /// The error for a channel without a receiver.
 pub(crate) struct NotSent;
 
-/// The error for a channel that is empty, or stays empty until the time-out.
-pub(crate) struct Nothing {
-    has_sender: bool,
-}
-
-impl Nothing {
-    /// Whether a value may still arrive.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.has_sender
-    }
-}
-
 impl<T> Sender<T> {
     pub(crate) fn len(&self) -> usize {
         self.0.state.lock().queue.len()
@@ -67,27 +57,25 @@ impl<T> Receiver<T> {
         self.0.state.lock().queue.len()
     }
 
-    pub(crate) fn try_recv(&self) -> Result<T, Nothing> {
+    pub(crate) fn try_recv(&self) -> Result<T, TryRecvError> {
         let mut state = self.0.state.lock();
-        state.queue.pop_front().ok_or(Nothing { has_sender: state.has_sender })
+        let error = if state.has_sender { TryRecvError::Empty } else { TryRecvError::Disconnected };
+        state.queue.pop_front().ok_or(error)
     }
 
-    pub(crate) fn recv(&self) -> Result<T, Nothing> {
-        self.recv_until(None)
-    }
-
-    pub(crate) fn recv_timeout(&self, timeout: Duration) -> Result<T, Nothing> {
+    pub(crate) fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
         self.recv_until(now().checked_add(timeout))
     }
 
-    fn recv_until(&self, deadline: Option<Instant>) -> Result<T, Nothing> {
+    fn recv_until(&self, deadline: Option<Instant>) -> Result<T, RecvTimeoutError> {
         let mut state = self.0.state.lock();
         loop {
             if let Some(value) = state.queue.pop_front() {
                 return Ok(value);
             }
             if !state.has_sender || deadline.is_some_and(|deadline| deadline <= now()) {
-                return Err(Nothing { has_sender: state.has_sender });
+                let timeout = state.has_sender.then_some(RecvTimeoutError::Timeout);
+                return Err(timeout.unwrap_or(RecvTimeoutError::Disconnected));
             }
             match deadline {
                 Some(deadline) => drop(self.0.arrived.wait_until(&mut state, deadline)),

@@ -3,6 +3,8 @@
 //! With the environment variable `GRAPEVINE_TEST_KEYED`, every cluster has a key and requires
 //! encryption. These functions then encrypt and decrypt the datagrams between tests and nodes.
 
+use crate::config::Config;
+#[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKey};
 use crate::protocol::wire::{Header, Message, NO_KEY, Opened, Seal};
 
@@ -11,19 +13,33 @@ pub fn is_keyed() -> bool {
     std::env::var_os("GRAPEVINE_TEST_KEYED").is_some()
 }
 
-/// The keyring of every test cluster, if any.
-pub fn keyring() -> Option<Keyring> {
-    is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32])))
+/// The default settings, with a keyring in keyed runs. Tests rely on the interval of one second.
+pub fn config() -> Config {
+    Config {
+        #[cfg(feature = "encryption")]
+        keyring: is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32]))),
+        ..Config::default()
+    }
+}
+
+fn seal_of(_cluster: &str) -> Seal {
+    #[cfg(feature = "encryption")]
+    if let Some(keyring) = config().keyring {
+        return Seal::new(&keyring, _cluster);
+    }
+    Seal::NONE
 }
 
 /// Encrypts a datagram like a node of its cluster. Without keys, returns it unchanged.
 pub fn sealed(datagram: &[u8]) -> Vec<u8> {
-    let Some(keyring) = keyring() else { return datagram.to_vec() };
-    let mut seal = Seal::new(&keyring, "grapevine");
+    if !is_keyed() {
+        return datagram.to_vec();
+    }
+    let mut seal = seal_of("grapevine");
     let mut out = Vec::new();
     match Message::decode(datagram) {
         Ok((header, message)) => {
-            seal = Seal::new(&keyring, header.cluster);
+            seal = seal_of(header.cluster);
             message.encode(&Header { key_id: seal.key_id(), cluster: "", ..header }, &mut out);
         }
         // A malformed datagram is encrypted as well.
@@ -49,7 +65,7 @@ pub fn sealed(datagram: &[u8]) -> Vec<u8> {
 
 /// Decrypts a datagram, and returns its plain form.
 pub fn opened(datagram: &[u8], cluster: &str) -> Vec<u8> {
-    let seal = keyring().map_or(Seal::NONE, |keyring| Seal::new(&keyring, cluster));
+    let seal = seal_of(cluster);
     match Message::open(datagram, &seal, &mut Vec::new()) {
         Ok(Opened { header, message, .. }) if header.key_id != NO_KEY => {
             let mut out = Vec::new();

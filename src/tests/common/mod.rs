@@ -1,5 +1,6 @@
 //! Helpers for the tests in `src/tests`.
-#![allow(dead_code, unused_imports)]
+// The fuzz targets, and tests without encryption, use only a part.
+#![cfg_attr(any(fuzzing, not(feature = "encryption")), allow(dead_code, unused_imports))]
 
 pub mod forge;
 pub mod keyed;

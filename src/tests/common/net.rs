@@ -9,25 +9,21 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::protocol::state::Status;
-use crate::protocol::wire::{DeltaMessage, Fragment, Header, Message, Piece, run_hash};
+use crate::protocol::wire::{DeltaMessage, Fragment, Header, Message, Piece, generation_hash};
 use crate::protocol::{Core, Output};
-use crate::sim::Sim;
-pub use crate::sim::{Faults, START_MS};
+use crate::sim::Engine;
+pub(crate) use crate::sim::{Faults, START_MS};
 use crate::{Error, Event, Peer};
 
 use super::forge::{Forger, digests};
-use super::keyed::{keyring, opened, sealed};
-
-/// The default settings, with a keyring in keyed runs. Tests rely on the interval of one second.
-pub fn config() -> Config {
-    Config { keyring: keyring(), ..Config::default() }
-}
+pub use super::keyed::config;
+use super::keyed::{opened, sealed};
 
 /// The address that makes nodes request entries.
 const STRANGER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)), 9);
 
-/// A watched [`Sim`] that also notes the requests of nodes, so that tests can answer them.
-pub struct Net(Sim, BTreeMap<Peer, Requests>);
+/// A watched [`Engine`] that also notes the requests of nodes, so that tests can answer them.
+pub struct Net(Engine, BTreeMap<Peer, Requests>);
 
 /// The ids of the last requests that a node sent in response to a handed datagram. It refuses
 /// answers to others.
@@ -38,22 +34,22 @@ struct Requests {
 }
 
 impl Deref for Net {
-    type Target = Sim;
+    type Target = Engine;
 
-    fn deref(&self) -> &Sim {
+    fn deref(&self) -> &Engine {
         &self.0
     }
 }
 
 impl DerefMut for Net {
-    fn deref_mut(&mut self) -> &mut Sim {
+    fn deref_mut(&mut self) -> &mut Engine {
         &mut self.0
     }
 }
 
 impl Net {
     pub fn new(seed: u64) -> Net {
-        Net(Sim::new(seed).watched(), BTreeMap::new())
+        Net(Engine::new(seed).checked(), BTreeMap::new())
     }
 
     pub fn start(&mut self, config: Config) -> Peer {
@@ -160,7 +156,7 @@ impl Net {
 
     /// Hands a forged datagram to a node, and returns the datagrams that the node sends in
     /// response. It is first [addressed](Net::addressed) to the node.
-    pub fn hand(
+    pub fn inject(
         &mut self,
         at: Peer,
         from: SocketAddr,
@@ -190,7 +186,7 @@ impl Net {
         let header = match header.receiver {
             0 => {
                 let echo = header.echo.or_else(|| self.token(at, from));
-                Header { receiver: self.run_hash(at), echo, ..header }
+                Header { receiver: self.generation_hash(at), echo, ..header }
             }
             _ => header,
         };
@@ -199,8 +195,8 @@ impl Net {
         out
     }
 
-    fn run_hash(&self, at: Peer) -> u32 {
-        run_hash(at, self.node(at).generation())
+    fn generation_hash(&self, at: Peer) -> u32 {
+        generation_hash(at, self.node(at).generation())
     }
 
     /// Returns the token that a node gives to an address. It comes with the refusal of a request.
@@ -216,7 +212,7 @@ impl Net {
         let mut known: Vec<_> =
             self.node(at).members().iter().map(|(peer, member)| member.record(peer)).collect();
         known.sort_by_key(|record| Some(record.peer) != owner);
-        let (echo, receiver) = (self.token(at, STRANGER), self.run_hash(at));
+        let (echo, receiver) = (self.token(at, STRANGER), self.generation_hash(at));
         for mut record in known {
             (record.status, record.sum) = (Status::ALIVE, None);
             record.progress.max_version =
@@ -244,9 +240,12 @@ impl Net {
     ) -> Vec<(SocketAddr, Vec<u8>)> {
         self.expect_lies();
         let cluster = self.node(at).config().cluster.clone();
+        #[cfg(feature = "encryption")]
         let is_keyed = self.node(at).keyring().is_some();
+        #[cfg(not(feature = "encryption"))]
+        let is_keyed = false;
         let datagram = if is_keyed { sealed(datagram) } else { datagram.to_vec() };
-        let mut sent = self.0.hand(at, from, &datagram).unwrap();
+        let mut sent = self.0.inject(at, from, &datagram).unwrap();
         for (_, datagram) in &mut sent {
             *datagram = opened(datagram, &cluster);
         }
@@ -264,7 +263,7 @@ impl Net {
         }
     }
 
-    /// The plain datagrams that nodes of the default cluster sent since [`Sim::tap`].
+    /// The plain datagrams that nodes of the default cluster sent since [`Engine::tap`].
     pub fn tapped(&mut self) -> Vec<(Peer, SocketAddr, Vec<u8>)> {
         let tapped = self.0.tapped();
         tapped

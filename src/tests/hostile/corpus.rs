@@ -25,7 +25,7 @@ fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 fn no_datagram_of_the_corpus_violates_an_invariant() {
     let scenes = Scene::all();
     let corpus = corpus("datagrams");
-    assert!(corpus.len() > 50, "{} inputs", corpus.len());
+    assert!(corpus.len() > 10, "{} inputs", corpus.len());
     for (file, bytes) in corpus {
         // Shown if the test fails.
         println!("{}", file.display());

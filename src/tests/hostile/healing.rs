@@ -8,7 +8,7 @@ use proptest::test_runner::TestRunner;
 use crate::Peer;
 use crate::config::Config;
 use crate::protocol::wire::Message;
-use crate::sim::Sim;
+use crate::sim::Engine;
 use crate::tests::common::{Net, ms, secs};
 use crate::tests::hostile::harness::states::Scene;
 use crate::tests::hostile::harness::subject::start_at;
@@ -40,11 +40,11 @@ fn cluster_agrees_again_after_forged_datagrams() {
         for (which, mutations, at) in lies {
             let datagram = mutate(&recorded, which, &mutations);
             let from = Message::decode(&datagram).map_or(peer(9), |(header, _)| header.sender);
-            net.hand(peers[at], from.addr(), &datagram);
+            net.inject(peers[at], from.addr(), &datagram);
             net.run_for(ms(50));
             peers.iter().for_each(|at| invariants::of_the_state(net.node(*at), net.local(*at)));
         }
-        let settled = Sim::settle(&mut net, secs(60));
+        let settled = Engine::settle(&mut net, secs(60));
         prop_assert!(settled.is_ok(), "{}", settled.unwrap_err());
         Ok(())
     });

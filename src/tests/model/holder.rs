@@ -154,7 +154,7 @@ impl Holder {
         let after = self.watched(rules, |replica, now, events| {
             let new = record.generation > replica.progress().generation;
             if new {
-                replica.begin_run(now, record, |change| events.push(change));
+                replica.restart(now, record, |change| events.push(change));
             }
             if rules.fault == Fault::CompleteWithoutRecord && new && record.max_version == 0 {
                 let empty = Delta {

@@ -29,7 +29,7 @@ fn records_contain_the_highest_version_of_each_member() {
     }
     net.settle();
     let forger = Forger::new();
-    let answers = net.hand(peers[3], forger.addr(), &forger.compare(8, &[]));
+    let answers = net.inject(peers[3], forger.addr(), &forger.compare(8, &[]));
     let sent = answers.iter().flat_map(|(_, datagram)| records(datagram));
     let versions: BTreeMap<_, _> =
         sent.map(|record| (record.peer, record.progress.max_version)).collect();
@@ -42,7 +42,7 @@ fn all_entries_of_an_unknown_peer_are_requested() {
     let me = net.start(config());
     let stranger = peer("10.1.1.1:80");
     let forger = Forger::new();
-    let answers = net.hand(me, forger.addr(), &forger.rumor(&[record(stranger, START_MS, 7)]));
+    let answers = net.inject(me, forger.addr(), &forger.rumor(&[record(stranger, START_MS, 7)]));
     let events = net.take_events(me);
     assert!(matches!(events[..],
             [Event::NewPeer { peer, generation: START_MS }, Event::PeerAlive { .. }]
@@ -69,7 +69,7 @@ fn answer_to(net: &mut Net, me: Peer, max_version: u64) -> Vec<(String, u64, Str
     let forger = Forger::new();
     let progress = Progress { generation: net.node(me).generation(), max_version, gc_version: 0 };
     let digest = Digest { owner: me, progress, until: 0 };
-    let answers = net.hand(me, forger.addr(), &forger.digest(8, 8, &[digest]));
+    let answers = net.inject(me, forger.addr(), &forger.digest(8, 8, &[digest]));
     answers.iter().flat_map(|(_, datagram)| entries_of(datagram, me)).collect()
 }
 
@@ -78,18 +78,18 @@ fn update_is_readable_and_causes_one_event() {
     let mut net = Net::new(4);
     let me = net.start(config());
     let (forger, other) = (Forger::new(), peer("10.1.1.1:80"));
-    net.hand(me, forger.addr(), &forger.rumor(&[record(other, START_MS, 14)]));
+    net.inject(me, forger.addr(), &forger.rumor(&[record(other, START_MS, 14)]));
     net.take_events(me);
 
     let first = forger.delta(&forger.part(other, delta(START_MS, 0, 12), &[("a", 12, "twelve")]));
-    net.hand(me, forger.addr(), &first);
+    net.inject(me, forger.addr(), &first);
     assert_eq!(net.get(me, other, "a").as_deref(), Some("\"twelve\""));
     assert!(matches!(&net.take_events(me)[..], [Event::Update { version: 12, .. }]));
 
     let second =
         forger.delta(&forger.part(other, delta(START_MS, 12, 14), &[("b", 14, "fourteen")]));
     for _ in 0..2 {
-        net.hand(me, forger.addr(), &second);
+        net.inject(me, forger.addr(), &second);
     }
     assert_eq!(net.node(me).members().record(other).unwrap().progress.max_version, 14);
     assert_eq!(net.count(me, is_update), 1, "a repeated delta causes no event");
@@ -118,8 +118,7 @@ fn next_expiry_is_the_earliest_deadline() {
     own.set(&Key::from("b"), value("y"), Some(later));
     assert_eq!(own.map().next_deadline(), Some(sooner));
     assert_eq!(own.expire_next(sooner - ms(1)), None);
-    let expired =
-        Change::Expire { key: "a".into(), value: value("x"), version: 2, deadline: Some(sooner) };
+    let expired = Change::Expire { key: "a".into(), value: value("x"), version: 2 };
     assert_eq!(own.expire_next(sooner), Some(expired));
     assert_eq!(own.expire_next(sooner), None);
     assert_eq!(own.map().next_deadline(), Some(later));

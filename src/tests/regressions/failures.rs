@@ -301,13 +301,13 @@ fn restarts_leave_nothing_behind() {
     let (forger, other) = (Forger::new(), peer("10.1.1.1:80"));
     for n in 0..1_394 {
         let generation = START_MS + n;
-        net.hand(me, forger.addr(), &forger.rumor(&[record(other, generation, 3)]));
+        net.inject(me, forger.addr(), &forger.rumor(&[record(other, generation, 3)]));
         let part = forger.part(
             other,
             delta(generation, 0, 3),
             &[("a", 2, "x"), (&format!("k{n}"), 3, "y")],
         );
-        net.hand(me, forger.addr(), &forger.delta(&part));
+        net.inject(me, forger.addr(), &forger.delta(&part));
     }
     let members = net.node(me).members();
     assert_eq!((members.len(), members.alive()), (1, &[other][..]));

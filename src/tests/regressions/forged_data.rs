@@ -64,7 +64,7 @@ fn no_message_writes_the_receivers_own_keys() {
                 forger.rumor_with(&claims, &part),
                 forger.delta(&part),
             ] {
-                net.hand(b, forger.addr(), &lie);
+                net.inject(b, forger.addr(), &lie);
                 assert_eq!(own_keys(&net, b), before);
             }
         }
@@ -86,7 +86,7 @@ fn forged_version_is_corrected_by_the_owner() {
         let forger = Forger::new();
         let generation = net.node(b).generation();
         let part = forger.part(b, delta(generation, 2, version), &[("forged", version, "x")]);
-        net.hand(a, forger.addr(), &forger.rumor_with(&[], &part));
+        net.inject(a, forger.addr(), &forger.rumor_with(&[], &part));
         assert_eq!(
             net.get(a, b, "forged").as_deref(),
             Some("\"x\""),
@@ -106,11 +106,11 @@ fn forged_maximum_does_not_last() {
         let generation = net.node(b).generation();
         let endless = Delta { owner_version: version, ..delta(generation, 2, 2) };
         let part = forger.part(b, endless, &[]);
-        net.hand(a, forger.addr(), &forger.rumor_with(&[record(b, generation, version)], &part));
+        net.inject(a, forger.addr(), &forger.rumor_with(&[record(b, generation, version)], &part));
         heals(net, peers, "maximum");
         // Without a record, the owner does not hear of it at once.
         let (mut net, peers) = three();
-        net.hand(peers[0], forger.addr(), &forger.rumor_with(&[], &part));
+        net.inject(peers[0], forger.addr(), &forger.rumor_with(&[], &part));
         heals(net, peers, "maximum of a delta");
     }
 }
@@ -129,7 +129,7 @@ fn forged_gc_version_does_not_last_in_a_large_cluster() {
     let forger = Forger::new();
     for victim in &nodes[1..10] {
         let part = forger.part(nodes[20], endless, &[]);
-        net.hand(*victim, forger.addr(), &forger.rumor_with(&[], &part));
+        net.inject(*victim, forger.addr(), &forger.rumor_with(&[], &part));
     }
     net.set(nodes[20], "k", "new");
     net.run_for(secs(30));
@@ -147,7 +147,7 @@ fn forged_next_version_is_corrected_by_the_owner() {
             let forger = Forger::new();
             let generation = net.node(b).generation();
             let part = forger.part(b, delta(generation, 2, 3), entries);
-            net.hand(a, forger.addr(), &forger.rumor_with(&[], &part));
+            net.inject(a, forger.addr(), &forger.rumor_with(&[], &part));
             if pause.is_zero() {
                 net.set(b, "at once", "x");
             }
@@ -170,7 +170,7 @@ fn forged_gc_version_is_corrected_by_the_owner() {
             progress: Progress { generation, max_version: 2, gc_version },
             ..record(b, generation, 2)
         };
-        net.hand(a, forger.addr(), &forger.rumor_with(&[claim], &forger.part(b, below, &[])));
+        net.inject(a, forger.addr(), &forger.rumor_with(&[claim], &forger.part(b, below, &[])));
         heals(net, peers, &format!("gc_version {gc_version}"));
     }
 }
@@ -185,7 +185,7 @@ fn forged_generation_is_corrected_or_refused() {
         let forger = Forger::new();
         let generation = net.node(b).generation() + ahead;
         let part = forger.part(b, delta(generation, 0, 9), &[("forged", 9, "x")]);
-        net.hand(a, forger.addr(), &forger.rumor_with(&[record(b, generation, 9)], &part));
+        net.inject(a, forger.addr(), &forger.rumor_with(&[record(b, generation, 9)], &part));
         let refused = net.node(a).stats().refused.get(Refusal::FutureGeneration);
         assert_eq!(refused > 0, ahead > 2 * century, "{ahead} ms ahead");
         heals(net, peers, "generation");
@@ -201,7 +201,7 @@ fn forged_generations_that_build_on_each_other_are_corrected() {
         let generation = net.node(b).generation();
         let claims: Vec<Record> =
             (1..=4).map(|jump| record(b, generation + jump * ((1 << 43) - 100_000), 9)).collect();
-        net.hand(peers[receiver], Forger::new().addr(), &Forger::new().rumor(&claims));
+        net.inject(peers[receiver], Forger::new().addr(), &Forger::new().rumor(&claims));
         heals(net, peers, "generations");
     }
 }
@@ -216,7 +216,7 @@ fn false_report_of_a_failure_is_refuted_within_an_interval() {
             for _ in 0..5 {
                 let own = net.node(b).members().own_record();
                 let status = Status::new(own.status.incarnation().max(incarnation), state);
-                net.hand(a, forger.addr(), &forger.rumor(&[Record { status, ..own }]));
+                net.inject(a, forger.addr(), &forger.rumor(&[Record { status, ..own }]));
                 let is_back = |net: &Net| {
                     peers.iter().all(|at| *at == b || net.state(*at, b) == Some(PeerState::Alive))
                 };
@@ -238,7 +238,7 @@ fn repeated_false_claims_are_reported() {
     let mut generations = vec![net.node(b).generation()];
     for _ in 0..240 {
         let generation = net.node(b).generation();
-        net.hand(a, forger.addr(), &forger.rumor(&[record(b, generation + 10, 2)]));
+        net.inject(a, forger.addr(), &forger.rumor(&[record(b, generation + 10, 2)]));
         net.run_for(ms(500));
         generations.push(net.node(b).generation());
     }
@@ -328,7 +328,7 @@ fn malformed_and_forged_datagrams_change_nothing() {
     for (name, line, reason) in lines {
         let refused = |net: &Net| reason.map(|reason| net.node(b).stats().refused.get(reason));
         let count = refused(&net);
-        net.hand(b, forger.addr(), &line);
+        net.inject(b, forger.addr(), &line);
         assert_eq!(refused(&net), count.map(|count| count + 1), "{name}");
         assert_eq!((own_keys(&net, b), net.node(b).members().own().progress()), before, "{name}");
         assert_eq!(net.node(b).peers().count(), 2, "{name} adds no peer");
@@ -351,7 +351,7 @@ fn many_reports_in_one_datagram_cause_few_datagrams() {
         });
         let (mut net, [_, b, _]) = three();
         net.tap();
-        net.hand(b, forger.addr(), &forger.rumor(&reports.collect::<Vec<_>>()));
+        net.inject(b, forger.addr(), &forger.rumor(&reports.collect::<Vec<_>>()));
         net.run_for(ms(150));
         let passed_on = net.tapped().into_iter().filter(|(from, to, bytes)| {
             *from == b && matches!(records(bytes)[..], [record] if record.peer.addr() == *to)
@@ -381,7 +381,7 @@ fn no_message_of_another_cluster_is_used() {
     ];
     let before = (net.node(b).members().own().progress(), net.events(b).len());
     for (n, message) in messages.iter().enumerate() {
-        for (_, answer) in net.hand(b, forger.addr(), message) {
+        for (_, answer) in net.inject(b, forger.addr(), message) {
             assert!(
                 entries_of(&answer, b).is_empty() && records(&answer).is_empty(),
                 "the answer contains no data"
@@ -448,7 +448,7 @@ fn no_crafted_delta_panics() {
                 for entries in [&[][..], &[("forged", to.max(from.saturating_add(1)), "x")]] {
                     // No entry can have a version above `u64::MAX`.
                     if from < u64::MAX || entries.is_empty() {
-                        net.hand(
+                        net.inject(
                             a,
                             forger.addr(),
                             &forger.rumor_with(&[], &forger.part(b, head, entries)),
@@ -471,12 +471,12 @@ fn invented_members_are_bounded_and_make_room() {
     let forger = Forger::new();
     let name = |n: u32| Peer::from(SocketAddr::from(([172, 16, (n >> 8) as u8, n as u8], 1)));
     let large = forger.rumor(&(0..1_500).map(|n| record(name(n), START_MS, 1)).collect::<Vec<_>>());
-    net.hand(peers[0], forger.addr(), &large);
+    net.inject(peers[0], forger.addr(), &large);
     assert!(net.node(peers[0]).members().len() <= 50);
     for lie in 0..100 {
         let invented: Vec<Record> =
             (0..40).map(|n| record(name(lie * 40 + n), START_MS, 1)).collect();
-        net.hand(peers[0], forger.addr(), &forger.rumor(&invented));
+        net.inject(peers[0], forger.addr(), &forger.rumor(&invented));
         assert!(net.node(peers[0]).members().len() <= 50);
     }
     net.run_for(secs(10));

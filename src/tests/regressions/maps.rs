@@ -261,7 +261,7 @@ fn received_datagram_may_exceed_max_datagram() {
         &(1..100).map(|n| record(peer(&format!("10.1.1.1:{n}")), START_MS, 1)).collect::<Vec<_>>(),
     );
     assert!(long.len() > net.node(me).config().max_datagram);
-    net.hand(me, forger.addr(), &long);
+    net.inject(me, forger.addr(), &long);
     assert_eq!(net.node(me).peers().count(), 99);
 }
 
@@ -270,14 +270,14 @@ fn reordered_deltas_lose_no_entries() {
     let mut net = Net::new(70);
     let me = net.start(config());
     let (forger, other) = (Forger::new(), peer("10.1.1.1:80"));
-    net.hand(me, forger.addr(), &forger.rumor(&[record(other, START_MS, 6)]));
+    net.inject(me, forger.addr(), &forger.rumor(&[record(other, START_MS, 6)]));
     let older = forger.part(other, delta(START_MS, 0, 3), &[("a", 2, "x"), ("b", 3, "x")]);
     let newer = forger.part(other, delta(START_MS, 3, 6), &[("c", 5, "x"), ("b", 6, "y")]);
-    net.hand(me, forger.addr(), &forger.delta(&newer));
+    net.inject(me, forger.addr(), &forger.delta(&newer));
     assert!(net.node(me).map(other).unwrap().is_empty(), "an earlier delta is missing");
     assert_eq!(net.node(me).stats().gaps, 1);
     for part in [&older, &newer, &older, &newer] {
-        net.hand(me, forger.addr(), &forger.delta(part));
+        net.inject(me, forger.addr(), &forger.delta(part));
     }
     for (key, value) in [("a", "\"x\""), ("b", "\"y\""), ("c", "\"x\"")] {
         assert_eq!(net.get(me, other, key).as_deref(), Some(value));
@@ -293,17 +293,17 @@ fn copies_with_gaps_have_nothing_to_exchange() {
     let (p, q) = (net.start(config()), net.start(config()));
     let (forger, r) = (Forger::new(), peer("10.1.1.1:80"));
     for (at, base) in [(p, 0), (q, 10)] {
-        net.hand(at, forger.addr(), &forger.rumor(&[record(r, START_MS, 23)]));
+        net.inject(at, forger.addr(), &forger.rumor(&[record(r, START_MS, 23)]));
         let old = [("a", base + 1, "old"), ("b", base + 2, "old"), ("c", base + 3, "old")];
         let first = Delta { owner_version: 23, ..delta(START_MS, 0, base + 3) };
-        net.hand(at, forger.addr(), &forger.delta(&forger.part(r, first, &old)));
+        net.inject(at, forger.addr(), &forger.delta(&forger.part(r, first, &old)));
         let cut = Delta { owner_version: 23, ..delta(START_MS, base + 3, 21) };
-        net.hand(at, forger.addr(), &forger.delta(&forger.part(r, cut, &[("a", 21, "new")])));
+        net.inject(at, forger.addr(), &forger.delta(&forger.part(r, cut, &[("a", 21, "new")])));
     }
     for (at, with) in [(p, q), (q, p)] {
         let theirs = net.node(with).members().record(r).unwrap();
         let answers =
-            net.hand(at, forger.addr(), &forger.compare(at.addr().port().into(), &[theirs]));
+            net.inject(at, forger.addr(), &forger.compare(at.addr().port().into(), &[theirs]));
         let about = answers
             .iter()
             .flat_map(|(_, answer)| records(answer))
@@ -347,9 +347,9 @@ fn a_wildcard_address_is_no_peer() {
     let me = net.start(config());
     let forger = Forger::new();
     for bad in ["0.0.0.0:9000", "[::]:9000", "10.1.1.1:0"] {
-        net.hand(me, forger.addr(), &forger.rumor(&[record(peer(bad), START_MS, 5)]));
+        net.inject(me, forger.addr(), &forger.rumor(&[record(peer(bad), START_MS, 5)]));
         let sender = Forger { sender: peer(bad), ..forger };
-        net.hand(me, forger.addr(), &sender.rumor(&[record(peer(bad), START_MS, 5)]));
+        net.inject(me, forger.addr(), &sender.rumor(&[record(peer(bad), START_MS, 5)]));
     }
     assert_eq!(net.node(me).stats().refused.get(Refusal::BadAddress), 6);
     assert_eq!(net.node(me).peers().count(), 0);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Config;
-use crate::sim::{FaultKind, Faults, Plan, Sim, Torture, shrink, torture};
+use crate::sim::{Engine, FaultKind, Faults, Plan, Torture, shrink, torture};
 use crate::tests::common::sized;
 
 const SHORT: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ fn removing_a_fault_does_not_change_the_others() {
 #[test]
 fn loss_does_not_depend_on_other_faults() {
     let lost = |faults: Faults| {
-        let mut sim = Sim::new(3);
+        let mut sim = Engine::new(3);
         let nodes = sim.cluster(2, Config::default()).unwrap();
         sim.run_for(Duration::from_secs(3)).unwrap();
         *sim.faults() = Faults { loss: 0.3, ..faults };
@@ -54,7 +54,7 @@ fn loss_does_not_depend_on_other_faults() {
         // The first node receives nothing and keeps trying, so its datagrams are the same in each
         // run.
         sim.run_for(Duration::from_secs(30)).unwrap();
-        sim.happened().lost
+        sim.statistics().lost
     };
     let alone = lost(Faults::NONE);
     assert!(alone > 3, "{alone}");

@@ -2,7 +2,7 @@
 //! meanwhile.
 
 use crate::keyring::{Encryption, Keyring, SecretKey};
-use crate::sim::{Faults, Sim};
+use crate::sim::{Engine, Faults};
 use crate::stats::Refusal;
 use crate::tests::common::{ms, secs};
 use crate::{Config, Event, Peer};
@@ -15,14 +15,14 @@ fn key(byte: u8) -> SecretKey {
 
 /// A cluster in which a node writes a key about once a second.
 struct Cluster {
-    sim: Sim,
+    sim: Engine,
     nodes: Vec<Peer>,
     written: u64,
 }
 
 impl Cluster {
     fn new(seed: u64, keyring: Option<Keyring>) -> Cluster {
-        let mut sim = Sim::new(seed).watched();
+        let mut sim = Engine::new(seed).checked();
         let config = Config { keyring, ..Config::default() };
         let nodes = sim.cluster(NODES, config).unwrap();
         sim.settle(secs(30)).unwrap();
@@ -165,7 +165,7 @@ fn newcomers_join_at_every_step() {
         |step: Option<Encryption>| step.map(|step| Keyring::new(key(4)).with_encryption(step));
     for (n, step) in steps.iter().enumerate() {
         for newcomer in &steps[n.saturating_sub(1)..(n + 2).min(steps.len())] {
-            let mut sim = Sim::new(21 + n as u64).watched();
+            let mut sim = Engine::new(21 + n as u64).checked();
             let nodes =
                 sim.cluster(3, Config { keyring: keyring(*step), ..Config::default() }).unwrap();
             sim.settle(secs(30)).unwrap();
@@ -180,7 +180,7 @@ fn newcomers_join_at_every_step() {
 /// The strangers have no key, another key, or the right key with another cluster name.
 #[test]
 fn strangers_cannot_join_and_get_no_reply() {
-    let mut sim = Sim::new(31);
+    let mut sim = Engine::new(31);
     let config = |keyring: Option<Keyring>| Config { keyring, ..Config::default() };
     let nodes = sim.cluster(3, config(Some(Keyring::new(key(5))))).unwrap();
     sim.settle(secs(30)).unwrap();

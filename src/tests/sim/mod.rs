@@ -1,7 +1,9 @@
 //! Tests of the simulator, and random runs of clusters in it. `lab/src/torture` has longer runs.
 
 mod determinism;
+#[cfg(feature = "encryption")]
 mod keys;
+#[cfg(feature = "encryption")]
 mod replays;
 mod scenarios;
 mod seeds;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::keyring::{Keyring, SecretKey};
-use crate::sim::{Faults, Recorder, Sim};
+use crate::sim::{Engine, Faults, Recorder};
 use crate::tests::common::{ms, secs, sized};
 use crate::{Config, Peer, PeerState};
 
@@ -21,8 +21,8 @@ fn configs() -> [Config; 2] {
 
 /// Runs five nodes and records all datagrams: of starts, writes, deletions, a large value, a
 /// farewell, a crash and a restart.
-fn recorded(config: &Config) -> (Sim, Vec<Peer>, Recording) {
-    let mut sim = Sim::new(11).watched();
+fn recorded(config: &Config) -> (Engine, Vec<Peer>, Recording) {
+    let mut sim = Engine::new(11).checked();
     // A constant delay keeps the datagrams in order. One that overtakes the introduction of its
     // sender has no effect at first, so its replay could have one.
     let delay = Duration::from_micros(300);
@@ -58,7 +58,7 @@ fn some(recording: &Recording) -> impl Iterator<Item = &(Peer, SocketAddr, Vec<u
 }
 
 /// The state of a node that a datagram could change, without the counters.
-fn state(sim: &Sim, at: Peer) -> String {
+fn state(sim: &Engine, at: Peer) -> String {
     let node = sim.node(at).unwrap();
     let members = node.members().iter().map(|(peer, member)| {
         let contact = &member.contact;
@@ -73,9 +73,9 @@ fn state(sim: &Sim, at: Peer) -> String {
 
 /// Hands a recorded datagram to a node, from this address. Checks that the state stays the same,
 /// and that the reply is small.
-fn changes_nothing(sim: &mut Sim, at: Peer, from: SocketAddr, datagram: &[u8]) {
+fn changes_nothing(sim: &mut Engine, at: Peer, from: SocketAddr, datagram: &[u8]) {
     let (before, events) = (state(sim, at), sim.events(at).len());
-    let replies = sim.hand(at, from, datagram).unwrap();
+    let replies = sim.inject(at, from, datagram).unwrap();
     let after = state(sim, at);
     let changed = before.lines().zip(after.lines()).find(|(before, after)| before != after);
     assert!(before == after, "at {at}, from {from}: {changed:?}");
@@ -141,7 +141,7 @@ fn replay_after_hours_changes_nothing() {
     let minutes = |minutes: u64| secs(60 * minutes);
     for config in configs().into_iter().take(sized(1, 2)) {
         let config = Config { interval: secs(2), ..config };
-        let mut sim = Sim::new(16).watched();
+        let mut sim = Engine::new(16).checked();
         let delay = Duration::from_micros(300);
         *sim.faults() = Faults { delay: delay..delay, ..Faults::NONE };
         let mut nodes = vec![sim.start(config.clone()).unwrap()];
@@ -198,7 +198,7 @@ fn replay_does_not_bring_back_a_forgotten_peer() {
 #[test]
 fn replay_does_not_revive_a_failed_peer() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Sim::new(12).watched();
+        let mut sim = Engine::new(12).checked();
         let nodes = sim.cluster(4, config.clone()).unwrap();
         sim.settle(secs(30)).unwrap();
         sim.tap();
@@ -214,7 +214,7 @@ fn replay_does_not_revive_a_failed_peer() {
         let pause = secs(30) / recording.len() as u32;
         for (from, _, datagram) in &recording {
             for at in [nodes[0], nodes[1], nodes[2], newcomer] {
-                sim.hand(at, from.addr(), datagram).unwrap();
+                sim.inject(at, from.addr(), datagram).unwrap();
             }
             sim.run_for(pause).unwrap();
         }
@@ -238,7 +238,7 @@ fn replay_does_not_revive_a_failed_peer() {
 #[test]
 fn constant_replays_do_not_disturb_a_cluster() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Sim::new(13).watched();
+        let mut sim = Engine::new(13).checked();
         let nodes = sim.cluster(6, config).unwrap();
         sim.settle(secs(30)).unwrap();
         sim.intrude(SocketAddr::from(([10, 66, 0, 2], 66)), Recorder::new(13));
@@ -251,7 +251,7 @@ fn constant_replays_do_not_disturb_a_cluster() {
             assert!(took.unwrap().is_some(), "{n}");
             sim.run_for(secs(1)).unwrap();
         }
-        assert!(sim.happened().recorded > sized(200, 2_000), "{:?}", sim.happened());
+        assert!(sim.statistics().recorded > sized(200, 2_000), "{:?}", sim.statistics());
         let failed = |at: &Peer| {
             sim.events(*at)
                 .iter()
@@ -268,11 +268,11 @@ fn constant_replays_do_not_disturb_a_cluster() {
 fn replay_does_not_remove_a_peer_that_returned() {
     for config in configs().into_iter().take(sized(1, 2)) {
         let config = Config { grace: secs(600), ..config };
-        let mut sim = Sim::new(14).watched();
+        let mut sim = Engine::new(14).checked();
         let nodes = sim.cluster(4, config).unwrap();
         sim.set(nodes[3], "a", &1).unwrap();
         sim.settle(secs(30)).unwrap();
-        let failed = |sim: &Sim| {
+        let failed = |sim: &Engine| {
             nodes[..3].iter().all(|at| sim.state(*at, nodes[3]) == Some(PeerState::Failed))
         };
         sim.isolate(nodes[3]);
@@ -287,7 +287,7 @@ fn replay_does_not_remove_a_peer_that_returned() {
         sim.isolate(nodes[3]);
         assert!(sim.run_until(secs(60), failed).unwrap().is_some());
         for (from, _, datagram) in &recording {
-            sim.hand(nodes[0], from.addr(), datagram).unwrap();
+            sim.inject(nodes[0], from.addr(), datagram).unwrap();
         }
         assert_eq!(sim.state(nodes[0], nodes[3]), Some(PeerState::Failed));
         assert_eq!(sim.get(nodes[0], nodes[3], "a").as_deref(), Some("1"));
@@ -299,7 +299,7 @@ fn replay_does_not_remove_a_peer_that_returned() {
 #[test]
 fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Sim::new(15).watched();
+        let mut sim = Engine::new(15).checked();
         sim.tap();
         let nodes = sim.cluster(4, config).unwrap();
         sim.settle(secs(30)).unwrap();
@@ -316,7 +316,7 @@ fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
         sim.run_for(secs(5)).unwrap();
         assert_eq!(sim.get(reader, owner, "small"), None);
         sim.isolate(owner);
-        let is_gone = |sim: &Sim| sim.state(reader, owner).is_none();
+        let is_gone = |sim: &Engine| sim.state(reader, owner).is_none();
         assert!(sim.run_until(secs(120), is_gone).unwrap().is_some());
         sim.heal();
         assert!(sim.run_until(secs(30), |sim| !is_gone(sim)).unwrap().is_some());
@@ -326,7 +326,7 @@ fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
         );
         let mut read = 0;
         for (from, to, datagram) in &recording {
-            sim.hand(reader, from.addr(), datagram).unwrap();
+            sim.inject(reader, from.addr(), datagram).unwrap();
             read += usize::from(*to == reader.addr());
             let back = ["small", "large"].map(|key| sim.get(reader, owner, key));
             assert_eq!(back, [None, None], "after a replay from {from}");

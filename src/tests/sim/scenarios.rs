@@ -1,40 +1,42 @@
 //! Scenarios with the faults that the simulator offers.
 
-use std::cell::Cell;
 use std::error::Error;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::time::Duration;
 
-use crate::sim::{Faults, Sim};
+use crate::sim::{Engine, Faults};
 use crate::tests::common::{ms, secs};
 use crate::{Config, Event, EventFilter, Limits, Peer, PeerState, Value};
 
 type Story = Result<(), Box<dyn Error>>;
 
-fn cluster(seed: u64, nodes: usize) -> Result<(Sim, Vec<Peer>), Box<dyn Error>> {
-    let mut sim = Sim::new(seed).watched();
+fn cluster(seed: u64, nodes: usize) -> Result<(Engine, Vec<Peer>), Box<dyn Error>> {
+    let mut sim = Engine::new(seed).checked();
     let nodes = sim.cluster(nodes, Config::default())?;
     sim.settle(secs(30))?;
     sim.run_for(secs(20))?;
     Ok((sim, nodes))
 }
 
-/// A node has other watchers, which still receive its heartbeats.
+/// A node has other observers, which still receive its heartbeats.
 #[test]
 fn cut_link_causes_no_false_failure() -> Story {
     let (mut sim, nodes) = cluster(2, 5)?;
     sim.cut_one_way(&nodes[..1], &nodes[1..2]);
     sim.cut(&nodes[2..3], &nodes[3..4]);
     sim.run_for(secs(120))?;
-    assert!(sim.happened().cut > 50 && sim.happened().cut_one_way > 50, "{:?}", sim.happened());
+    assert!(
+        sim.statistics().cut > 50 && sim.statistics().cut_one_way > 50,
+        "{:?}",
+        sim.statistics()
+    );
     assert!(sim.disagreement().is_none(), "{:?}", sim.disagreement());
     sim.heal_between(&nodes[..1], &nodes[1..2]);
-    let cut = sim.happened().cut;
+    let cut = sim.statistics().cut;
     sim.cut(&nodes[..1], &nodes[1..2]);
     sim.heal();
     sim.run_for(secs(10))?;
-    assert_eq!(sim.happened().cut, cut);
+    assert_eq!(sim.statistics().cut, cut);
     Ok(())
 }
 
@@ -86,40 +88,26 @@ fn restarted_node_keeps_its_generation() -> Story {
     sim.restart(nodes[1])?;
     sim.set(nodes[1], "key", &2)?;
     sim.settle(secs(30))?;
-    let generation = |sim: &Sim| sim.node(nodes[1]).map(|node| node.generation());
+    let generation = |sim: &Engine| sim.node(nodes[1]).map(|node| node.generation());
     let restarted = generation(&sim);
     sim.run_for(secs(180))?;
     assert_eq!(generation(&sim), restarted);
     Ok(())
 }
 
-/// A program that reacts to events, and a subscriber that never reads.
+/// A subscriber that never reads.
 #[test]
-fn programs_react_and_subscribers_are_bounded() -> Story {
-    let mut sim = Sim::new(8).watched();
+fn subscribers_are_bounded() -> Story {
+    let mut sim = Engine::new(8).checked();
     let limits = Limits { events: 10, ..Limits::default() };
     let nodes = sim.cluster(3, Config { limits, ..Config::default() })?;
-    let seen = Rc::new(Cell::new(0));
-    let count = seen.clone();
-    sim.program(nodes[0], move |node, event| {
-        if let Event::Update { peer, key, .. } = event
-            && *peer != node.peer()
-        {
-            count.set(count.get() + 1);
-            node.set("last", &**key).ok();
-        }
-    });
     let stalled = sim.subscribe(nodes[1], EventFilter::all()).ok_or("it runs")?;
     for n in 0..20 {
         sim.set(nodes[2], &format!("key{n}"), &n)?;
         sim.run_for(secs(1))?;
     }
-    assert_eq!(
-        (seen.get(), sim.get(nodes[1], nodes[0], "last").as_deref()),
-        (20, Some("\"key19\""))
-    );
     assert_eq!(stalled.receiver().len(), 10);
-    assert_eq!(stalled.missed(), sim.happened().events_missed);
+    assert_eq!(stalled.take_missed(), sim.statistics().events_missed);
     let snapshot = sim.snapshot(nodes[1]).ok_or("it runs")?;
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
     Ok(())
@@ -134,7 +122,7 @@ fn restarted_node_accepts_subscribers() -> Story {
     let after = sim.subscribe(nodes[0], EventFilter::all()).ok_or("it runs")?;
     sim.set(nodes[0], "zone", "eu-1")?;
     assert_eq!(before.iter().count(), 0);
-    assert!(after.try_recv().is_some_and(|event| event.key() == Some("zone")));
+    assert!(after.try_recv().ok().is_some_and(|event| event.key() == Some("zone")));
     Ok(())
 }
 
@@ -164,7 +152,7 @@ fn two_nodes_with_one_address_and_generation_are_reported() -> Story {
     const SEEDS: u64 = 20;
     let mut unnoticed = 0;
     for seed in 0..SEEDS {
-        let mut sim = Sim::new(seed);
+        let mut sim = Engine::new(seed);
         let seeds = vec![sim.start(Config::default())?.to_string()];
         let twins =
             ["10.1.0.1:9000", "10.1.0.2:9000"].map(|addr| addr.parse::<SocketAddr>().unwrap());
@@ -197,8 +185,9 @@ fn newcomers_receive_maps_at_once() -> Story {
         }
         sim.run_for(secs(5))?;
         let newcomer = sim.join(Config::default(), &nodes[..1])?;
-        let has_all =
-            |sim: &Sim| (0..20).all(|n| sim.get(newcomer, nodes[0], &format!("key{n}")).is_some());
+        let has_all = |sim: &Engine| {
+            (0..20).all(|n| sim.get(newcomer, nodes[0], &format!("key{n}")).is_some())
+        };
         let took = sim.run_until(secs(5), has_all)?;
         assert!(took.is_some_and(|took| took < ms(20)), "of {}: {took:?}", nodes.len());
         sim.run_for(secs(5))?;
@@ -211,7 +200,7 @@ fn newcomers_receive_maps_at_once() -> Story {
 
 #[test]
 fn reserved_keys_cannot_be_set_or_deleted() {
-    let mut sim = Sim::new(1);
+    let mut sim = Engine::new(1);
     let node = sim.start(Config::default()).unwrap();
     fn is_reserved<T: std::fmt::Debug>(result: Result<T, crate::Error>) {
         assert!(matches!(result, Err(crate::Error::ReservedKey { .. })), "{result:?}");
@@ -226,9 +215,13 @@ fn reserved_keys_cannot_be_set_or_deleted() {
 
 /// Lets nodes leave, `pause` apart. Each stops as soon as it may. Returns those that still wait for
 /// confirmations a second after the last one has left.
-fn leave_all(sim: &mut Sim, nodes: &[Peer], pause: Duration) -> Result<Vec<Peer>, Box<dyn Error>> {
+fn leave_all(
+    sim: &mut Engine,
+    nodes: &[Peer],
+    pause: Duration,
+) -> Result<Vec<Peer>, Box<dyn Error>> {
     let mut running = nodes.to_vec();
-    let mut stop_confirmed = |sim: &mut Sim| {
+    let mut stop_confirmed = |sim: &mut Engine| {
         running.retain(|node| {
             let has_ended = sim.node(*node).is_some_and(|node| node.is_leave_confirmed());
             if has_ended {

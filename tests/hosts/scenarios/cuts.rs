@@ -16,7 +16,7 @@ const PARTITION: Duration = Duration::from_secs(60);
 const HEALS_WITHIN: f64 = 12.0;
 
 /// One node receives nothing from another one; the other direction works. A failure needs two
-/// watchers that agree, so none is reported.
+/// observers that agree, so none is reported.
 pub fn one_way_cut(name: &str) {
     let mut network = Network::new(name, Family::V4);
     network.start_all();

@@ -68,13 +68,21 @@ pub fn calm() -> Builder {
 /// The same without keys, for tests that set their own.
 pub fn without_keys() -> Builder {
     let node = Node::builder().interval(ms(50));
-    node.detector(DetectorConfig { pause: 200.0, ..DetectorConfig::default() })
+    node.detector({
+        let mut detector_config = DetectorConfig::default();
+        detector_config.tolerance = 200.0;
+        detector_config
+    })
 }
 
 /// A node that detects failures within a fraction of a second.
 pub fn alert() -> Builder {
     let node = Node::builder().interval(ms(20));
-    keyed(node.detector(DetectorConfig { pause: 20.0, ..DetectorConfig::default() }))
+    keyed(node.detector({
+        let mut detector_config = DetectorConfig::default();
+        detector_config.tolerance = 20.0;
+        detector_config
+    }))
 }
 
 /// The settings of a service that accepts calls. With keys, it also accepts plain calls of
@@ -96,7 +104,7 @@ pub fn first(settings: ServiceBuilder) -> Service {
 
 /// Starts a service that joins the cluster through `seed`.
 pub fn join(seed: &Service, settings: ServiceBuilder) -> Service {
-    settings.gossip(calm()).seed(seed.node().peer().to_string()).start().unwrap()
+    settings.gossip(calm().seed(seed.node().peer())).start().unwrap()
 }
 
 /// Starts a service that only calls, and another one that accepts calls.
@@ -109,7 +117,7 @@ pub fn caller_and_provider(settings: ServiceBuilder) -> (Service, Service) {
 /// Waits until `caller` knows a provider of this action. It then also knows the actions that the
 /// provider added earlier, but maybe not the later ones.
 pub fn finds(caller: &Service, pattern: &str) {
-    assert!(caller.wait_for(pattern, LONG), "{pattern}: {:?}", caller.services());
+    assert!(caller.wait_for(pattern, LONG).is_ok(), "{pattern}: {:?}", caller.services());
 }
 
 /// Waits until `caller` knows this number of live providers with exactly this pattern.

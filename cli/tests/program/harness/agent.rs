@@ -15,7 +15,7 @@ use super::{Conversation, Ended, Process, program, run, until};
 /// The default options. They tolerate an additional second of silence, so that no agent fails
 /// because of a busy machine.
 const DEFAULTS: [(&str, &str); 3] =
-    [("--bind", "127.0.0.1:0"), ("--interval", "50ms"), ("--pause", "20")];
+    [("--bind", "127.0.0.1:0"), ("--interval", "50ms"), ("--detector-tolerance", "20")];
 
 /// The process of an agent, with a folder for its control socket.
 pub struct Agent {

@@ -1,6 +1,5 @@
 //! Helpers for all tests of the program: processes that end with the test, and conversations with
 //! them.
-#![allow(dead_code, unused_imports)]
 
 pub mod agent;
 pub mod conversation;

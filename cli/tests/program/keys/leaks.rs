@@ -100,8 +100,8 @@ fn library_prints_no_keys() {
     let keyring = ring(&[&key, &new_key()], Encryption::Require);
     let file = key_file(&folder, "keys", &keyring);
     let builder = grapevine::Node::builder().keyring(keyring.clone());
-    let config =
-        grapevine::Config { keyring: Some(keyring.clone()), ..grapevine::Config::default() };
+    let mut config = grapevine::Config::default();
+    config.keyring = Some(keyring.clone());
     let mut shown = vec![format!("{key:?} {key} {keyring:#?} {builder:#?} {config:#?} {file:?}")];
     let node = builder.start().unwrap();
     let watch = file.watch(&node, std::time::Duration::from_secs(1)).unwrap();

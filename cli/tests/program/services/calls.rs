@@ -77,7 +77,7 @@ fn invalid_calls_are_refused() {
         assert!(error.starts_with(wanted), "{message}: {error}");
     }
     let error = talk.refused("act_not_found", act(json!({"role": "a", "cmd": 1})));
-    assert_eq!(error, "no action found for { role: 'a', cmd: 1 }");
+    assert_eq!(error, r#"no action found for {"role":"a","cmd":1}"#);
 }
 
 #[test]
@@ -305,10 +305,10 @@ fn act_prints_the_result() {
             "the command for cmd:fail ended with exit status: 3: the shelf is empty \
              (command_failed)",
         ),
-        (&["act", "cmd:nobody"], "no action found for { cmd: 'nobody' } (act_not_found)"),
+        (&["act", "cmd:nobody"], r#"no action found for {"cmd":"nobody"} (act_not_found)"#),
         (
             &["act", "cmd:nobody,x:\"a\\u001b\""],
-            "no action found for { cmd: 'nobody', x: 'a\\x1B' } (act_not_found)",
+            r#"no action found for {"cmd":"nobody","x":"a\u001b"} (act_not_found)"#,
         ),
     ] {
         assert_eq!(agent.run(args).failed(), message, "{args:?}");
@@ -327,8 +327,11 @@ fn act_prints_the_result() {
             "invalid message: at character 4: the key `cmd` has to be followed by a colon and its \
              value",
         ),
-        (&["act", "cmd:echo", "5"], "JSON: expected a JSON object, like '{\"left\": 2}'"),
-        (&["act", "cmd:echo", "left:2"], "JSON: invalid JSON: expected value at line 1 column 1"),
+        (&["act", "cmd:echo", "5"], "invalid message: expected an object, not a number"),
+        (
+            &["act", "cmd:echo", "left:2"],
+            "invalid message: the data is not JSON: expected value at line 1 column 1",
+        ),
         (
             &["act", "cmd:echo,timeout$:soon"],
             "invalid message: timeout$ is \"soon\", not milliseconds (invalid_message)",
@@ -390,7 +393,7 @@ fn calls_are_counted() {
         |agent: &Agent| agent.connect().done(json!({"do": "stats"}))["stats"]["service"].take();
     let calls = service(&caller);
     let wanted = json!({
-        "calls": 6, "call_errors": 2, "calls_moved": 0, "requests": 0, "queue": 0, "connections": 0
+        "calls": 6, "call_errors": 2, "failovers": 0, "requests": 0, "queue": 0, "connections": 0
     });
     assert!(crate::harness::has(&calls, &wanted), "{calls}");
     let provider = json!({

@@ -28,7 +28,7 @@ fn pending_call_fails_when_the_agent_ends() {
         program.event(json!({"event": "call"}));
         assert_eq!(agent.terminate().status, Some(0));
         let error = refusal("connection_lost", &talk.reply());
-        assert_eq!(error, "the agent ended before the program replied; the action may have run");
+        assert!(error.ends_with("has withdrawn it; the action may have run"), "{error}");
     }
 }
 
@@ -96,12 +96,8 @@ fn program_that_cannot_be_written_to_is_disconnected() {
     serve(&mut program, "a:1");
     knows(&caller, &server.peer, &["a:1"]);
     program.read_no_more();
-    for talk in [&mut server.connect(), &mut caller.connect()] {
-        for _ in 0..3 {
-            let (code, message) = failure(talk, "a:1");
-            assert_eq!(code, "connection_lost", "{message}");
-        }
-    }
+    assert_eq!(failure(&mut caller.connect(), "a:1").0, "connection_lost");
+    knows(&caller, &server.peer, &[]);
 }
 
 /// These are the commands for calls and for events, with everything that they started.

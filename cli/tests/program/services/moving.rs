@@ -60,7 +60,7 @@ fn calls_move_from_a_busy_agent() {
         assert_eq!(reply["result"], json!([2]), "{reply}");
     }
     let service = talk.done(json!({"do": "stats"}))["stats"]["service"].take();
-    assert!(service["calls_moved"].as_u64().unwrap() > 0, "{service}");
+    assert!(service["failovers"].as_u64().unwrap() > 0, "{service}");
     // Also from the busy agent itself. If the call may not move, the caller receives the error.
     let reply = busy.connect().ask(with_time("cmd:who", 6_000));
     assert_eq!(reply["result"], json!([2]), "{reply}");

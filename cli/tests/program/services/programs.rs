@@ -158,10 +158,7 @@ fn invalid_patterns_are_refused() {
     serve(&mut program, "a:1,b:2");
     for pattern in ["a:1,b:2", "cmd:own"] {
         let error = other.refused("already_served", json!({"do": "serve", "pattern": pattern}));
-        assert_eq!(
-            error,
-            format!("{pattern} is already served by a command or another connection")
-        );
+        assert_eq!(error, format!("{pattern} is served already; withdraw that action first"));
     }
     assert_eq!(result(&mut other, "cmd:own"), json!([1]));
     // The size of all patterns together is limited. Further ones are not offered.
@@ -198,7 +195,7 @@ fn patterns_are_withdrawn_with_the_connection() {
         let error = refusal("connection_lost", &talk.reply());
         assert_eq!(
             error,
-            "the program that serves this pattern has disconnected; the action may have run"
+            "the program that serves this pattern has withdrawn it; the action may have run"
         );
         knows(&caller, &server.peer, &[]);
         assert_eq!(failure(&mut talk, "a:1").0, "act_not_found");

@@ -18,7 +18,7 @@ fn start(args: &[&str]) -> Ended {
 #[test]
 fn invalid_settings_are_refused() {
     let cases: [(&[&str], &str); 17] = [
-        (&["--listen", "nobody"], "--listen: expected ADDRESS:PORT, like 127.0.0.1:4444"),
+        (&["--listen", "nobody"], "--listen: expected ADDRESS:PORT, like 127.0.0.1:"),
         (&["--listen", "127.0.0.1"], "--listen: expected ADDRESS:PORT"),
         (
             &["--advertise-service", "127.0.0.1:1"],
@@ -33,13 +33,13 @@ fn invalid_settings_are_refused() {
             "--advertise-service: expected ADDRESS:PORT",
         ),
         (&["--pin", "a:1"], "--pin: pins apply to calls from other nodes; set --listen as well"),
-        (&["--listen", "127.0.0.1:0", "--pin", "a"], "--pin a: invalid pattern: at character 2"),
+        (&["--listen", "127.0.0.1:0", "--pin", "a"], "--pin: a: invalid pattern: at character 2"),
         (
             &["--client", "127.0.0.1:1"],
-            "--client 127.0.0.1:1: it has no `=`; write HOST:PORT=PATTERN, like \
+            "--client: 127.0.0.1:1: it has no `=`; write HOST:PORT=PATTERN, like \
              10.0.0.7:10201=role:api",
         ),
-        (&["--client", "127.0.0.1:1=a"], "--client 127.0.0.1:1=a: invalid pattern"),
+        (&["--client", "127.0.0.1:1=a"], "--client: a: invalid pattern"),
         (&["--client", "127.0.0.1=a:1"], "--client: \"127.0.0.1\" is not HOST:PORT"),
         (
             &["--serve", "a:1"],
@@ -67,7 +67,8 @@ fn invalid_settings_are_refused() {
         Process::start(&mut program(&["agent", "--listen", "127.0.0.1:65535"])).end().misused();
     assert_eq!(
         error,
-        "--listen 127.0.0.1:65535: there is no port above it for gossip; set --bind as well"
+        "--listen: gossip needs the next port, but there is none above 65535; use a lower port, \
+         or set --bind"
     );
     for (option, value) in [("--serve-jobs", "many"), ("--serve-limit", "long")] {
         assert!(start(&[option, value]).refused().contains(option));

@@ -52,8 +52,8 @@ fn unusable_groups_are_refused() {
         |args: &[&str]| Process::start(&mut agent_command(&[&control, args].concat())).end();
     let error = start(&["--control-group", "no-such-group"]).misused();
     assert_eq!(error, "--control-group no-such-group: there is no such group");
-    let error = run(&["agent", "--control-group", "root"]).refused();
-    assert!(error.contains("--control <PATH>"), "{error}");
+    let error = run(&["agent", "--control-group", "root"]).misused();
+    assert!(error.contains("it needs --control"), "{error}");
     // Root may give files to any group, unless it runs without that capability.
     let outer: &[&str] =
         if getuid().is_root() { &["setpriv", "--bounding-set=-chown"] } else { &[] };

@@ -22,9 +22,9 @@ fn keys_and_settings_are_reloaded() {
     let (settings, keys) = (path("settings"), path("keys"));
     let write = |text: &str| fs::write(&settings, text).unwrap();
     run(&["keygen", "--output", &keys]);
-    write("# of this machine\n\nset zone=eu-1\nset old=1\nlog error\n");
+    write("# of this machine\nlog = 'error'\n[set]\nzone = 'eu-1'\nold = 1\n");
     let agent =
-        Agent::start_within(&DETACHED, &["--settings", &settings, "--key-file", &keys], |_| ());
+        Agent::start_within(&DETACHED, &["--config", &settings, "--key-file", &keys], |_| ());
     let mut talk = agent.connect();
     let mut values = || {
         let entries = talk.done(json!({"do": "state"}))["entries"].take();
@@ -39,19 +39,27 @@ fn keys_and_settings_are_reloaded() {
 
     let more = String::from_utf8(run(&["keygen"]).out).unwrap();
     OpenOptions::new().append(true).open(&keys).unwrap().write_all(more.as_bytes()).unwrap();
-    write("set zone = eu-2\nset role={\"web\": true}\nlog info\n");
+    write("log = 'info'\nfanout = 2\n[set]\nzone = 'eu-2'\nrole = { web = true }\n");
     agent.process.signal(Signal::HUP);
     agent.logs(&format!("reloaded {settings}"));
+    agent.logs("these changed settings need a restart: fanout\n");
     assert_eq!(
         agent.connect().done(json!({"do": "keyring"}))["keyring"].as_array().unwrap().len(),
         2
     );
     assert_eq!(values(), "role={\"web\":true} zone=\"eu-2\"");
 
-    write("set zone=eu-3\nbind 127.0.0.1:9000\n");
-    agent.process.signal(Signal::HUP);
-    agent.logs("line 2: write `set KEY=VALUE` or `log LEVEL`; other settings need a restart");
-    assert_eq!(values(), "role={\"web\":true} zone=\"eu-2\"");
+    // The node refuses the second key only when the file has been read.
+    let long_key = format!("[set]\nzone = 'eu-3'\n{} = 1\n", "z".repeat(2_000));
+    for (text, error) in [
+        ("set.zone = 'eu-3'\nbond = 1\n", "line 2: unknown setting `bond`"),
+        (&long_key, "2000 bytes"),
+    ] {
+        write(text);
+        agent.process.signal(Signal::HUP);
+        agent.logs(error);
+        assert_eq!(values(), "role={\"web\":true} zone=\"eu-2\"");
+    }
     assert_eq!(agent.terminate().status, Some(0), "SIGHUP does not count as a first signal to end");
 }
 

@@ -62,15 +62,17 @@ impl GrapevineCluster {
     fn start_at(&mut self, bind: SocketAddr, content: Content) -> Outcome<()> {
         let seed = self.nodes.first().filter(|_| !self.is_alone);
         let initial = content.iter().map(|(key, value)| Ok((key.clone(), Value::encode(value)?)));
-        let config = Config {
-            bind,
-            seeds: seed.into_iter().map(|seed| seed.node.peer().to_string()).collect(),
-            interval: self.interval,
-            limits: Limits { events: EVENTS, ..Limits::default() },
-            initial: initial.collect::<Outcome<_>>()?,
-            keyring: self.keyring.clone(),
-            ..Config::default()
+        let mut config = Config::default();
+        config.bind = bind;
+        config.seeds = seed.into_iter().map(|seed| seed.node.peer().to_string()).collect();
+        config.interval = self.interval;
+        config.limits = {
+            let mut limits = Limits::default();
+            limits.events = EVENTS;
+            limits
         };
+        config.initial = initial.collect::<Outcome<_>>()?;
+        config.keyring = self.keyring.clone();
         let mut builder = Builder::from(config);
         if self.loss > 0.0 {
             let udp = UdpTransport::bind(bind)?;
@@ -119,7 +121,7 @@ impl Cluster for GrapevineCluster {
     }
 
     fn read(&self, node: usize, owner: usize, key: &str) -> Option<String> {
-        self.nodes[node].node.get_from(self.nodes[owner].node.peer(), key)?.decode().ok()
+        self.nodes[node].node.get(self.nodes[owner].node.peer(), key)?.decode().ok()
     }
 
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()> {
@@ -140,7 +142,8 @@ impl Cluster for GrapevineCluster {
             Event::Update { peer, version, .. } => Some((peer, version)) == last_value,
             _ => false,
         };
-        let received = |node: usize| iter::from_fn(|| self.updates[node].try_recv()).any(is_last);
+        let received =
+            |node: usize| iter::from_fn(|| self.updates[node].try_recv().ok()).any(is_last);
         self.waiting.retain(|node| !received(*node));
         self.waiting.is_empty()
     }
@@ -153,12 +156,12 @@ impl Cluster for GrapevineCluster {
     /// Missed events count as false failures.
     fn false_failures(&mut self) -> u64 {
         for member in &self.nodes {
-            while let Some(event) = member.failures.try_recv() {
+            while let Ok(event) = member.failures.try_recv() {
                 self.false_failures += match event {
                     Event::PeerFailed { peer, generation, .. } => {
                         u64::from(!self.stopped.contains(&(peer, generation)))
                     }
-                    Event::Missed { count } => count,
+                    Event::Missed { count, .. } => count,
                     _ => 0,
                 };
             }

@@ -1,5 +1,3 @@
-use std::f64::consts::LOG10_E;
-
 use proptest::prelude::*;
 
 use super::gauss::phi_of;
@@ -7,25 +5,25 @@ use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn judge(tuning: &Tuning) -> Judge {
-    Judge::new(tuning, SECOND)
+fn parameters(tuning: &Tuning) -> Parameters {
+    Parameters::new(tuning, SECOND)
 }
 
-fn every_form() -> [Tuning; 3] {
-    [Tuning::default(), Tuning::plain_normal(), Tuning::exponential()]
+fn every_form() -> [Tuning; 2] {
+    [Tuning::default(), Tuning::plain_normal()]
 }
 
 /// Gives `count` intervals to the detector, and returns the time of the last heartbeat.
 fn beat(
     detector: &mut Detector,
-    judge: &Judge,
+    parameters: &Parameters,
     mut now: Instant,
     count: usize,
     mut interval: impl FnMut() -> Duration,
 ) -> Instant {
     for _ in 0..count {
         now = now + interval();
-        detector.heartbeat(now, judge);
+        detector.heartbeat(now, parameters);
     }
     now
 }
@@ -43,34 +41,23 @@ fn phi_does_not_saturate() {
 }
 
 #[test]
-fn exponential_form_is_proportional_to_the_silence() {
-    let judge = judge(&Tuning::exponential());
-    let mut detector = Detector::default();
-    let now = beat(&mut detector, &judge, Instant::ZERO, 3_600, || SECOND);
-    for seconds in [1, 5, 60] {
-        let phi = detector.phi(now + Duration::from_secs(seconds), &judge);
-        assert!((phi / (LOG10_E * seconds as f64) - 1.0).abs() < 1e-3);
-    }
-}
-
-#[test]
 fn phi_is_the_threshold_at_the_timeout_and_rises_with_the_silence() {
     let mut rng = fastrand::Rng::with_seed(2);
     for round in 0..600 {
         let threshold = 0.5 + 15.5 * rng.f64();
         let tuning =
-            Tuning { threshold, window: rng.usize(2..400), ..every_form()[round % 3].clone() };
-        let judge = judge(&tuning);
+            Tuning { threshold, window: rng.usize(2..400), ..every_form()[round % 2].clone() };
+        let parameters = parameters(&tuning);
         let mut detector = Detector::default();
         let count = rng.usize(1..500);
-        let now = beat(&mut detector, &judge, Instant::ZERO, count, || irregular(&mut rng));
-        let timeout = detector.timeout(&judge);
-        assert_eq!(detector.suspect_at(&judge), Some(now + timeout));
-        assert!(detector.phi(now + timeout, &judge) > threshold - 1e-6, "{tuning:?}");
+        let now = beat(&mut detector, &parameters, Instant::ZERO, count, || irregular(&mut rng));
+        let timeout = detector.timeout(&parameters);
+        assert_eq!(detector.suspect_at(&parameters), Some(now + timeout));
+        assert!(detector.phi(now + timeout, &parameters) > threshold - 1e-6, "{tuning:?}");
         let just_before = now + (timeout - Duration::from_micros(2));
-        assert!(detector.phi(just_before, &judge) < threshold + 1e-6, "{tuning:?}");
-        let phis =
-            (0..2_000).map(|step| detector.phi(now + Duration::from_millis(10 * step), &judge));
+        assert!(detector.phi(just_before, &parameters) < threshold + 1e-6, "{tuning:?}");
+        let phis = (0..2_000)
+            .map(|step| detector.phi(now + Duration::from_millis(10 * step), &parameters));
         assert!(phis.collect::<Vec<_>>().is_sorted(), "{tuning:?}");
     }
 }
@@ -78,44 +65,51 @@ fn phi_is_the_threshold_at_the_timeout_and_rises_with_the_silence() {
 /// Mean 1 s, pause 1 s, and 5.61 standard deviations of 50 ms.
 #[test]
 fn regular_peer_is_suspected_after_2_3_intervals() {
-    let judge = judge(&Tuning::default());
+    let parameters = parameters(&Tuning::default());
     let mut detector = Detector::default();
-    beat(&mut detector, &judge, Instant::ZERO, 200, || SECOND);
+    beat(&mut detector, &parameters, Instant::ZERO, 200, || SECOND);
     assert!(
-        detector.timeout(&judge).abs_diff(Duration::from_millis(2_281)) < Duration::from_millis(2)
+        detector.timeout(&parameters).abs_diff(Duration::from_millis(2_281))
+            < Duration::from_millis(2)
     );
-    assert!(Detector::default().timeout(&judge) < 4 * SECOND, "and a new one not much later");
+    assert!(Detector::default().timeout(&parameters) < 4 * SECOND, "and a new one not much later");
     assert_eq!(detector.window.len(), 128);
 }
 
 #[test]
 fn phi_is_zero_before_the_first_heartbeat() {
     for form in every_form() {
-        let (judge, detector) = (judge(&form), Detector::default());
-        assert_eq!((detector.phi(Instant::MAX, &judge), detector.suspect_at(&judge)), (0.0, None));
+        let (parameters, detector) = (parameters(&form), Detector::default());
+        assert_eq!(
+            (detector.phi(Instant::MAX, &parameters), detector.suspect_at(&parameters)),
+            (0.0, None)
+        );
     }
 }
 
 #[test]
 fn outage_does_not_change_the_timeout() {
     let mut rng = fastrand::Rng::with_seed(4);
-    for tuning in [Tuning::default(), Tuning::exponential()] {
-        let judge = judge(&tuning);
+    for tuning in [Tuning::default(), Tuning { window: 1_000, ..Tuning::default() }] {
+        let parameters = parameters(&tuning);
         for outage in [60, 600, 86_400].map(Duration::from_secs) {
             let mut detector = Detector::default();
-            let now = beat(&mut detector, &judge, Instant::ZERO, 100, || irregular(&mut rng));
-            let normal = detector.timeout(&judge);
-            detector.heartbeat(now + outage, &judge);
-            assert_eq!((detector.last(), detector.timeout(&judge)), (Some(now + outage), normal));
+            let now = beat(&mut detector, &parameters, Instant::ZERO, 100, || irregular(&mut rng));
+            let normal = detector.timeout(&parameters);
+            detector.heartbeat(now + outage, &parameters);
+            assert_eq!(
+                (detector.last(), detector.timeout(&parameters)),
+                (Some(now + outage), normal)
+            );
         }
     }
 }
 
 #[test]
 fn late_report_does_not_change_the_last_sign_of_life() {
-    let judge = judge(&Tuning::default());
+    let parameters = parameters(&Tuning::default());
     let mut detector = Detector::default();
-    let now = beat(&mut detector, &judge, Instant::ZERO, 10, || SECOND);
+    let now = beat(&mut detector, &parameters, Instant::ZERO, 10, || SECOND);
     detector.alive(now - SECOND);
     assert_eq!(detector.last(), Some(now));
     detector.alive(now + SECOND);
@@ -130,11 +124,11 @@ proptest! {
         now: u64
     ) {
         for form in every_form() {
-            let judge = judge(&Tuning { window, ..form });
+            let parameters = parameters(&Tuning { window, ..form });
             let mut detector = Detector::default();
             for at in &times {
-                detector.heartbeat(Instant::from_micros(*at), &judge);
-                let phi = detector.phi(Instant::from_micros(now), &judge);
+                detector.heartbeat(Instant::from_micros(*at), &parameters);
+                let phi = detector.phi(Instant::from_micros(now), &parameters);
                 prop_assert!(phi.is_finite() && phi >= 0.0);
                 let sum: u64 = detector.window.iter().map(|sample| u64::from(*sample)).sum();
                 prop_assert_eq!(detector.sum, sum);

@@ -71,7 +71,10 @@ fn node_ends_once_if_several_threads_end_it() {
                 Err(other) => assert!(matches!(other, Error::Stopped)),
             }),
             spawn(move || {
-                assert!(!waiter.wait_until(Duration::MAX, |node| node.get("never").is_some()))
+                assert!(
+                    !waiter
+                        .wait_until(Duration::MAX, |node| node.get(node.peer(), "never").is_some())
+                )
             }),
             spawn(move || match setter.set("key", &1) {
                 Ok(version) => assert_eq!(version, 2),
@@ -141,7 +144,7 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             socket.panics.lock().unwrap().extend(names);
             // Two of the threads soon use the socket, the detector when it suspects the peer.
             drop(other);
-            let reported = match events.recv_timeout(secs(600)) {
+            let reported = match events.recv_timeout(secs(600)).ok() {
                 Some(Event::Stopped { panicked: Some(reported) }) => reported,
                 // With a hasty clock, the detector may have suspected the peer earlier.
                 None if pace == Pace::Hasty => {

@@ -69,7 +69,7 @@ fn subscriptions_come_and_go_while_events_are_published() {
             let node = node.clone();
             spawn(move || {
                 let events = node.subscribe();
-                let first = events.try_recv();
+                let first = events.try_recv().ok();
                 assert!(node.stats().own_keys <= 2);
                 assert!(matches!(first, None | Some(Event::Update { .. })), "{first:?}");
             })
@@ -81,7 +81,7 @@ fn subscriptions_come_and_go_while_events_are_published() {
         }
         node.set("key", "last").unwrap();
         assert_eq!(version(&events.recv().unwrap()), 4);
-        assert_eq!(events.recv_timeout(secs(1)), None);
+        assert_eq!(events.recv_timeout(secs(1)).ok(), None);
         assert_eq!(node.stats().events_missed, 0, "a dropped subscription misses nothing");
     });
 }

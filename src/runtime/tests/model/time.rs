@@ -21,7 +21,7 @@ fn waiting_ends_with_the_condition() {
         let waiters = [Duration::MAX, secs(600)].map(|timeout| {
             let waiter = node.clone();
             spawn(move || {
-                let seen = waiter.wait_until(timeout, |node| node.get("a").is_some());
+                let seen = waiter.wait_until(timeout, |node| node.get(node.peer(), "a").is_some());
                 match pace {
                     Pace::Patient => {
                         assert!(seen && elapsed() == ms(500), "{seen} at {:?}", elapsed())
@@ -51,7 +51,7 @@ fn wait_ends_at_its_timeout() {
         assert!(!node.wait_until(ms(500), |_| false));
         assert_eq!(elapsed(), ms(500));
         setter.join().unwrap();
-        assert!(node.wait_until(Duration::ZERO, |node| node.get("a").is_some()));
+        assert!(node.wait_until(Duration::ZERO, |node| node.get(node.peer(), "a").is_some()));
     });
 }
 
@@ -93,14 +93,15 @@ fn wait_ends_in_time_despite_many_changes() {
 fn ttl_ends_on_time() {
     explore(|| {
         let (node, events, _socket) = alone();
+        let began = elapsed();
         let setters = [(ms(30), "a"), (ms(20), "b")].map(|(ttl, key)| {
             let node = node.clone();
             spawn(move || node.set_with_ttl(key, &1, ttl).unwrap())
         });
         let mut ended = Vec::new();
         while ended.len() < 2 {
-            if let Event::Expire { key, deadline, .. } = events.recv().unwrap() {
-                assert_eq!(elapsed().as_micros() as u64, deadline.unwrap().as_micros(), "{key}");
+            if let Event::Expire { key, .. } = events.recv().unwrap() {
+                assert_eq!(elapsed() - began, ms(if &*key == "a" { 30 } else { 20 }), "{key}");
                 ended.push(key);
             }
         }
@@ -121,7 +122,7 @@ fn change_arrives_before_the_next_interval() {
             spawn(move || node.set(key, &1).unwrap())
         });
         let both =
-            |other: &Node| ["a", "b"].iter().all(|key| other.get_from(node.peer(), key).is_some());
+            |other: &Node| ["a", "b"].iter().all(|key| other.get(node.peer(), key).is_some());
         assert!(other.wait_until(secs(600), both));
         // The second change may wait for the next batch.
         assert!(elapsed() - began <= ms(200), "it took {:?}", elapsed() - began);

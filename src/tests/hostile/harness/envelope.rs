@@ -7,7 +7,9 @@ use std::sync::OnceLock;
 use crate::instant::Instant;
 use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::protocol::state::Status;
-use crate::protocol::wire::{Header, Heartbeat, Message, SEALED_ENVELOPE_BYTES, Seal, run_hash};
+use crate::protocol::wire::{
+    Header, Heartbeat, Message, SEALED_ENVELOPE_BYTES, Seal, generation_hash,
+};
 use crate::protocol::{Core, Output};
 use crate::{Config, Peer};
 
@@ -135,7 +137,7 @@ fn real() -> Vec<u8> {
         cluster: "",
         sender: peer(3),
         generation: START_MS,
-        receiver: run_hash(me(), START_MS),
+        receiver: generation_hash(me(), START_MS),
         echo: None,
         token: None,
     };

@@ -139,6 +139,7 @@ fn parts(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Returns the input with one change: of a field, a row or a table of a datagram, or by one more
 /// datagram. `None` if the selected datagram is malformed. Rows and datagrams are copied from
 /// `donors`.
+#[cfg_attr(not(fuzzing), allow(dead_code))]
 pub fn mutated(input: &[u8], donors: &Collection, mut rng: impl FnMut() -> u64) -> Option<Vec<u8>> {
     let (state, rest) = input.split_first()?;
     let mut parts: Vec<Vec<u8>> = parts(rest).map(<[u8]>::to_vec).collect();

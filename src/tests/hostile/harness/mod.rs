@@ -1,8 +1,8 @@
 //! One node in a state that a simulated cluster produced, and its invariants for any input.
 //!
-//! The tests in this folder and the fuzz targets in `lab/fuzz/` share this module, so it depends only
-//! on the library and on `tests/common`.
-#![allow(dead_code)] // Each of them uses a part of it.
+//! The tests in this folder and the fuzz targets in `lab/fuzz/` share this module, so it depends
+//! only on the library and on `tests/common`.
+#![cfg_attr(fuzzing, allow(dead_code))] // The fuzz targets use only a part.
 
 pub mod envelope;
 pub mod mutation;

@@ -1,10 +1,9 @@
 //! The states in which a node receives a datagram. Each comes from a simulated cluster, together
 //! with the inputs that followed there.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::{Config, Limits};
@@ -74,7 +73,7 @@ impl Scene {
         stage.prepare(state);
         let (end, reached) = (stage.net.now(), stage.net.summary(stage.me));
         stage.sequel();
-        let mut acts = stage.acts.take();
+        let mut acts = std::mem::take(&mut *stage.acts.lock());
         // Datagrams are recorded when they are sent, and calls when they are made.
         acts.sort_by_key(|(at, _)| *at);
         let sequel = acts.split_off(acts.partition_point(|(at, _)| *at <= end));
@@ -101,7 +100,7 @@ impl Scene {
 }
 
 /// The inputs of the node, in the order in which they were recorded.
-type Acts = Rc<RefCell<Vec<(Instant, Act)>>>;
+type Acts = Arc<parking_lot::Mutex<Vec<(Instant, Act)>>>;
 
 /// Records all datagrams that are sent to a node, with the times of their arrival.
 struct Wire(SocketAddr, Acts);
@@ -111,7 +110,7 @@ impl Intruder for Wire {
 
     fn overhear(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, datagram: &[u8]) {
         if to == self.0 {
-            self.1.borrow_mut().push((now + DELAY, Act::Datagram(from, datagram.to_vec())));
+            self.1.lock().push((now + DELAY, Act::Datagram(from, datagram.to_vec())));
         }
     }
 
@@ -156,7 +155,7 @@ impl Stage {
     fn act(&mut self, at: Peer, act: Act) {
         act.perform(&mut self.net, at);
         if at == self.me {
-            self.acts.borrow_mut().push((self.net.now(), act));
+            self.acts.lock().push((self.net.now(), act));
         }
     }
 
@@ -226,14 +225,14 @@ impl Stage {
     /// Suspends the node for a minute. Meanwhile it loses all datagrams.
     fn pause(&mut self) {
         self.net.isolate(self.me);
-        let recorded = self.acts.borrow().len();
+        let recorded = self.acts.lock().len();
         // The datagrams in transit arrive.
         self.net.run_for(ms(1));
         let paused_at = self.net.now();
         self.net.pause(self.me);
         self.net.run_for(secs(60));
-        self.acts.borrow_mut().truncate(recorded);
-        self.acts.borrow_mut().push((paused_at, Act::Pause));
+        self.acts.lock().truncate(recorded);
+        self.acts.lock().push((paused_at, Act::Pause));
         self.net.heal();
         self.act(self.me, Act::Resume);
         // Its timers are due at once.

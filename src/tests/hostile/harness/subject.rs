@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::sim::Sim;
+use crate::sim::Engine;
 use crate::{Peer, Value};
 
 use super::common::Net;
@@ -40,7 +40,7 @@ impl Act {
     /// Passes the input to a node.
     pub fn perform(&self, net: &mut Net, at: Peer) {
         match self {
-            Act::Datagram(from, bytes) => drop(Sim::hand(net, at, *from, bytes)),
+            Act::Datagram(from, bytes) => drop(Engine::inject(net, at, *from, bytes)),
             Act::Set(key, value, ttl) => {
                 let value = value.clone();
                 // The limits may refuse it.
@@ -48,7 +48,7 @@ impl Act {
                     node.set(now, key, value, ttl.map(|ttl| now + ttl), out)
                 });
             }
-            Act::Delete(key) => drop(Sim::delete(net, at, key)),
+            Act::Delete(key) => drop(Engine::delete(net, at, key)),
             Act::Leave => net.leave(at),
             Act::Pause => net.pause(at),
             Act::Resume => net.resume(at),
@@ -137,7 +137,7 @@ impl Subject {
 
     /// The number of steps without those in which a datagram of the node arrives somewhere.
     fn timers(&self) -> u64 {
-        self.net.steps() - self.net.happened().unreachable
+        self.net.steps() - self.net.statistics().unreachable
     }
 
     fn check_sent(&mut self) {

@@ -1,0 +1,140 @@
+//! The keys of members, and the members themselves.
+
+use std::ffi::{c_char, c_int};
+use std::time::Duration;
+
+use grapevine::{PeerEntry, PeerState, Value, whole_milliseconds};
+
+use crate::boundary::{Problem, borrow, optional, run, text};
+use crate::node::gv_node;
+use crate::results::{Texts, list, one};
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct gv_entry {
+    peer: *const c_char,
+    key: *const c_char,
+    value: *const c_char,
+    json: *const c_char,
+    version: u64,
+    ttl: i64,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct gv_member {
+    peer: *const c_char,
+    state: c_int,
+    is_self: c_int,
+    generation: u64,
+    since: u64,
+    suspected: c_int,
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_set(
+    node: *mut gv_node,
+    key: *const c_char,
+    value: *const c_char,
+    ttl: u64,
+) -> c_int {
+    // SAFETY: the promises of the header.
+    run(|| unsafe { set(node, key, Value::encode(text("value", value)?)?, ttl) })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_set_json(
+    node: *mut gv_node,
+    key: *const c_char,
+    json: *const c_char,
+    ttl: u64,
+) -> c_int {
+    // SAFETY: the promises of the header.
+    run(|| unsafe { set(node, key, Value::from_json(text("json", json)?)?, ttl) })
+}
+
+unsafe fn set(
+    node: *mut gv_node,
+    key: *const c_char,
+    value: Value,
+    ttl: u64,
+) -> Result<c_int, Problem> {
+    // SAFETY: the promises of the header.
+    let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
+    let ttl = (ttl > 0).then(|| Duration::from_millis(ttl));
+    node.node().set_value(key, value, ttl)?;
+    Ok(0)
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_delete(node: *mut gv_node, key: *const c_char) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
+        Ok(c_int::from(node.node().delete(key)?.is_some()))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_get(
+    node: *mut gv_node,
+    peer: *const c_char,
+    key: *const c_char,
+) -> *mut gv_entry {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (node, peer, key) =
+            unsafe { (borrow(node)?.node(), optional("peer", peer)?, text("key", key)?) };
+        let peer = match peer {
+            None => node.peer(),
+            Some(peer) => peer
+                .parse()
+                .map_err(|error| Problem::new("config", format!("{peer:?}: {error}")))?,
+        };
+        let entry = node.entry(peer, key);
+        let entry =
+            entry.ok_or_else(|| Problem::new("not_found", format!("{peer} has no key {key:?}")))?;
+        one(&entry, entry_of)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *mut gv_entry {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (node, prefix) = unsafe { (borrow(node)?.node(), text("prefix", prefix)?) };
+        list(&node.find(prefix), entry_of)
+    })
+}
+
+pub(crate) fn entry_of(entry: &PeerEntry, texts: &mut Texts) -> gv_entry {
+    let [value, json] = texts.put_value(&entry.value);
+    gv_entry {
+        peer: texts.put(&entry.peer.to_string()),
+        key: texts.put(&entry.key),
+        value,
+        json,
+        version: entry.version,
+        ttl: entry.ttl.map_or(-1, |ttl| whole_milliseconds(ttl).cast_signed()),
+    }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let node = unsafe { borrow(node) }?.node();
+        list(&node.members(), |info, texts| gv_member {
+            peer: texts.put(&info.peer.to_string()),
+            state: match info.state {
+                PeerState::Alive => 0,
+                PeerState::Left => 2,
+                _ => 1,
+            },
+            is_self: c_int::from(info.is_self),
+            generation: info.generation,
+            since: whole_milliseconds(info.since),
+            suspected: c_int::from(info.suspected),
+        })
+    })
+}

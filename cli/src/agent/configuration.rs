@@ -1,0 +1,244 @@
+//! `--config`: a TOML file with the agent's options.
+//!
+//! Each setting in the file becomes an option, unless the command line or the environment has it.
+//! So the file has the same names, forms and errors.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+
+use clap::error::ContextKind;
+use clap::parser::ValueSource;
+use clap::{ArgMatches, FromArgMatches};
+use grapevine::settings::{Setting, Settings};
+use grapevine::{Node, Value};
+use toml::de::{DeTable, DeValue};
+
+use crate::args::{AgentArgs, Args};
+use crate::failure::Failure;
+use crate::logging;
+
+/// The options that can change while the agent runs.
+const RELOADED: [&str; 2] = ["set", "log"];
+/// The options that have an effect only with another one.
+const REQUIRES: [(&str, &str); 4] = [
+    ("control_group", "control"),
+    ("on_event_names", "on_event"),
+    ("on_event_jobs", "on_event"),
+    ("on_event_limit", "on_event"),
+];
+
+/// All settings of the agent, from wherever they come.
+pub struct Configuration {
+    pub args: AgentArgs,
+    pub settings: Settings,
+    file: File,
+    /// The values of each option at the start.
+    values: BTreeMap<String, Vec<OsString>>,
+}
+
+/// The settings of the file that are in effect.
+#[derive(Default)]
+struct File {
+    path: String,
+    entries: Vec<Entry>,
+}
+
+/// One value in the file.
+struct Entry {
+    /// The id of the option, like `limits_keys`.
+    id: String,
+    text: String,
+    line: usize,
+}
+
+impl Configuration {
+    /// Reads the command line, the environment and the file.
+    pub fn load() -> Result<Configuration, Failure> {
+        let given = parse([]).map_err(Failure::failed)?;
+        let is_given = |matches: &ArgMatches, id: &str| {
+            matches.value_source(id).is_some_and(|source| source != ValueSource::DefaultValue)
+        };
+        let path = given.get_one::<std::path::PathBuf>("config");
+        let mut file = path.map(|path| File::read(path)).transpose()?.unwrap_or_default();
+        // Keys are merged. Of two with the same name, the later one counts.
+        file.entries.retain(|entry| entry.id == "set" || !is_given(&given, &entry.id));
+        // A variable counts only without the option, so its keys become options as well.
+        let is_variable = given.value_source("set") == Some(ValueSource::EnvVariable);
+        let keys = given.get_raw("set").into_iter().flatten().filter(|_| is_variable);
+        let keys = keys.map(|key| format!("--set={}", key.to_string_lossy()).into());
+        let options_of_file = file.entries.iter().filter_map(Entry::option).chain(keys);
+        let matches = parse(options_of_file).map_err(|error| {
+            let option = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+            let option = option.unwrap_or_default();
+            let problem = error.render().to_string();
+            let problem = problem.lines().next().unwrap_or_default().trim_start_matches("error: ");
+            let option = option.split(' ').next().unwrap_or_default();
+            file.locate(Failure::Usage(format!("{option}: {problem}")))
+        })?;
+        for (id, other) in REQUIRES {
+            if is_given(&matches, id) && !is_given(&matches, other) {
+                let text = format!("--{id}: it needs --{other} as well").replace('_', "-");
+                return Err(file.locate(Failure::Usage(text)));
+            }
+        }
+        // An empty variable counts as not set. An empty option is probably a mistake in a script.
+        for id in Setting::ALL.iter().map(|setting| setting.name.replace('.', "_")) {
+            let is_empty = given.get_raw(&id).into_iter().flatten().any(|text| text.is_empty());
+            if is_empty && given.value_source(&id) == Some(ValueSource::CommandLine) {
+                let option = id.replace('_', "-");
+                return Err(Failure::Usage(format!("--{option}: it is empty; give it a value")));
+            }
+        }
+        let args = AgentArgs::from_arg_matches(&matches).map_err(Failure::failed)?;
+        let settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
+        let raw = |id: &str| matches.get_raw(id).into_iter().flatten().map(Into::into).collect();
+        let values = options().into_iter().map(|id| (id.clone(), raw(&id))).collect();
+        Ok(Configuration { args, settings, file, values })
+    }
+
+    /// Adds the file and the line to an error about one of its settings.
+    pub fn locate(&self, failure: Failure) -> Failure {
+        self.file.locate(failure)
+    }
+
+    /// Reads the file again: sets its keys, deletes those that are no longer in it, and sets the
+    /// log level. After an error nothing has changed.
+    pub fn reload(&mut self, node: &Node) -> Result<(), Failure> {
+        let new = Configuration::load()?;
+        let keys: BTreeMap<&str, &Value> =
+            new.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect();
+        let changed = self.file.keys().chain(new.file.keys());
+        node.update(changed.map(|key| (key, keys.get(key).copied().cloned())))?;
+        logging::set_level(new.args.log);
+        let differs =
+            |id: &&str| !RELOADED.contains(id) && self.values.get(*id) != new.values.get(*id);
+        let waiting: Vec<&str> = new.values.keys().map(String::as_str).filter(differs).collect();
+        log::info!("reloaded {}", new.file.path);
+        if !waiting.is_empty() {
+            log::warn!("these changed settings need a restart: {}", waiting.join(", "));
+        }
+        self.file = new.file;
+        Ok(())
+    }
+}
+
+/// The ids of the options that the file may have.
+fn options() -> Vec<String> {
+    let command = Args::definition();
+    let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
+    let ids = options.map(|option| option.get_id().to_string());
+    ids.filter(|id| !["config", "stdio"].contains(&&**id)).collect()
+}
+
+impl Entry {
+    fn option(&self) -> Option<OsString> {
+        match (&*self.id, &*self.text) {
+            ("json", "false") => None,
+            ("json", "true") => Some("--json".into()),
+            (id, text) => Some(format!("--{}={text}", id.replace('_', "-")).into()),
+        }
+    }
+}
+
+/// Parses the command line, with these options in front of its own.
+fn parse(options: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap::Error> {
+    let mut words: Vec<OsString> = std::env::args_os().collect();
+    words.splice(2..2, options);
+    let mut matches = Args::definition().try_get_matches_from(words)?;
+    Ok(matches.remove_subcommand().map(|(_, agent)| agent).unwrap_or_default())
+}
+
+impl File {
+    fn read(path: &Path) -> Result<File, Failure> {
+        let mut file = File { path: path.display().to_string(), entries: Vec::new() };
+        let text = fs::read_to_string(path).map_err(|error| {
+            Failure::Usage(format!("--config: cannot read {}: {error}", file.path))
+        })?;
+        let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+        let table = DeTable::parse(&text).map_err(|error| {
+            file.at(line(error.span().map_or(0, |span| span.start)), error.message())
+        })?;
+        file.add("", table.get_ref(), &line, &options())?;
+        Ok(file)
+    }
+
+    fn add(
+        &mut self,
+        prefix: &str,
+        table: &DeTable<'_>,
+        line_of: &dyn Fn(usize) -> usize,
+        known: &[String],
+    ) -> Result<(), Failure> {
+        for (key, value) in table {
+            let (name, line) = (format!("{prefix}{}", key.get_ref()), line_of(key.span().start));
+            let id = name.replace(['.', '-'], "_");
+            let mut push = |id: &str, text| self.entries.push(Entry { id: id.into(), text, line });
+            match value.get_ref() {
+                _ if prefix == "set." && name.contains('=') => {
+                    return Err(
+                        self.at(line, "an initial key cannot contain `=`; use another name")
+                    );
+                }
+                value if prefix == "set." => {
+                    push("set", format!("{}={}", key.get_ref(), json(value)))
+                }
+                DeValue::Table(table) => self.add(&format!("{name}."), table, line_of, known)?,
+                _ if !known.contains(&id) => {
+                    let text =
+                        format!("unknown setting `{name}`; `grapevine agent --help` lists all");
+                    return Err(self.at(line, &text));
+                }
+                DeValue::Array(items) => items.iter().for_each(|it| push(&id, text(it.get_ref()))),
+                value => push(&id, text(value)),
+            }
+        }
+        Ok(())
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        let entries = self.entries.iter().filter(|entry| entry.id == "set");
+        entries.filter_map(|entry| Some(entry.text.split_once('=')?.0))
+    }
+
+    fn at(&self, line: usize, problem: &str) -> Failure {
+        Failure::Usage(format!("{}, line {line}: {problem}", self.path))
+    }
+
+    /// Errors about an option begin with its name.
+    fn locate(&self, failure: Failure) -> Failure {
+        let Failure::Usage(text) = &failure else { return failure };
+        let Some(problem) = text.strip_prefix("--") else { return failure };
+        let (option, rest) = problem.split_once([':', ' ']).unwrap_or((problem, ""));
+        let mut entries = self.entries.iter().filter(|entry| entry.id == option.replace('-', "_"));
+        // In a list, the error quotes the value or its key.
+        let is_quoted =
+            |entry: &&Entry| entry.text.split('=').next().is_some_and(|it| rest.contains(it));
+        let quoted = entries.clone().filter(is_quoted).max_by_key(|entry| entry.text.find('='));
+        match quoted.or(entries.next().filter(|entry| entry.id != "set")) {
+            Some(entry) => self.at(entry.line, problem),
+            None => failure,
+        }
+    }
+}
+
+/// A value as it would be written in an option.
+fn text(value: &DeValue<'_>) -> String {
+    value.as_str().map_or_else(|| json(value).to_string(), str::to_owned)
+}
+
+fn json(value: &DeValue<'_>) -> serde_json::Value {
+    match value {
+        DeValue::String(text) => (**text).into(),
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+            .map_or_else(|_| number.as_str().into(), Into::into),
+        DeValue::Float(number) => number.as_str().parse::<f64>().ok().into(),
+        DeValue::Boolean(value) => (*value).into(),
+        DeValue::Datetime(time) => time.to_string().into(),
+        DeValue::Array(items) => items.iter().map(|item| json(item.get_ref())).collect(),
+        DeValue::Table(table) => {
+            table.iter().map(|(key, value)| (&**key.get_ref(), json(value.get_ref()))).collect()
+        }
+    }
+}

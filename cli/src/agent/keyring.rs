@@ -1,0 +1,217 @@
+//! The requests about pre-shared keys. Errors never repeat an invalid value, because it may be a
+//! key.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use grapevine::KeyFileWatch;
+use grapevine::keyring::KeyFile;
+use grapevine::keyring::{Encryption, KeyId, Keyring, SecretKey};
+use grapevine::{Error, Node};
+use serde_json::value::RawValue;
+use zeroize::Zeroizing;
+
+use crate::agent::Agent;
+use crate::failure::Failure;
+use crate::protocol::Fields;
+use crate::protocol::{Problem, Reply};
+
+/// The names of the requests.
+pub const NAMES: [&str; 6] = [
+    "keyring",
+    "keyring_add",
+    "keyring_use",
+    "keyring_remove",
+    "keyring_encryption",
+    "keyring_off",
+];
+/// The time between two checks of the key file.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// A change to the keys of a node, which may have none.
+type Change = Box<dyn FnOnce(&mut Option<Keyring>) -> Result<(), Error>>;
+
+/// The key file of an agent, if it has one.
+pub struct Keys {
+    file: Option<KeyFileWatch>,
+    /// Held during a change of keys that are not in a file.
+    changing: Mutex<()>,
+}
+
+/// Reads the key file before the node starts.
+pub fn load(file: &KeyFile) -> Result<Keyring, Failure> {
+    let keyring = file.load()?;
+    log_keys(file, &keyring);
+    Ok(keyring)
+}
+
+fn log_keys(file: &KeyFile, keyring: &Keyring) {
+    let ids: Vec<String> = keyring.keys().map(SecretKey::to_string).collect();
+    log::info!(
+        "keys of {}: {} (encryption: {})",
+        file.path().display(),
+        ids.join(", "),
+        keyring.encryption()
+    );
+}
+
+impl Keys {
+    /// Watches the key file from now on, if there is one.
+    pub fn start(file: Option<&KeyFile>, node: &Node) -> Result<Keys, Failure> {
+        let file = file.map(|file| file.watch(node, EVERY)).transpose()?;
+        Ok(Keys { file, changing: Mutex::default() })
+    }
+
+    /// Reads the key file at once, if there is one. If it is invalid, the node keeps its keys.
+    pub fn reload(&self, node: &Node) {
+        let Some(watch) = &self.file else { return };
+        match (watch.reload(), node.keyring()) {
+            (Ok(()), Some(keyring)) => log_keys(watch.file(), &keyring),
+            (Ok(()), None) => {
+                log::info!("{} is unchanged; the node has no keys", watch.file().path().display())
+            }
+            (Err(error), _) => {
+                log::warn!("cannot reload the keys, keeping the current ones: {error}")
+            }
+        }
+    }
+
+    pub fn have_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    fn file(&self) -> Option<String> {
+        self.file.as_ref().map(|watch| watch.file().path().display().to_string())
+    }
+
+    /// Changes the keys of the node, and saves them to the key file if there is one.
+    fn change(&self, node: &Node, change: Change) -> Result<Reply, Problem> {
+        match &self.file {
+            Some(watch) => watch.change(change)?,
+            None => {
+                let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut keyring = node.keyring();
+                change(&mut keyring)?;
+                node.set_keyring(keyring)?;
+            }
+        }
+        // Removing all keys does not change the key file.
+        let saved = self.file.is_some() && node.keyring().is_some();
+        Ok(Reply::keyring(node, self.file(), Some(saved)))
+    }
+}
+
+/// Carries out a request about keys.
+pub fn answer(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Reply, Problem> {
+    let (node, keys) = (&agent.node, &agent.keys);
+    let mut field = |field: &str| {
+        let value = fields.remove(field);
+        value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
+    };
+    let change: Change = match name {
+        "keyring_add" => {
+            let added = secret_keys(name, field("secret_keys")?)?;
+            Box::new(|held| add(held, added))
+        }
+        "keyring_use" => {
+            let id = key_id(name, field("key_id")?)?;
+            Box::new(move |held| of_node(held)?.use_key(id).map(drop))
+        }
+        "keyring_remove" => {
+            let id = key_id(name, field("key_id")?)?;
+            Box::new(move |held| of_node(held)?.remove(id))
+        }
+        "keyring_encryption" => {
+            let step: Option<Encryption> =
+                text(field("encryption")?).and_then(|step| step.parse().ok());
+            let step =
+                step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
+            Box::new(move |held| {
+                let keyring = of_node(held)?;
+                *keyring = keyring.clone().with_encryption(step);
+                Ok(())
+            })
+        }
+        "keyring_off" => Box::new(off),
+        _ => {
+            nothing_else(name, &fields)?;
+            return Ok(Reply::keyring(node, keys.file(), None));
+        }
+    };
+    nothing_else(name, &fields)?;
+    keys.change(node, change)
+}
+
+fn bad(name: &str, problem: &str) -> Problem {
+    Problem::new("bad_request", format!("{name}: {problem}"))
+}
+
+fn nothing_else(name: &str, fields: &Fields<'_>) -> Result<(), Problem> {
+    if fields.is_empty() { Ok(()) } else { Err(bad(name, "it has an unknown field")) }
+}
+
+/// Reads a string, which may be a key by mistake.
+fn text(value: &RawValue) -> Option<Zeroizing<String>> {
+    serde_json::from_str(value.get()).ok()
+}
+
+fn key_id(name: &str, value: &RawValue) -> Result<KeyId, Problem> {
+    let id = text(value).and_then(|id| id.parse().ok());
+    id.ok_or_else(|| bad(name, "`key_id` must be eight hexadecimal digits, like 0a1b2c3d"))
+}
+
+fn secret_keys(name: &str, value: &RawValue) -> Result<Vec<SecretKey>, Problem> {
+    let texts: Option<Vec<Zeroizing<String>>> = serde_json::from_str(value.get()).ok();
+    let texts = texts
+        .filter(|texts| !texts.is_empty())
+        .ok_or_else(|| bad(name, "`secret_keys` is not an array of keys in base64"))?;
+    let keys = texts.iter().zip(1..).map(|(text, n): (_, usize)| {
+        text.trim().parse().map_err(|_| {
+            bad(
+                name,
+                &format!(
+                    "key {n} of `secret_keys` is invalid; a key is 32 random bytes in \
+                          base64, which are 44 characters"
+                ),
+            )
+        })
+    });
+    keys.collect()
+}
+
+/// Adds keys. A node without keys starts at the step `accept`: it still sends plain datagrams, but
+/// also accepts encrypted ones.
+fn add(held: &mut Option<Keyring>, added: Vec<SecretKey>) -> Result<(), Error> {
+    for key in added {
+        match held {
+            Some(keyring) => drop(keyring.add(key)?),
+            None => *held = Some(Keyring::new(key).with_encryption(Encryption::Accept)),
+        }
+    }
+    Ok(())
+}
+
+fn off(held: &mut Option<Keyring>) -> Result<(), Error> {
+    match held.as_ref().map(Keyring::encryption) {
+        None | Some(Encryption::Accept) => {
+            *held = None;
+            Ok(())
+        }
+        Some(step) => {
+            let first = if step == Encryption::Require {
+                "to `send` and then to `accept`"
+            } else {
+                "to `accept`"
+            };
+            let problem = format!(
+                "encryption is `{step}`, so other nodes may still encrypt; change it {first} on \
+                 all nodes before `off`"
+            );
+            Err(Error::Keyring(problem))
+        }
+    }
+}
+
+fn of_node(held: &mut Option<Keyring>) -> Result<&mut Keyring, Error> {
+    held.as_mut().ok_or_else(|| Error::Keyring("this node has no keys; add one first".to_owned()))
+}

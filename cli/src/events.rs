@@ -1,0 +1,71 @@
+//! The events of a node and of services, merged into one stream.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Select, TryRecvError};
+use grapevine::service::{Service, ServiceEvent};
+use grapevine::{Event, Subscription};
+use parking_lot::Mutex;
+
+use crate::protocol::EventLine;
+
+/// How long to wait for the last events of services after the node has stopped.
+const END_TIME: Duration = Duration::from_secs(1);
+
+/// A subscription to the events of a node and of services. Several threads can read it.
+pub struct Events {
+    of_node: Subscription,
+    of_services: Option<Subscription<ServiceEvent>>,
+    /// The node's `Stopped` event, held back until all others were returned.
+    last: Mutex<Option<Event>>,
+}
+
+impl Events {
+    /// Adds the events of `service` if it is given.
+    pub fn new(of_node: Subscription, service: Option<&Service>) -> Events {
+        Events { of_node, of_services: service.map(Service::subscribe), last: Mutex::default() }
+    }
+
+    /// Waits for the next event. Returns `None` after the last one, or when `stop` is closed.
+    pub fn next(&self, stop: &Receiver<()>) -> Option<EventLine> {
+        while stop.try_recv() == Err(TryRecvError::Empty) {
+            let mut ready = Select::new();
+            // Events of services are rare, so they cannot hold up those of the node.
+            match self.of_services.as_ref().map(|events| (events, events.try_recv())) {
+                Some((_, Ok(ServiceEvent::Stopped) | Err(TryRecvError::Disconnected))) | None => {}
+                Some((_, Ok(event))) => return EventLine::of_service(event),
+                Some((events, Err(TryRecvError::Empty))) => _ = ready.recv(events.receiver()),
+            }
+            match self.of_node.try_recv() {
+                Ok(event @ Event::Stopped { .. }) => *self.last.lock() = Some(event),
+                Ok(event) => return Some(EventLine::of_node(event)),
+                Err(TryRecvError::Disconnected) => return self.after_the_node(),
+                Err(TryRecvError::Empty) => {
+                    ready.recv(self.of_node.receiver());
+                    ready.recv(stop);
+                    ready.ready();
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the events that are queued now.
+    pub fn waiting(&self) -> Vec<EventLine> {
+        let of_node = self.of_node.receiver();
+        let of_services = self.of_services.iter().map(Subscription::receiver);
+        let of_services = of_services.flat_map(|events| events.try_iter().take(events.len()));
+        let of_node = of_node.try_iter().take(of_node.len()).chain(self.last.lock().take());
+        of_services
+            .filter_map(EventLine::of_service)
+            .chain(of_node.map(EventLine::of_node))
+            .collect()
+    }
+
+    /// Returns the remaining events of services, and then `Stopped`.
+    fn after_the_node(&self) -> Option<EventLine> {
+        let next = self.of_services.as_ref().and_then(|events| events.recv_timeout(END_TIME).ok());
+        next.and_then(EventLine::of_service)
+            .or_else(|| self.last.lock().take().map(EventLine::Node))
+    }
+}

@@ -1,0 +1,199 @@
+//! The line protocol: its replies and events. The library defines the forms of its own types.
+
+pub mod keyring;
+pub mod services;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use grapevine::service::{IncomingCall, ServiceEvent, ServiceStats};
+use grapevine::{Error, Event, Key, Peer, PeerEntry, PeerInfo, Stats};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+
+use crate::plain::printable_json;
+use services::{SERVICE_EVENTS, ServiceLine};
+
+/// The fields of a request, as slices of its text.
+pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Reads the fields of the request with this name.
+pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, Problem> {
+    let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
+    parsed.map_err(|error| Problem::new("bad_request", format!("{name}: {error}")))
+}
+
+/// The error of a reply.
+#[derive(Clone, Debug, Serialize)]
+pub struct Problem {
+    /// A code of [`Error`], one of the agent, or that of a failed call.
+    pub code: Cow<'static, str>,
+    pub message: String,
+    /// Further data from the handler.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details: Option<Box<serde_json::Value>>,
+    /// Whether a call failed before any action was run.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub not_run: bool,
+}
+
+impl Problem {
+    pub fn new(code: &'static str, message: impl Into<String>) -> Problem {
+        Problem { code: code.into(), message: message.into(), details: None, not_run: false }
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Problem {
+        let option = if matches!(error, Error::TimedOut(_)) { ": --leave-time" } else { "" };
+        Problem::new(error.code(), format!("{error}{option}"))
+    }
+}
+
+/// The content of a successful reply.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Reply {
+    Done {},
+    Version {
+        version: u64,
+    },
+    Entry(PeerEntry),
+    Keys {
+        keys: Vec<Key>,
+    },
+    Entries {
+        entries: BTreeMap<Key, PeerEntry>,
+    },
+    Found {
+        found: Vec<PeerEntry>,
+    },
+    Members {
+        members: Vec<PeerInfo>,
+    },
+    Services {
+        services: Vec<ServiceLine>,
+    },
+    Result {
+        result: Box<RawValue>,
+    },
+    /// The number of members to which a message was sent.
+    Sent {
+        sent: usize,
+    },
+    Stats {
+        stats: Box<StatsLine>,
+    },
+    Keyring(keyring::KeyringLine),
+}
+
+/// Formats the reply to the request with this id.
+pub fn reply_line(id: &RawValue, carried_out: Result<Reply, Problem>) -> String {
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Line<'a> {
+        Ok {
+            id: &'a RawValue,
+            ok: bool,
+            #[serde(flatten)]
+            reply: Reply,
+        },
+        Error {
+            id: &'a RawValue,
+            error: Problem,
+        },
+    }
+    line(&match carried_out {
+        Ok(reply) => Line::Ok { id, ok: true, reply },
+        Err(error) => Line::Error { id, error },
+    })
+}
+
+/// The counters in the reply to `stats`.
+#[derive(Debug, Serialize)]
+pub struct StatsLine {
+    #[serde(flatten)]
+    pub node: Stats,
+    pub service: ServiceStats,
+}
+
+/// An event. The field `event` has its name.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub enum EventLine {
+    Ready(Ready),
+    /// A call for a program that serves its pattern.
+    Call(IncomingCall),
+    /// The number of events of the node and the service that a slow reader missed.
+    Missed {
+        count: u64,
+    },
+    #[serde(untagged)]
+    Node(Event),
+    #[serde(untagged)]
+    Service(ServiceEvent),
+}
+
+/// The first event of an agent, with its sockets.
+#[derive(Debug, Serialize)]
+pub struct Ready {
+    pub peer: Peer,
+    pub generation: u64,
+    pub cluster: String,
+    /// The addresses of `control`, `listen`, `listen_plain` and `http`, as far as there are any.
+    #[serde(flatten)]
+    pub sockets: BTreeMap<&'static str, String>,
+}
+
+impl EventLine {
+    pub fn name(&self) -> &'static str {
+        let [offered, changed, withdrawn] = SERVICE_EVENTS;
+        match self {
+            EventLine::Ready(_) => "ready",
+            EventLine::Call(_) => "call",
+            EventLine::Node(event) => event.kind().as_str(),
+            EventLine::Service(ServiceEvent::Offered(_)) => offered,
+            EventLine::Service(ServiceEvent::Changed(_)) => changed,
+            EventLine::Service(ServiceEvent::Withdrawn(_)) => withdrawn,
+            EventLine::Missed { .. } | EventLine::Service(_) => "missed",
+        }
+    }
+
+    pub fn peer(&self) -> Option<Peer> {
+        match self {
+            EventLine::Node(event) => event.peer(),
+            EventLine::Service(
+                ServiceEvent::Offered(info)
+                | ServiceEvent::Changed(info)
+                | ServiceEvent::Withdrawn(info),
+            ) => info.peer,
+            _ => None,
+        }
+    }
+
+    pub fn of_node(event: Event) -> EventLine {
+        match event {
+            Event::Missed { count, .. } => EventLine::Missed { count },
+            event => EventLine::Node(event),
+        }
+    }
+
+    /// Returns `None` for the end of the service, which the node reports too.
+    pub fn of_service(event: ServiceEvent) -> Option<EventLine> {
+        match event {
+            ServiceEvent::Missed { count, .. } => Some(EventLine::Missed { count }),
+            ServiceEvent::Stopped => None,
+            event => Some(EventLine::Service(event)),
+        }
+    }
+}
+
+/// Formats a line of the protocol, including its end.
+pub fn line<T: Serialize>(of: &T) -> String {
+    // This cannot fail for text, numbers and parsed JSON.
+    let json = serde_json::to_string(of)
+        .unwrap_or_else(|error| format!("{{\"error\":{:?}}}", error.to_string()));
+    // The line may be printed on a terminal.
+    printable_json(json) + "\n"
+}

@@ -1,0 +1,143 @@
+//! `--http`: metrics, health and the data of the page.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::agent::agent_command;
+use crate::harness::{Agent, Process, until};
+
+fn start(args: &[&str]) -> (Agent, SocketAddr) {
+    let agent = Agent::start(&[&["--http", "127.0.0.1:0"], args].concat());
+    let addr = agent.ready["http"].as_str().unwrap().parse().unwrap();
+    (agent, addr)
+}
+
+/// Sends a `GET` request with these additional headers. Returns the status and the body.
+fn get(addr: SocketAddr, path: &str, headers: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(addr).unwrap();
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {addr}\r\n{headers}\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+}
+
+fn json_of(addr: SocketAddr, path: &str) -> Value {
+    let (status, body) = get(addr, path, "");
+    assert!(status == 200 || path == "/health", "{status} {body}");
+    serde_json::from_str(&body).unwrap()
+}
+
+#[test]
+fn health_is_in_the_status_and_the_body() {
+    let health = |addr| (get(addr, "/health", "").0, json_of(addr, "/health")["health"].take());
+    let (_alone, addr) = start(&[]);
+    assert_eq!(health(addr), (200, json!("alone")));
+    let (_lost, addr) = start(&["--seed", "127.0.0.1:1"]);
+    assert_eq!(health(addr), (503, json!("joining")));
+}
+
+#[test]
+fn page_shows_members_with_their_keys_and_events() {
+    let (first, addr) = start(&[]);
+    let hostile = "</script><script>alert(1)</script>";
+    let key = format!("a={hostile}");
+    let args = ["--set", &key, "--listen", "127.0.0.1:0", "--serve", "role:time=true"];
+    let second = Agent::join(&first, &args);
+    let peer = second.peer.clone();
+
+    until("the second member", || {
+        json_of(addr, "/state")["members"].as_array().unwrap().len() == 2
+    });
+    let member = || json_of(addr, &format!("/member?peer={}", peer.replace(':', "%3A")));
+    until("its action", || member()["actions"] == json!(["role:time"]));
+    assert_eq!(member()["entries"][0]["value"], json!(format!("\"{hostile}\"")));
+    until("its events", || {
+        json_of(addr, "/state?after=0")["events"].to_string().contains("peer_alive")
+    });
+    let last = json_of(addr, "/state")["last"].as_u64().unwrap();
+    second.terminate();
+    let events = || json_of(addr, &format!("/state?after={last}"))["events"].to_string();
+    until("only new events", || events().contains("peer_left") && !events().contains("peer_alive"));
+
+    for (path, status) in
+        [("/", 200), ("/page.js", 200), ("/page.css", 200), ("/none", 404), ("/member?peer=x", 400)]
+    {
+        assert_eq!(get(addr, path, "").0, status, "{path}");
+    }
+}
+
+#[test]
+fn metrics_are_those_of_the_node_and_the_service() {
+    let (_agent, addr) = start(&[]);
+    let (_, text) = get(addr, "/metrics", "");
+    for line in ["grapevine_members{state=\"alive\"} 1", "grapevine_service_calls_total 0"] {
+        assert!(text.lines().any(|other| other == line), "{text}");
+    }
+}
+
+#[test]
+fn only_this_host_can_read_without_a_token() {
+    let open = ["--http", "0.0.0.0:0"];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let with_file = [&open[..], &["--http-token-file", file.path().to_str().unwrap()]].concat();
+    std::fs::write(&file, "short").unwrap();
+    for args in [&open[..], &with_file] {
+        let error = Process::start(&mut agent_command(args)).end().misused();
+        assert!(error.contains("--http-token-file"), "{error}");
+    }
+    std::fs::write(&file, "a token of some length\n").unwrap();
+    let agent = Agent::start(&with_file);
+    let mut addr: SocketAddr = agent.ready["http"].as_str().unwrap().parse().unwrap();
+    addr.set_ip([127, 0, 0, 1].into());
+    assert_eq!(get(addr, "/health", "").0, 401);
+    assert_eq!(get(addr, "/health", "Authorization: Bearer a token of some length\r\n").0, 200);
+    assert!(!agent.terminate().err.contains("some length"), "the token is not logged");
+}
+
+/// The deadline is for the whole request, however often the client sends a little of it.
+#[test]
+fn client_that_never_ends_its_request_is_cut_off() {
+    let (_agent, addr) = start(&[]);
+    let mut slow = TcpStream::connect(addr).unwrap();
+    slow.write_all(b"GET / HTTP/1.1\r\nX: ").unwrap();
+    until("the server closes the connection", || {
+        std::thread::sleep(Duration::from_millis(100));
+        slow.write_all(b"a").is_err()
+    });
+}
+
+#[test]
+fn slow_and_malformed_clients_do_not_delay_others() {
+    let (_agent, addr) = start(&[]);
+    let mut slow: Vec<TcpStream> = (0..40).map(|_| TcpStream::connect(addr).unwrap()).collect();
+    slow.iter_mut().for_each(|stream| drop(stream.write_all(b"GET / HTTP/1.1\r\n")));
+    let answers = || {
+        let mut stream = TcpStream::connect(addr).unwrap();
+        let _ = stream.write_all(b"GET /health HTTP/1.0\r\n\r\n");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).is_ok() && answer.starts_with("HTTP/1.1 200")
+    };
+    assert!(answers(), "the oldest of the slow clients gives way");
+
+    for bad in [
+        &b"\x16\x03\x01\x00\xff\r\n\r\n"[..],
+        b"GET\r\n\r\n",
+        &[b'a'; 20_000],
+        b"POST / HTTP/1.1\r\n\r\n",
+    ] {
+        let mut stream = TcpStream::connect(addr).unwrap();
+        let _ = stream.write_all(bad);
+        let mut answer = Vec::new();
+        let _ = stream.read_to_end(&mut answer);
+        assert!(
+            answer.is_empty() || answer.starts_with(b"HTTP/1.1 40"),
+            "{}",
+            String::from_utf8_lossy(&answer)
+        );
+    }
+    assert!(answers());
+}

@@ -1,0 +1,102 @@
+//! The two things that can run a node: three threads, or a simulation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::event::EventFilter;
+use crate::instant::Instant;
+use crate::protocol::{Core, Output};
+use crate::runtime::Shared;
+use crate::runtime::subscription::{Subscribers, Subscription};
+
+pub(crate) enum Backend {
+    Threads(Arc<Shared>),
+    #[cfg(feature = "sim")]
+    Simulated(Arc<dyn Simulated>),
+}
+
+/// A node in a simulation.
+#[cfg(feature = "sim")]
+pub(crate) trait Simulated: Send + Sync {
+    /// Calls a method of the core, exactly once.
+    fn act(&self, call: &mut dyn FnMut(&mut Core, Instant, &mut Output));
+    fn subscribe(&self, filter: EventFilter) -> Subscription;
+    /// Runs the simulation until the condition holds or the node stops.
+    fn wait_until(&self, timeout: Duration, condition: &mut dyn FnMut() -> bool) -> bool;
+    fn is_stopped(&self) -> bool;
+    fn stop(&self);
+}
+
+impl Backend {
+    /// The state of the threads. `None` in a simulation.
+    pub(crate) fn threads(&self) -> Option<&Arc<Shared>> {
+        match self {
+            Backend::Threads(shared) => Some(shared),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(_) => None,
+        }
+    }
+
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        match self {
+            Backend::Threads(shared) => shared.read(read),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(_) => self.act(|core, now, _| read(core, now)),
+        }
+    }
+
+    pub(super) fn act<R>(&self, call: impl FnOnce(&mut Core, Instant, &mut Output) -> R) -> R {
+        match self {
+            Backend::Threads(shared) => shared.act(&mut Output::new(), call),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => {
+                let (mut call, mut result) = (Some(call), None);
+                node.act(&mut |core, now, out| result = call.take().map(|it| it(core, now, out)));
+                #[expect(clippy::expect_used, reason = "a simulated node always has its core")]
+                result.expect("the call was made")
+            }
+        }
+    }
+
+    pub(super) fn subscribe(&self, filter: EventFilter, capacity: usize) -> Subscription {
+        match self {
+            Backend::Threads(shared) => {
+                Subscribers::subscribe(&shared.subscribers, filter, capacity)
+            }
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => {
+                let (mut events, node) = (node.subscribe(filter), node.clone());
+                let wait = move |timeout, holds: &mut dyn FnMut() -> bool| {
+                    node.wait_until(timeout, holds);
+                };
+                events.virtual_time = Some(Arc::new(wait));
+                events
+            }
+        }
+    }
+
+    pub(super) fn wait_until(&self, timeout: Duration, holds: &mut dyn FnMut() -> bool) -> bool {
+        match self {
+            Backend::Threads(shared) => shared.wait_until(timeout, holds),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => node.wait_until(timeout, holds),
+        }
+    }
+
+    pub(super) fn check_running(&self) -> Result<(), Error> {
+        match self {
+            Backend::Threads(shared) => shared.check_running(),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => (!node.is_stopped()).then_some(()).ok_or(Error::Stopped),
+        }
+    }
+
+    pub(super) fn stop(&self) {
+        match self {
+            Backend::Threads(shared) => shared.stop(None),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => node.stop(),
+        }
+    }
+}

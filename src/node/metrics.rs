@@ -1,0 +1,119 @@
+//! Metrics in Prometheus' text format.
+//!
+//! The official library for Rust writes OpenMetrics, which `promtool check metrics` does not read.
+
+use std::fmt::{Display, Write};
+
+use crate::member::PeerState;
+use crate::node::Node;
+
+impl Node {
+    /// Returns the metrics of this node in Prometheus' text format, for your own web server. Their
+    /// content type is `text/plain; version=0.0.4`.
+    ///
+    /// ```
+    /// # let node = grapevine::Node::builder().start()?;
+    /// assert!(node.metrics().contains("grapevine_members{state=\"alive\"} 1\n"));
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn metrics(&self) -> String {
+        write(self)
+    }
+}
+
+fn write(node: &Node) -> String {
+    let (stats, peers, me) = (node.stats(), node.peers(), node.peer_info(node.peer()));
+    let mut text = Text::default();
+
+    let version = env!("CARGO_PKG_VERSION");
+    text.family("info", "gauge", "The version of Grapevine.", [(label("version", version), 1)]);
+    let uptime = me.as_ref().map_or(0.0, |me| me.since.as_secs_f64());
+    text.single("uptime_seconds", "gauge", "The time since the start of the node.", uptime);
+    let states = [PeerState::Alive, PeerState::Failed, PeerState::Left];
+    let members = states.map(|state| {
+        let own = usize::from(state == PeerState::Alive && me.is_some());
+        (label("state", state), peers.iter().filter(|info| info.state == state).count() + own)
+    });
+    text.family("members", "gauge", "The members that this node knows, itself included.", members);
+    let phi = peers.iter().filter_map(|info| Some((label("peer", info.peer), info.phi?)));
+    text.family(
+        "member_phi",
+        "gauge",
+        "The suspicion level of the members that this node observes.",
+        phi,
+    );
+    text.single("own_keys", "gauge", "The keys of this node.", stats.own_keys);
+
+    let counters = [
+        ("sent_bytes", "The UDP payload sent.", stats.bytes_sent),
+        ("received_bytes", "The UDP payload received.", stats.bytes_received),
+        ("sent_datagrams", "The datagrams sent.", stats.datagrams_sent),
+        ("received_datagrams", "The datagrams received.", stats.datagrams_received),
+        ("encrypted_datagrams", "The encrypted datagrams received.", stats.encrypted_received),
+        ("send_errors", "The datagrams that could not be sent.", stats.send_errors),
+        ("receive_errors", "The errors of receive calls.", stats.receive_errors),
+        ("heartbeats", "The intervals in which this node sent heartbeats.", stats.heartbeats),
+        ("delta_gaps", "The deltas that arrived before an earlier one.", stats.gaps),
+        ("retries", "The rumors and requests that were repeated.", stats.retries),
+        ("pauses", "The pauses in which this node did not run.", stats.pauses),
+        ("missed_events", "The events that slow subscribers lost.", stats.events_missed),
+    ];
+    for (name, help, value) in counters {
+        text.single(&format!("{name}_total"), "counter", help, value);
+    }
+    if let Some(dropped) = stats.dropped_by_kernel {
+        let help = "The datagrams that the kernel dropped because the receive buffer was full.";
+        text.single("dropped_datagrams_total", "counter", help, dropped);
+    }
+    let refused =
+        stats.refused.iter().map(|(reason, count)| (label("reason", reason.as_str()), count));
+    text.family(
+        "refused_datagrams_total",
+        "counter",
+        "The ignored datagrams, or parts of them.",
+        refused,
+    );
+    let gauges = [
+        ("backlog_members", "The members whose changes wait here.", stats.backlog),
+        ("overloaded", "1 while changes come faster than they spread.", stats.overloaded.into()),
+        ("isolated", "1 while no datagram of any member arrives.", stats.isolated.into()),
+    ];
+    for (name, help, value) in gauges {
+        text.single(name, "gauge", help, value);
+    }
+
+    text.0
+}
+
+/// Formats a label. The value may contain any characters.
+pub(crate) fn label(name: &str, value: impl Display) -> String {
+    let value = value.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+    format!("{{{name}=\"{value}\"}}")
+}
+
+#[derive(Default)]
+pub(crate) struct Text(pub(crate) String);
+
+impl Text {
+    pub(crate) fn head(&mut self, name: &str, kind: &str, help: &str) {
+        let _ = write!(self.0, "# HELP grapevine_{name} {help}\n# TYPE grapevine_{name} {kind}\n");
+    }
+
+    pub(crate) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
+        self.family(name, kind, help, [(String::new(), value)]);
+    }
+
+    /// Writes one metric with several labels.
+    pub(crate) fn family<V: Display>(
+        &mut self,
+        name: &str,
+        kind: &str,
+        help: &str,
+        values: impl IntoIterator<Item = (String, V)>,
+    ) {
+        self.head(name, kind, help);
+        for (label, value) in values {
+            let _ = writeln!(self.0, "grapevine_{name}{label} {value}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Access to the nodes of the engine.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::error::Error;
+use crate::event::{Event, EventFilter};
+use crate::instant::Instant;
+use crate::member::{Peer, PeerInfo, PeerState};
+use crate::node::entry::PeerEntry;
+use crate::protocol::{Core, Output};
+use crate::runtime::subscription::{Subscribers, Subscription};
+use crate::sim::{Cause, Engine};
+use crate::value::Value;
+
+impl Engine {
+    /// Sets a key of a node, and returns the version of the value.
+    ///
+    /// # Errors
+    /// Those of [`Node::set`](crate::node::Node::set).
+    pub fn set<T: Serialize + ?Sized>(
+        &mut self,
+        at: Peer,
+        key: &str,
+        value: &T,
+    ) -> Result<u64, Error> {
+        let value = Value::encode(value)?;
+        self.act(at, |node, now, out| node.set(now, key, value, None, out))?
+    }
+
+    /// Sets a key of a node that expires after `ttl`.
+    ///
+    /// # Errors
+    /// Those of [`Engine::set`].
+    pub fn set_with_ttl<T: Serialize + ?Sized>(
+        &mut self,
+        at: Peer,
+        key: &str,
+        value: &T,
+        ttl: Duration,
+    ) -> Result<u64, Error> {
+        let value = Value::encode(value)?;
+        self.act(at, |node, now, out| node.set(now, key, value, Some(now + ttl), out))?
+    }
+
+    /// Deletes a key of a node.
+    ///
+    /// # Errors
+    /// Those of [`Node::delete`](crate::node::Node::delete).
+    pub fn delete(&mut self, at: Peer, key: &str) -> Result<Option<u64>, Error> {
+        self.act(at, |node, now, out| node.delete(now, key, out))?
+    }
+
+    /// Removes a peer, as [`Node::forget`](crate::node::Node::forget) does.
+    ///
+    /// # Errors
+    /// Those of `Node::forget`.
+    pub fn forget(&mut self, at: Peer, peer: Peer) -> Result<(), Error> {
+        self.act(at, |node, now, out| node.forget(now, peer, out))?
+    }
+
+    /// Makes a node leave the cluster. [`Engine::crash`] then ends its process.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the node is not running.
+    pub fn leave(&mut self, peer: Peer) -> Result<(), Error> {
+        self.act(peer, |node, now, out| node.leave(now, out))?;
+        self.statistics.leaves += 1;
+        self.trace.line(self.now, peer, "leave");
+        Ok(())
+    }
+
+    /// Calls a method of the core of a node, with the time on its clock.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the node is not running, or paused.
+    pub fn act<R>(
+        &mut self,
+        at: Peer,
+        call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
+    ) -> Result<R, Error> {
+        if self.hosts.get(&at).is_some_and(|host| host.paused.is_some()) {
+            return Err(Error::Stopped);
+        }
+        self.steps += 1;
+        self.call(at, Cause::Call, call).ok_or(Error::Stopped)
+    }
+
+    /// Delivers a datagram to a node at once, and returns the datagrams that it sends in response.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] if the node is not running.
+    pub fn inject(
+        &mut self,
+        at: Peer,
+        from: SocketAddr,
+        datagram: &[u8],
+    ) -> Result<Vec<(SocketAddr, Vec<u8>)>, Error> {
+        self.trace.datagram(self.now, at, from, datagram);
+        let tap = self.tap.replace(Vec::new());
+        let cause = Cause::Datagram(from);
+        let handed =
+            self.call(at, cause, |node, now, out| node.handle_datagram(now, from, datagram, out));
+        let sent = std::mem::replace(&mut self.tap, tap).unwrap_or_default();
+        if let Some(tap) = &mut self.tap {
+            tap.extend(sent.iter().cloned());
+        }
+        handed.ok_or(Error::Stopped)?;
+        Ok(sent.into_iter().map(|(_, to, bytes)| (to, bytes)).collect())
+    }
+
+    /// Subscribes to the events of a node. `None` if the node is not running.
+    pub fn subscribe(&mut self, at: Peer, filter: EventFilter) -> Option<Subscription> {
+        let host = self.hosts.get(&at).filter(|host| host.node.is_some())?;
+        Some(Subscribers::subscribe(&host.subscribers, filter, host.config.limits.events))
+    }
+
+    /// Returns the members and their maps, as a node sees them now. `None` if the node is not
+    /// running.
+    pub fn snapshot(&self, at: Peer) -> Option<Snapshot> {
+        let host = self.hosts.get(&at)?;
+        Some(Snapshot::of(host.node.as_ref()?, host.clock.at(self.now)))
+    }
+
+    /// Returns the value of a key of `owner` in JSON, as the node `at` sees it.
+    pub fn get(&self, at: Peer, owner: Peer, key: &str) -> Option<String> {
+        Some(self.node(at)?.map(owner)?.get(key)?.readable(self.local(at)?)?.to_string())
+    }
+
+    /// Returns the state of a peer, as the node `at` sees it.
+    pub fn state(&self, at: Peer, peer: Peer) -> Option<PeerState> {
+        self.node(at)?.peers().find(|(other, _)| *other == peer).map(|(_, state)| state)
+    }
+
+    /// Returns the peers that the node `at` lists in this state.
+    pub fn listed(&self, at: Peer, state: PeerState) -> Vec<Peer> {
+        let peers = self.node(at).into_iter().flat_map(Core::peers);
+        peers.filter(|(_, other)| *other == state).map(|(peer, _)| peer).collect()
+    }
+
+    /// Returns the core of a node. `None` if the node is not running.
+    pub fn node(&self, at: Peer) -> Option<&Core> {
+        self.hosts.get(&at)?.node.as_ref()
+    }
+
+    /// Returns the nodes that are running, paused ones and those that have left included.
+    pub fn running(&self) -> Vec<Peer> {
+        self.hosts.iter().filter(|(_, host)| host.node.is_some()).map(|(peer, _)| *peer).collect()
+    }
+
+    /// Returns the time on a node's clock.
+    pub fn local(&self, at: Peer) -> Option<Instant> {
+        Some(self.hosts.get(&at)?.clock.at(self.now))
+    }
+
+    /// Returns the events of a node since the last [`Engine::take_events`], with the simulator's
+    /// time.
+    pub fn events(&self, at: Peer) -> &[(Instant, Event)] {
+        self.hosts.get(&at).map_or(&[], |host| &host.events)
+    }
+
+    /// Returns and removes the events of a node.
+    pub fn take_events(&mut self, at: Peer) -> Vec<(Instant, Event)> {
+        self.hosts.get_mut(&at).map(|host| std::mem::take(&mut host.events)).unwrap_or_default()
+    }
+}
+
+/// The members and their maps, as one node sees them at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// All members, the node itself included.
+    pub peers: BTreeMap<Peer, PeerSnapshot>,
+}
+
+impl Snapshot {
+    /// Copies the state of a node at `now` on its clock.
+    fn of(node: &Core, now: Instant) -> Snapshot {
+        let peers = node.peers().map(|(peer, _)| peer).chain([node.me()]);
+        let peers = peers.filter_map(|peer| {
+            let entries =
+                node.map(peer)?.readable("", now).map(|entry| PeerEntry::new(peer, now, entry));
+            Some((peer, PeerSnapshot { entries: entries.collect(), info: node.peer(now, peer)? }))
+        });
+        Snapshot { peers: peers.collect() }
+    }
+
+    /// Returns the value of a key of a member.
+    pub fn get(&self, peer: Peer, key: &str) -> Option<&Value> {
+        let entries = &self.peers.get(&peer)?.entries;
+        let index = entries.binary_search_by(|entry| (*entry.key).cmp(key)).ok()?;
+        Some(&entries[index].value)
+    }
+}
+
+/// A member and its map.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct PeerSnapshot {
+    /// The member.
+    pub info: PeerInfo,
+    /// The entries, in the order of their keys.
+    pub entries: Vec<PeerEntry>,
+}

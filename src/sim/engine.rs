@@ -1,0 +1,354 @@
+//! The engine of the simulator: it runs the cores of all nodes, one step after the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::{Core, Output};
+
+use crate::sim::checker::{Cause, Checker, Rule, Violation};
+use crate::sim::draws::{Draws, Purpose};
+use crate::sim::host::Host;
+use crate::sim::intruder::Attacker;
+use crate::sim::network::{Datagram, Network};
+use crate::sim::statistics::Statistics;
+use crate::sim::trace::Trace;
+
+/// A simulated cluster with access to everything, for the tests and experiments of this library.
+pub struct Engine {
+    pub(super) seed: u64,
+    pub(super) now: Instant,
+    pub(super) hosts: BTreeMap<Peer, Host>,
+    pub(super) attackers: BTreeMap<Peer, Attacker>,
+    /// The number of attackers so far.
+    pub(super) attackers_added: u64,
+    pub(super) wakes: Wakes,
+    pub(super) network: Network,
+    pub(super) names: BTreeMap<String, Vec<SocketAddr>>,
+    pub(super) tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
+    pub(super) checker: Option<Checker>,
+    pub(super) violation: Option<Violation>,
+    pub(super) trace: Trace,
+    pub(super) statistics: Statistics,
+    pub(super) out: Output,
+    pub(super) steps: u64,
+    /// Whether [`Engine::events`] are recorded.
+    pub(super) keeps_events: bool,
+    pub(super) standstill: (Instant, u32),
+}
+
+/// The number of steps at one instant that indicates an endless loop in a node.
+const MAX_STANDSTILL: u32 = 100_000;
+
+/// The next wake-up of each node and attacker.
+#[derive(Default)]
+pub(super) struct Wakes {
+    by_time: BTreeSet<(Instant, Peer)>,
+    by_peer: BTreeMap<Peer, Instant>,
+}
+
+impl Wakes {
+    fn first(&self) -> Option<(Instant, Peer)> {
+        self.by_time.first().copied()
+    }
+
+    /// Replaces the wake-up of a node or attacker. `None` for never.
+    pub(super) fn set(&mut self, peer: Peer, due: Option<Instant>) {
+        if self.by_peer.get(&peer).copied() == due {
+            return;
+        }
+        if let Some(old) = self.by_peer.remove(&peer) {
+            self.by_time.remove(&(old, peer));
+        }
+        if let Some(due) = due {
+            self.by_peer.insert(peer, due);
+            self.by_time.insert((due, peer));
+        }
+    }
+}
+
+impl Engine {
+    /// Creates a simulation without nodes.
+    pub fn new(seed: u64) -> Engine {
+        Engine {
+            seed,
+            now: Instant::from_micros(1_000_000),
+            hosts: BTreeMap::new(),
+            attackers: BTreeMap::new(),
+            attackers_added: 0,
+            wakes: Wakes::default(),
+            network: Network::new(seed),
+            names: BTreeMap::new(),
+            tap: None,
+            checker: None,
+            violation: None,
+            trace: Trace::default(),
+            statistics: Statistics::default(),
+            out: Output::new(),
+            steps: 0,
+            keeps_events: true,
+            standstill: (Instant::ZERO, 0),
+        }
+    }
+
+    /// Checks the invariants in [`Rule`] at every step. Call it before the first node starts.
+    ///
+    /// It doubles the run time.
+    #[must_use]
+    pub fn checked(mut self) -> Engine {
+        self.checker = Some(Checker::default());
+        self
+    }
+
+    /// Returns the virtual time. It starts at one second.
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Returns the number of steps of nodes, programs and intruders.
+    #[cfg(any(feature = "lab", test))]
+    pub(crate) fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// Returns the number of faults so far.
+    pub fn statistics(&self) -> Statistics {
+        let mut statistics = self.statistics;
+        statistics.events_missed =
+            self.hosts.values().map(|host| host.subscribers.lock().missed()).sum();
+        statistics
+    }
+
+    // Time.
+
+    /// Runs the simulation for `duration`.
+    ///
+    /// # Errors
+    /// The first broken invariant, if the simulation is [checked](Engine::checked). It cannot
+    /// continue then.
+    pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
+        let end = self.now + duration;
+        while self.step(end)? {}
+        Ok(())
+    }
+
+    /// Runs until the condition holds, and returns the time that this took. Returns `None` after
+    /// `limit`.
+    ///
+    /// # Errors
+    /// Those of [`Engine::run_for`].
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        mut holds: impl FnMut(&Engine) -> bool,
+    ) -> Result<Option<Duration>, Violation> {
+        let (start, end) = (self.now, self.now + limit);
+        while !holds(self) {
+            if !self.step(end)? {
+                return Ok(holds(self).then(|| self.now - start));
+            }
+        }
+        Ok(Some(self.now - start))
+    }
+
+    /// Runs the next step. Returns `false` if there is none before `end`; the time is then `end`.
+    ///
+    /// # Errors
+    /// Those of [`Engine::run_for`].
+    pub fn step(&mut self, end: Instant) -> Result<bool, Violation> {
+        self.verdict()?;
+        let arrival = self.network.next_arrival().unwrap_or(Instant::MAX);
+        let wake = self.wakes.first();
+        let due = wake.map_or(Instant::MAX, |(at, _)| at);
+        let next = arrival.min(due);
+        if next > end {
+            self.now = self.now.max(end);
+            return Ok(false);
+        }
+        self.now = self.now.max(next);
+        self.steps += 1;
+        self.standstill = if self.standstill.0 == self.now {
+            (self.now, self.standstill.1 + 1)
+        } else {
+            (self.now, 0)
+        };
+        if self.standstill.1 > MAX_STANDSTILL {
+            let text =
+                format!("no time has passed in {MAX_STANDSTILL} steps; {wake:?} is always due");
+            self.violated(Violation::new(
+                Rule::TimePasses,
+                self.now,
+                wake.map(|(_, peer)| peer),
+                text,
+            ));
+        }
+        match wake {
+            Some((at, peer)) if at <= arrival => self.wake(peer),
+            _ => {
+                if let Some(datagram) = self.network.take_next() {
+                    self.arrive(datagram);
+                }
+            }
+        }
+        self.verdict()?;
+        Ok(true)
+    }
+
+    /// Returns whether all invariants held so far.
+    ///
+    /// # Errors
+    /// The first broken invariant.
+    pub(crate) fn verdict(&self) -> Result<(), Violation> {
+        self.violation.clone().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn violated(&mut self, violation: Violation) {
+        self.violation.get_or_insert(violation);
+    }
+
+    /// Does the work of a node's threads. The detector comes first, which is the hardest order for
+    /// a node that was paused.
+    fn wake(&mut self, peer: Peer) {
+        if self.attackers.contains_key(&peer) {
+            self.attacker_acts(peer, None);
+            return;
+        }
+        let now = self.now;
+        let Some(host) = self.hosts.get(&peer) else { return };
+        let local = host.clock.at(now);
+        let Some(node) = &host.node else { return };
+        let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
+        if next_detect <= local {
+            if self.call(peer, Cause::Timer, Core::suspects) == Some(true) {
+                self.drain(peer);
+            }
+            self.call(peer, Cause::Timer, Core::detect);
+        } else if next_gossip <= local {
+            self.call(peer, Cause::Timer, Core::gossip);
+        } else {
+            self.drain(peer);
+        }
+        self.schedule(peer);
+    }
+
+    fn arrive(&mut self, datagram: Datagram) {
+        let to = Peer::from(datagram.to);
+        if self.attackers.contains_key(&to) {
+            self.attacker_acts(to, Some(datagram));
+            return;
+        }
+        let Some(host) = self.hosts.get_mut(&to).filter(|host| host.node.is_some()) else {
+            self.statistics.unreachable += 1;
+            return;
+        };
+        if !host.deliver(datagram) {
+            self.statistics.overflowed += 1;
+        }
+        if host.paused.is_none() {
+            self.drain(to);
+        }
+    }
+
+    /// Passes the datagrams in the socket to the node.
+    pub(super) fn drain(&mut self, peer: Peer) {
+        while let Some(datagram) = self.hosts.get_mut(&peer).and_then(Host::take_datagram) {
+            if let Some(checker) = &mut self.checker {
+                checker.transit(self.now - datagram.sent);
+            }
+            let Datagram { from, bytes, .. } = datagram;
+            self.trace.datagram(self.now, peer, from, &bytes);
+            let cause = Cause::Datagram(from);
+            self.call(peer, cause, |node, now, out| node.handle_datagram(now, from, &bytes, out));
+        }
+    }
+
+    /// Calls a method of a node's core, and processes the output. `None` if no node runs there.
+    pub(super) fn call<R>(
+        &mut self,
+        at: Peer,
+        cause: Cause,
+        call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
+    ) -> Option<R> {
+        let now = self.now;
+        let host = self.hosts.get_mut(&at)?;
+        let local = host.clock.at(now);
+        let node = host.node.as_mut()?;
+        let generation = node.generation();
+        self.out.clear();
+        let result = call(node, local, &mut self.out);
+        self.statistics.new_generations += u64::from(node.generation() != generation);
+        let mut out = std::mem::take(&mut self.out);
+        let (draws, mut nonces) = (Draws::new(self.seed, [host.number, host.sent]), None);
+        let Ok(()) = out.seal(|nonce| {
+            nonces.get_or_insert_with(|| draws.rng(Purpose::Nonce)).fill(nonce);
+            Ok::<(), Infallible>(())
+        });
+        if let (Some(checker), Some(host)) = (&mut self.checker, self.hosts.get(&at))
+            && let Err(violation) = checker.check_step(now, cause, host, &out)
+        {
+            self.violated(violation);
+        }
+        self.emit(at, &mut out);
+        self.out = out;
+        self.schedule(at);
+        Some(result)
+    }
+
+    pub(super) fn emit(&mut self, at: Peer, out: &mut Output) {
+        let now = self.now;
+        for (to, bytes) in out.datagrams() {
+            self.send(at, to, bytes);
+        }
+        let Some(host) = self.hosts.get_mut(&at) else { return };
+        for line in out.log.drain(..) {
+            self.trace.line(now, at, &line.text);
+        }
+        for event in out.events.drain(..) {
+            self.trace.line(now, at, format_args!("{event:?}"));
+            host.subscribers.lock().publish(&event);
+            host.events.extend(self.keeps_events.then_some((now, event)));
+        }
+        for index in std::mem::take(&mut out.resolve) {
+            // Addresses are resolved once, names again at each attempt.
+            let seed = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index));
+            if seed.is_some_and(|seed| seed.parse::<SocketAddr>().is_err()) {
+                self.resolve(at, index);
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, from: Peer, to: SocketAddr, bytes: &[u8]) {
+        if let Some(tap) = &mut self.tap {
+            tap.push((from, to, bytes.to_vec()));
+        }
+        let Some(host) = self.hosts.get_mut(&from) else { return };
+        for attacker in self.attackers.values_mut() {
+            attacker.intruder.overhear(self.now, host.addr, to, bytes);
+        }
+        host.sent += 1;
+        let datagram = Datagram { from: host.addr, to, bytes: bytes.to_vec(), sent: self.now };
+        self.network.send(datagram, host.number, host.sent, &mut self.statistics);
+    }
+
+    pub(super) fn resolve(&mut self, at: Peer, index: usize) {
+        let Some(name) = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index)) else {
+            return;
+        };
+        let addrs = match name.parse() {
+            Ok(addr) => vec![addr],
+            Err(_) => self.names.get(name).cloned().unwrap_or_default(),
+        };
+        self.call(at, Cause::Call, |node, now, out| node.seed_resolved(now, index, &addrs, out));
+    }
+
+    /// Updates the next wake-up of a node.
+    pub(super) fn schedule(&mut self, peer: Peer) {
+        // An attacker may have taken the address of a crashed node.
+        if let Some(host) = self.hosts.get(&peer).filter(|_| !self.attackers.contains_key(&peer)) {
+            self.wakes.set(peer, host.due().map(|due| due.max(self.now)));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The simulator as programs use it: with ordinary nodes.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::event::{Event, EventFilter};
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::node::backend::{Backend, Simulated};
+use crate::node::{Builder, Node};
+use crate::protocol::{Core, Output};
+use crate::runtime::subscription::{Subscribers, Subscription};
+use crate::sim::{Cause, Engine, Faults, Scope};
+use crate::sync::Mutex;
+
+/// A simulated network on virtual time. Clones are handles of the same one.
+#[derive(Clone)]
+pub struct Sim {
+    engine: Arc<Mutex<Engine>>,
+    start: Instant,
+}
+
+impl Sim {
+    /// Creates a simulation without nodes. `seed` decides everything that is random.
+    pub fn new(seed: u64) -> Sim {
+        let mut engine = Engine::new(seed);
+        engine.keeps_events = false;
+        Sim { start: engine.now(), engine: Arc::new(Mutex::new(engine)) }
+    }
+
+    /// Starts a node. Without a port in `bind`, it gets an address like `10.0.0.1:9000`.
+    ///
+    /// # Errors
+    /// Those of [`Builder::start`].
+    pub fn start(&self, builder: Builder) -> Result<Node, Error> {
+        let (config, mut engine) = (builder.into_config()?, self.engine.lock());
+        let addr = config.advertise.unwrap_or(config.bind);
+        let peer = if addr.port() == 0 {
+            engine.start(config)?
+        } else if engine.node(addr.into()).is_some() {
+            return Err(Error::Bind { addr, source: std::io::ErrorKind::AddrInUse.into() });
+        } else {
+            // A restart takes time, so that its generation is higher.
+            let _ = engine.run_for(Duration::from_millis(1));
+            engine.start_at(addr, config, 0)?
+        };
+        drop(engine);
+        let process = Process { sim: self.clone(), peer, ended: Mutex::default() };
+        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.addr()))
+    }
+
+    /// Returns the virtual time since the simulation was created.
+    pub fn elapsed(&self) -> Duration {
+        self.engine.lock().now() - self.start
+    }
+
+    /// Lets virtual time pass.
+    pub fn run_for(&self, duration: Duration) {
+        self.run_until(duration, || false);
+    }
+
+    /// Lets virtual time pass until `condition` holds, for at most `timeout`. Returns whether it
+    /// does. It is checked after every step of any node.
+    pub fn run_until(&self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+        let end = self.engine.lock().now() + timeout;
+        while !condition() {
+            if !self.engine.lock().step(end).unwrap_or(false) {
+                return condition();
+            }
+        }
+        true
+    }
+
+    /// Sets the loss, delay and other faults of all datagrams.
+    pub fn set_faults(&self, faults: Faults) {
+        *self.engine.lock().faults() = faults;
+    }
+
+    /// Adds faults for some datagrams, until [`Sim::heal`].
+    pub fn add_faults(&self, scope: Scope, faults: Faults) {
+        let engine = &mut *self.engine.lock();
+        engine.steps += 1;
+        engine.faults_in(engine.steps, scope, faults);
+    }
+
+    /// Drops all datagrams between two groups of nodes.
+    pub fn cut(&self, left: &[Peer], right: &[Peer]) {
+        self.engine.lock().cut(left, right);
+    }
+
+    /// Drops all datagrams from one group of nodes to another.
+    pub fn cut_one_way(&self, from: &[Peer], to: &[Peer]) {
+        self.engine.lock().cut_one_way(from, to);
+    }
+
+    /// Cuts a node off from all others.
+    pub fn isolate(&self, peer: Peer) {
+        self.engine.lock().isolate(peer);
+    }
+
+    /// Suspends the threads of a node, until [`Sim::resume`].
+    pub fn pause(&self, peer: Peer) {
+        self.engine.lock().pause(peer);
+    }
+
+    /// Ends the pause of a node.
+    pub fn resume(&self, peer: Peer) {
+        self.engine.lock().resume(peer);
+    }
+
+    /// Ends all cuts, faults and pauses.
+    pub fn heal(&self) {
+        self.engine.lock().calm();
+    }
+}
+
+impl fmt::Debug for Sim {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sim").field("elapsed", &self.elapsed()).finish_non_exhaustive()
+    }
+}
+
+/// One start of a node.
+struct Process {
+    sim: Sim,
+    peer: Peer,
+    /// The core after the node has stopped, because its last state can still be read.
+    ended: Mutex<Option<Core>>,
+}
+
+impl Simulated for Process {
+    fn act(&self, call: &mut dyn FnMut(&mut Core, Instant, &mut Output)) {
+        let mut engine = self.sim.engine.lock();
+        match &mut *self.ended.lock() {
+            Some(core) => {
+                call(core, engine.local(self.peer).unwrap_or_default(), &mut Output::new())
+            }
+            None => _ = engine.call(self.peer, Cause::Call, call),
+        }
+    }
+
+    fn subscribe(&self, filter: EventFilter) -> Subscription {
+        let events =
+            (!self.is_stopped()).then(|| self.sim.engine.lock().subscribe(self.peer, filter));
+        // Without a publisher, a subscription has ended.
+        events
+            .flatten()
+            .unwrap_or_else(|| Subscribers::subscribe(&Arc::default(), EventFilter::all(), 1))
+    }
+
+    fn wait_until(&self, timeout: Duration, condition: &mut dyn FnMut() -> bool) -> bool {
+        let mut holds = false;
+        self.sim.run_until(timeout, || {
+            holds = condition();
+            holds || self.is_stopped()
+        });
+        holds
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.ended.lock().is_some()
+    }
+
+    fn stop(&self) {
+        let (mut engine, mut ended) = (self.sim.engine.lock(), self.ended.lock());
+        if let Some(host) = engine.hosts.get_mut(&self.peer).filter(|_| ended.is_none()) {
+            host.subscribers.lock().publish(&Event::Stopped { panicked: None });
+            *ended = host.node.take();
+            host.crash();
+            engine.schedule(self.peer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Health;
+
+    #[test]
+    fn simulated_node_has_a_health() {
+        let sim = Sim::new(1);
+        let start =
+            |bind: &str| sim.start(Node::builder().bind(bind).seed("10.0.0.1:9000")).unwrap();
+        let lost = start("10.0.0.2:9000");
+        assert_eq!(lost.health(), Health::Joining);
+        let seed = start("10.0.0.1:9000");
+        assert_eq!(seed.health(), Health::Alone);
+        assert!(lost.wait_until(Duration::from_secs(60), |node| node.health() == Health::Joined));
+    }
+}

@@ -1,0 +1,78 @@
+//! Counts the faults of a run. A test with a planned fault that never occurred proves nothing.
+
+macro_rules! counters {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// The number of faults of each kind, and of other rare events.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct Statistics {
+            $($(#[$doc])* pub $name: u64,)*
+        }
+
+        impl Statistics {
+            /// Adds the numbers of another run.
+            pub fn add(&mut self, other: &Statistics) {
+                $(self.$name += other.$name;)*
+            }
+
+            /// Returns all numbers with their names.
+            pub fn fields(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+                [$((stringify!($name), self.$name)),*].into_iter()
+            }
+        }
+    };
+}
+
+counters! {
+    /// Datagrams sent by nodes and intruders.
+    datagrams,
+    /// Datagrams lost at random.
+    lost,
+    /// Datagrams that arrived twice.
+    duplicated,
+    /// Datagrams that others overtook.
+    reordered,
+    /// Datagrams that took longer than on a local network.
+    delayed,
+    /// Datagrams with flipped bits.
+    corrupted,
+    /// Truncated datagrams.
+    truncated,
+    /// Datagrams that arrived again after seconds.
+    replayed,
+    /// Datagrams that waited for a slow link.
+    slowed,
+    /// Datagrams lost because the queue of a slow link was full.
+    overflowed,
+    /// Datagrams lost to a cut in both directions.
+    cut,
+    /// Datagrams lost to a cut in one direction.
+    cut_one_way,
+    /// Datagrams to an address without a node.
+    unreachable,
+    /// Crashed processes.
+    crashes,
+    /// Processes that started again at the same address.
+    restarts,
+    /// Restarts with a wall clock that was set back.
+    clocks_set_back,
+    /// Restarts as another program: with another map or cluster.
+    replacements,
+    /// Nodes that left.
+    leaves,
+    /// Suspended processes.
+    pauses,
+    /// Suspended machines.
+    sleeps,
+    /// Changes of the rate of a clock.
+    drifts,
+    /// Events that a slow subscriber lost.
+    events_missed,
+    /// Datagrams sent by intruders.
+    lies,
+    /// Datagrams of nodes that an intruder sent again.
+    recorded,
+    /// Changes of a running node's generation: after forged data, a clock that was set back, or an
+    /// address conflict.
+    new_generations,
+}
