@@ -12,6 +12,7 @@ Install the C library, or set GRAPEVINE_LIBRARY to its path.
 """
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import json
 import os
@@ -136,6 +137,16 @@ def _answered(result: int) -> None:
     """Ignores that the caller has given up meanwhile."""
     if result == -1 and _lib.gv_error_code() != b"unknown_call":
         _check(result)
+
+
+@contextlib.contextmanager
+def _received(result: Any) -> Iterator[Any]:
+    """Lends the result of a `gv_next_` function, or None after the timeout and at the end."""
+    has_ended = not result and _lib.gv_error_code() in (b"timed_out", b"stopped")
+    try:
+        yield None if has_ended else _check(result)[0]
+    finally:
+        _lib.gv_free(result)
 
 
 def _iterate(source: Any) -> Iterator[Any]:
@@ -319,14 +330,10 @@ class Watch:
 
     def next(self, timeout: Optional[float] = 0) -> Optional[tuple[str, Entry]]:
         """The next change, or None after the timeout and at the end."""
-        change = _lib.gv_next_change(self._changes, _milliseconds(timeout))
-        if not change and _lib.gv_error_code() in (b"timed_out", b"stopped"):
-            return None
-        try:
-            item = _check(change)[0]
+        with _received(_lib.gv_next_change(self._changes, _milliseconds(timeout))) as item:
+            if item is None:
+                return None
             return ("added", "updated", "removed")[item.kind], _entry(item.entry)
-        finally:
-            _lib.gv_free(change)
 
     def __iter__(self) -> Iterator[tuple[str, Entry]]:
         return _iterate(self)
@@ -346,15 +353,11 @@ class Events:
 
     def next(self, timeout: Optional[float] = 0) -> Optional[Event]:
         """The next event, or None after the timeout and at the end."""
-        event = _lib.gv_next_event(self._events, _milliseconds(timeout))
-        if not event and _lib.gv_error_code() in (b"timed_out", b"stopped"):
-            return None
-        try:
-            item = _check(event)[0]
+        with _received(_lib.gv_next_event(self._events, _milliseconds(timeout))) as item:
+            if item is None:
+                return None
             name, peer, key = item.name.decode(), _text(item.peer), _text(item.key)
             return Event(name, peer, key, _value(item.json), item.number)
-        finally:
-            _lib.gv_free(event)
 
     def __iter__(self) -> Iterator[Event]:
         return _iterate(self)
@@ -389,13 +392,10 @@ class Calls:
 
     def next(self, timeout: Optional[float] = 0) -> Optional[Call]:
         """The next call, or None after the timeout."""
-        call = _lib.gv_next_call(self._calls, _milliseconds(timeout))
-        if not call and _lib.gv_error_code() in (b"timed_out", b"stopped"):
-            return None
-        try:
-            return Call(self, _check(call)[0])
-        finally:
-            _lib.gv_free(call)
+        with _received(_lib.gv_next_call(self._calls, _milliseconds(timeout))) as item:
+            if item is None:
+                return None
+            return Call(self, item)
 
     def __iter__(self) -> Iterator[Call]:
         return _iterate(self)
