@@ -334,7 +334,7 @@ int main(int argc, char **argv) {
     CHECK(gv_leave(first, LONG) == 0);
     wait_for(events, GV_PEER_LEFT, NULL);
     CHECK(gv_set(first, "a", "b", 0) == -1 && fails_with("stopped"));
-    CHECK(gv_leave_soon(second, LONG) == 0);
+    CHECK(gv_leave_soon(second, 100) == 0); /* a closed node may still count as alive, and never confirms */
     wait_for(events, GV_STOPPED, NULL);
     CHECK(!gv_next_event(events, -1) && fails_with("stopped"));
     gv_unsubscribe(events);
