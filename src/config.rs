@@ -1,13 +1,17 @@
 //! The settings of a node.
 
 use std::fmt::Display;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
+use crate::member::Name;
 use crate::value::Value;
+
+/// The port of a seed that is given without one.
+pub const DEFAULT_PORT: u16 = 9_000;
 
 /// The settings of a node.
 ///
@@ -25,21 +29,33 @@ use crate::value::Value;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
+    /// The name of this node: 1 to 253 bytes of letters, digits and ASCII punctuation. Default:
+    /// none, and its address serves as the name.
+    ///
+    /// Each member needs its own. A node that returns with its name at another address replaces
+    /// its failed entry, and [owns](crate::node::Node::owners) the same keys as before.
+    pub name: Option<String>,
     /// The address of the socket. Default `127.0.0.1:0`: reachable on this host only, at a free
     /// port.
     ///
-    /// `[::]:PORT` accepts IPv4 and IPv6. With `[::]` or `0.0.0.0`, set `advertise` as well.
+    /// `0.0.0.0:PORT` stands for all addresses of IPv4, and `[::]:PORT` for those of IPv6 too.
     pub bind: SocketAddr,
-    /// The address at which the peers reach this node. It is the identity of the node. Default:
-    /// the bound address.
+    /// The address at which the peers reach this node. It is the identity of the node. Set it if
+    /// the node is behind NAT. Port 0 stands for the bound port.
     ///
-    /// Set it if the node binds to all addresses, runs in a container, or is behind NAT. Port 0
-    /// stands for the bound port.
+    /// Default: the bound address. With a bind to all addresses, it is that of
+    /// [`interface`](Config::interface), or else the one that leads to the seeds, or else the only
+    /// one of this host. IPv4 is preferred. On Linux, the node also sends from that address.
     pub advertise: Option<SocketAddr>,
-    /// Members of the cluster to contact first, as `HOST:PORT`. Default: none, for the first node.
+    /// The network interface, like `eth0`, or the subnet, like `10.0.0.0/8`, whose address the node
+    /// advertises if it binds to all addresses. Default: any.
+    pub interface: Option<String>,
+    /// Members of the cluster to contact first, as `HOST:PORT`, or `HOST` for port 9000. Default:
+    /// none, for the first node.
     ///
-    /// A node that has left needs a seed to return, because nobody contacts it. Names are resolved
-    /// again at each attempt. The list may contain this node itself.
+    /// A host name may stand for many addresses, which are contacted in turn. It is resolved again
+    /// at each attempt to join, and later about once a minute. All nodes can have the same list: a
+    /// node that finds itself in it starts the cluster if no member answers for three intervals.
     pub seeds: Vec<String>,
     /// The name of the cluster, 1 to 64 bytes. Default `grapevine`.
     ///
@@ -88,15 +104,17 @@ pub struct Config {
     pub limits: Limits,
     /// Keys that the node has from the start. Default: none.
     ///
-    /// After a restart, peers can read the old values until these have arrived.
+    /// Peers report the node as alive only when they can read these keys.
     pub initial: Vec<(String, Value)>,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Config {
+            name: None,
             bind: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertise: None,
+            interface: None,
             seeds: Vec::new(),
             cluster: "grapevine".to_owned(),
             #[cfg(feature = "encryption")]
@@ -221,6 +239,7 @@ impl Config {
             );
             return Err(invalid("cluster", problem));
         }
+        self.name.as_deref().map(Name::given).transpose().map_err(|why| invalid("name", why))?;
         in_range("fanout", self.fanout, 1, 16)?;
         in_range("max_datagram", self.max_datagram, 576, 65_507)?;
         in_range("rumor_bytes", self.rumor_bytes, self.max_datagram, 1 << 30)?;
@@ -235,7 +254,7 @@ impl Config {
         in_range("limits.events", limits.events, 1, 1 << 20)?;
         self.validate_times()?;
         for seed in &self.seeds {
-            validate_seed(seed)?;
+            seed_with_port(seed)?;
         }
         in_range("detector.threshold", self.detector.threshold, 0.5, 100.0)?;
         in_range("detector.tolerance", self.detector.tolerance, 0.0, 1_000.0)?;
@@ -271,26 +290,34 @@ pub(crate) fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
     }
 }
 
-fn validate_seed(seed: &str) -> Result<(), Error> {
-    let port = seed.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
-    match port {
-        Some((host, Ok(1..))) if !host.is_empty() => {
-            if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-                let problem = format!(
-                    "`{seed}` is ambiguous; enclose an IPv6 address in brackets, like [::1]:9000"
-                );
-                return Err(invalid("seed", problem));
-            }
-            Ok(())
-        }
-        _ => Err(invalid(
-            "seed",
-            format!(
-                "`{seed}` is not HOST:PORT; write it like node1.example:9000, with a port from 1 \
-                 to 65535"
-            ),
-        )),
+/// Adds `port` to a host name or an IP address that has none.
+pub(crate) fn with_port(host: &str, port: u16) -> String {
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    match bare.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) if host.contains(':') => host.to_owned(),
+        Err(_) => format!("{host}:{port}"),
     }
+}
+
+/// Checks a seed, and returns it as `HOST:PORT`.
+pub(crate) fn seed_with_port(seed: &str) -> Result<String, Error> {
+    let whole = with_port(seed, DEFAULT_PORT);
+    let (host, port) = whole.rsplit_once(':').unwrap_or_default();
+    let is_name = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+    let is_host = !host.is_empty() && host.chars().all(is_name);
+    let problem = match port.parse::<u16>() {
+        // `::1:9000` is a valid address of IPv6, but the user means a port.
+        _ if seed.ends_with(&format!(":{DEFAULT_PORT}")) && whole != seed => {
+            "is ambiguous; enclose an IPv6 address in brackets, like [::1]:9000"
+        }
+        Ok(1..) if is_host || whole.parse::<SocketAddr>().is_ok() => return Ok(whole),
+        _ => {
+            "is not HOST or HOST:PORT; write it like node1.example:9000 or [::1]:9000, with a port \
+             from 1 to 65535"
+        }
+    };
+    Err(invalid("seed", format!("`{seed}` {problem}")))
 }
 
 fn in_range<T: Copy + Display + PartialOrd>(
@@ -347,14 +374,25 @@ mod tests {
     }
 
     #[test]
-    fn seeds_are_host_and_port() {
+    fn seeds_are_hosts_with_an_optional_port() {
         for good in ["localhost:9000", "127.0.0.1:1", "[::1]:9000", "node-1.example.org:65535"] {
-            validate_seed(good).unwrap();
+            assert_eq!(seed_with_port(good).unwrap(), good);
         }
-        for bad in
-            ["", "localhost", "localhost:0", ":9000", "::1:9000", "[::1:9000", "h:99999", "h:x"]
-        {
-            assert!(validate_seed(bad).is_err(), "{bad}");
+        let short = ["h", "10.0.0.1", "fd00::1", "[::1]"].map(|it| seed_with_port(it).unwrap());
+        assert_eq!(short, ["h:9000", "10.0.0.1:9000", "[fd00::1]:9000", "[::1]:9000"]);
+        for bad in ["", "a b", "localhost:0", ":9000", "::1:9000", "[::1:9000", "h:99999", "h:x"] {
+            assert!(seed_with_port(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn name_is_printable_and_no_address() {
+        let named = |name: &str| Config { name: Some(name.to_owned()), ..Config::default() };
+        for good in ["web-1", "zürich/db_2.example", "10.0.0.7", &"x".repeat(253)] {
+            named(good).validate().unwrap();
+        }
+        for bad in ["", "a b", "a\n", "a\u{202e}", "10.0.0.7:9000", &"x".repeat(254)] {
+            assert!(problem(named(bad)).starts_with("invalid setting `name`"), "{bad}");
         }
     }
 }

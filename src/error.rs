@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use strum::IntoStaticStr;
 
-use crate::member::Peer;
+use crate::member::Name;
 
 /// An error of this library. Invalid datagrams are not errors: [`Stats`](crate::stats::Stats)
 /// counts them.
@@ -38,6 +38,9 @@ pub enum Error {
     /// A key, a key id or a change of a keyring is invalid. The keyring is unchanged.
     #[error("keyring: {0}")]
     Keyring(String),
+    /// With another keyring, the node could not exchange datagrams with these live members.
+    #[error("this step would cut off {0}; take the step before it on all members first")]
+    CutOff(String),
     /// A key file cannot be read or written, or its content is invalid. The file is unchanged.
     #[error("key file {}: {problem}", .path.display())]
     KeyFile {
@@ -110,6 +113,22 @@ pub enum Error {
         /// The size of the map in bytes, counted as for the limit.
         bytes: usize,
     },
+    /// The changes of [`Node::update`](crate::node::Node::update) do not fit into one datagram.
+    /// The map is unchanged.
+    #[error(
+        "the keys and values of the update count as {len} bytes, but the limit is {limit}; put \
+         what belongs together into one value"
+    )]
+    UpdateTooLarge {
+        /// The size of the keys and encoded values in bytes, with 12 more for each key.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// [`Node::join`](crate::node::Node::join) has timed out. The text says what happened at each
+    /// seed.
+    #[error("cannot join the cluster: {0}")]
+    NotJoined(String),
     /// [`Node::try_set`](crate::node::Node::try_set) was called while earlier changes wait to be
     /// passed on. The map is unchanged.
     #[error(
@@ -124,12 +143,12 @@ pub enum Error {
     #[error("{0} is served already; withdraw that action first")]
     AlreadyServed(String),
     /// The node does not know this peer.
-    #[error("unknown peer {0}")]
-    UnknownPeer(Peer),
+    #[error("unknown peer {}{}", .0, name_advice(.0))]
+    UnknownPeer(Name),
     /// [`Node::forget`](crate::node::Node::forget) was called for a member that is alive, or for
     /// the node itself.
     #[error("cannot forget {0}: it is alive; stop it and wait until it is reported as failed")]
-    StillAlive(Peer),
+    StillAlive(Name),
     /// The node has left or was stopped. Its last state can still be read.
     #[error("the node has stopped")]
     Stopped,
@@ -164,14 +183,17 @@ impl Error {
     }
 }
 
+fn name_advice(name: &Name) -> &'static str {
+    name.as_peer().map_or("; give the name of a member, or its ADDRESS:PORT", |_| "")
+}
+
 fn bind_advice(error: &io::Error) -> String {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => {
             "the address is in use; stop the other program or choose another port"
         }
         io::ErrorKind::AddrNotAvailable => {
-            "this host does not have the address; bind one that it has, or 0.0.0.0 or [::] \
-             together with `advertise`"
+            "this host does not have the address; bind one that it has, or 0.0.0.0 or [::]"
         }
         _ => return error.to_string(),
     };

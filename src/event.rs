@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
 
-use crate::member::{Peer, milliseconds, milliseconds_if_any};
+use crate::member::{Name, Peer, milliseconds, milliseconds_if_any};
 use crate::value::{Key, Value, is_listed};
 
 /// An event: a change of a member, of a key, or of the node itself.
@@ -26,10 +26,10 @@ use crate::value::{Key, Value, is_listed};
 )]
 #[non_exhaustive]
 pub enum Event {
-    /// A peer is new, or has restarted. An event with its state follows. If a restarted peer has no
-    /// keys yet, an [`Event::Delete`] for each of its old keys comes in between. Otherwise, an
-    /// [`Event::Update`] for each of its keys follows as its new map arrives, even if the value is
-    /// the same, and then an [`Event::Delete`] for each old key that it no longer has.
+    /// A peer is new or has restarted, and is [joining](crate::member::PeerState::Joining). Its
+    /// name is not known yet. An [`Event::Update`] follows for each of its keys, even if the value
+    /// is the same as before a restart, and an [`Event::Delete`] for each key that it no longer
+    /// has. Then [`Event::PeerAlive`] follows, unless the peer fails or leaves first.
     ///
     /// If a peer returns before its failure was detected, there is no [`Event::PeerFailed`] before
     /// this one.
@@ -40,11 +40,14 @@ pub enum Event {
         /// The generation of the peer.
         generation: u64,
     },
-    /// A peer is alive, for the first time or again.
+    /// A peer is alive, for the first time or again. Its name and its
+    /// [initial keys](crate::config::Config::initial) can be read.
     #[non_exhaustive]
     PeerAlive {
         /// The peer.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the peer.
         generation: u64,
     },
@@ -53,6 +56,8 @@ pub enum Event {
     PeerFailed {
         /// The peer.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the peer.
         generation: u64,
         /// The suspicion level φ, if this node detected the failure by missing heartbeats.
@@ -64,15 +69,19 @@ pub enum Event {
     PeerLeft {
         /// The peer.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the peer.
         generation: u64,
     },
-    /// A peer and its map were removed, after the grace period or by
-    /// [`Node::forget`](crate::node::Node::forget).
+    /// A peer and its map were removed, after the grace period, by
+    /// [`Node::forget`](crate::node::Node::forget), or because a member with its name is alive.
     #[non_exhaustive]
     PeerForgotten {
         /// The peer.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the peer.
         generation: u64,
     },
@@ -81,6 +90,8 @@ pub enum Event {
     Update {
         /// The member that owns the key.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the member.
         generation: u64,
         /// The key.
@@ -99,6 +110,8 @@ pub enum Event {
     Delete {
         /// The member that owned the key.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the member.
         generation: u64,
         /// The key.
@@ -111,6 +124,8 @@ pub enum Event {
     Expire {
         /// The member that owned the key.
         peer: Peer,
+        /// Its name.
+        name: Name,
         /// The generation of the member.
         generation: u64,
         /// The key.
@@ -170,6 +185,15 @@ pub enum Event {
         #[serde(skip_serializing_if = "Option::is_none")]
         panicked: Option<&'static str>,
     },
+    /// A live peer has the name of this node. Both get this event, at most once a minute, and both
+    /// stay members. Give one of them another [`name`](crate::config::Config::name).
+    #[non_exhaustive]
+    NameConflict {
+        /// The peer.
+        peer: Peer,
+        /// The name of both.
+        name: Name,
+    },
 }
 
 impl EventKind {
@@ -198,7 +222,23 @@ impl Event {
             | Event::PeerForgotten { peer, .. }
             | Event::Update { peer, .. }
             | Event::Delete { peer, .. }
-            | Event::Expire { peer, .. } => Some(*peer),
+            | Event::Expire { peer, .. }
+            | Event::NameConflict { peer, .. } => Some(*peer),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the member that the event is about, if it is known.
+    pub fn name(&self) -> Option<&Name> {
+        match self {
+            Event::PeerAlive { name, .. }
+            | Event::PeerFailed { name, .. }
+            | Event::PeerLeft { name, .. }
+            | Event::PeerForgotten { name, .. }
+            | Event::Update { name, .. }
+            | Event::Delete { name, .. }
+            | Event::Expire { name, .. }
+            | Event::NameConflict { name, .. } => Some(name),
             _ => None,
         }
     }

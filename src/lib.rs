@@ -72,14 +72,14 @@ pub mod sim;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
 
-pub use config::{Config, DetectorConfig, Limits};
+pub use config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
 pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use member::{ParsePeerError, Peer, PeerInfo, PeerState, whole_milliseconds};
-#[cfg(feature = "encryption")]
-pub use node::KeyFileWatch;
+pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState, whole_milliseconds};
 pub use node::{Builder, Change, Health, Node, PeerEntry, Watch};
+#[cfg(feature = "encryption")]
+pub use node::{KeyFileWatch, KeyUsage};
 #[cfg(unix)]
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::{Published, Subscription};

@@ -1,12 +1,15 @@
 //! The identity and the state of members.
 
 use std::fmt;
+use std::hash::Hasher;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use siphasher::sip::SipHasher13;
 use strum::IntoStaticStr;
 
 /// The identity of a member: the address and port that it advertises.
@@ -163,6 +166,124 @@ impl<'de> Deserialize<'de> for Peer {
     }
 }
 
+/// The name of a member: [the one that it was given](crate::config::Config::name), or else its
+/// address. With serde, it is text.
+///
+/// Calls that select a member take a name, an address as text, or a [`Peer`]. An address also
+/// selects a member that has a name.
+///
+/// ```
+/// let node = grapevine::Node::builder().name("web-1").initial("zone", "eu-1").start()?;
+/// assert_eq!(node.name(), "web-1");
+/// assert_eq!(node.get("web-1", "zone"), node.get(node.peer(), "zone"));
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Name(Form);
+
+/// An address is not stored as text, so that members without names take no memory for them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Form {
+    Address(Peer),
+    Given(Arc<str>),
+}
+
+impl Name {
+    /// The longest name in bytes, as in DNS and Kubernetes.
+    const MAX_BYTES: usize = 253;
+
+    /// Checks a name that a member is given.
+    pub(crate) fn given(text: &str) -> Result<Name, String> {
+        let is_plain = |c: char| c.is_ascii_graphic() || c.is_alphanumeric();
+        if !(1..=Name::MAX_BYTES).contains(&text.len()) {
+            Err(format!("the name has {} bytes, which is not in the range 1 to 253", text.len()))
+        } else if !text.chars().all(is_plain) {
+            Err(format!("{text:?} has a space or a special character; use a name like web-1"))
+        } else if text.parse::<Peer>().is_ok() {
+            Err(format!("{text} is an address, and may be that of another member; leave it out"))
+        } else {
+            Ok(Name(Form::Given(text.into())))
+        }
+    }
+
+    /// Returns the address, unless the name is a given one.
+    pub fn as_peer(&self) -> Option<Peer> {
+        if let Form::Address(peer) = self.0 { Some(peer) } else { None }
+    }
+
+    /// The weight of this member for a key, in rendezvous hashing (Thaler, Ravishankar, "Using
+    /// name-based mappings to increase hit rates", 1998). It is the same in all releases.
+    pub(crate) fn weight(&self, key: &[u8]) -> u64 {
+        let mut hasher = SipHasher13::new();
+        hasher.write(&(key.len() as u64).to_le_bytes());
+        hasher.write(key);
+        match &self.0 {
+            Form::Address(peer) => hasher.write(peer.to_string().as_bytes()),
+            Form::Given(text) => hasher.write(text.as_bytes()),
+        }
+        hasher.finish()
+    }
+
+    /// The name with the address, for logs: `web-1 (10.0.0.7:9000)`.
+    pub(crate) fn at(&self, peer: Peer) -> String {
+        if self.as_peer().is_some() { peer.to_string() } else { format!("{self} ({peer})") }
+    }
+}
+
+impl From<Peer> for Name {
+    fn from(peer: Peer) -> Name {
+        Name(Form::Address(peer))
+    }
+}
+
+impl From<&str> for Name {
+    fn from(text: &str) -> Name {
+        text.parse::<Peer>().map_or_else(|_| Name(Form::Given(text.into())), Name::from)
+    }
+}
+
+impl From<&Name> for Name {
+    fn from(name: &Name) -> Name {
+        name.clone()
+    }
+}
+
+impl PartialEq<&str> for Name {
+    fn eq(&self, text: &&str) -> bool {
+        match &self.0 {
+            Form::Address(peer) => text.parse() == Ok(*peer),
+            Form::Given(given) => **given == **text,
+        }
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Form::Address(peer) => peer.fmt(f),
+            Form::Given(text) => f.pad(text),
+        }
+    }
+}
+
+impl fmt::Debug for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Serialize for Name {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Name {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
+        Ok(String::deserialize(deserializer)?.as_str().into())
+    }
+}
+
 /// The state of a peer, as this node sees it. Members may disagree for a moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
@@ -178,10 +299,13 @@ pub enum PeerState {
     /// The peer was removed together with its map. [`Node::peers`](crate::node::Node::peers) does
     /// not list it.
     Forgotten,
+    /// The peer is new or has restarted, and its keys are on their way to this node. That usually
+    /// takes a few round trips.
+    Joining,
 }
 
 impl PeerState {
-    /// Returns the name in lower case: `alive`, `failed`, `left` or `forgotten`.
+    /// Returns the name in lower case: `joining`, `alive`, `failed`, `left` or `forgotten`.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
@@ -201,6 +325,8 @@ impl fmt::Display for PeerState {
 pub struct PeerInfo {
     /// The identity of the member.
     pub peer: Peer,
+    /// The name of the member.
+    pub name: Name,
     /// The time at which the member started, in milliseconds since 1970, or higher if others knew
     /// a later start. It rises with each restart.
     pub generation: u64,

@@ -21,7 +21,7 @@ use std::time::Duration;
 use serde::de::{self, DeserializeSeed};
 use serde::{Deserialize, Deserializer};
 
-use crate::config::{Config, resolve};
+use crate::config::{Config, DEFAULT_PORT, resolve, with_port};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::keyring::KeyFile;
@@ -82,14 +82,20 @@ macro_rules! settings {
 impl Setting {
     /// All settings.
     pub const ALL: &[Setting] = settings! {
+        "name", node.name: Option<String>,
+            "The name of this node, such as that of its host or pod. Each member needs its own. \
+             Without one, the address serves as the name.";
         "bind", node.bind: SocketAddr,
-            "The UDP address. Port 0 selects a free port. If only `listen` is set, it is the port \
-             above that.";
+            "The UDP address, or 0.0.0.0 or [::] for all of this host. The default port is 9000, \
+             and 0 selects a free one. If only `listen` is set, it is the port above that.";
         "advertise", node.advertise: Option<SocketAddr>,
-            "The address at which others reach this node. Needed behind NAT, in a container, or \
-             with a bind to all addresses.";
+            "The address at which others reach this node. Needed behind NAT. With a bind to all \
+             addresses, the default is the one that leads to the seeds.";
+        "interface", node.interface: Option<String>,
+            "With a bind to all addresses, advertise that of this interface or subnet, such as \
+             eth0 or 10.0.0.0/8.";
         "seed", node.seeds: Vec<String>,
-            "Any other member. Names are resolved again at each attempt.";
+            "Any member, or a host name for many. The default port is 9000.";
         "cluster", node.cluster: String,
             "The name of the cluster, 1 to 64 bytes. Nodes of different clusters ignore each other.";
         "key_file", key_file: Option<KeyFile>,
@@ -190,6 +196,11 @@ impl Settings {
             return Ok(());
         }
         let invalid = |problem| Error::Config { setting: setting.name, problem };
+        let text = match setting.name {
+            "bind" => &with_port(text.trim(), DEFAULT_PORT),
+            "advertise" => &with_port(text.trim(), 0),
+            _ => text,
+        };
         (setting.set)(self, text).map_err(invalid)?;
         self.has_bind |= setting.name == "bind";
         Ok(())
@@ -322,6 +333,7 @@ macro_rules! list {
 single!(usize, "N", |text| number(text, "a whole number"), shown);
 single!(f64, "X", |text| number(text, "a number"), shown);
 single!(String, "NAME", |text| Ok(text.to_owned()), shown);
+single!(Option<String>, "NAME", |text| Ok(Some(text.to_owned())), Clone::clone);
 single!(SocketAddr, "ADDR", |text| resolve(text), shown);
 single!(Option<SocketAddr>, "ADDR", |text| resolve(text).map(Some), |addr| shown(addr.as_ref()?));
 single!(Option<KeyFile>, "FILE", |path| Ok(Some(KeyFile::new(path))), |file| {

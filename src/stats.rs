@@ -214,11 +214,11 @@ pub struct Stats {
     /// Whether members write more than this node or its neighbours can pass on. Changes then arrive
     /// late, and overwritten values are skipped.
     pub overloaded: bool,
-    /// Whether this node is [isolated](crate::event::Event::Isolated).
+    /// Whether this node is [isolated](crate::event::Event::Isolated), or all its peers have failed.
     pub isolated: bool,
     /// The current number of peers.
     pub peers: usize,
-    /// The current number of peers that are alive.
+    /// The current number of peers that are alive, without those that are joining.
     pub alive: usize,
     /// The current number of keys of this node, including tombstones and the keys of this library.
     pub own_keys: usize,

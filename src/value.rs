@@ -18,6 +18,9 @@ pub type Key = Arc<str>;
 /// Programs cannot set or delete them, and see them only if they [ask](is_listed) for them.
 pub(crate) const RESERVED_PREFIX: &str = "grapevine/";
 
+/// The reserved key that has the name of a member.
+pub(crate) const NAME_KEY: &str = "grapevine/name";
+
 /// Whether entries and events of this key are reported to a program that selects `prefix`.
 ///
 /// Reserved keys are left out unless the prefix names them, like dot files.

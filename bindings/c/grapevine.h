@@ -49,9 +49,10 @@ typedef struct gv_entry {
     const char *json;  /* the value as JSON; a string is in quotes */
     uint64_t version;  /* rises with each change of the member's map */
     int64_t ttl;       /* the time until the entry expires, or -1 */
+    const char *name;  /* the name of the member; its address if it has none */
 } gv_entry;
 
-typedef enum gv_state { GV_ALIVE, GV_FAILED, GV_LEFT } gv_state;
+typedef enum gv_state { GV_ALIVE, GV_FAILED, GV_LEFT, GV_JOINING } gv_state;
 
 typedef struct gv_member {
     const char *peer;    /* the address that the member advertises, as ADDRESS:PORT */
@@ -60,11 +61,12 @@ typedef struct gv_member {
     uint64_t generation; /* when the member started, in milliseconds since 1970 */
     uint64_t since;      /* the time since the last change of its state */
     int suspected;       /* 1 if the member is alive, but may have failed, otherwise 0 */
+    const char *name;    /* the name of the member; its address if it has none */
 } gv_member;
 
 typedef enum gv_event_kind {
-    GV_NEW_PEER,         /* a new or restarted member; an event with its state follows */
-    GV_PEER_ALIVE,
+    GV_NEW_PEER,         /* a new or restarted member; its keys follow, and then its state */
+    GV_PEER_ALIVE,       /* its name and its initial keys can be read */
     GV_PEER_FAILED,
     GV_PEER_LEFT,
     GV_PEER_FORGOTTEN,
@@ -77,7 +79,8 @@ typedef enum gv_event_kind {
     GV_PAUSED,           /* this process did not run for `number` milliseconds */
     GV_WRONG_CLUSTER,    /* the node at `peer` belongs to another cluster */
     GV_MISSED,           /* `number` events were lost; the current state follows */
-    GV_STOPPED           /* the node has stopped; this is the last event */
+    GV_STOPPED,          /* the node has stopped; this is the last event */
+    GV_NAME_CONFLICT     /* the live member at `peer` has the name of this node */
 } gv_event_kind;
 
 typedef struct gv_event {
@@ -88,6 +91,7 @@ typedef struct gv_event {
     const char *value;   /* for GV_UPDATE and GV_EXPIRE, as in gv_entry */
     const char *json;
     uint64_t number;     /* for events about keys the version; see also GV_PAUSED and GV_MISSED */
+    const char *peer_name; /* the name of the member, or NULL if it is not known */
 } gv_event;
 
 /* A call of an action that this program offers. */
@@ -119,8 +123,17 @@ gv_node *gv_start(const char *const *settings);
 /* The address that the node advertises. It is valid until gv_close. */
 const char *gv_peer(const gv_node *node);
 
-/* Waits until another member is known. Returns 1, or 0 after the timeout. */
+/* The setting `name`, or else the address. It is valid until gv_close. */
+const char *gv_name(const gv_node *node);
+
+/*
+ * Waits until the node has the members of its seeds' cluster, and their keys. Returns 1, or 0 after
+ * the timeout; gv_error() then says what happened at each seed, and the node keeps trying.
+ */
 int gv_join(gv_node *node, int timeout);
+
+/* The same for other seeds, HOST or HOST:PORT, which end with NULL. Two clusters merge. */
+int gv_join_seeds(gv_node *node, const char *const *seeds, int timeout);
 
 /*
  * Leaves the cluster and stops the node: the other members report it as left, not as failed. Waits
@@ -147,10 +160,18 @@ int gv_set(gv_node *node, const char *key, const char *value, uint64_t ttl);
 /* The same for any value in JSON, such as 0.7 or {"port": 80}. */
 int gv_set_json(gv_node *node, const char *key, const char *json, uint64_t ttl);
 
+/*
+ * Sets several small keys at once: no member sees only some of them. `changes` holds keys and values
+ * in JSON in turn, and ends with NULL in the place of a key. A value of NULL deletes its key. Fails
+ * with "update_too_large" above 800 bytes, with 12 added for each key.
+ */
+int gv_update(gv_node *node, const char *const *changes);
+
 /* Deletes a key of this node. Returns 1, or 0 if there was no such key. */
 int gv_delete(gv_node *node, const char *key);
 
-/* Reads a key of a member, or of this node if `peer` is NULL. Fails with "not_found". */
+/* Reads a key of a member. `peer` is its name or address, or NULL for this node. Fails with
+ * "not_found". */
 gv_entry *gv_get(gv_node *node, const char *peer, const char *key);
 
 /*
@@ -161,6 +182,13 @@ gv_entry *gv_find(gv_node *node, const char *prefix);
 
 /* Lists all members, this node first. The list ends with a member whose `peer` is NULL. */
 gv_member *gv_members(gv_node *node);
+
+/*
+ * Lists the first `count` live members for any text, its owner first, by rendezvous hashing. The
+ * result is the same on all members. `having` is NULL, or selects members by their entries, such as
+ * "role=web" or "role", and ends with NULL. The list ends like that of gv_members.
+ */
+gv_member *gv_owners(gv_node *node, const char *key, int count, const char *const *having);
 
 /* --- The live view --- */
 

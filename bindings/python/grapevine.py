@@ -15,10 +15,11 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import json
+import logging
 import os
 import select
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from ctypes import POINTER, c_char_p, c_int, c_int64, c_uint64, c_void_p
 from dataclasses import dataclass
 from typing import Any, Optional, Union
@@ -46,6 +47,7 @@ class Entry:
     value: Any
     version: int
     ttl: Optional[float]
+    name: str
 
 
 @dataclass(frozen=True)
@@ -58,6 +60,7 @@ class Member:
     generation: int
     since: float
     suspected: bool
+    name: str
 
 
 @dataclass(frozen=True)
@@ -69,21 +72,22 @@ class Event:
     key: Optional[str]
     value: Any
     number: int
+    peer_name: Optional[str]
 
 
 class _Entry(ctypes.Structure):
     _fields_ = [(name, c_char_p) for name in ("peer", "key", "value", "json")]
-    _fields_ += [("version", c_uint64), ("ttl", c_int64)]
+    _fields_ += [("version", c_uint64), ("ttl", c_int64), ("name", c_char_p)]
 
 
 class _Member(ctypes.Structure):
     _fields_ = [("peer", c_char_p), ("state", c_int), ("is_self", c_int)]
-    _fields_ += [("generation", c_uint64), ("since", c_uint64), ("suspected", c_int)]
+    _fields_ += [("generation", c_uint64), ("since", c_uint64), ("suspected", c_int), ("name", c_char_p)]
 
 
 class _Event(ctypes.Structure):
     _fields_ = [("kind", c_int)] + [(name, c_char_p) for name in ("name", "peer", "key", "value", "json")]
-    _fields_ += [("number", c_uint64)]
+    _fields_ += [("number", c_uint64), ("peer_name", c_char_p)]
 
 
 class _Change(ctypes.Structure):
@@ -105,7 +109,10 @@ for _name in ("gv_free", "gv_close", "gv_unwatch", "gv_unsubscribe", "gv_withdra
     _declare(_name, None, c_void_p)
 _declare("gv_start", c_void_p, POINTER(c_char_p))
 _declare("gv_peer", c_char_p, c_void_p)
-_declare("gv_join", c_int, c_void_p, c_int)
+_declare("gv_name", c_char_p, c_void_p)
+_declare("gv_join_seeds", c_int, c_void_p, POINTER(c_char_p), c_int)
+_declare("gv_update", c_int, c_void_p, POINTER(c_char_p))
+_declare("gv_owners", POINTER(_Member), c_void_p, c_char_p, c_int, POINTER(c_char_p))
 _declare("gv_leave", c_int, c_void_p, c_int)
 _declare("gv_set_json", c_int, c_void_p, c_char_p, c_char_p, c_uint64)
 _declare("gv_delete", c_int, c_void_p, c_char_p)
@@ -186,7 +193,18 @@ def _wait(is_true: Callable[[float], bool], timeout: Optional[float]) -> bool:
 
 def _entry(entry: _Entry) -> Entry:
     ttl = None if entry.ttl < 0 else entry.ttl / 1000
-    return Entry(entry.peer.decode(), entry.key.decode(), json.loads(entry.json), entry.version, ttl)
+    return Entry(entry.peer.decode(), entry.key.decode(), json.loads(entry.json), entry.version, ttl,
+                 entry.name.decode())
+
+
+def _member(member: _Member) -> Member:
+    state = ("alive", "failed", "left", "joining")[member.state]
+    return Member(member.peer.decode(), state, bool(member.is_self), member.generation, member.since / 1000,
+                  bool(member.suspected), member.name.decode())
+
+
+def _array(texts: Sequence[Optional[str]]) -> Any:
+    return (c_char_p * (len(texts) + 1))(*(None if text is None else text.encode() for text in texts))
 
 
 def _items(first: Any) -> Iterator[Any]:
@@ -218,9 +236,33 @@ class Node:
         """The address that this node advertises."""
         return _check(_lib.gv_peer(self._node)).decode()
 
-    def join(self, timeout: Optional[float] = None) -> bool:
-        """Waits until another member is known."""
-        return _wait(lambda left: bool(_check(_lib.gv_join(self._node, _milliseconds(left)))), timeout)
+    @property
+    def name(self) -> str:
+        """The setting `name`, or else the address."""
+        return _check(_lib.gv_name(self._node)).decode()
+
+    def join(self, timeout: Optional[float] = None, seeds: Sequence[str] = ()) -> bool:
+        """Waits until this node has the members and the keys of the cluster.
+
+        After the timeout, it logs what happened at each seed, and returns False.
+        """
+        if seeds:
+            joined = _check(_lib.gv_join_seeds(self._node, _array(seeds), _milliseconds(timeout)))
+        else:
+            joined = _wait(lambda left: _check(_lib.gv_join_seeds(self._node, None, _milliseconds(left))), timeout)
+        if not joined:
+            logging.getLogger("grapevine").warning("%s", _lib.gv_error().decode())
+        return bool(joined)
+
+    def update(self, values: dict[str, Any], delete: Sequence[str] = ()) -> None:
+        """Sets and deletes several small keys at once: no member sees only some of the changes."""
+        changes = {**dict.fromkeys(delete), **{key: json.dumps(value) for key, value in values.items()}}
+        _check(_lib.gv_update(self._node, _array([text for change in changes.items() for text in change])))
+
+    def owners(self, key: str, count: int = 1, having: Sequence[str] = ()) -> list[Member]:
+        """The first live members for a key, among those with entries like "role=web"."""
+        owners = _check(_lib.gv_owners(self._node, key.encode(), count, _array(having)))
+        return [_member(member) for member in _items(owners)]
 
     def set(self, key: str, value: Any, ttl: Optional[float] = None) -> None:
         """Sets a key of this node, which expires after `ttl`."""
@@ -256,12 +298,7 @@ class Node:
 
     def members(self) -> list[Member]:
         """All members, this node first."""
-        states = ("alive", "failed", "left")
-        return [
-            Member(member.peer.decode(), states[member.state], bool(member.is_self), member.generation,
-                   member.since / 1000, bool(member.suspected))
-            for member in _items(_check(_lib.gv_members(self._node)))
-        ]
+        return [_member(member) for member in _items(_check(_lib.gv_members(self._node)))]
 
     def watch(self, prefix: str = "") -> Watch:
         """Reports the entries that `find` returns now, and then every change of them."""
@@ -357,7 +394,7 @@ class Events:
             if item is None:
                 return None
             name, peer, key = item.name.decode(), _text(item.peer), _text(item.key)
-            return Event(name, peer, key, _value(item.json), item.number)
+            return Event(name, peer, key, _value(item.json), item.number, _text(item.peer_name))
 
     def __iter__(self) -> Iterator[Event]:
         return _iterate(self)

@@ -9,11 +9,11 @@ use clap::{
     ValueHint,
 };
 use clap_complete::Shell;
-use grapevine::Peer;
 use grapevine::settings::{Setting, Settings};
 use log::LevelFilter;
 
 use crate::place;
+use crate::protocol::STATES;
 
 /// Cluster membership, failure detection and shared state over UDP gossip, and services on top.
 ///
@@ -144,9 +144,9 @@ pub struct ActArgs {
     /// Send calls with the same key to the same member.
     #[arg(long, value_name = "KEY")]
     pub shard: Option<String>,
-    /// Call the action on this member, given as ADDRESS:PORT.
+    /// Call the action on this member, given by its name or as ADDRESS:PORT.
     #[arg(long, value_name = "PEER", conflicts_with = "all")]
-    pub to: Option<Peer>,
+    pub to: Option<String>,
     /// Data for the handler and for the calls that it makes, as a JSON object (custom$ in Seneca).
     #[arg(long, value_name = "JSON")]
     pub custom: Option<String>,
@@ -174,8 +174,9 @@ pub enum Command {
     Agent(Box<AgentArgs>),
     /// List the members of the cluster
     ///
+    /// NAME      the name of the member, if any member has one
     /// PEER      the address of the member; * marks the agent's own node
-    /// STATE     alive, suspected, failed or left
+    /// STATE     joining, alive, suspected, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
     /// PHI       the suspicion that the member has failed, if the agent observes it
     /// VERSION   the version of its map, which rises with every change
@@ -184,11 +185,36 @@ pub enum Command {
     /// SENT      the UDP payload that the agent sent to it
     /// SOFTWARE  the version of Grapevine that it runs
     #[command(verbatim_doc_comment)]
-    Members(ClientArgs),
+    Members(MembersArgs),
+    /// Join the cluster of these seeds, and wait until the agent has its members and their keys.
+    Join {
+        /// Any member, as HOST or HOST:PORT [default: the seeds of the agent].
+        seeds: Vec<String>,
+        /// How long to wait, up to 1h.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10s")]
+        timeout: Duration,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Print the live member that owns a key, which is the same on all members.
+    ///
+    /// When a member joins or fails, only its share of the keys moves.
+    Owners {
+        /// Any text, such as the name of a job.
+        key: String,
+        /// Choose among the members that have these entries, such as role=web.
+        #[arg(value_name = "KEY[=VALUE]")]
+        having: Vec<String>,
+        /// Print this many members, the owner first.
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
+        count: usize,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Print the value of a key in the agent's own map, or in a peer's.
     #[command(override_usage = "grapevine get [OPTIONS] [PEER] KEY")]
     Get {
-        /// The key. To read a peer's map, put its ADDRESS:PORT before the key.
+        /// The key. To read a peer's map, put its name or ADDRESS:PORT before the key.
         #[arg(value_names = ["PEER", "KEY"], num_args = 1..=2, required = true)]
         what: Vec<String>,
         #[command(flatten)]
@@ -203,8 +229,8 @@ pub enum Command {
     },
     /// List the keys in the agent's own map, or in a peer's.
     Keys {
-        /// The peer, as ADDRESS:PORT.
-        peer: Option<Peer>,
+        /// The peer, by its name or as ADDRESS:PORT.
+        peer: Option<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -218,6 +244,19 @@ pub enum Command {
         /// The time after which the key expires, such as 10s or 500ms [default: never].
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Set and delete several small keys at once. No member sees only some of the changes.
+    ///
+    /// Keys and values may have about 800 bytes together.
+    Update {
+        /// A key with its value, which is a string unless it parses as JSON.
+        #[arg(value_name = "KEY=VALUE", required_unless_present = "delete")]
+        set: Vec<String>,
+        /// A key to delete. Can be repeated.
+        #[arg(long, value_name = "KEY")]
+        delete: Vec<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -245,8 +284,8 @@ pub enum Command {
     Top(TopArgs),
     /// Remove a peer that has failed or left and will not return, with its map.
     Forget {
-        /// The peer, as ADDRESS:PORT.
-        peer: Peer,
+        /// The peer, by its name or as ADDRESS:PORT.
+        peer: String,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -260,7 +299,8 @@ pub enum Command {
     },
     /// List or change the agent's pre-shared keys.
     ///
-    /// Take each step on all nodes of the cluster before the next one.
+    /// The list shows how many live members have each key, and how many encrypt with it. Take each
+    /// step on all of them before the next one. A step that would cut members off is refused.
     ///
     /// To replace a key: `add` the new one, `use` the new one, `remove` the old one.
     ///
@@ -270,6 +310,31 @@ pub enum Command {
     Keyring(KeyringArgs),
     /// Print completions for a shell.
     Completions { shell: Shell },
+}
+
+#[derive(Debug, Group)]
+pub struct MembersArgs {
+    /// List only members that have these entries, such as role=web, and show them.
+    #[arg(value_name = "KEY[=VALUE]")]
+    pub having: Vec<String>,
+    /// List only members in these states.
+    #[arg(long, value_delimiter = ',', value_parser = STATES)]
+    pub state: Vec<String>,
+    /// Show the values of these keys.
+    #[arg(long, value_name = "KEY", value_delimiter = ',')]
+    pub keys: Vec<String>,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// The options of a step that changes keys.
+#[derive(Debug, Group)]
+pub struct StepArgs {
+    /// Take the step even if it cuts live members off.
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 #[derive(Debug, Group)]
@@ -298,7 +363,7 @@ pub enum KeyringCommand {
         #[arg(value_name = "KEY_ID")]
         id: String,
         #[command(flatten)]
-        client: ClientArgs,
+        args: StepArgs,
     },
     /// Remove a key that no node uses any more.
     Remove {
@@ -306,7 +371,7 @@ pub enum KeyringCommand {
         #[arg(value_name = "KEY_ID")]
         id: String,
         #[command(flatten)]
-        client: ClientArgs,
+        args: StepArgs,
     },
     /// Set the encryption step: accept (send plain, accept both), send (send encrypted, accept
     /// both) or require (send and accept only encrypted).
@@ -314,10 +379,10 @@ pub enum KeyringCommand {
         #[arg(value_parser = ["accept", "send", "require"])]
         step: String,
         #[command(flatten)]
-        client: ClientArgs,
+        args: StepArgs,
     },
     /// Remove all keys, once every node is at `encryption accept`.
-    Off(ClientArgs),
+    Off(StepArgs),
 }
 
 /// Selects an agent.
@@ -395,7 +460,7 @@ pub struct AgentArgs {
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
     pub http: Option<String>,
     /// A file with the token that clients of --http need. Required for addresses that other hosts
-    /// can reach.
+    /// can reach. /health needs none.
     #[arg(
         long,
         env = "GRAPEVINE_HTTP_TOKEN_FILE",
@@ -430,7 +495,7 @@ pub struct AgentArgs {
         value_name = "NAME",
         value_delimiter = ',',
         default_value = "new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,\
-                         address_conflict,wrong_cluster,missed"
+                         address_conflict,name_conflict,wrong_cluster,missed"
     )]
     pub on_event_names: Vec<String>,
     /// The number of these commands that run at once, 1 to 64. With 1, they run in the order of the

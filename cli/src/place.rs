@@ -2,13 +2,12 @@
 
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-/// The default port for gossip.
-const DEFAULT_PORT: u16 = 9_000;
+use grapevine::DEFAULT_PORT;
 
 /// The control socket of an agent with this gossip port, or with the default one.
 pub fn default_control(port: Option<u16>) -> PathBuf {
@@ -48,7 +47,10 @@ pub fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
 /// Returns the gossip port of an agent with these addresses. 0 stands for any free port, and `None`
 /// for the default.
 pub fn gossip_port(bind: Option<&str>, listen: Option<&str>) -> Option<u16> {
-    let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
+    let port = |addr: &str| match addr.parse::<IpAddr>() {
+        Ok(_) => None,
+        Err(_) => addr.rsplit_once(':')?.1.parse().ok(),
+    };
     match (bind, listen) {
         (Some(bind), _) => port(bind),
         (None, Some(listen)) => port_above(port(listen)?),

@@ -9,7 +9,10 @@ pub fn event(event: &Value) -> String {
     let text = |field: &str| event[field].as_str().map(printable);
     let number = |field: &str| event[field].as_u64();
     let mut parts = Vec::new();
-    parts.extend(text("peer"));
+    parts.extend(match (text("name"), text("peer")) {
+        (Some(name), Some(peer)) if name != peer => Some(format!("{name} ({peer})")),
+        (_, peer) => peer,
+    });
     match (text("key"), &event["value"]) {
         (Some(key), Value::Null) => parts.push(key),
         (Some(key), value) => parts.push(format!("{key} = {}", printable_json(value.to_string()))),

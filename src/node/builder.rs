@@ -13,6 +13,7 @@ use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::node::Node;
+use crate::runtime::advertise;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::value::Value;
 
@@ -26,9 +27,9 @@ use crate::value::Value;
 /// use std::time::Duration;
 ///
 /// let node = Node::builder()
+///     .name("web-1")
 ///     .bind("0.0.0.0:9000")
-///     .advertise("10.0.0.7:9000")
-///     .seed("gossip.example.org:9000")
+///     .seed("gossip.example.org")
 ///     .cluster("production")
 ///     .interval(Duration::from_millis(500))
 ///     .initial("zone", "eu-1")
@@ -59,6 +60,13 @@ impl From<Config> for Builder {
 }
 
 impl Builder {
+    /// Sets the name of the node: [`Config::name`].
+    #[must_use]
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.config.name = Some(name.into());
+        self
+    }
+
     /// Sets the address of the socket: [`Config::bind`]. Port 0 selects a free port.
     #[must_use]
     pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
@@ -78,7 +86,15 @@ impl Builder {
         self
     }
 
-    /// Adds a seed, as `HOST:PORT`, a `SocketAddr` or a [`Peer`](crate::Peer): [`Config::seeds`].
+    /// Sets the interface or subnet whose address is advertised: [`Config::interface`].
+    #[must_use]
+    pub fn interface(mut self, interface: impl Into<String>) -> Self {
+        self.config.interface = Some(interface.into());
+        self
+    }
+
+    /// Adds a seed, as `HOST`, `HOST:PORT`, a `SocketAddr` or a [`Peer`](crate::Peer):
+    /// [`Config::seeds`].
     #[must_use]
     pub fn seed(mut self, seed: impl ToString) -> Self {
         self.config.seeds.push(seed.to_string());
@@ -173,7 +189,8 @@ impl Builder {
     }
 
     /// Starts the node. Returns as soon as the socket is bound; the node joins the cluster in the
-    /// background.
+    /// background, and [`Node::join`] waits for that. With a bind to all addresses, the call
+    /// resolves the seeds first.
     ///
     /// # Errors
     /// [`Error::Config`] for an invalid setting, [`Error::Bind`] if the address is in use, and
@@ -202,7 +219,7 @@ impl Builder {
     ///
     /// # Errors
     /// Those of [`Builder::start`]. [`Error::Stopped`] if `prepare` stopped the node.
-    pub fn start_with<R>(self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
+    pub fn start_with<R>(mut self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -211,7 +228,12 @@ impl Builder {
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
-                Arc::new(UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?)
+                let mut udp =
+                    UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?;
+                let advertised = advertise::address(&self.config, udp.local_addr())?;
+                (self.config.advertise, self.config.interface) = (Some(advertised), None);
+                udp.send_from(advertised.ip());
+                Arc::new(udp)
             }
         };
         Node::start(self.config, transport, prepare)

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState, milliseconds_if_any};
+use crate::member::{Name, Peer, PeerState, milliseconds_if_any};
 use crate::protocol::Core;
 use crate::protocol::state::Entry;
 use crate::value::{Key, Value, is_listed};
@@ -20,6 +20,8 @@ use crate::value::{Key, Value, is_listed};
 pub struct PeerEntry {
     /// The member that owns the key.
     pub peer: Peer,
+    /// The name of that member.
+    pub name: Name,
     /// The key.
     pub key: Key,
     /// The value.
@@ -52,12 +54,14 @@ impl PeerEntry {
     }
 
     pub(crate) fn new(
+        node: &Core,
         peer: Peer,
         now: Instant,
         (key, entry, value): (&Key, &Entry, &Value),
     ) -> Self {
         PeerEntry {
             peer,
+            name: node.members().name(peer),
             key: key.clone(),
             value: value.clone(),
             version: entry.version,
@@ -69,8 +73,7 @@ impl PeerEntry {
     /// The entries with this key prefix of the members that are alive, this node included, by
     /// member and key.
     pub(crate) fn live(node: &Core, now: Instant, prefix: &str) -> Vec<PeerEntry> {
-        let mut live: Vec<Peer> =
-            node.members().alive().iter().copied().chain([node.me()]).collect();
+        let mut live: Vec<Peer> = node.members().listed_alive().collect();
         live.sort_unstable();
         live.into_iter().flat_map(|peer| PeerEntry::live_of(node, now, peer, prefix)).collect()
     }
@@ -86,7 +89,7 @@ impl PeerEntry {
         peer: Peer,
         prefix: &'a str,
     ) -> impl Iterator<Item = PeerEntry> + use<'a> {
-        let state = node.members().get(peer).map(|member| member.state());
+        let state = node.members().get(peer).map(|member| member.listed_state());
         let is_alive = peer == node.me() || state == Some(PeerState::Alive);
         let entries = node
             .map(peer)
@@ -95,6 +98,6 @@ impl PeerEntry {
             .flat_map(move |map| map.readable(prefix, now));
         let confirmed = entries.filter(|(_, entry, _)| !entry.stale || entry.version > 0);
         let confirmed = confirmed.filter(|(key, ..)| is_listed(key, prefix));
-        confirmed.map(move |entry| PeerEntry::new(peer, now, entry))
+        confirmed.map(move |entry| PeerEntry::new(node, peer, now, entry))
     }
 }

@@ -1,39 +1,37 @@
 //! The health of a node.
 
 use serde::Serialize;
+use strum::IntoStaticStr;
 
-use crate::member::PeerState;
 use crate::node::Node;
-use crate::protocol::Core;
-use crate::protocol::state::Members;
 
 /// Whether a node takes part in its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Health {
-    /// The node knows another member that is alive.
-    Joined,
-    /// The node is the first one, without seeds except itself, or the last one: all others have
-    /// left.
-    Alone,
-    /// No seed has answered yet, or the last other member was forgotten after a failure.
+    /// The node does not have the state of its cluster yet; see [`Node::join`].
     Joining,
-    /// No other member can be reached.
+    /// The node has joined, and another member is alive.
+    Joined,
+    /// The node is the only member: the first one, or the last one.
+    Alone,
+    /// No other member can be reached. The node rejoins by itself.
     ///
-    /// Do not restart the node for that reason: it rejoins by itself. In a cluster of two, this is
-    /// also the state after the other node has failed.
+    /// It cannot know whether the others have failed, so it stays ready. Otherwise the last member
+    /// of a cluster would get no requests.
     Isolated,
     /// The node is leaving, or has stopped.
     Leaving,
 }
 
 impl Node {
-    /// Returns whether this node takes part in its cluster, for example for a load balancer.
+    /// Returns whether this node takes part in its cluster, for example for a readiness probe.
     ///
     /// ```
     /// # let node = grapevine::Node::builder().start()?;
-    /// let status = if node.health().is_good() { 200 } else { 503 };
+    /// let status = if node.health().is_ready() { 200 } else { 503 };
     /// # assert_eq!(status, 200);
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -41,32 +39,25 @@ impl Node {
         if self.check().is_err() {
             return Health::Leaving;
         }
-        let has_other_seeds = |core: &Core| match self.threads() {
-            Some(threads) => threads.has_other_seeds(),
-            None => core.config().seeds.iter().any(|seed| seed.parse() != Ok(core.me())),
-        };
-        self.with_core(|core, _| match core.members() {
+        self.with_core(|core, _| match core.members().alive() {
             _ if core.has_left() => Health::Leaving,
-            members if !members.alive().is_empty() && core.stats().isolated => Health::Isolated,
-            members if !members.alive().is_empty() => Health::Joined,
-            members if !members.in_state(PeerState::Failed).is_empty() => Health::Isolated,
-            members if has_other_seeds(core) && !has_outlived_others(members) => Health::Joining,
-            _ => Health::Alone,
+            _ if !core.has_joined(None) => Health::Joining,
+            _ if core.is_isolated() => Health::Isolated,
+            [] => Health::Alone,
+            _ => Health::Joined,
         })
     }
 }
 
 impl Health {
-    /// Returns whether the program of this node should receive requests.
-    pub fn is_good(self) -> bool {
-        matches!(self, Health::Joined | Health::Alone)
+    /// Returns whether the program of this node should receive requests: from the moment the node
+    /// has the state of its cluster until it leaves.
+    pub fn is_ready(self) -> bool {
+        !matches!(self, Health::Joining | Health::Leaving)
     }
-}
 
-/// Whether the last other member has left. It may be forgotten since then.
-fn has_outlived_others(members: &Members) -> bool {
-    let last = |state| members.in_state(state).last().and_then(|peer| members.get(*peer));
-    let last = last(PeerState::Left).or_else(|| last(PeerState::Forgotten));
-    let has_left = [PeerState::Left, PeerState::Forgotten];
-    last.is_some_and(|member| has_left.contains(&member.status().state()))
+    /// Returns the name in lower case, for example `joined`.
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
 }

@@ -1,12 +1,98 @@
 //! Methods that read and change the keyring of the node.
 
+use std::collections::BTreeMap;
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
 use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::keyring::{Keyring, SecretKey, SecretKeyInfo};
+use crate::instant::Instant;
+use crate::keyring::{Encryption, KeyId, Keyring, SecretKey, SecretKeyInfo};
+use crate::member::{Name, Peer};
 use crate::node::Node;
+use crate::protocol::{Core, Output};
 use crate::sync::{self, AtomicU64, Mutex, Ordering};
+use crate::value::Value;
+
+/// The reserved key under which a node publishes the ids of its keys.
+const KEY: &str = "grapevine/keyring";
+/// The time in which a step that another member has just taken is known here.
+const SPREADING_TIME: Duration = Duration::from_secs(1);
+/// The most members that an error names.
+const NAMED: usize = 10;
+
+/// The value of the key [`KEY`]. A node without keys has the default.
+#[derive(Default, Serialize, Deserialize)]
+struct KeyIds {
+    /// The primary key first.
+    keys: Vec<String>,
+    encryption: String,
+}
+
+impl KeyIds {
+    fn of(keyring: Option<&Keyring>) -> KeyIds {
+        keyring.map_or_else(KeyIds::default, |keyring| KeyIds {
+            keys: keyring.keys().map(|key| key.id().to_string()).collect(),
+            encryption: keyring.encryption().to_string(),
+        })
+    }
+
+    fn of_member(core: &Core, now: Instant, peer: Peer) -> KeyIds {
+        let value = core.map(peer).and_then(|map| map.get(KEY)?.readable(now));
+        value.and_then(|value| value.decode().ok()).unwrap_or_default()
+    }
+
+    /// The key that encrypts. `None` for plain datagrams.
+    fn sends(&self) -> Option<&String> {
+        self.keys.first().filter(|_| self.encryption != Encryption::Accept.as_str())
+    }
+
+    fn accepts(&self, sender: &KeyIds) -> bool {
+        let takes_plain = self.encryption != Encryption::Require.as_str();
+        sender.sends().map_or(takes_plain, |key| self.keys.contains(key))
+    }
+}
+
+/// The number of live members that have a key, this node included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct KeyUsage {
+    /// The members that have the key.
+    pub members: usize,
+    /// The members that encrypt with it.
+    pub encrypting: usize,
+}
+
+/// Publishes the ids of the keys of this node.
+pub(super) fn publish(core: &mut Core, now: Instant, out: &mut Output) {
+    let published = match core.keyring().map(|keyring| Value::encode(&KeyIds::of(Some(keyring)))) {
+        Some(value) => value.and_then(|value| core.set_any(now, KEY, value, None, out)).map(drop),
+        None => core.delete_any(now, KEY, out).map(drop),
+    };
+    if let Err(error) = published {
+        out.log(log::Level::Warn, format!("cannot publish the ids of the keys: {error}"));
+    }
+}
+
+/// Says which live peers could no longer exchange datagrams with this node, if it had `keyring`.
+fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<String> {
+    let (mine, members) = (KeyIds::of(keyring), core.members());
+    let is_cut_off = |peer: &Peer| {
+        let theirs = KeyIds::of_member(core, now, *peer);
+        *peer != core.me() && !(mine.accepts(&theirs) && theirs.accepts(&mine))
+    };
+    let mut names: Vec<Name> =
+        members.listed_alive().filter(is_cut_off).map(|peer| members.name(peer)).collect();
+    names.sort_unstable();
+    let shown: Vec<String> = names.iter().take(NAMED).map(Name::to_string).collect();
+    match names.len() {
+        0 => None,
+        1..=NAMED => Some(shown.join(", ")),
+        count => Some(format!("{} and {} more", shown.join(", "), count - NAMED)),
+    }
+}
 
 /// The current keyring of a node, for the connections of services.
 ///
@@ -62,7 +148,7 @@ impl Node {
     /// Replaces the keyring of this node. `None` turns encryption off.
     ///
     /// The other members keep theirs. [`Keyring`] describes how to change keys without
-    /// interruption.
+    /// interruption, and [`Node::check_keyring`] checks a step before it is taken.
     ///
     /// ```
     /// use grapevine::Node;
@@ -80,13 +166,41 @@ impl Node {
     /// # Errors
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set_keyring(&self, keyring: Option<Keyring>) -> Result<(), Error> {
-        self.write(|node, _, out| {
+        self.write(|node, now, out| {
             if node.keyring() != keyring.as_ref() {
                 node.change_keyring(keyring.clone(), out);
+                publish(node, now, out);
                 self.inner.keys.set(keyring);
             }
             Ok(())
         })
+    }
+
+    /// Checks that this node and all live peers could still exchange datagrams if it had `keyring`.
+    /// Before it fails, it waits for a second, because they may have just changed their keys.
+    ///
+    /// # Errors
+    /// [`Error::CutOff`], which names the peers.
+    pub fn check_keyring(&self, keyring: Option<&Keyring>) -> Result<(), Error> {
+        let cut_off = |node: &Node| node.with_core(|core, now| cut_off(core, now, keyring));
+        self.wait_until(SPREADING_TIME, |node| cut_off(node).is_none());
+        cut_off(self).map_or(Ok(()), |names| Err(Error::CutOff(names)))
+    }
+
+    /// Returns the ids of the keys of all live members, with the numbers of those that have them.
+    pub fn key_usage(&self) -> BTreeMap<KeyId, KeyUsage> {
+        let all: Vec<KeyIds> = self.with_core(|core, now| {
+            core.members().listed_alive().map(|peer| KeyIds::of_member(core, now, peer)).collect()
+        });
+        let mut usage = BTreeMap::<KeyId, KeyUsage>::new();
+        for ids in &all {
+            for (text, id) in ids.keys.iter().filter_map(|it| Some((it, it.parse().ok()?))) {
+                let counts = usage.entry(id).or_default();
+                counts.members += 1;
+                counts.encrypting += usize::from(ids.sends() == Some(text));
+            }
+        }
+        usage
     }
 
     /// Returns the ids of this node's keys, and how many datagrams each has decrypted. The primary

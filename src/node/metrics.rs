@@ -2,6 +2,7 @@
 //!
 //! The official library for Rust writes OpenMetrics, which `promtool check metrics` does not read.
 
+use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 use crate::member::PeerState;
@@ -29,13 +30,15 @@ fn write(node: &Node) -> String {
     text.family("info", "gauge", "The version of Grapevine.", [(label("version", version), 1)]);
     let uptime = me.as_ref().map_or(0.0, |me| me.since.as_secs_f64());
     text.single("uptime_seconds", "gauge", "The time since the start of the node.", uptime);
-    let states = [PeerState::Alive, PeerState::Failed, PeerState::Left];
+    let states = [PeerState::Joining, PeerState::Alive, PeerState::Failed, PeerState::Left];
     let members = states.map(|state| {
         let own = usize::from(state == PeerState::Alive && me.is_some());
         (label("state", state), peers.iter().filter(|info| info.state == state).count() + own)
     });
     text.family("members", "gauge", "The members that this node knows, itself included.", members);
-    let phi = peers.iter().filter_map(|info| Some((label("peer", info.peer), info.phi?)));
+    // A series must not appear twice, and two members may share a name.
+    let phi: BTreeMap<_, _> =
+        peers.iter().filter_map(|info| Some((label("peer", &info.name), info.phi?))).collect();
     text.family(
         "member_phi",
         "gauge",
@@ -76,7 +79,8 @@ fn write(node: &Node) -> String {
     let gauges = [
         ("backlog_members", "The members whose changes wait here.", stats.backlog),
         ("overloaded", "1 while changes come faster than they spread.", stats.overloaded.into()),
-        ("isolated", "1 while no datagram of any member arrives.", stats.isolated.into()),
+        ("isolated", "1 while no other member can be reached.", stats.isolated.into()),
+        ("ready", "1 once the node has the state of its cluster.", node.health().is_ready().into()),
     ];
     for (name, help, value) in gauges {
         text.single(name, "gauge", help, value);

@@ -8,7 +8,9 @@ mod key_file;
 #[cfg(feature = "encryption")]
 mod keyring;
 mod health;
+mod joining;
 pub(crate) mod metrics;
+mod owners;
 mod reading;
 mod subscribing;
 pub(crate) mod watch;
@@ -19,6 +21,8 @@ pub use entry::PeerEntry;
 pub use health::Health;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
+#[cfg(feature = "encryption")]
+pub use keyring::KeyUsage;
 #[cfg(all(feature = "encryption", feature = "service", not(all(test, shuttle))))]
 pub(crate) use keyring::KeyWatch;
 pub use watch::{Change, Watch};
@@ -30,11 +34,11 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::{Name, Peer};
 use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
 use crate::runtime::transport::Transport;
-use crate::runtime::{self, Shared};
+use crate::runtime::{self, Shared, advertise};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
@@ -102,10 +106,7 @@ impl Node {
         prepare: impl FnOnce(&Node) -> R,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
-        let mut advertise = config.advertise.unwrap_or(bound);
-        if advertise.port() == 0 {
-            advertise.set_port(bound.port());
-        }
+        let advertise = advertise::address(&config, bound)?;
         if !transport.can_reach(advertise) {
             log::warn!(
                 "the advertised address {advertise} and the bound address {bound} are of different \
@@ -121,17 +122,18 @@ impl Node {
         let prepared = prepare(&node);
         node.check()?;
         shared.start_clock();
-        shared.resolve_all();
         let threads = runtime::start(&shared)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
-        log::info!("node {peer} started, bound to {bound}");
+        log::info!("node {} started, bound to {bound}", node.name().at(peer));
         Ok((node, prepared))
     }
 
     pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
+        #[cfg(feature = "encryption")]
+        backend.act(keyring::publish);
         let inner = Inner {
             peer: backend.read(|core, _| core.me()),
             bound,
@@ -155,6 +157,11 @@ impl Node {
     /// Returns the identity of this node: the address that it advertises.
     pub fn peer(&self) -> Peer {
         self.inner.peer
+    }
+
+    /// Returns the name of this node: the one that it was given, or its address.
+    pub fn name(&self) -> Name {
+        self.with_core(|node, _| node.members().name(node.me()))
     }
 
     /// Returns the address that the socket is bound to.
@@ -208,32 +215,12 @@ impl Node {
     /// # Errors
     /// [`Error::UnknownPeer`] and [`Error::StillAlive`]. [`Error::Stopped`] or
     /// [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn forget(&self, peer: Peer) -> Result<(), Error> {
-        self.write(|node, now, out| node.forget(now, peer, out))
-    }
-
-    /// Contacts the nodes at these addresses once, like seeds.
-    ///
-    /// Use it for addresses that the program learns after the start, or remembers from an earlier
-    /// run. Nodes that answer become peers. Unreachable addresses are not an error.
-    ///
-    /// ```
-    /// # use grapevine::Node;
-    /// # use std::time::Duration;
-    /// let (first, second) = (Node::builder().start()?, Node::builder().start()?);
-    /// second.join(&[first.local_addr()])?;
-    /// let knows_first = |node: &Node| node.live_peers() == [first.peer()];
-    /// assert!(second.wait_until(Duration::from_secs(5), knows_first));
-    /// # Ok::<(), grapevine::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn join(&self, addrs: &[SocketAddr]) -> Result<(), Error> {
-        let mut addrs = addrs
-            .iter()
-            .filter(|addr| self.threads().is_none_or(|threads| threads.can_reach(**addr)));
-        self.write(|node, now, out| addrs.try_for_each(|addr| node.join(now, *addr, out)))
+    pub fn forget(&self, peer: impl Into<Name>) -> Result<(), Error> {
+        let name = peer.into();
+        self.write(|node, now, out| {
+            let peer = node.members().select(&name).ok_or(Error::UnknownPeer(name))?;
+            node.forget(now, peer, out)
+        })
     }
 
     /// The state that this handle shares with the threads of the node. `None` in a simulation.
@@ -254,21 +241,6 @@ impl Node {
     pub fn stats(&self) -> Stats {
         self.threads()
             .map_or_else(|| self.with_core(|node, _| node.stats()), |threads| threads.stats())
-    }
-
-    /// Returns whether this node knows a live peer.
-    ///
-    /// ```no_run
-    /// # use grapevine::Node;
-    /// # use std::time::Duration;
-    /// let node = Node::builder().seed("10.0.0.1:7946").start()?;
-    /// if !node.wait_until(Duration::from_secs(10), Node::has_joined) {
-    ///     eprintln!("no seed has answered yet");
-    /// }
-    /// # Ok::<(), grapevine::Error>(())
-    /// ```
-    pub fn has_joined(&self) -> bool {
-        self.with_core(|node, _| !node.members().alive().is_empty())
     }
 
     /// Returns an error if the node has stopped.

@@ -1,13 +1,15 @@
 //! Methods that read the maps and the state of members.
 
-use crate::member::{Peer, PeerInfo, PeerState};
+use crate::instant::Instant;
+use crate::member::{Name, Peer, PeerInfo, PeerState};
 use crate::node::Node;
 use crate::node::entry::PeerEntry;
+use crate::protocol::Core;
 use crate::value::{Value, is_listed};
 
 impl Node {
     /// Returns the value of a key of a member, whether that is alive or not. The member may be this
-    /// node.
+    /// node, and is selected by its [`Name`] or its address.
     ///
     /// ```
     /// # use grapevine::Node;
@@ -22,16 +24,18 @@ impl Node {
     /// [`Node::entry`] marks them as `stale`. If the new map is empty at first, they are gone at
     /// once: use [`Builder::initial`](crate::node::builder::Builder::initial) for keys that must
     /// not vanish meanwhile.
-    pub fn get(&self, peer: Peer, key: &str) -> Option<Value> {
-        self.with_core(|node, now| node.map(peer)?.get(key)?.readable(now).cloned())
+    pub fn get(&self, peer: impl Into<Name>, key: &str) -> Option<Value> {
+        self.with_member(peer.into(), |node, now, peer| {
+            node.map(peer)?.get(key)?.readable(now).cloned()
+        })
     }
 
     /// Returns a key of a member with its value, version and TTL.
-    pub fn entry(&self, peer: Peer, key: &str) -> Option<PeerEntry> {
-        self.with_core(|node, now| {
+    pub fn entry(&self, peer: impl Into<Name>, key: &str) -> Option<PeerEntry> {
+        self.with_member(peer.into(), |node, now, peer| {
             let map = node.map(peer)?;
             let entry = map.readable(key, now).next().filter(|(found, ..)| &***found == key)?;
-            Some(PeerEntry::new(peer, now, entry))
+            Some(PeerEntry::new(node, peer, now, entry))
         })
     }
 
@@ -46,12 +50,12 @@ impl Node {
     /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
-    pub fn entries(&self, peer: Peer) -> Vec<PeerEntry> {
-        self.with_core(|node, now| {
-            let entries = node.map(peer).into_iter().flat_map(|map| map.readable("", now));
-            let entries = entries.filter(|(key, ..)| is_listed(key, ""));
-            entries.map(|entry| PeerEntry::new(peer, now, entry)).collect()
-        })
+    pub fn entries(&self, peer: impl Into<Name>) -> Vec<PeerEntry> {
+        let entries = self.with_member(peer.into(), |node, now, peer| {
+            let entries = node.map(peer)?.readable("", now).filter(|(key, ..)| is_listed(key, ""));
+            Some(entries.map(|entry| PeerEntry::new(node, peer, now, entry)).collect())
+        });
+        entries.unwrap_or_default()
     }
 
     /// Returns the entries with this key prefix of all members that are alive, this node included,
@@ -80,7 +84,7 @@ impl Node {
     /// # use grapevine::Node;
     /// # let node = Node::builder().start()?;
     /// for info in node.peers() {
-    ///     println!("{} is {} and has {} keys", info.peer, info.state, info.keys);
+    ///     println!("{} is {} and has {} keys", info.name, info.state, info.keys);
     /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -92,7 +96,7 @@ impl Node {
 
     /// Returns all members with their states: this node first, and then [its peers](Node::peers).
     pub fn members(&self) -> Vec<PeerInfo> {
-        self.peer_info(self.peer()).into_iter().chain(self.peers()).collect()
+        self.members_having(&[""; 0])
     }
 
     /// Returns the peers that are alive, in the order of their addresses. This node is not among
@@ -107,7 +111,15 @@ impl Node {
     }
 
     /// Returns the state of one member, which may be this node. `None` if the member is unknown.
-    pub fn peer_info(&self, peer: Peer) -> Option<PeerInfo> {
-        self.with_core(|node, now| node.peer(now, peer))
+    pub fn peer_info(&self, peer: impl Into<Name>) -> Option<PeerInfo> {
+        self.with_member(peer.into(), |node, now, peer| node.peer(now, peer))
+    }
+
+    fn with_member<R>(
+        &self,
+        name: Name,
+        read: impl FnOnce(&Core, Instant, Peer) -> Option<R>,
+    ) -> Option<R> {
+        self.with_core(|node, now| read(node, now, node.members().select(&name)?))
     }
 }

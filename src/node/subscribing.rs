@@ -60,9 +60,14 @@ impl Node {
 }
 
 fn whole_state(core: &Core, now: Instant, filter: &EventFilter) -> Vec<Event> {
-    let mut peers = core.members().alive().to_vec();
+    let mut peers: Vec<Peer> =
+        core.members().listed_alive().filter(|it| *it != core.me()).collect();
     peers.sort_unstable();
-    let alive = |peer: &Peer| Event::PeerAlive { peer: *peer, generation: generation(core, *peer) };
+    let alive = |peer: &Peer| Event::PeerAlive {
+        peer: *peer,
+        name: core.members().name(*peer),
+        generation: generation(core, *peer),
+    };
     let alive = peers.iter().map(alive).filter(|event| filter.selects(event));
     let members = peers.iter().copied().chain([core.me()]);
     alive.chain(members.flat_map(|peer| entries_of(core, now, peer, filter))).collect()
@@ -71,8 +76,8 @@ fn whole_state(core: &Core, now: Instant, filter: &EventFilter) -> Vec<Event> {
 fn entries_of(core: &Core, now: Instant, peer: Peer, filter: &EventFilter) -> Vec<Event> {
     let generation = generation(core, peer);
     let updates = PeerEntry::live_of(core, now, peer, filter.prefix()).map(|entry| {
-        let PeerEntry { key, value, version, ttl, .. } = entry;
-        Event::Update { peer, generation, key, value, version, ttl }
+        let PeerEntry { name, key, value, version, ttl, .. } = entry;
+        Event::Update { peer, name, generation, key, value, version, ttl }
     });
     updates.filter(|event| filter.selects(event)).collect()
 }

@@ -234,6 +234,7 @@ mod tests {
     fn entry(peer: u16, key: &str, value: u32) -> PeerEntry {
         PeerEntry {
             peer: Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
+            name: "web".into(),
             key: key.into(),
             value: Value::encode(&value).unwrap(),
             version: 1,

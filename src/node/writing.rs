@@ -76,18 +76,46 @@ impl Node {
         self.write(|node, now, out| node.try_set(now, key, value, None, out))
     }
 
-    /// Sets several keys, and deletes those without a value. After an error nothing has changed.
+    /// Sets several small keys at once, and deletes those without a value. No member sees only some
+    /// of the changes.
     ///
-    /// Readers on this node see all changes at once. Other members may receive them one by one.
+    /// The keys and the encoded values may have 800 bytes together, with 12 added for each key, so
+    /// that they travel in one datagram. If one value changes, all keys get new versions and events.
+    ///
+    /// Always write these keys together. If one of them is written alone later, a member that
+    /// catches up may see the others first, as with separate writes.
+    ///
+    /// ```
+    /// use grapevine::{Node, Value};
+    ///
+    /// let node = Node::builder().start()?;
+    /// let (host, port) = (Value::encode("10.0.0.7")?, Value::encode(&5432)?);
+    /// node.update([("db/host", Some(host)), ("db/port", Some(port)), ("db/error", None)])?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set_value`].
+    /// Those of [`Node::set_value`], and [`Error::UpdateTooLarge`]. The limit is lower with a
+    /// [`max_datagram`](crate::config::Config::max_datagram) below 1,070. Nothing has changed then.
     pub fn update<'a>(
         &self,
         changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,
     ) -> Result<(), Error> {
         let changes = changes.into_iter().collect();
         self.write(|node, now, out| node.update(now, changes, out))
+    }
+
+    /// Sets any number of keys, and deletes those without a value. After an error nothing has
+    /// changed. Unlike with [`Node::update`], other members may receive the changes one by one.
+    ///
+    /// # Errors
+    /// Those of [`Node::set_value`].
+    pub fn set_many<'a>(
+        &self,
+        changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,
+    ) -> Result<(), Error> {
+        let changes = changes.into_iter().collect();
+        self.write(|node, now, out| node.set_many(now, changes, out))
     }
 
     /// Deletes a key of this node, and returns the version of the deletion. Returns `None` if there

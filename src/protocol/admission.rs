@@ -9,7 +9,7 @@ use crate::instant::Instant;
 use crate::keyring::{KeyId, Keyring, SecretKeyInfo};
 use crate::member::Peer;
 use crate::protocol::clock::Limiter;
-use crate::protocol::context::Context;
+use crate::protocol::context::{Answer, Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash};
 use crate::stats::Refusal;
@@ -25,13 +25,14 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Checks a datagram of `size` bytes. Returns `None` for a first contact, which was answered
-    /// with a retry.
+    /// with a retry. `is_open` if this node has no cluster, and joins any that contacts it.
     pub(super) fn admit(
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
         Opened { header, message, key }: &Opened<'_>,
         size: usize,
+        is_open: bool,
     ) -> Result<Option<Sender>, Refusal> {
         cx.stats.encrypted_received += u64::from(key.is_some());
         #[cfg(feature = "encryption")]
@@ -50,12 +51,14 @@ impl Admission {
             is_validated: validated.is_some(),
         };
         if key.is_none() && header.cluster != cx.config.cluster {
-            self.report_other_cluster(cx, &path, header.cluster);
+            self.report_other_cluster(cx, &path, header.cluster, message);
             return Err(Refusal::WrongCluster);
         }
         if (peer, generation) == (cx.me(), cx.generation()) {
+            let Message::Compare(compare) = message else { return Err(Refusal::OwnMessage) };
             // A seed has led to this node itself.
-            return Err(Refusal::OwnMessage);
+            cx.notify(Notice::Answered(compare.id, Answer::Itself));
+            return Ok(None);
         }
         if !cx.can_reach(peer) {
             return Err(Refusal::BadAddress);
@@ -64,7 +67,11 @@ impl Admission {
             // The datagram may be a replay, so nothing in it is used. But the sender may have
             // missed a restart, and a retry shows it the present generation.
             let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
-            if let Some(id) = message.request_id().or(is_watching.then_some(0)) {
+            // A stranger that looks for an earlier node at this address may belong to another
+            // cluster. Without the present generation, it cannot merge the two.
+            let is_welcome = header.receiver == 0 || !is_stranger || is_open;
+            let id = message.request_id().or(is_watching.then_some(0));
+            if let Some(id) = id.filter(|_| is_welcome) {
                 cx.send(&path, &Message::Retry(Retry { id }));
             }
             return if header.receiver == 0 { Ok(None) } else { Err(Refusal::WrongReceiver) };
@@ -84,10 +91,22 @@ impl Admission {
     }
 
     /// Reports a node of another cluster, and answers it, so that it reports this node too.
-    fn report_other_cluster(&mut self, cx: &mut Context, path: &Path, cluster: &str) {
-        if self.other_cluster_events.allows_once_a_minute(cx.now) {
+    fn report_other_cluster(
+        &mut self,
+        cx: &mut Context,
+        path: &Path,
+        cluster: &str,
+        message: &Message<'_>,
+    ) {
+        let is_due = self.other_cluster_events.allows_once_a_minute(cx.now);
+        if is_due {
             cx.out.events.push(Event::WrongCluster { addr: path.to, cluster: cluster.to_owned() });
-            cx.send(path, &Message::Retry(Retry { id: 0 }));
+        }
+        if let Message::Retry(Retry { id }) = message {
+            cx.notify(Notice::Answered(*id, Answer::OtherCluster(cluster.to_owned())));
+        }
+        if let Some(id) = message.request_id().or(is_due.then_some(0)) {
+            cx.send(path, &Message::Retry(Retry { id }));
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::protocol::wire::{
 use crate::stats::{Refusal, Stats};
 
 /// A finding of one component that concerns others.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum Notice {
     /// The record of a member has changed, and other members may not know that.
     RecordChanged(Peer),
@@ -41,8 +41,27 @@ pub(crate) enum Notice {
     MissingValues(Peer, Path),
     /// A large value of this owner has arrived.
     ValueArrived(Peer),
-    /// A member may run at this address.
-    Join(SocketAddr),
+    /// A part of the map of a peer that is joining has arrived.
+    MapArriving(Peer),
+    /// This node should compare its members with those of a peer.
+    Compare(Peer),
+    /// A seed may run at this address.
+    Contact(SocketAddr),
+    /// The request with this id was answered. It may have gone to a seed.
+    Answered(u32, Answer),
+}
+
+/// The result of contacting an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    NotAsked,
+    /// The system refused to send the datagram, for this reason.
+    NotSent(String),
+    Pending,
+    Member(Peer),
+    /// The address leads to this node.
+    Itself,
+    OtherCluster(String),
 }
 
 /// The surroundings of a component.
@@ -53,6 +72,8 @@ pub(crate) struct Context {
     pub(crate) now: Instant,
     /// The time on the clock that stands still in pauses.
     pub(crate) awake: Instant,
+    /// Whether this node has had the state of its cluster, or has started one.
+    pub(crate) has_joined: bool,
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
     /// The round trip to any member.
@@ -73,6 +94,7 @@ impl Context {
             members,
             now,
             awake: now,
+            has_joined: false,
             stats: Stats::default(),
             round_trip: RoundTrip::UNKNOWN,
             tokens: Tokens::new(&mut rng),

@@ -8,12 +8,17 @@ use crate::config::Limits;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::{Name, Peer};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Change, Entry, OwnMap, Replica};
-use crate::protocol::wire::OwnerDelta;
-use crate::value::{Key, Value};
+use crate::protocol::state::{Applied, Change, Entry, Member, OwnMap, Replica};
+use crate::protocol::wire::{DELTA_HEAD_BYTES, OwnerDelta};
+use crate::value::{Key, NAME_KEY, Value};
+
+/// The largest size of an update. It fits into a datagram that passes any path.
+const UPDATE_BYTES: usize = 800;
+/// The size of an entry in an update, beside its key and value.
+const UPDATE_ENTRY_BYTES: usize = 12;
 
 /// Sets a key of this node, and returns its version.
 pub(super) fn set(
@@ -54,8 +59,33 @@ fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// Sets and deletes several keys of this node, or none if one of them exceeds a limit.
+/// [`set_many`] for changes that all members receive at once.
 pub(super) fn update(
+    cx: &mut Context,
+    changes: BTreeMap<&str, Option<Value>>,
+) -> Result<(), Error> {
+    let size = |(key, value): (&&str, &Option<Value>)| {
+        key.len() + value.as_ref().map_or(0, |value| value.as_bytes().len()) + UPDATE_ENTRY_BYTES
+    };
+    let len: usize = changes.iter().map(size).sum();
+    let limit = UPDATE_BYTES.min(cx.room() - DELTA_HEAD_BYTES - UPDATE_ENTRY_BYTES);
+    if len > limit && changes.len() > 1 {
+        return Err(Error::UpdateTooLarge { len, limit });
+    }
+    expire(cx);
+    let keys: Vec<&str> = changes.keys().copied().collect();
+    let from = cx.members.own().progress().max_version;
+    set_many(cx, changes)?;
+    if cx.members.own().progress().max_version > from {
+        let (me, name, generation) = (cx.me(), cx.members.name(cx.me()), cx.generation());
+        let changed = |change| cx.out.events.push(event_of(me, &name, generation, cx.now, change));
+        cx.members.change_own(|own| own.bind_together(cx.now, from, &keys, changed));
+    }
+    Ok(())
+}
+
+/// Sets and deletes several keys of this node, or none if one of them exceeds a limit.
+pub(super) fn set_many(
     cx: &mut Context,
     changes: BTreeMap<&str, Option<Value>>,
 ) -> Result<(), Error> {
@@ -95,7 +125,8 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
-    cx.out.events.push(event_of(cx.me(), cx.generation(), cx.now, change));
+    let name = cx.members.name(cx.me());
+    cx.out.events.push(event_of(cx.me(), &name, cx.generation(), cx.now, change));
     cx.notify(Notice::MapChanged(cx.me(), from));
     true
 }
@@ -156,11 +187,40 @@ pub(super) fn change_copy(
     owner: Peer,
     change: impl FnOnce(&mut Replica, &mut dyn FnMut(Change)),
 ) {
-    cx.members.change(owner, |member| {
-        let generation = member.generation();
-        let mut changed = |change| cx.out.events.push(event_of(owner, generation, cx.now, change));
-        member.change_copy(|copy| change(copy, &mut changed));
+    change_member(cx, owner, None, |member, changed| {
+        member.change_copy(|copy| change(copy, changed));
     });
+}
+
+/// Changes a peer with its map, and follows its name. `generation` is that of a restart.
+pub(super) fn change_member(
+    cx: &mut Context,
+    owner: Peer,
+    generation: Option<u64>,
+    change: impl FnOnce(&mut Member, &mut dyn FnMut(Change)),
+) {
+    let (mut name, mut is_renamed) = (cx.members.name(owner), false);
+    let is_arriving = cx.members.change(owner, |member| {
+        let generation = generation.unwrap_or(member.generation());
+        change(member, &mut |change| {
+            if &**change.key() == NAME_KEY {
+                (name, is_renamed) = (name_after(&change).unwrap_or(owner.into()), true);
+            }
+            cx.out.events.push(event_of(owner, &name, generation, cx.now, change));
+        });
+        member.is_arriving()
+    });
+    if is_renamed {
+        cx.members.set_name(owner, name);
+    }
+    if is_arriving == Some(true) {
+        cx.notify(Notice::MapArriving(owner));
+    }
+}
+
+fn name_after(change: &Change) -> Option<Name> {
+    let Change::Update { value, .. } = change else { return None };
+    Name::given(value.as_str()?).ok()
 }
 
 /// The limits of a copy. `total_bytes` is the part of the memory for all maps that it may use.
@@ -204,15 +264,16 @@ fn next_collection(cx: &Context) -> Option<Instant> {
 }
 
 /// The event that reports a change in the map of a member.
-pub(super) fn event_of(peer: Peer, generation: u64, now: Instant, change: Change) -> Event {
+fn event_of(peer: Peer, name: &Name, generation: u64, now: Instant, change: Change) -> Event {
+    let name = name.clone();
     match change {
         Change::Update { key, value, version, deadline } => {
             let ttl = deadline.map(|deadline| deadline - now);
-            Event::Update { peer, generation, key, value, version, ttl }
+            Event::Update { peer, name, generation, key, value, version, ttl }
         }
-        Change::Delete { key, version } => Event::Delete { peer, generation, key, version },
+        Change::Delete { key, version } => Event::Delete { peer, name, generation, key, version },
         Change::Expire { key, value, version } => {
-            Event::Expire { peer, generation, key, value, version }
+            Event::Expire { peer, name, generation, key, value, version }
         }
     }
 }

@@ -25,6 +25,7 @@ mod transfer;
 mod core;
 
 pub use core::Core;
+pub(crate) use membership::JoinId;
 #[cfg(feature = "sim")]
 pub use output::LogLine;
 pub use output::Output;

@@ -19,9 +19,11 @@ pub struct Output {
     datagrams: Vec<Outgoing>,
     /// The events, in their order.
     pub events: Vec<Event>,
-    /// Indexes of seeds whose names should be resolved, for
+    /// Seeds whose names should be resolved, as `HOST:PORT`, for
     /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
-    pub resolve: Vec<usize>,
+    pub resolve: Vec<String>,
+    /// Whether a join has ended. No event reports that.
+    pub has_joined: bool,
     /// Lines for the log. Write them when no lock is held, because a logger may run any code.
     pub log: Vec<LogLine>,
 }
@@ -101,6 +103,7 @@ impl Output {
         self.datagrams.clear();
         self.events.clear();
         self.resolve.clear();
+        self.has_joined = false;
         self.log.clear();
     }
 
@@ -142,7 +145,7 @@ impl Output {
         self.log(Level::Warn, text);
     }
 
-    pub(super) fn log(&mut self, level: Level, text: String) {
+    pub(crate) fn log(&mut self, level: Level, text: String) {
         self.log.push(LogLine { level, text });
     }
 }

@@ -1,8 +1,10 @@
 //! The three threads of a node. Each locks the core, calls one of its methods, publishes the
 //! events, unlocks it, and sends the datagrams.
 
+pub(crate) mod advertise;
 pub(crate) mod pollable;
-mod seeds;
+mod resolver;
+mod send_errors;
 mod shared;
 pub(crate) mod subscription;
 #[cfg(test)]

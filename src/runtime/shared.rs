@@ -1,5 +1,7 @@
 //! The state that the threads and the handles of a node share.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,7 +10,7 @@ use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::protocol::{Core, Output};
-use crate::runtime::seeds::SeedName;
+use crate::runtime::send_errors::{self, SendErrors};
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::transport::Transport;
 use crate::stats::Stats;
@@ -21,7 +23,8 @@ pub(crate) struct Shared {
     changed: Condvar,
     pub(super) waiters: AtomicU64,
     pub(super) transport: Arc<dyn Transport>,
-    pub(super) seeds: Vec<SeedName>,
+    /// The names of seeds that threads are resolving.
+    pub(super) resolving: Mutex<BTreeSet<String>>,
     /// The uptime of the machine at the start of the node's clock.
     start: OnceLock<Duration>,
     /// The process that the threads of the node belong to.
@@ -36,6 +39,7 @@ pub(crate) struct Shared {
     /// The number of dropped datagrams at the last suspicion.
     dropped: AtomicU64,
     send_errors: AtomicU64,
+    send_error_series: Mutex<SendErrors>,
     pub(super) receive_errors: AtomicU64,
 }
 
@@ -126,7 +130,7 @@ impl Drop for Waiter<'_> {
 impl Shared {
     pub(crate) fn new(node: Core, transport: Arc<dyn Transport>) -> Arc<Shared> {
         Arc::new(Shared {
-            seeds: node.config().seeds.iter().map(|name| SeedName::new(name)).collect(),
+            resolving: Mutex::default(),
             node: Mutex::new(node),
             subscribers: Arc::default(),
             changes: Mutex::new(0),
@@ -143,13 +147,9 @@ impl Shared {
             receive_again: Alarm::default(),
             dropped: AtomicU64::new(0),
             send_errors: AtomicU64::new(0),
+            send_error_series: Mutex::default(),
             receive_errors: AtomicU64::new(0),
         })
-    }
-
-    /// Whether the socket can send to addresses of this family.
-    pub(crate) fn can_reach(&self, addr: SocketAddr) -> bool {
-        self.transport.can_reach(addr)
     }
 
     /// Starts the node's clock. Before the threads run, it must stand still: the node would take
@@ -202,8 +202,8 @@ impl Shared {
         let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
         let leaving = node.has_left();
         drop(node);
-        if leaving {
-            // `Node::leave` waits for confirmations, which are not events.
+        if leaving || out.has_joined {
+            // `Node::leave` and `Node::join` wait for changes that are not events.
             self.notify();
         }
         if out.is_empty() {
@@ -221,8 +221,8 @@ impl Shared {
             );
         }
         for (to, datagram) in out.datagrams() {
-            if self.transport.send(to, datagram).is_err() {
-                self.send_errors.fetch_add(1, Ordering::Relaxed);
+            if let Err(error) = self.transport.send(to, datagram) {
+                self.send_failed(to, &error);
             }
         }
         self.gossip.set(next_gossip);
@@ -234,9 +234,17 @@ impl Shared {
             log::log!(line.level, "{}", line.text);
         }
         out.events.iter().for_each(log_peer_state);
-        for index in &out.resolve {
-            self.resolve(*index);
+        out.resolve.iter().for_each(|name| self.resolve(name));
+    }
+
+    fn send_failed(&self, to: SocketAddr, error: &io::Error) {
+        self.send_errors.fetch_add(1, Ordering::Relaxed);
+        let problem = send_errors::explain(error, self.transport.can_reach(to));
+        let is_lasting = self.send_error_series.lock().is_lasting(self.now());
+        if is_lasting {
+            log::warn!("cannot send datagrams, the last one to {to}: {problem}; will keep trying");
         }
+        self.node.lock().send_failed(to, problem);
     }
 
     /// The counters of the core, together with those of the threads and the transport.
@@ -336,12 +344,12 @@ impl Shared {
 /// Logs an event if it changes the state of a peer.
 fn log_peer_state(event: &Event) {
     match event {
-        Event::PeerAlive { peer, .. } => log::info!("{peer} is alive"),
-        Event::PeerFailed { peer, phi: Some(phi), .. } => {
-            log::info!("{peer} has failed (phi {phi:.1})");
+        Event::PeerAlive { peer, name, .. } => log::info!("{} is alive", name.at(*peer)),
+        Event::PeerFailed { peer, name, phi: Some(phi), .. } => {
+            log::info!("{} has failed (phi {phi:.1})", name.at(*peer));
         }
-        Event::PeerFailed { peer, .. } => log::info!("{peer} has failed"),
-        Event::PeerLeft { peer, .. } => log::info!("{peer} has left"),
+        Event::PeerFailed { peer, name, .. } => log::info!("{} has failed", name.at(*peer)),
+        Event::PeerLeft { peer, name, .. } => log::info!("{} has left", name.at(*peer)),
         _ => {}
     }
 }

@@ -302,6 +302,7 @@ impl Service {
         if let Some(addr) = shared.addr.filter(|_| !patterns.is_empty()) {
             services.push(ServiceInfo {
                 peer: Some(shared.node.peer()),
+                name: Some(shared.node.name()),
                 addr: addr.to_string(),
                 patterns,
             });

@@ -181,8 +181,10 @@ impl Snapshot {
     fn of(node: &Core, now: Instant) -> Snapshot {
         let peers = node.peers().map(|(peer, _)| peer).chain([node.me()]);
         let peers = peers.filter_map(|peer| {
-            let entries =
-                node.map(peer)?.readable("", now).map(|entry| PeerEntry::new(peer, now, entry));
+            let entries = node
+                .map(peer)?
+                .readable("", now)
+                .map(|entry| PeerEntry::new(node, peer, now, entry));
             Some((peer, PeerSnapshot { entries: entries.collect(), info: node.peer(now, peer)? }))
         });
         Snapshot { peers: peers.collect() }

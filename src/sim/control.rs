@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Error;
 use crate::member::Peer;
+use crate::protocol::Core;
 use crate::sim::clock::EXACT;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
@@ -139,15 +140,11 @@ impl Engine {
         }
         self.expel(peer.addr());
         let (now, seed) = (self.now, self.seed);
-        let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer))?;
+        let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
         let mut rng = Draws::new(seed, [host.number, host.runs]).rng(Purpose::Boot);
         host.boot(now, rng.u64(..))?;
-        let seeds = host.config.seeds.len();
         self.trace.line(now, peer, "start");
-        self.call(peer, Cause::Start, |_, _, _| ());
-        for index in 0..seeds {
-            self.resolve(peer, index);
-        }
+        self.call(peer, Cause::Start, Core::gossip);
         self.schedule(peer);
         Ok(())
     }

@@ -311,12 +311,13 @@ impl Engine {
             host.subscribers.lock().publish(&event);
             host.events.extend(self.keeps_events.then_some((now, event)));
         }
-        for index in std::mem::take(&mut out.resolve) {
-            // Addresses are resolved once, names again at each attempt.
-            let seed = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index));
-            if seed.is_some_and(|seed| seed.parse::<SocketAddr>().is_err()) {
-                self.resolve(at, index);
-            }
+        for name in std::mem::take(&mut out.resolve) {
+            self.statistics.lookups += 1;
+            let addrs = self.names.get(&name).cloned();
+            let result = addrs.as_deref().ok_or("unknown name");
+            self.call(at, Cause::Call, |node, now, out| {
+                node.seed_resolved(now, &name, result, out)
+            });
         }
     }
 
@@ -331,17 +332,6 @@ impl Engine {
         host.sent += 1;
         let datagram = Datagram { from: host.addr, to, bytes: bytes.to_vec(), sent: self.now };
         self.network.send(datagram, host.number, host.sent, &mut self.statistics);
-    }
-
-    pub(super) fn resolve(&mut self, at: Peer, index: usize) {
-        let Some(name) = self.hosts.get(&at).and_then(|host| host.config.seeds.get(index)) else {
-            return;
-        };
-        let addrs = match name.parse() {
-            Ok(addr) => vec![addr],
-            Err(_) => self.names.get(name).cloned().unwrap_or_default(),
-        };
-        self.call(at, Cause::Call, |node, now, out| node.seed_resolved(now, index, &addrs, out));
     }
 
     /// Updates the next wake-up of a node.

@@ -187,7 +187,7 @@ mod tests {
         let lost = start("10.0.0.2:9000");
         assert_eq!(lost.health(), Health::Joining);
         let seed = start("10.0.0.1:9000");
-        assert_eq!(seed.health(), Health::Alone);
+        assert_eq!(seed.health(), Health::Joining, "it may be the restart of a seed");
         assert!(lost.wait_until(Duration::from_secs(60), |node| node.health() == Health::Joined));
     }
 }

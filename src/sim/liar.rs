@@ -208,6 +208,8 @@ impl Liar {
                 counter: number,
                 status: about.status,
                 fingerprint: number,
+                is_joining: number & 1 == 1,
+                is_answer: number & 2 == 2,
             }),
             2 => Message::Report(Report { peer: about.peer, counter: number, age: Duration::ZERO }),
             3 => Message::Compare(Compare { id, from: None, parts: &parts }),
@@ -428,8 +430,13 @@ impl Intruder for Liar {
         let Some(to) = self.random_member().map(|record| record.peer.addr()) else { return };
         // Heartbeats make the other nodes treat it as alive and gossip with it.
         self.counter += 1;
-        let heartbeat =
-            Heartbeat { counter: self.counter, status: Status::ALIVE, fingerprint: self.number() };
+        let heartbeat = Heartbeat {
+            counter: self.counter,
+            status: Status::ALIVE,
+            fingerprint: self.number(),
+            is_joining: false,
+            is_answer: false,
+        };
         let datagram = self.encode(to, &Message::Heartbeat(heartbeat));
         outbox.send(to, datagram);
         self.tell(to, &[record(self.me, START_MS, 1)], outbox);

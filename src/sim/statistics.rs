@@ -26,6 +26,8 @@ macro_rules! counters {
 counters! {
     /// Datagrams sent by nodes and intruders.
     datagrams,
+    /// Host names that were resolved.
+    lookups,
     /// Datagrams lost at random.
     lost,
     /// Datagrams that arrived twice.

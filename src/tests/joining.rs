@@ -1,9 +1,12 @@
-//! Nodes that cannot join, and their warnings.
+//! Seeds with many addresses, and the warnings of nodes that cannot join.
+
+use std::net::SocketAddr;
 
 use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
+use crate::member::{Peer, PeerState};
 use crate::protocol::{Core, Output};
 use crate::stats::Refusal;
 use crate::tests::common::net::START_MS;
@@ -15,7 +18,6 @@ fn warnings(seed: &str) -> Vec<(Instant, String)> {
     let mut core =
         Core::new(config, "127.0.0.1:9000".parse().unwrap(), Instant::ZERO, START_MS, 1).unwrap();
     let (mut out, mut warnings) = (Output::new(), Vec::new());
-    core.seed_resolved(Instant::ZERO, 0, &[seed.parse().unwrap()], &mut out);
     while core.next_gossip() < Instant::ZERO + secs(60) {
         let now = core.next_gossip();
         out.clear();
@@ -54,4 +56,50 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
     assert!(net.node(local).members().is_empty());
     assert!(nodes.iter().all(|node| net.node(*node).members().len() == 2));
     assert!(net.node(nodes[0]).stats().refused.get(Refusal::BadAddress) > 0);
+}
+
+fn seeded(name: &str) -> Config {
+    Config { seeds: vec![name.to_owned()], ..config() }
+}
+
+/// Each half finds the addresses of its own subnet first, and there are many dead ones.
+#[test]
+fn every_address_of_a_name_gets_its_turn() {
+    let mut net = Net::new(15);
+    let subnet = |net: u8| (1..=24).map(move |n| SocketAddr::from(([10, 1, net, n], 9_000)));
+    let halves = [1, 2].map(|net| subnet(net).map(Peer::from).collect::<Vec<_>>());
+    net.name("members:9000", &(1..=6).flat_map(subnet).collect::<Vec<_>>());
+    net.cut(&halves[0], &halves[1]);
+    halves.iter().flatten().for_each(|peer| _ = net.start_at(*peer, seeded("members"), 0));
+    net.run_for(secs(20));
+    assert_eq!(net.node(halves[0][0]).members().len(), 23);
+    net.heal();
+    assert!(net.run_until(secs(20), |net| net.node(halves[0][0]).members().len() == 47).is_some());
+}
+
+#[test]
+fn settled_cluster_asks_for_its_seeds_rarely() {
+    let mut net = Net::new(16);
+    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let interval = config().interval;
+    net.run_for(interval * 120);
+    let before = net.statistics().lookups;
+    net.run_for(interval * 600);
+    assert!((20..=45).contains(&(net.statistics().lookups - before)) && net.agrees());
+}
+
+/// The address that a name had a moment ago may belong to another cluster now.
+#[test]
+fn former_address_of_a_seed_is_not_contacted_as_one() {
+    let mut net = Net::new(17);
+    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let other = net.start(config());
+    net.run_for(secs(200));
+    net.name("members:9000", &[nodes[0].addr(), nodes[1].addr()]);
+    net.crash(nodes[2]);
+    net.start_at(nodes[2], seeded(&other.to_string()), 0);
+    net.run_for(secs(200));
+    assert_eq!(net.listed(nodes[0], PeerState::Alive), [nodes[1]]);
 }

@@ -230,12 +230,7 @@ fn an_address_may_be_contacted_at_any_time() {
     net.run_for(secs(30));
     assert_eq!(net.state(second, first), None);
     // No node has any of these addresses.
-    for addr in [
-        second.addr(),
-        "10.9.9.9:9".parse().unwrap(),
-        "0.0.0.0:9".parse().unwrap(),
-        "10.9.9.9:0".parse().unwrap(),
-    ] {
+    for addr in [second.addr(), "10.9.9.9:9".parse().unwrap(), "0.0.0.0:9".parse().unwrap()] {
         net.act(second, |node, now, out| node.join(now, addr, out)).unwrap();
     }
     net.act(second, |node, now, out| node.join(now, first.addr(), out)).unwrap();

@@ -83,7 +83,13 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let fingerprint = own_record().hash().wrapping_add(other_record().hash());
     add(
         "heartbeat",
-        Message::Heartbeat(Heartbeat { counter: 7, status: Status::ALIVE, fingerprint }),
+        Message::Heartbeat(Heartbeat {
+            counter: 7,
+            status: Status::ALIVE,
+            fingerprint,
+            is_joining: false,
+            is_answer: false,
+        }),
     );
     add("probe", Message::Probe(Probe { peer: other }));
     add(

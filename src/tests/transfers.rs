@@ -287,7 +287,13 @@ fn another_value_under_the_same_version_is_an_update() {
             owner_version: gc_version + 5,
         };
         let content = Content::Value(Value::encode(value).unwrap());
-        let entry = DeltaEntry { key: Key::from("key"), version: 2, content, ttl: Some(secs(9)) };
+        let entry = DeltaEntry {
+            key: Key::from("key"),
+            version: 2,
+            content,
+            ttl: Some(secs(9)),
+            continues: false,
+        };
         replica.apply(
             Instant::ZERO,
             &delta,

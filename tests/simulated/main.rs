@@ -7,6 +7,7 @@
 //! five seeds. `GRAPEVINE_TEST_SEED=7` selects a single seed.
 
 mod crashes;
+mod deployment;
 mod load;
 mod maps;
 mod networks;

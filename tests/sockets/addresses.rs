@@ -53,12 +53,11 @@ fn a_node_at_an_address_in_use_fails_to_start() {
 }
 
 #[test]
-fn a_wildcard_requires_an_advertised_address() {
+fn a_wildcard_is_not_advertised() {
     let _others = with_others();
-    let error = quick().bind("0.0.0.0:0").start().unwrap_err().to_string();
-    assert!(error.contains("advertise") && error.contains("0.0.0.0"), "{error}");
     let first = quick().bind("0.0.0.0:0").advertise("127.0.0.1:0").start().unwrap();
-    all_alive(&[&first, &join(&first)]);
+    let second = quick().bind("0.0.0.0:0").seed(first.peer()).start().unwrap();
+    all_alive(&[&first, &second]);
 }
 
 #[test]

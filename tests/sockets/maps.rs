@@ -34,9 +34,13 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
 fn a_new_member_receives_all_maps() {
     let _others = with_others();
     let first = quick().start().unwrap();
-    assert!(!first.has_joined(), "it has no peers");
+    assert!(first.live_peers().is_empty(), "it has no peers");
     let second = join(&first);
-    assert!([&first, &second].iter().all(|node| node.wait_until(LONG, Node::has_joined)));
+    assert!(
+        [&first, &second]
+            .iter()
+            .all(|node| node.wait_until(LONG, |node| !node.live_peers().is_empty()))
+    );
     for n in 0..300 {
         first.set(&format!("key{n}"), &n).unwrap();
         second.set(&format!("key{n}"), &vec![n; 20]).unwrap();

@@ -70,11 +70,16 @@ pub(crate) fn run<R: Returned>(body: impl FnOnce() -> Result<R, Problem>) -> R {
             Problem::new("panicked", "the library panicked, which is a bug; please report it")
         }
     };
+    keep(problem);
+    R::FAILED
+}
+
+/// Keeps an error for [`gv_error`].
+pub(crate) fn keep(problem: Problem) {
     // An error text may quote an argument, but not a zero byte.
     let text = |text: String| CString::new(text.replace('\0', " ")).unwrap_or_default();
     // In handlers of `atexit`, the thread has no such variables any more.
     let _ = LAST.try_with(|last| last.replace((text(problem.code), text(problem.text))));
-    R::FAILED
 }
 
 /// The target of a handle.
@@ -140,6 +145,22 @@ pub(crate) unsafe fn optional<'a>(
     text.to_str()
         .map(Some)
         .map_err(|_| Problem::new("config", format!("`{name}` is not valid UTF-8")))
+}
+
+/// # Safety
+/// `list` is NULL, or an array of texts that ends with NULL.
+pub(crate) unsafe fn texts<'a>(
+    name: &str,
+    list: *const *const c_char,
+) -> Result<Vec<&'a str>, Problem> {
+    let mut texts = Vec::new();
+    // SAFETY: see above.
+    while !list.is_null()
+        && let Some(text) = unsafe { optional(name, *list.add(texts.len())) }?
+    {
+        texts.push(text);
+    }
+    Ok(texts)
 }
 
 /// A timeout in milliseconds. Negative: without end.

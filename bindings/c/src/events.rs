@@ -23,6 +23,7 @@ pub struct gv_event {
     value: *const c_char,
     json: *const c_char,
     number: u64,
+    peer_name: *const c_char,
 }
 
 #[unsafe(no_mangle)]
@@ -89,6 +90,7 @@ pub unsafe extern "C" fn gv_next_event(events: *mut gv_events, timeout: c_int) -
                     Event::Missed { count, .. } => *count,
                     _ => 0,
                 },
+                peer_name: event.name().map_or(null(), |name| texts.put(&name.to_string())),
             }
         })
     })

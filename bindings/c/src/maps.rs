@@ -3,9 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use grapevine::{PeerEntry, PeerState, Value, whole_milliseconds};
+use grapevine::{Name, PeerEntry, PeerInfo, PeerState, Value, whole_milliseconds};
 
-use crate::boundary::{Problem, borrow, optional, run, text};
+use crate::boundary::{Problem, borrow, optional, run, text, texts};
 use crate::node::gv_node;
 use crate::results::{Texts, list, one};
 
@@ -18,6 +18,7 @@ pub struct gv_entry {
     json: *const c_char,
     version: u64,
     ttl: i64,
+    name: *const c_char,
 }
 
 #[repr(C)]
@@ -29,6 +30,7 @@ pub struct gv_member {
     generation: u64,
     since: u64,
     suspected: c_int,
+    name: *const c_char,
 }
 
 #[unsafe(no_mangle)]
@@ -67,6 +69,23 @@ unsafe fn set(
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_char) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (node, mut list) = (unsafe { borrow(node) }?.node(), Vec::new());
+        // SAFETY: the array has keys and values in turn, and ends with NULL in the place of a key.
+        let item = |index| unsafe { optional("changes", *changes.add(index)) };
+        while !changes.is_null()
+            && let Some(key) = item(2 * list.len())?
+        {
+            list.push((key, item(2 * list.len() + 1)?.map(Value::from_json).transpose()?));
+        }
+        node.update(list)?;
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_delete(node: *mut gv_node, key: *const c_char) -> c_int {
     run(|| {
         // SAFETY: the promises of the header.
@@ -85,13 +104,8 @@ pub unsafe extern "C" fn gv_get(
         // SAFETY: the promises of the header.
         let (node, peer, key) =
             unsafe { (borrow(node)?.node(), optional("peer", peer)?, text("key", key)?) };
-        let peer = match peer {
-            None => node.peer(),
-            Some(peer) => peer
-                .parse()
-                .map_err(|error| Problem::new("config", format!("{peer:?}: {error}")))?,
-        };
-        let entry = node.entry(peer, key);
+        let peer = peer.map_or(node.peer().into(), Name::from);
+        let entry = node.entry(&peer, key);
         let entry =
             entry.ok_or_else(|| Problem::new("not_found", format!("{peer} has no key {key:?}")))?;
         one(&entry, entry_of)
@@ -116,6 +130,7 @@ pub(crate) fn entry_of(entry: &PeerEntry, texts: &mut Texts) -> gv_entry {
         json,
         version: entry.version,
         ttl: entry.ttl.map_or(-1, |ttl| whole_milliseconds(ttl).cast_signed()),
+        name: texts.put(&entry.name.to_string()),
     }
 }
 
@@ -124,17 +139,40 @@ pub unsafe extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
     run(|| {
         // SAFETY: the promises of the header.
         let node = unsafe { borrow(node) }?.node();
-        list(&node.members(), |info, texts| gv_member {
-            peer: texts.put(&info.peer.to_string()),
-            state: match info.state {
-                PeerState::Alive => 0,
-                PeerState::Left => 2,
-                _ => 1,
-            },
-            is_self: c_int::from(info.is_self),
-            generation: info.generation,
-            since: whole_milliseconds(info.since),
-            suspected: c_int::from(info.suspected),
-        })
+        list(&node.members(), member_of)
     })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_owners(
+    node: *mut gv_node,
+    key: *const c_char,
+    count: c_int,
+    having: *const *const c_char,
+) -> *mut gv_member {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (node, key, having) =
+            unsafe { (borrow(node)?.node(), text("key", key)?, texts("having", having)?) };
+        let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
+        let owners = node.owners_having(key, count, &having).into_iter();
+        list(&owners.filter_map(|peer| node.peer_info(peer)).collect::<Vec<_>>(), member_of)
+    })
+}
+
+fn member_of(info: &PeerInfo, texts: &mut Texts) -> gv_member {
+    gv_member {
+        peer: texts.put(&info.peer.to_string()),
+        state: match info.state {
+            PeerState::Alive => 0,
+            PeerState::Left => 2,
+            PeerState::Joining => 3,
+            _ => 1,
+        },
+        is_self: c_int::from(info.is_self),
+        generation: info.generation,
+        since: whole_milliseconds(info.since),
+        suspected: c_int::from(info.suspected),
+        name: texts.put(&info.name.to_string()),
+    }
 }

@@ -8,7 +8,7 @@ use grapevine::service::Service;
 use grapevine::settings::Settings;
 use grapevine::{Error, KeyFileWatch, Node};
 
-use crate::boundary::{self, Handle, Problem, SignalsBlocked, duration, run, text};
+use crate::boundary::{self, Handle, Problem, SignalsBlocked, duration, run, text, texts};
 
 /// The longest time that leaving waits for calls that others have made.
 const ANSWERING_TIME: Duration = Duration::from_secs(1);
@@ -19,6 +19,7 @@ const LEAVING_TIME: Duration = Duration::from_secs(60);
 pub(crate) struct Started {
     pub(crate) service: Service,
     peer: CString,
+    name: CString,
     _keys: Option<KeyFileWatch>,
 }
 
@@ -55,7 +56,8 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
         let _blocked = SignalsBlocked::new();
         let (service, keys) = chosen.start()?;
         let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
-        Ok(Handle::give(Started { service, peer, _keys: keys }))
+        let name = CString::new(service.node().name().to_string()).unwrap_or_default();
+        Ok(Handle::give(Started { service, peer, name, _keys: keys }))
     })
 }
 
@@ -66,13 +68,33 @@ pub unsafe extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
+    // SAFETY: the promises of the header.
+    run(|| Ok(unsafe { boundary::borrow(node) }?.name.as_ptr().cast_mut()))
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_join(node: *mut gv_node, timeout: c_int) -> c_int {
+    // SAFETY: the promises of the header.
+    unsafe { gv_join_seeds(node, std::ptr::null(), timeout) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_join_seeds(
+    node: *mut gv_node,
+    seeds: *const *const c_char,
+    timeout: c_int,
+) -> c_int {
     run(|| {
         // SAFETY: the promises of the header.
-        let node = unsafe { boundary::borrow(node) }?.node();
-        let has_joined = node.wait_until(duration(timeout), Node::has_joined);
-        node.check()?;
-        Ok(c_int::from(has_joined))
+        let (node, seeds) = unsafe { (boundary::borrow(node)?.node(), texts("seeds", seeds)?) };
+        match node.join_seeds(seeds, duration(timeout)) {
+            Err(error @ Error::NotJoined(_)) => {
+                boundary::keep(error.into());
+                Ok(0)
+            }
+            joined => Ok(joined.map(|()| 1)?),
+        }
     })
 }
 

@@ -45,7 +45,9 @@ static void invalid_arguments_are_explained(void) {
     CHECK(gv_set(node, "a", "\xff", 0) == -1 && fails_with("config"));
     CHECK(gv_set(node, "grapevine/a", "b", 0) == -1 && fails_with("reserved_key"));
     CHECK(gv_set_json(node, "a", "{", 0) == -1 && fails_with("encode"));
-    CHECK(!gv_get(node, "somewhere", "a") && fails_with("config"));
+    CHECK(!gv_get(node, "somewhere", "a") && fails_with("not_found"));
+    const char *nobody[] = {"127.0.0.1:1", NULL};
+    CHECK(gv_join_seeds(node, nobody, 50) == 0 && fails_with("not_joined") && strstr(gv_error(), "does not answer"));
     CHECK(!gv_get(node, NULL, "a") && fails_with("not_found"));
     CHECK(!gv_act(node, "role:none", 100) && fails_with("act_not_found"));
     gv_close(node);
@@ -116,6 +118,28 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     CHECK(gv_delete(first, "service/web") == 1 && gv_delete(first, "service/web") == 0);
     wait_for(events, GV_DELETE, "service/web");
     gv_unsubscribe(events);
+}
+
+static void members_are_selected_by_name_and_as_owners(gv_node *first) {
+    const char *settings[] = {"name", "web-1", "interval", "100ms", NULL}, *seeds[] = {gv_peer(first), NULL};
+    const char *changes[] = {"role", "\"web\"", "port", "80", "gone", NULL, NULL}, *having[] = {"role=web", NULL};
+    gv_node *node = gv_start(settings);
+    CHECK(node && strcmp(gv_name(node), "web-1") == 0 && gv_update(node, changes) == 0);
+    gv_events *events = gv_subscribe(first, "port");
+    CHECK(gv_join_seeds(node, seeds, LONG) == 1);
+    gv_entry *entry = gv_get(node, gv_peer(first), "zone");
+    CHECK(entry && strcmp(entry->name, gv_peer(first)) == 0);
+    gv_free(entry);
+    wait_for(events, GV_UPDATE, "port");
+    entry = gv_get(first, "web-1", "role");
+    CHECK(entry && strcmp(entry->name, "web-1") == 0);
+    gv_free(entry);
+    gv_member *owners = gv_owners(node, "anna", 5, having);
+    CHECK(owners && strcmp(owners[0].name, "web-1") == 0 && !owners[1].peer);
+    gv_free(owners);
+    CHECK(gv_leave(node, LONG) == 0);
+    gv_unsubscribe(events);
+    gv_close(node);
 }
 
 static void *answer_two_calls(void *argument) {
@@ -320,6 +344,7 @@ int main(int argc, char **argv) {
     gv_node *second = start(gv_peer(first));
     CHECK(gv_join(second, LONG) == 1);
     keys_and_members_reach_the_other_node(first, second);
+    members_are_selected_by_name_and_as_owners(first);
     actions_are_called_from_the_other_node(first, second);
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);

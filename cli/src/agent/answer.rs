@@ -1,9 +1,10 @@
 //! Parses the requests of the line protocol, and carries them out.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine::service::ServiceInfo;
-use grapevine::{EventFilter, Node, Peer, Value, Watch, json};
+use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Value, Watch, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -12,7 +13,7 @@ use crate::agent::offers::{CallReply, Serve};
 use crate::agent::{Agent, keyring};
 use crate::lines::{Line, MAX_REQUEST_BYTES};
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{Fields, Problem, Reply, StatsLine, fields_of};
+use crate::protocol::{Fields, MemberLine, Problem, Reply, STATES, StatsLine, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -20,6 +21,46 @@ struct Set {
     key: String,
     value: Box<RawValue>,
     ttl_ms: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Update {
+    set: BTreeMap<String, Box<RawValue>>,
+    delete: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Members {
+    having: Vec<String>,
+    states: Vec<String>,
+    keys: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Owners {
+    key: String,
+    count: Option<usize>,
+    #[serde(default)]
+    having: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Join {
+    #[serde(default)]
+    seeds: Vec<String>,
+    timeout_ms: Option<u64>,
+}
+
+impl Join {
+    pub fn run(self, node: &Node) -> Result<Reply, Problem> {
+        let timeout = self.timeout_ms.map_or(JOIN_TIME, Duration::from_millis);
+        node.join_seeds(self.seeds, timeout.min(MAX_JOIN_TIME))?;
+        Ok(Reply::Joined { alive: node.live_peers().len() + 1 })
+    }
 }
 
 #[derive(Deserialize)]
@@ -32,7 +73,7 @@ struct Delete {
 #[serde(deny_unknown_fields)]
 struct Get {
     key: String,
-    peer: Option<String>,
+    peer: Option<Name>,
 }
 
 #[derive(Deserialize)]
@@ -45,13 +86,13 @@ struct Find {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Whose {
-    peer: Option<String>,
+    peer: Option<Name>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Forget {
-    peer: String,
+    peer: Name,
 }
 
 #[derive(Deserialize)]
@@ -65,9 +106,12 @@ struct Subscribe {
 struct Nothing {}
 
 /// The names of all requests.
-const NAMES: &str = "set, delete, get, find, keys, state, members, services, stats, subscribe, \
-                     watch, act, serve, reply, forget, keyring, keyring_add, keyring_use, \
-                     keyring_remove, keyring_encryption, keyring_off and leave";
+const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, join, services, \
+                     stats, subscribe, watch, act, serve, reply, forget, keyring, keyring_add, \
+                     keyring_use, keyring_remove, keyring_encryption, keyring_off and leave";
+/// The default time-out of `join`, and the longest one.
+const JOIN_TIME: Duration = Duration::from_secs(10);
+const MAX_JOIN_TIME: Duration = Duration::from_secs(3_600);
 
 /// The outcome of a request. The session carries out all but `Done`.
 pub enum Asked {
@@ -78,6 +122,7 @@ pub enum Asked {
     /// The client follows the live view.
     Watch(Watch),
     Act(Act),
+    Join(Join),
     Serve(Serve),
     Reply(CallReply),
     Leave,
@@ -124,6 +169,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
     let node = &agent.node;
     let reply = match name {
         "set" => set(node, fields_of(name, fields)?)?,
+        "update" => update(node, fields_of(name, fields)?)?,
         "delete" => delete(node, fields_of(name, fields)?)?,
         "get" => get(node, fields_of(name, fields)?)?,
         "keys" => {
@@ -135,10 +181,9 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
             let entries = node.entries(whose(node, fields_of::<Whose>(name, fields)?.peer)?);
             Reply::Entries { entries: entries.into_iter().map(|it| (it.key.clone(), it)).collect() }
         }
-        "members" => {
-            fields_of::<Nothing>(name, fields)?;
-            Reply::Members { members: node.members() }
-        }
+        "members" => members(node, fields_of(name, fields)?)?,
+        "owners" => owners(node, &fields_of(name, fields)?),
+        "join" => return fields_of(name, fields).map(Asked::Join),
         "stats" => {
             fields_of::<Nothing>(name, fields)?;
             let stats = StatsLine { node: node.stats(), service: agent.service.stats() };
@@ -169,7 +214,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         }
         "forget" => {
             let Forget { peer } = fields_of(name, fields)?;
-            node.forget(address(&peer)?)?;
+            node.forget(peer)?;
             Reply::Done {}
         }
         name if keyring::NAMES.contains(&name) => keyring::answer(agent, name, fields)?,
@@ -192,6 +237,29 @@ fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
     Ok(Reply::Version { version: node.set_value(&key, value, ttl)? })
 }
 
+fn update(node: &Node, Update { set, delete }: Update) -> Result<Reply, Problem> {
+    let values = set.iter().map(|(key, value)| Ok((&**key, Some(Value::from_json(value.get())?))));
+    let values: Vec<_> = values.collect::<Result<_, Error>>()?;
+    node.update(delete.iter().map(|key| (&**key, None)).chain(values))?;
+    Ok(Reply::Done {})
+}
+
+fn members(node: &Node, Members { having, states, keys }: Members) -> Result<Reply, Problem> {
+    if !states.iter().all(|state| STATES.contains(&&**state)) {
+        return Err(Problem::new("bad_request", format!("the states are {}", STATES.join(", "))));
+    }
+    let is_listed =
+        |info: &PeerInfo| states.is_empty() || states.iter().any(|it| it == info.state.as_str());
+    let members = node.members_having(&having).into_iter().filter(is_listed);
+    Ok(Reply::Members { members: members.map(|info| MemberLine::new(node, info, &keys)).collect() })
+}
+
+fn owners(node: &Node, Owners { key, count, having }: &Owners) -> Reply {
+    let owners = node.owners_having(key, count.unwrap_or(1), having);
+    let members = owners.into_iter().filter_map(|peer| node.peer_info(peer));
+    Reply::Members { members: members.map(|info| MemberLine::new(node, info, &[])).collect() }
+}
+
 fn delete(node: &Node, Delete { key }: Delete) -> Result<Reply, Problem> {
     let version = node.delete(&key)?.ok_or_else(|| not_found(node.peer(), &key))?;
     Ok(Reply::Version { version })
@@ -202,18 +270,10 @@ fn get(node: &Node, Get { key, peer }: Get) -> Result<Reply, Problem> {
     node.entry(peer, &key).map(Reply::Entry).ok_or_else(|| not_found(peer, &key))
 }
 
-/// Returns the peer with this address, or this node if there is none.
-fn whose(node: &Node, peer: Option<String>) -> Result<Peer, Problem> {
-    let Some(peer) = peer else { return Ok(node.peer()) };
-    let peer = address(&peer)?;
-    match node.peer_info(peer) {
-        Some(_) => Ok(peer),
-        None => Err(grapevine::Error::UnknownPeer(peer).into()),
-    }
-}
-
-fn address(peer: &str) -> Result<Peer, Problem> {
-    peer.parse().map_err(|error| Problem::new("bad_request", format!("`{peer}`: {error}")))
+/// Returns the peer with this name or address, or this node if there is none.
+fn whose(node: &Node, name: Option<Name>) -> Result<Peer, Problem> {
+    let Some(name) = name else { return Ok(node.peer()) };
+    Ok(node.peer_info(&name).ok_or(Error::UnknownPeer(name))?.peer)
 }
 
 fn not_found(peer: Peer, key: &str) -> Problem {

@@ -110,7 +110,7 @@ impl Configuration {
         let keys: BTreeMap<&str, &Value> =
             new.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect();
         let changed = self.file.keys().chain(new.file.keys());
-        node.update(changed.map(|key| (key, keys.get(key).copied().cloned())))?;
+        node.set_many(changed.map(|key| (key, keys.get(key).copied().cloned())))?;
         logging::set_level(new.args.log);
         let differs =
             |id: &&str| !RELOADED.contains(id) && self.values.get(*id) != new.values.get(*id);

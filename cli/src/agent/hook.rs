@@ -121,6 +121,9 @@ impl Hook {
         if let Some(peer) = event.peer() {
             command.env("GRAPEVINE_EVENT_PEER", peer.to_string());
         }
+        if let Some(name) = event.peer_name() {
+            command.env("GRAPEVINE_EVENT_PEER_NAME", name.to_string());
+        }
         groups.start(command, &line(event))?.wait(self.limit)
     }
 }

@@ -85,7 +85,11 @@ impl Keys {
     }
 
     /// Changes the keys of the node, and saves them to the key file if there is one.
-    fn change(&self, node: &Node, change: Change) -> Result<Reply, Problem> {
+    fn change(&self, node: &Node, change: Change, is_forced: bool) -> Result<Reply, Problem> {
+        let change = |keyring: &mut Option<Keyring>| {
+            change(keyring)?;
+            if is_forced { Ok(()) } else { node.check_keyring(keyring.as_ref()) }
+        };
         match &self.file {
             Some(watch) => watch.change(change)?,
             None => {
@@ -104,6 +108,8 @@ impl Keys {
 /// Carries out a request about keys.
 pub fn answer(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Reply, Problem> {
     let (node, keys) = (&agent.node, &agent.keys);
+    let force = fields.remove("force").map_or(Ok(false), |it| serde_json::from_str(it.get()));
+    let force = force.map_err(|_| bad(name, "`force` must be true or false"))?;
     let mut field = |field: &str| {
         let value = fields.remove(field);
         value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
@@ -139,7 +145,8 @@ pub fn answer(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Reply
         }
     };
     nothing_else(name, &fields)?;
-    keys.change(node, change)
+    // A further key cuts nobody off.
+    keys.change(node, change, force || name == "keyring_add")
 }
 
 fn bad(name: &str, problem: &str) -> Problem {

@@ -71,6 +71,7 @@ pub struct Agent {
     writing: Mutex<Option<Sender<()>>>,
     /// The calls that clients make.
     calls: InFlight,
+    joins: InFlight,
     /// The calls that commands and clients answer.
     handled: Arc<Handled>,
     commands: Commands,
@@ -151,6 +152,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         end,
         writing: Mutex::new(Some(writing)),
         calls: InFlight::default(),
+        joins: InFlight::default(),
         handled,
         commands,
         keys,
@@ -319,6 +321,7 @@ impl Agent {
             (self.node.peer(), self.node.generation(), self.node.cluster());
         EventLine::Ready(Ready {
             peer,
+            name: self.node.name(),
             generation,
             cluster,
             sockets: addrs.chain(control).collect(),

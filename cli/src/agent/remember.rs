@@ -129,8 +129,8 @@ impl Remembered {
             "no other member is alive; contacting {some} of {} remembered peers",
             self.peers.len()
         );
-        if let Err(error) = agent.node.join(&self.peers[..some]) {
-            log::debug!("cannot contact the remembered peers: {error}");
+        if let Err(error) = agent.node.join_seeds(&self.peers[..some], Duration::ZERO) {
+            log::debug!("no remembered peer has answered yet: {error}");
         }
         self.peers.rotate_left(some);
     }

@@ -12,7 +12,7 @@ use grapevine::{Change, Watch};
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
-use crate::agent::answer::{self, Asked};
+use crate::agent::answer::{self, Asked, Join};
 use crate::agent::calls;
 use crate::agent::handled::InFlight;
 use crate::agent::offers::Offers;
@@ -25,6 +25,8 @@ use crate::protocol::{Problem, Reply, line, reply_line};
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
 /// The time between two checks whether a client that closed its side still waits for replies.
 const LOOK: Duration = Duration::from_millis(100);
+/// The most joins at once, of all clients.
+const JOINS: usize = 256;
 /// Why an agent with `--stdio` ends when its output was closed.
 const NOBODY_READS: &str = "the output was closed";
 
@@ -182,6 +184,7 @@ impl Session {
                     Err(problem) => self.reply(id, Err(problem)),
                 }
             }
+            Ok(Asked::Join(join)) => self.join(id, join),
             Ok(Asked::Serve(serve)) => {
                 let offered = self.offers.serve(serve);
                 self.reply(id, offered)
@@ -190,6 +193,23 @@ impl Session {
             Ok(Asked::Leave) => self.leave(id, writing),
             Err(problem) => self.reply(id, Err(problem)),
         }
+    }
+
+    /// Joins on a separate thread, so that other requests do not wait.
+    fn join(&self, id: Box<RawValue>, join: Join) -> io::Result<()> {
+        let Some(counted) = self.agent.joins.enter(JOINS) else {
+            let text = format!("{JOINS} joins are already under way; wait until one has ended");
+            return self.reply(id, Err(Problem::new("overloaded", text)));
+        };
+        let (agent, writer, replying) =
+            (self.agent.clone(), self.writer.clone(), self.replying.clone());
+        let join = move || {
+            let _held = (agent.writing(), replying);
+            let joined = join.run(&agent.node);
+            drop(counted);
+            let _ = writer.write(&reply_line(&id, joined));
+        };
+        thread::Builder::new().name("join".to_owned()).spawn(join).map(drop)
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls meanwhile.

@@ -9,12 +9,12 @@ use grapevine::keyring::{KeyId, Keyring, SecretKey};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::{aligned, print, show};
-use crate::args::{ClientArgs, KeyringArgs, KeyringCommand};
+use super::{aligned, heading, print, show};
+use crate::args::{ClientArgs, KeyringArgs, KeyringCommand, StepArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::plain::printable;
-use crate::table::{self, Cell};
+use crate::table::Cell;
 
 /// The most that is read from standard input.
 const MAX_INPUT_BYTES: usize = 64 << 10;
@@ -41,18 +41,23 @@ pub fn run(args: &KeyringArgs) -> Result<(), Failure> {
     };
     match change {
         KeyringCommand::Add { file, client } => add(file, client),
-        KeyringCommand::Use { id, client } => with_id("keyring_use", id, client),
-        KeyringCommand::Remove { id, client } => with_id("keyring_remove", id, client),
-        KeyringCommand::Encryption { step, client } => {
-            show(client, "keyring_encryption", &[("encryption", step.as_str().into())], changed)
+        KeyringCommand::Use { id, args } => take_step("keyring_use", Some(key_id(id)?), args),
+        KeyringCommand::Remove { id, args } => take_step("keyring_remove", Some(key_id(id)?), args),
+        KeyringCommand::Encryption { step, args } => {
+            take_step("keyring_encryption", Some(("encryption", step.as_str().into())), args)
         }
-        KeyringCommand::Off(client) => show(client, "keyring_off", &[], changed),
+        KeyringCommand::Off(args) => take_step("keyring_off", None, args),
     }
 }
 
-fn with_id(name: &str, id: &str, client: &ClientArgs) -> Result<(), Failure> {
+fn key_id(id: &str) -> Result<(&'static str, Value), Failure> {
     let id: KeyId = id.parse().map_err(|error: Error| Failure::Usage(error.to_string()))?;
-    show(client, name, &[("key_id", id.to_string().into())], changed)
+    Ok(("key_id", id.to_string().into()))
+}
+
+fn take_step(name: &str, field: Option<(&str, Value)>, args: &StepArgs) -> Result<(), Failure> {
+    let fields: Vec<_> = field.into_iter().chain([("force", args.force.into())]).collect();
+    show(&args.client, name, &fields, changed)
 }
 
 fn add(file: &Path, client: &ClientArgs) -> Result<(), Failure> {
@@ -93,23 +98,26 @@ fn from_input() -> Result<Keyring, Failure> {
 /// The keys, the encryption step and the key file.
 fn list(reply: &Map<String, Value>) -> Vec<String> {
     let text = |field: &str| reply.get(field).and_then(Value::as_str).map(printable);
-    let keys = reply.get("keyring").and_then(Value::as_array).into_iter().flatten();
-    let heading = [Cell::left("KEY ID"), Cell::left("USE"), Cell::right("DECRYPTED")];
-    let mut rows = vec![heading.map(|cell| cell.styled(table::HEADING)).to_vec()];
-    rows.extend(keys.map(|key| {
-        let usage = if key["encrypts"] == true { "encrypts" } else { "decrypts" };
+    let keys = |field| reply.get(field).and_then(Value::as_array).into_iter().flatten();
+    let alive = reply.get("alive").unwrap_or(&Value::Null);
+    let row = |key: &Value, usage: &str| {
         let id = printable(key["key_id"].as_str().unwrap_or_default());
-        let decrypted = key["decrypted"].as_u64().unwrap_or_default();
-        vec![Cell::left(id), Cell::left(usage), Cell::right(decrypted.to_string())]
-    }));
-    let mut lines = match text("encryption") {
-        Some(step) => {
-            let mut lines = aligned(&rows);
-            lines.push(format!("encryption {step}"));
-            lines
-        }
-        None => vec!["no keys: datagrams and calls are not encrypted".to_owned()],
+        let numbers = [
+            key["decrypted"].to_string(),
+            format!("{} of {alive}", key["members"]),
+            format!("{} of {alive}", key["encrypting"]),
+        ];
+        [Cell::left(id), Cell::left(usage)].into_iter().chain(numbers.map(Cell::right)).collect()
     };
+    let mut rows = vec![heading(&["KEY ID", "USE"], &["DECRYPTED", "HAVE IT", "ENCRYPT WITH IT"])];
+    let usage = |key: &Value| if key["encrypts"] == true { "encrypts" } else { "decrypts" };
+    rows.extend(keys("keyring").map(|key| row(key, usage(key))));
+    rows.extend(keys("missing").map(|key| row(key, "missing")));
+    let mut lines = if rows.len() > 1 { aligned(&rows) } else { Vec::new() };
+    lines.push(match text("encryption") {
+        Some(step) => format!("encryption {step}"),
+        None => "no keys: datagrams and calls are not encrypted".to_owned(),
+    });
     lines.extend(text("key_file").map(|file| format!("key file {file}")));
     lines
 }

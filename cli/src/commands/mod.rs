@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
-use grapevine::Peer;
 use serde_json::{Map, Value};
 
-use crate::args::{ClientArgs, Command};
+use crate::args::{ClientArgs, Command, MembersArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::lines::has_hung_up;
@@ -26,16 +25,20 @@ const ANY_WIDTH: usize = usize::MAX;
 /// Runs a command.
 pub fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Members(args) => show(&args, "members", &[], members),
+        Command::Members(args) => members(args),
+        Command::Join { seeds, timeout, client } => join(seeds, timeout, &client),
+        Command::Owners { key, having, count, client } => {
+            let fields = [("key", key.into()), ("having", having.into()), ("count", count.into())];
+            show(&client, "owners", &fields, names)
+        }
+        Command::Update { set, delete, client } => update(&set, delete, &client),
         Command::Get { what, client } => get(&what, &client),
         Command::Find { prefix, client } => {
             show(&client, "find", &[("prefix", prefix.into())], found)
         }
-        Command::Keys { peer, client } => show(&client, "keys", &[("peer", named(peer))], keys),
+        Command::Keys { peer, client } => show(&client, "keys", &[("peer", peer.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let value =
-                serde_json::to_value(grapevine::Value::from_text(&value)?).unwrap_or_default();
-            let mut fields = vec![("key", key.into()), ("value", value)];
+            let mut fields = vec![("key", key.into()), ("value", value_of(&value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             show(&client, "set", &fields, version)
         }
@@ -45,7 +48,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Act(args) => services::act(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
         Command::Forget { peer, client } => {
-            show(&client, "forget", &[("peer", named(Some(peer)))], nothing)
+            show(&client, "forget", &[("peer", peer.into())], nothing)
         }
         Command::Leave(args) => leave(&args),
         Command::Keygen { output } => keyring::generate(output.as_deref()),
@@ -89,9 +92,39 @@ fn nothing(_: &Map<String, Value>) -> Vec<String> {
     Vec::new()
 }
 
-/// The `peer` field of a request.
-fn named(peer: Option<Peer>) -> Value {
-    peer.map(|peer| peer.to_string()).into()
+fn value_of(text: &str) -> Result<Value, Failure> {
+    Ok(serde_json::to_value(grapevine::Value::from_text(text)?).unwrap_or_default())
+}
+
+fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), Failure> {
+    let entry = |text: &String| match text.split_once('=') {
+        Some((key, value)) => Ok((key.to_owned(), value_of(value)?)),
+        None => Err(Failure::Usage(format!("`{text}` has no `=`; write KEY=VALUE"))),
+    };
+    let set = Value::Object(set.iter().map(entry).collect::<Result<_, _>>()?);
+    show(args, "update", &[("set", set), ("delete", delete.into())], nothing)
+}
+
+fn join(seeds: Vec<String>, timeout: Duration, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    client.allow(timeout)?;
+    let fields = [("seeds", seeds.into()), ("timeout_ms", whole_milliseconds(timeout).into())];
+    print(args, client.exchange("join", &fields)?, refused, |reply| {
+        reply.get("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
+    })
+}
+
+fn listed(reply: &Map<String, Value>) -> Vec<&Value> {
+    reply.get("members").and_then(Value::as_array).into_iter().flatten().collect()
+}
+
+fn names(reply: &Map<String, Value>) -> Vec<String> {
+    listed(reply).into_iter().map(|member| plain_text(&member["name"])).collect()
+}
+
+/// A string without quotes, and any other value as JSON, on one line.
+fn plain_text(value: &Value) -> String {
+    printable(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
 /// Makes the agent leave, and waits until it has ended and its address is free.
@@ -116,13 +149,7 @@ fn keys(reply: &Map<String, Value>) -> Vec<String> {
 fn found(reply: &Map<String, Value>) -> Vec<String> {
     let found = reply.get("found").and_then(Value::as_array).into_iter().flatten();
     let row = |entry: &Value| {
-        let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
-        let value = match &entry["value"] {
-            Value::String(text) => text.clone(),
-            value => value.to_string(),
-        };
-        // Scripts read this too, and a line break would begin the entry of another member.
-        [text("peer"), text("key"), value].map(|text| Cell::left(printable(&text))).to_vec()
+        ["name", "key", "value"].map(|field| Cell::left(plain_text(&entry[field]))).to_vec()
     };
     let rows: Vec<Vec<Cell>> = found.map(row).collect();
     aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
@@ -130,18 +157,11 @@ fn found(reply: &Map<String, Value>) -> Vec<String> {
 
 fn get(what: &[String], args: &ClientArgs) -> Result<(), Failure> {
     let (peer, key) = match what {
-        [peer, key] => match peer.parse() {
-            Ok(peer) => (Some(peer), key),
-            Err(_) => {
-                let text =
-                    format!("`{peer}`: expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001");
-                return Err(Failure::Usage(text));
-            }
-        },
+        [peer, key] => (Some(peer.as_str()), key),
         [key] => (None, key),
         _ => return Ok(()),
     };
-    show(args, "get", &[("key", key.as_str().into()), ("peer", named(peer))], |reply| {
+    show(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())], |reply| {
         match reply.get("value") {
             // Scripts need the string without quotes.
             Some(Value::String(text)) => vec![shown(text)],
@@ -169,24 +189,39 @@ fn shown(text: &str) -> String {
     if io::stdout().is_terminal() { printable(text) } else { text.to_owned() }
 }
 
-/// The members, with this node first.
-fn members(reply: &Map<String, Value>) -> Vec<String> {
-    let members = reply.get("members").and_then(Value::as_array).into_iter().flatten();
-    let mut rows = vec![member_heading()];
-    rows.extend(members.map(member));
-    aligned(&rows)
+/// Lists the members, this node first.
+fn members(MembersArgs { having, state, mut keys, client }: MembersArgs) -> Result<(), Failure> {
+    for key in having.iter().filter_map(|entry| entry.split('=').next()) {
+        keys.extend((!keys.iter().any(|other| other == key)).then(|| key.to_owned()));
+    }
+    let fields = [("having", having.into()), ("states", state.into()), ("keys", keys[..].into())];
+    show(&client, "members", &fields, |reply| aligned(&member_rows(&listed(reply), &keys)))
 }
 
-/// The headings of a member's cells.
-pub fn member_heading() -> Vec<Cell> {
-    let texts = ["PEER", "STATE"].map(Cell::left);
-    let numbers =
-        ["SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"].map(Cell::right);
-    texts.into_iter().chain(numbers).map(|cell| cell.styled(table::HEADING)).collect()
+fn heading(texts: &[&str], numbers: &[&str]) -> Vec<Cell> {
+    let texts = texts.iter().map(|text| Cell::left(*text));
+    let cells = texts.chain(numbers.iter().map(|text| Cell::right(*text)));
+    cells.map(|cell| cell.styled(table::HEADING)).collect()
+}
+
+/// A heading, and a row for each member that ends with the values of `keys`.
+pub fn member_rows(members: &[&Value], keys: &[String]) -> Vec<Vec<Cell>> {
+    let has_names = members.iter().any(|member| member["name"] != member["peer"]);
+    let texts = &["NAME", "PEER", "STATE"][usize::from(!has_names)..];
+    let mut first =
+        heading(texts, &["SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"]);
+    first.extend(keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
+    let row = |of: &&Value| {
+        let name = if of["name"] == of["peer"] { "-".to_owned() } else { plain_text(&of["name"]) };
+        let values = keys.iter().map(|key| of["values"].get(key).map_or("-".into(), plain_text));
+        let name = has_names.then(|| Cell::left(name));
+        name.into_iter().chain(member(of)).chain(values.map(Cell::left)).collect()
+    };
+    std::iter::once(first).chain(members.iter().map(row)).collect()
 }
 
 /// The cells of a member. `grapevine members --help` explains them.
-pub fn member(member: &Value) -> Vec<Cell> {
+fn member(member: &Value) -> Vec<Cell> {
     let text = |field: &str| member[field].as_str().unwrap_or_default();
     let number = |field: &str| member[field].as_u64().unwrap_or_default();
     let is_self = member["self"] == true;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use grapevine::service::{self, ServiceConfig};
 use serde_json::{Map, Value};
 
-use super::{aligned, counters, json as shown_json, print};
+use super::{aligned, counters, heading, json as shown_json, print};
 use crate::args::ActArgs;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::plain::{self, printable};
-use crate::table::{self, Cell};
+use crate::table::Cell;
 use grapevine::json;
 use grapevine::whole_milliseconds;
 
@@ -19,7 +19,7 @@ pub fn list(reply: &Map<String, Value>) -> Vec<String> {
     let mut rows = vec![heading(&["PEER", "ADDRESS", "PATTERN"], &[])];
     for service in reply.get("services").and_then(Value::as_array).into_iter().flatten() {
         let mark = if service["self"] == true { " *" } else { "" };
-        let peer = service["peer"]
+        let peer = service["name"]
             .as_str()
             .map_or("-".to_owned(), |peer| format!("{}{mark}", printable(peer)));
         let addr = printable(service["addr"].as_str().unwrap_or_default());
@@ -45,7 +45,7 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
         ("idempotent", args.idempotent.into()),
         ("shard", args.shard.as_deref().into()),
-        ("to", args.to.map(|peer| peer.to_string()).into()),
+        ("to", args.to.as_deref().into()),
         (
             "custom",
             args.custom.as_deref().map(|custom| object("--custom", custom)).transpose()?.into(),
@@ -133,10 +133,4 @@ fn provider(provider: &Value) -> Vec<Cell> {
     );
     cells.push(Cell::right(back_off));
     cells
-}
-
-fn heading(texts: &[&str], numbers: &[&str]) -> Vec<Cell> {
-    let texts = texts.iter().map(|text| Cell::left(*text));
-    let cells = texts.chain(numbers.iter().map(|text| Cell::right(*text)));
-    cells.map(|cell| cell.styled(table::HEADING)).collect()
 }

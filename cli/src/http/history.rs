@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use crossbeam_channel::never;
 use grapevine::service::{Service, ServiceEvent};
-use grapevine::{Event, EventKind, Peer};
+use grapevine::{Event, EventKind, Name};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -27,7 +27,7 @@ pub(super) struct Recorded {
     time: u64,
     event: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    peer: Option<Peer>,
+    name: Option<Name>,
     /// The key with its value, the actions, or other details.
     text: String,
 }
@@ -51,14 +51,14 @@ impl History {
             while let Some(event) = events.next(&never()) {
                 if let Some(text) = details(&event) {
                     let text = text.chars().take(VALUE_CHARS).collect();
-                    recording.lock().push((event.name(), event.peer(), text));
+                    recording.lock().push((event.name(), event.peer_name(), text));
                 }
             }
         })?;
         Ok(history)
     }
 
-    fn push(&mut self, (event, peer, text): (&'static str, Option<Peer>, String)) {
+    fn push(&mut self, (event, name, text): (&'static str, Option<Name>, String)) {
         self.last += 1;
         let is_key = [EventKind::Update, EventKind::Delete, EventKind::Expire]
             .iter()
@@ -71,7 +71,7 @@ impl History {
             number: self.last,
             time: UNIX_EPOCH.elapsed().map_or(0, grapevine::whole_milliseconds),
             event,
-            peer,
+            name,
             text,
         });
     }
@@ -108,6 +108,7 @@ fn details(event: &EventLine) -> Option<String> {
             Event::AddressConflict { addr, .. } => {
                 format!("{addr} reports another node with this address")
             }
+            Event::NameConflict { peer, .. } => format!("at {peer}"),
             Event::WrongCluster { addr, cluster, .. } => {
                 format!("{addr} belongs to the cluster {cluster:?}")
             }

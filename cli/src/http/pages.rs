@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::service::{Pattern, Service};
-use grapevine::{Health, Peer, PeerEntry, PeerInfo, Value};
+use grapevine::{Health, Name, Peer, PeerEntry, PeerInfo, Value};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::http::history::{History, Recorded};
+use crate::protocol::MemberLine;
 
 const JSON: &str = "application/json";
 /// The metrics and the list of members are expensive in a large cluster, and cached for this time.
@@ -18,6 +19,9 @@ const FRESH: Duration = Duration::from_secs(1);
 /// The maximum number of entries of a member, and the maximum length of a value in characters.
 const ENTRIES: usize = 1_000;
 const VALUE_CHARS: usize = 2_000;
+/// The same for the keys that the list of members shows.
+const LISTED_KEYS: usize = 8;
+const LISTED_CHARS: usize = 200;
 
 /// A response without its headers.
 pub(super) struct Response {
@@ -54,20 +58,17 @@ impl Response {
     }
 }
 
-/// A text that is computed at most once a second.
+/// A text that is computed at most once a second, as long as the query is the same.
 #[derive(Default)]
-struct Cached(Mutex<Option<(Instant, Arc<str>)>>);
+struct Cached(Mutex<Option<(Instant, String, Arc<str>)>>);
 
 impl Cached {
-    fn get(&self, compute: impl FnOnce() -> String) -> Arc<str> {
-        let mut cached = self.0.lock();
-        let now = Instant::now();
-        if let Some((_, text)) = cached.as_ref().filter(|(since, _)| now - *since < FRESH) {
-            return text.clone();
+    fn get(&self, query: &str, compute: impl FnOnce() -> String) -> Arc<str> {
+        let (mut cached, now) = (self.0.lock(), Instant::now());
+        match &*cached {
+            Some((since, asked, text)) if now - *since < FRESH && asked == query => text.clone(),
+            _ => cached.insert((now, query.to_owned(), compute().into())).2.clone(),
         }
-        let text: Arc<str> = compute().into();
-        *cached = Some((now, text.clone()));
-        text
     }
 }
 
@@ -122,30 +123,38 @@ impl Pages {
                 Response::new("text/javascript; charset=utf-8", include_str!("page/page.js"))
             }
             "/metrics" => {
-                let text =
-                    self.metrics.get(|| self.service.node().metrics() + &self.service.metrics());
+                let text = self
+                    .metrics
+                    .get("", || self.service.node().metrics() + &self.service.metrics());
                 Response::new("text/plain; version=0.0.4; charset=utf-8", text.to_string())
             }
             "/health" => {
                 let health = self.service.node().health();
-                let status = if health.is_good() { "200 OK" } else { "503 Service Unavailable" };
+                let status = if health.is_ready() { "200 OK" } else { "503 Service Unavailable" };
                 Response { status, ..Response::json(&serde_json::json!({ "health": health })) }
             }
-            "/state" => self.state(parameter("after").parse().unwrap_or(0)),
-            "/member" => match parameter("peer").parse() {
-                Ok(peer) => self.member(peer),
-                Err(_) => Response::error("400 Bad Request", "expected /member?peer=ADDRESS:PORT"),
-            },
+            "/state" => self.state(parameter("after").parse().unwrap_or(0), &parameter("keys")),
+            "/member" => self.member(Name::from(&*parameter("peer"))),
             _ => {
                 Response::error("404 Not Found", "no such page; there are /, /metrics and /health")
             }
         }
     }
 
-    fn state(&self, after: u64) -> Response {
+    fn state(&self, after: u64, keys: &str) -> Response {
         let node = self.service.node();
-        let members =
-            self.members.get(|| serde_json::to_string(&node.members()).unwrap_or_default());
+        let members = self.members.get(keys, || {
+            let keys: Vec<String> = keys.split(',').take(LISTED_KEYS).map(Into::into).collect();
+            let line = |info| {
+                let mut line = MemberLine::new(node, info, &keys);
+                line.values.values_mut().for_each(|value| {
+                    *value = as_text(value.as_str().unwrap_or(&value.to_string()), LISTED_CHARS);
+                });
+                line
+            };
+            let lines: Vec<MemberLine> = node.members().into_iter().map(line).collect();
+            serde_json::to_string(&lines).unwrap_or_default()
+        });
         let (events, last) = self.history.lock().after(after);
         let cluster = node.cluster();
         let health = node.health();
@@ -157,20 +166,26 @@ impl Pages {
         }
     }
 
-    fn member(&self, peer: Peer) -> Response {
+    fn member(&self, name: Name) -> Response {
         let node = self.service.node();
-        let Some(info) = node.peer_info(peer) else {
-            return Response::error("404 Not Found", "this node knows no member with this address");
+        let Some(info) = node.peer_info(name) else {
+            let text = "this node knows no such member; use /member?peer=NAME or ADDRESS:PORT";
+            return Response::error("404 Not Found", text);
         };
-        let entries = node.entries(peer).into_iter().take(ENTRIES).filter_map(|mut entry| {
-            // The page shows the value as text.
-            let text: String = entry.value.to_string().chars().take(VALUE_CHARS).collect();
-            entry.value = Value::encode(&text).ok()?;
-            Some(entry)
+        let peer = info.peer;
+        let entries = node.entries(peer).into_iter().take(ENTRIES).map(|mut entry| {
+            entry.value = as_text(&entry.value.to_string(), VALUE_CHARS);
+            entry
         });
         let services =
             self.service.services().into_iter().filter(|service| service.peer == Some(peer));
         let actions = services.flat_map(|service| service.patterns).collect();
         Response::json(&Member { info, entries: entries.collect(), actions })
     }
+}
+
+/// The start of a text, as the page shows it.
+fn as_text(text: &str, chars: usize) -> Value {
+    let start: String = text.chars().take(chars).collect();
+    Value::encode(&start).unwrap_or_else(|_| Value::from_bytes([]))
 }

@@ -133,7 +133,11 @@ fn answer(stream: &TcpStream, place: &Place, pages: &Pages, token: Option<&str>)
             "400 Bad Request",
             "this is not an HTTP request, or it has more than 64 headers or 8 KiB",
         ),
-        _ if !access::is_allowed(token, header("host"), header("authorization")) => {
+        // Probes have no token, and the answer says nothing about the cluster.
+        (_, path)
+            if path.and_then(|it| it.split('?').next()) != Some("/health")
+                && !access::is_allowed(token, header("host"), header("authorization")) =>
+        {
             Response::forbidden(token.is_some())
         }
         (Some("GET" | "HEAD"), Some(path)) => pages.get(path),

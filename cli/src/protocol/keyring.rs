@@ -1,7 +1,6 @@
 //! Pre-shared keys in the line protocol. Only their ids are shown.
 
-use grapevine::Node;
-use grapevine::keyring::SecretKeyInfo;
+use grapevine::{KeyUsage, Node};
 use serde::Serialize;
 
 use super::Reply;
@@ -13,22 +12,18 @@ pub struct SecretKeyLine {
     encrypts: bool,
     /// The number of datagrams that it has decrypted since it was added.
     decrypted: u64,
-}
-
-impl From<SecretKeyInfo> for SecretKeyLine {
-    fn from(info: SecretKeyInfo) -> SecretKeyLine {
-        SecretKeyLine {
-            key_id: info.id.to_string(),
-            encrypts: info.is_primary,
-            decrypted: info.decrypted,
-        }
-    }
+    #[serde(flatten)]
+    usage: KeyUsage,
 }
 
 /// The keys of a node, and its key file.
 #[derive(Debug, Serialize)]
 pub struct KeyringLine {
     keyring: Vec<SecretKeyLine>,
+    /// The keys that only other members have.
+    missing: Vec<SecretKeyLine>,
+    /// The number of live members, this node included.
+    alive: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     encryption: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,8 +35,22 @@ pub struct KeyringLine {
 
 impl Reply {
     pub fn keyring(node: &Node, key_file: Option<String>, saved: Option<bool>) -> Reply {
-        let keyring = node.secret_keys().into_iter().map(SecretKeyLine::from).collect();
+        let mut usage = node.key_usage();
+        let own = node.secret_keys().into_iter().map(|key| SecretKeyLine {
+            key_id: key.id.to_string(),
+            encrypts: key.is_primary,
+            decrypted: key.decrypted,
+            usage: usage.remove(&key.id).unwrap_or_default(),
+        });
+        let keyring = own.collect();
+        let missing = usage.into_iter().map(|(id, usage)| SecretKeyLine {
+            key_id: id.to_string(),
+            encrypts: false,
+            decrypted: 0,
+            usage,
+        });
+        let (missing, alive) = (missing.collect(), node.live_peers().len() + 1);
         let encryption = node.keyring().map(|keyring| keyring.encryption().as_str());
-        Reply::Keyring(KeyringLine { keyring, encryption, key_file, saved })
+        Reply::Keyring(KeyringLine { keyring, missing, alive, encryption, key_file, saved })
     }
 }

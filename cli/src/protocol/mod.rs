@@ -7,13 +7,16 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use grapevine::service::{IncomingCall, ServiceEvent, ServiceStats};
-use grapevine::{Error, Event, Key, Peer, PeerEntry, PeerInfo, Stats};
+use grapevine::{Error, Event, Key, Name, Node, Peer, PeerEntry, PeerInfo, Stats, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use crate::plain::printable_json;
 use services::{SERVICE_EVENTS, ServiceLine};
+
+/// The states in which members are listed.
+pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
 
 /// The fields of a request, as slices of its text.
 pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
@@ -46,7 +49,11 @@ impl Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        let option = if matches!(error, Error::TimedOut(_)) { ": --leave-time" } else { "" };
+        let option = match error {
+            Error::TimedOut(_) => ": --leave-time",
+            Error::CutOff(_) => ", or use --force",
+            _ => "",
+        };
         Problem::new(error.code(), format!("{error}{option}"))
     }
 }
@@ -70,7 +77,11 @@ pub enum Reply {
         found: Vec<PeerEntry>,
     },
     Members {
-        members: Vec<PeerInfo>,
+        members: Vec<MemberLine>,
+    },
+    /// The number of live members, this node included.
+    Joined {
+        alive: usize,
     },
     Services {
         services: Vec<ServiceLine>,
@@ -86,6 +97,22 @@ pub enum Reply {
         stats: Box<StatsLine>,
     },
     Keyring(keyring::KeyringLine),
+}
+
+/// A member with the values of the keys that were asked for, as far as it has them.
+#[derive(Debug, Serialize)]
+pub struct MemberLine {
+    #[serde(flatten)]
+    info: PeerInfo,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub values: BTreeMap<String, Value>,
+}
+
+impl MemberLine {
+    pub fn new(node: &Node, info: PeerInfo, keys: &[String]) -> MemberLine {
+        let value = |key: &String| Some((key.clone(), node.get(info.peer, key)?));
+        MemberLine { values: keys.iter().filter_map(value).collect(), info }
+    }
 }
 
 /// Formats the reply to the request with this id.
@@ -139,6 +166,7 @@ pub enum EventLine {
 #[derive(Debug, Serialize)]
 pub struct Ready {
     pub peer: Peer,
+    pub name: Name,
     pub generation: u64,
     pub cluster: String,
     /// The addresses of `control`, `listen`, `listen_plain` and `http`, as far as there are any.
@@ -170,6 +198,20 @@ impl EventLine {
             ) => info.peer,
             _ => None,
         }
+    }
+
+    /// The name of the member that the event is about, or else its address.
+    pub fn peer_name(&self) -> Option<Name> {
+        let name = match self {
+            EventLine::Node(event) => event.name(),
+            EventLine::Service(
+                ServiceEvent::Offered(info)
+                | ServiceEvent::Changed(info)
+                | ServiceEvent::Withdrawn(info),
+            ) => info.name.as_ref(),
+            _ => None,
+        };
+        name.cloned().or(self.peer().map(Name::from))
     }
 
     pub fn of_node(event: Event) -> EventLine {

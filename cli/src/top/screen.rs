@@ -111,8 +111,7 @@ impl Screen {
         let mut members: Vec<&Value> = self.members().iter().collect();
         members.sort_by(|a, b| self.compare(a, b));
         // All members determine the widths, so that the columns do not move while the user scrolls.
-        let mut rows = vec![commands::member_heading()];
-        rows.extend(members.iter().map(|member| commands::member(member)));
+        let rows = commands::member_rows(&members, &[]);
         let mut table = table::lines(&rows, width).into_iter();
         let mut lines = vec![self.counts(width), self.traffic(width), self.notice(now, width)];
         lines.extend(table.next());
@@ -133,7 +132,7 @@ impl Screen {
             cells.push(Cell::left(format!("{count} {state}")).styled(style));
         }
         let own = self.members().iter().find(|member| member["self"] == true);
-        let peer = own.and_then(|own| own["peer"].as_str()).map(printable).unwrap_or_default();
+        let peer = own.and_then(|own| own["name"].as_str()).map(printable).unwrap_or_default();
         let before: usize = cells.iter().map(|cell| cell.text.chars().count() + 2).sum();
         cells.push(Cell::left(table::end_of(&peer, width.saturating_sub(before))));
         table::lines(&[cells], width).concat()
@@ -198,7 +197,7 @@ impl Screen {
 }
 
 fn rank(member: &Value) -> usize {
-    let order = ["failed", "alive", "left"];
+    let order = ["failed", "joining", "alive", "left"];
     order.iter().position(|state| member["state"] == *state).unwrap_or(order.len())
 }
 
@@ -215,7 +214,7 @@ mod tests {
         let member = |n: usize| {
             json!({
                 "peer": format!("[2001:db8::{n:x}]:9000"), "state": state(n), "phi": n,
-                "since_ms": 700,
+                "name": format!("[2001:db8::{n:x}]:9000"), "since_ms": 700,
                 "version": n, "keys": n, "self": n == 0, "bytes_received": n * 1_000,
                 "bytes_sent": 5
             })

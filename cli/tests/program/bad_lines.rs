@@ -164,7 +164,7 @@ fn requests_are_answered_after_the_end_of_input() {
     assert_eq!(talk.reply(), json!({"id": 1, "ok": true, "version": 2}));
     assert_eq!(
         talk.reply(),
-        json!({"id": 2, "ok": true, "peer": agent.peer, "key": "a", "value": 1, "version": 2})
+        json!({"id": 2, "ok": true, "peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2})
     );
     assert_eq!(talk.next_event(), None, "the end");
 }

@@ -63,7 +63,7 @@ fn replies_are_printed_as_json() {
     );
     assert_eq!(
         agent.run(&["get", "colour", "--json"]).done(),
-        json!({"ok": true, "peer": agent.peer, "key": "colour", "value": "red", "version": 2})
+        json!({"ok": true, "peer": agent.peer, "name": agent.peer, "key": "colour", "value": "red", "version": 2})
             .to_string()
             + "\n"
     );
@@ -407,15 +407,12 @@ fn failures_are_one_line_each() {
 }
 
 #[test]
-fn invalid_peer_is_wrong_usage() {
+fn unknown_peer_is_explained() {
     let agent = Agent::start(&[]);
     for args in [&["get", "nobody", "a"][..], &["keys", "nobody"], &["forget", "127.0.0.1"]] {
         let ended = agent.run(args);
-        assert_eq!(ended.status, Some(2), "{ended:?}");
-        assert!(
-            ended.err.contains("expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001"),
-            "{ended:?}"
-        );
+        assert_eq!(ended.status, Some(1), "{ended:?}");
+        assert!(ended.err.contains("give the name of a member, or its ADDRESS:PORT"), "{ended:?}");
     }
 }
 

@@ -22,7 +22,7 @@ fn followed(agent: &Agent) -> Conversation {
 fn ready_comes_first() {
     let agent = Agent::start(&["--cluster", "blue"]);
     let ready = json!({
-        "event": "ready", "peer": agent.peer, "generation": agent.generation(), "cluster": "blue",
+        "event": "ready", "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "cluster": "blue",
         "control": agent.control
     });
     assert_eq!(agent.ready, ready);
@@ -44,18 +44,20 @@ fn joining_and_leaving_are_reported() {
     let seen = second.stdio.event(json!({"event": "peer_alive", "peer": first.peer}));
     assert_eq!(
         seen,
-        json!({"event": "peer_alive", "peer": first.peer, "generation": first.generation()})
+        json!({"event": "peer_alive", "peer": first.peer, "name": first.peer, "generation": first.generation()})
     );
     for talk in [&mut first.stdio, &mut client] {
-        for name in ["new_peer", "peer_alive"] {
-            let event = talk.event(json!({"event": name}));
-            assert_eq!(event, json!({"event": name, "peer": peer, "generation": generation}));
-        }
+        let event = talk.event(json!({"event": "new_peer"}));
+        assert_eq!(event, json!({"event": "new_peer", "peer": peer, "generation": generation}));
+        talk.event(json!({"event": "peer_alive", "name": peer, "generation": generation}));
     }
     second.terminate();
     for talk in [&mut first.stdio, &mut client] {
         let event = talk.event(json!({"event": "peer_left"}));
-        assert_eq!(event, json!({"event": "peer_left", "peer": peer, "generation": generation}));
+        assert_eq!(
+            event,
+            json!({"event": "peer_left", "peer": peer, "name": peer, "generation": generation})
+        );
     }
 }
 
@@ -69,7 +71,7 @@ fn failure_and_return_are_reported() {
     second.crash();
     for talk in [&mut first.stdio, &mut client] {
         let event = talk.event(json!({"event": "peer_failed"}));
-        assert_eq!(fields(&event), ["event", "peer", "generation"]);
+        assert_eq!(fields(&event), ["event", "peer", "name", "generation"]);
         assert_eq!((&event["peer"], &event["generation"]), (&json!(peer), &json!(generation)));
     }
     first.run(&["forget", &peer]).done();
@@ -77,7 +79,7 @@ fn failure_and_return_are_reported() {
         let event = talk.event(json!({"event": "peer_forgotten"}));
         assert_eq!(
             event,
-            json!({"event": "peer_forgotten", "peer": peer, "generation": generation})
+            json!({"event": "peer_forgotten", "peer": peer, "name": peer, "generation": generation})
         );
     }
     let again = Agent::join(&first, &["--bind", &peer]);
@@ -105,7 +107,7 @@ fn updates_deletions_and_expiry_are_reported() {
     let value = json!({"z": [1, null, "ü\u{1b}"], "a": 1.5});
     talk.done(json!({"do": "set", "key": "k", "value": value}));
     let update = json!({
-        "event": "update", "peer": peer, "generation": generation, "key": "k", "value": value,
+        "event": "update", "peer": peer, "name": peer, "generation": generation, "key": "k", "value": value,
         "version": 2
     });
     for reader in &mut readers {
@@ -117,7 +119,7 @@ fn updates_deletions_and_expiry_are_reported() {
         assert_eq!(
             event,
             json!({
-                "event": "delete", "peer": peer, "generation": generation, "key": "k", "version": 3
+                "event": "delete", "peer": peer, "name": peer, "generation": generation, "key": "k", "version": 3
             })
         );
     }
@@ -126,7 +128,7 @@ fn updates_deletions_and_expiry_are_reported() {
         let event = reader.event(json!({"event": "update"}));
         assert_eq!(
             fields(&event),
-            ["event", "peer", "generation", "key", "value", "version", "ttl_ms"]
+            ["event", "peer", "name", "generation", "key", "value", "version", "ttl_ms"]
         );
         assert!((1..=2_000).contains(&event["ttl_ms"].as_u64().unwrap()), "{event}");
     }
@@ -135,7 +137,7 @@ fn updates_deletions_and_expiry_are_reported() {
         assert_eq!(
             event,
             json!({
-                "event": "expire", "peer": peer, "generation": generation, "key": "lock",
+                "event": "expire", "peer": peer, "name": peer, "generation": generation, "key": "lock",
                 "value": 1, "version": 4
             })
         );

@@ -187,7 +187,7 @@ fn missed_events_are_reported() {
     let help = run(&["agent", "--help"]).done().split_whitespace().collect::<String>();
     assert!(help.contains(
         "[default:new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,address_conflict,\
-         wrong_cluster,missed]"
+         name_conflict,wrong_cluster,missed]"
     ));
 }
 

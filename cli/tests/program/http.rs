@@ -64,7 +64,7 @@ fn page_shows_members_with_their_keys_and_events() {
     until("only new events", || events().contains("peer_left") && !events().contains("peer_alive"));
 
     for (path, status) in
-        [("/", 200), ("/page.js", 200), ("/page.css", 200), ("/none", 404), ("/member?peer=x", 400)]
+        [("/", 200), ("/page.js", 200), ("/page.css", 200), ("/none", 404), ("/member?peer=x", 404)]
     {
         assert_eq!(get(addr, path, "").0, status, "{path}");
     }
@@ -93,8 +93,11 @@ fn only_this_host_can_read_without_a_token() {
     let agent = Agent::start(&with_file);
     let mut addr: SocketAddr = agent.ready["http"].as_str().unwrap().parse().unwrap();
     addr.set_ip([127, 0, 0, 1].into());
-    assert_eq!(get(addr, "/health", "").0, 401);
-    assert_eq!(get(addr, "/health", "Authorization: Bearer a token of some length\r\n").0, 200);
+    assert_eq!(get(addr, "/health", "").0, 200, "probes have no token");
+    for path in ["/", "/metrics", "/state?/health", "/health/../state"] {
+        assert_eq!(get(addr, path, "").0, 401, "{path}");
+    }
+    assert_eq!(get(addr, "/metrics", "Authorization: Bearer a token of some length\r\n").0, 200);
     assert!(!agent.terminate().err.contains("some length"), "the token is not logged");
 }
 

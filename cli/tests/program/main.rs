@@ -4,6 +4,7 @@
 mod bad_lines;
 mod bad_starts;
 mod commands;
+mod deployment;
 mod ending;
 mod events;
 mod front_ends;

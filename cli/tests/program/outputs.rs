@@ -13,7 +13,10 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, until};
 
-const COMMANDS: [&str; 15] = [
+const COMMANDS: [&str; 18] = [
+    "join",
+    "owners",
+    "update",
     "agent",
     "members",
     "get",
@@ -43,7 +46,7 @@ fn help_and_version_are_printed() {
         "{help}"
     );
     for command in COMMANDS {
-        let line = |line: &&str| line.split_whitespace().next() == Some(command);
+        let line = |line: &&str| line.starts_with(&format!("  {command} "));
         assert!(help.lines().find(line).is_some_and(|line| line.len() > 20), "{command}\n{help}");
         let own = run(&[command, "--help"]).done();
         assert!(own.contains(&format!("Usage: grapevine {command}")), "{own}");

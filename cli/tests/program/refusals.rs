@@ -15,9 +15,10 @@ fn bad_request_names_the_problem() {
     let cases = [
         (
             json!({}),
-            "missing field `do`; the requests are set, delete, get, find, keys, state, members, \
-             services, stats, subscribe, watch, act, serve, reply, forget, keyring, keyring_add, \
-             keyring_use, keyring_remove, keyring_encryption, keyring_off and leave",
+            "missing field `do`; the requests are set, update, delete, get, find, keys, state, \
+             members, owners, join, services, stats, subscribe, watch, act, serve, reply, forget, \
+             keyring, keyring_add, keyring_use, keyring_remove, keyring_encryption, \
+             keyring_off and leave",
         ),
         (json!({"do": null}), "`do` is not a string"),
         (json!({"do": ["set"]}), "`do` is not a string"),
@@ -43,7 +44,6 @@ fn bad_request_names_the_problem() {
         ),
         (json!({"do": "get", "peer": "127.0.0.1:1"}), "get: missing field `key`"),
         (json!({"do": "get", "key": "a", "peer": 1}), "get: invalid type"),
-        (json!({"do": "get", "key": "a", "peer": "x"}), "`x`: expected ADDRESS:PORT"),
         (json!({"do": "keys", "key": "a"}), "keys: unknown field `key`"),
         (json!({"do": "state", "peer": []}), "state: invalid type"),
         (json!({"do": "members", "peer": "127.0.0.1:1"}), "members: unknown field `peer`"),
@@ -52,7 +52,6 @@ fn bad_request_names_the_problem() {
         (json!({"do": "subscribe", "prefix": 1}), "subscribe: invalid type"),
         (json!({"do": "subscribe", "key": "a"}), "subscribe: unknown field `key`"),
         (json!({"do": "forget"}), "forget: missing field `peer`"),
-        (json!({"do": "forget", "peer": "x"}), "`x`: expected ADDRESS:PORT"),
         (json!({"do": "leave", "now": true}), "leave: unknown field `now`"),
     ];
     for (request, wanted) in cases {
@@ -71,7 +70,7 @@ fn unknown_command_lists_the_known_ones() {
         let error = talk.refused("unknown_command", json!({"do": name, "anything": 1}));
         assert!(
             error.starts_with(&format!(
-                "unknown request `{name}`; the requests are set, delete, get"
+                "unknown request `{name}`; the requests are set, update, delete"
             )),
             "{error}"
         );
@@ -99,7 +98,7 @@ fn too_large_keys_and_values_change_nothing() {
     );
     assert_eq!(
         talk.done(json!({"do": "state"})),
-        json!({"entries": {"a": {"peer": agent.peer, "key": "a", "value": 1, "version": 2}}})
+        json!({"entries": {"a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2}}})
     );
 }
 

@@ -51,7 +51,7 @@ fn own_keys_are_set_read_and_deleted() {
             json!({"id": 2, "ok": true, "version": 3}),
         );
         let value = json!({
-            "id": 3, "ok": true, "peer": agent.peer, "key": "a",
+            "id": 3, "ok": true, "peer": agent.peer, "name": agent.peer, "key": "a",
             "value": {"x": [1, 2.5, null, "ü"]}, "version": 2
         });
         exact(talk, json!({"id": 3, "do": "get", "key": "a"}), value.clone());
@@ -62,8 +62,8 @@ fn own_keys_are_set_read_and_deleted() {
             json!({"id": 4, "ok": true, "keys": ["a", "b"]}),
         );
         let entries = json!({
-            "a": {"peer": agent.peer, "key": "a", "value": {"x": [1, 2.5, null, "ü"]}, "version": 2},
-            "b": {"peer": agent.peer, "key": "b", "value": null, "version": 3}
+            "a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": {"x": [1, 2.5, null, "ü"]}, "version": 2},
+            "b": {"peer": agent.peer, "name": agent.peer, "key": "b", "value": null, "version": 3}
         });
         exact(
             talk,
@@ -199,12 +199,12 @@ fn members_and_counters_are_returned() {
         let members = talk.members();
         assert_eq!(members.len(), 2);
         let own = json!({
-            "peer": agent.peer, "generation": agent.generation(), "state": "alive", "version": 1,
+            "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "state": "alive", "version": 1,
             "keys": 0, "self": true, "software": env!("CARGO_PKG_VERSION")
         });
         assert!(has(&members[0], &own), "{members:?}");
         let others = json!({
-            "peer": other.peer, "generation": other.generation(), "state": "alive", "version": 3,
+            "peer": other.peer, "name": other.peer, "generation": other.generation(), "state": "alive", "version": 3,
             "keys": 2, "self": false, "software": env!("CARGO_PKG_VERSION")
         });
         assert!(has(&members[1], &others), "{members:?}");
@@ -277,7 +277,7 @@ fn addresses_are_accepted_in_any_spelling() {
         for nobody in
             ["", "localhost:9000", "127.0.0.1", "127.0.0.1:99999", "::1:9000", " 127.0.0.1:1"]
         {
-            let error = talk.refused("bad_request", json!({"do": "keys", "peer": nobody}));
+            let error = talk.refused("unknown_peer", json!({"do": "keys", "peer": nobody}));
             assert!(error.contains("ADDRESS:PORT"), "{error}");
         }
     });

@@ -91,7 +91,7 @@ impl Net {
         let (now, wall) = (Instant::from_micros(self.now), WALL_CLOCK_MS + self.now / MS);
         let core = Core::new(config, addr(node).into(), now, wall, self.rng.u64(..));
         self.nodes[node] = Some(core.expect("valid settings"));
-        self.call(node, |core, now, out| core.seed_resolved(now, 0, &[addr(0)], out));
+        self.call(node, |core, now, out| core.gossip(now, out));
     }
 
     pub fn call<R>(

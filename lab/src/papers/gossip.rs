@@ -162,7 +162,13 @@ impl Participants {
             let fits = entries.len() < room;
             if fits {
                 let (key, content) = (key.clone(), entry.content.clone());
-                entries.push(DeltaEntry { key, version: entry.version, content, ttl: None });
+                entries.push(DeltaEntry {
+                    key,
+                    version: entry.version,
+                    content,
+                    ttl: None,
+                    continues: false,
+                });
             }
             fits
         });

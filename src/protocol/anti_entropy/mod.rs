@@ -36,8 +36,8 @@ const CATCH_UP_INTERVALS: u32 = 3;
 /// Decides when to compare, and answers the comparisons of others.
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
-    /// The ids of comparisons that may be answered with a retry.
-    pending: VecDeque<u32>,
+    /// The ids and the receivers of comparisons that may be answered with a retry.
+    pending: VecDeque<(u32, Peer)>,
     is_introduced: bool,
     comparisons: Limiter,
     /// The time of the next comparison if the cluster stays busy.
@@ -61,17 +61,27 @@ impl AntiEntropy {
         (self.calm, self.review_in) = (0, self.review_in.min(CATCH_UP_INTERVALS));
     }
 
-    /// Contacts an address of which this node may know nothing. A node there answers with a retry.
-    pub(super) fn join(&mut self, cx: &mut Context, to: SocketAddr) {
-        if Peer::from(to) != cx.me() {
-            let mut path = Path { is_validated: false, ..cx.path_to(to.into()) };
-            if !cx.members.is_alive(to.into()) {
-                // It may have returned a token without knowing this node, and so without keeping
-                // it.
-                path.token = Some(cx.tokens.give(cx.now, to));
-            }
+    /// Compares with a peer that may have failed or restarted. It then answers with a retry.
+    pub(super) fn reconnect(&mut self, cx: &mut Context, peer: Peer) {
+        let mut path = Path { is_validated: false, ..cx.path_to(peer) };
+        if !cx.members.is_alive(peer) {
+            // It may have returned a token without knowing this node, and so without keeping it.
+            path.token = Some(cx.tokens.give(cx.now, path.to));
+        }
+        if peer != cx.me() {
             self.compare(cx, &path);
         }
+    }
+
+    /// Contacts a seed. The datagram names no generation, so any node there answers with a retry.
+    pub(super) fn contact(&mut self, cx: &mut Context, to: SocketAddr) {
+        let token = Some(cx.tokens.give(cx.now, to));
+        self.compare(cx, &Path { to, receiver: 0, echo: None, token, is_validated: false });
+    }
+
+    /// The receiver of a comparison that is not answered yet.
+    pub(super) fn receiver_of(&self, id: u32) -> Option<Peer> {
+        self.pending.iter().rfind(|(other, _)| *other == id).map(|(_, to)| *to)
     }
 
     pub(super) fn handle_heartbeat(
@@ -112,7 +122,7 @@ impl AntiEntropy {
         sender: &Sender,
         id: u32,
     ) -> Result<(), Refusal> {
-        if let Some(index) = self.pending.iter().rposition(|other| *other == id) {
+        if let Some(index) = self.pending.iter().rposition(|(other, _)| *other == id) {
             self.pending.remove(index);
             self.is_introduced = true;
             self.compare(cx, &sender.path);
@@ -158,7 +168,7 @@ impl AntiEntropy {
             if self.pending.len() == MAX_PENDING {
                 self.pending.pop_front();
             }
-            self.pending.push_back(id);
+            self.pending.push_back((id, path.to.into()));
         }
         cx.send(path, &Message::Compare(Compare { id, from: None, parts: &parts }));
     }

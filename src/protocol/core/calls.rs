@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::Config;
+use crate::config::{Config, seed_with_port};
 use crate::error::Error;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
 use crate::member::{Peer, PeerInfo, PeerState};
-use crate::protocol::context::{Context, Notice};
+use crate::protocol::context::{Answer, Context};
 use crate::protocol::core::Core;
+use crate::protocol::membership::JoinId;
 use crate::protocol::output::Output;
 use crate::protocol::state::{Map, Members, Record};
 #[cfg(feature = "encryption")]
@@ -52,24 +53,78 @@ impl Core {
         let (members, now) = (self.members(), self.cx.now);
         Stats {
             peers: members.len() - members.in_state(PeerState::Forgotten).len(),
-            alive: members.alive().len(),
+            alive: members.alive().len() - members.joining().len(),
             own_keys: members.own().map().len(),
             backlog: self.broadcast.backlog().max(self.transfers.backlog()),
             overloaded: self.broadcast.retry_after(now).is_some() || self.transfers.is_behind(now),
-            isolated: self.isolation.is_isolated(),
+            isolated: self.is_isolated(),
             ..self.cx.stats
         }
     }
 
-    /// Takes the addresses that the name of a seed was resolved to, and contacts the new ones.
+    /// Whether no datagram of any member arrives, or all peers have failed.
+    pub fn is_isolated(&self) -> bool {
+        match self.members().alive() {
+            [] => !self.members().in_state(PeerState::Failed).is_empty(),
+            _ => self.isolation.is_isolated(),
+        }
+    }
+
+    /// Takes the addresses that a name in [`Output::resolve`] was resolved to, or the reason for
+    /// none.
     pub fn seed_resolved(
         &mut self,
         now: Instant,
-        index: usize,
-        addrs: &[SocketAddr],
+        name: &str,
+        result: Result<&[SocketAddr], &str>,
         out: &mut Output,
     ) {
-        self.step(now, out, |core| core.seeds.resolved(&mut core.cx, index, addrs));
+        let _ = self.unless_left_core(now, out, |core| {
+            core.seeds.resolved(&mut core.cx, name, result);
+        });
+    }
+
+    /// Notes that a datagram could not be sent, in case it went to a seed.
+    pub(crate) fn send_failed(&mut self, to: SocketAddr, problem: String) {
+        self.seeds.answered(to.into(), &Answer::NotSent(problem));
+    }
+
+    /// Begins to join the cluster of these seeds. Call [`Core::end_join`] afterwards.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid seed, and [`Error::Stopped`] after [`Core::leave`].
+    pub(crate) fn begin_join(
+        &mut self,
+        now: Instant,
+        seeds: &[String],
+        out: &mut Output,
+    ) -> Result<JoinId, Error> {
+        let seeds = seeds.iter().map(|seed| seed_with_port(seed)).collect::<Result<_, _>>()?;
+        self.unless_left_core(now, out, |core| core.seeds.begin(&mut core.cx, seeds))
+    }
+
+    /// Contacts an address once, like a seed.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid address, and [`Error::Stopped`] after [`Core::leave`].
+    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+    pub fn join(&mut self, now: Instant, addr: SocketAddr, out: &mut Output) -> Result<(), Error> {
+        self.begin_join(now, &[addr.to_string()], out).map(|id| self.end_join(id))
+    }
+
+    pub(crate) fn end_join(&mut self, id: JoinId) {
+        self.seeds.end(id);
+    }
+
+    /// Whether this node has the state of a cluster that it joins. `None` stands for the join
+    /// through the seeds of the settings.
+    pub(crate) fn has_joined(&self, id: Option<JoinId>) -> bool {
+        self.seeds.is_done(id)
+    }
+
+    /// The error of a join that has not ended.
+    pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
+        Error::NotJoined(self.seeds.report(&self.cx, id))
     }
 
     /// Sets a key of this node, until `deadline` if there is one. Returns its version, which stays
@@ -150,6 +205,20 @@ impl Core {
     ///
     /// # Errors
     /// Those of [`Core::set`].
+    pub fn set_many(
+        &mut self,
+        now: Instant,
+        changes: BTreeMap<&str, Option<Value>>,
+        out: &mut Output,
+    ) -> Result<(), Error> {
+        changes.keys().try_for_each(|key| check_not_reserved(key))?;
+        self.unless_left(now, out, |cx| maps::set_many(cx, changes))?
+    }
+
+    /// [`Core::set_many`] for changes that all members receive at once.
+    ///
+    /// # Errors
+    /// Those of [`Core::set`], and [`Error::UpdateTooLarge`].
     pub fn update(
         &mut self,
         now: Instant,
@@ -160,29 +229,18 @@ impl Core {
         self.unless_left(now, out, |cx| maps::update(cx, changes))?
     }
 
-    /// Contacts an address like a seed. Addresses that no member can have are ignored.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`] after [`Core::leave`].
-    pub fn join(&mut self, now: Instant, addr: SocketAddr, out: &mut Output) -> Result<(), Error> {
-        self.unless_left(now, out, |cx| {
-            if Peer::from(addr).unreachable_because().is_none() {
-                cx.notify(Notice::Join(addr));
-            }
-        })
-    }
-
     /// Removes a peer that is not alive, on all members.
     ///
     /// # Errors
     /// [`Error::UnknownPeer`], and [`Error::StillAlive`], also for this node itself.
     pub fn forget(&mut self, now: Instant, peer: Peer, out: &mut Output) -> Result<(), Error> {
         if peer == self.me() || self.members().is_alive(peer) {
-            return Err(Error::StillAlive(peer));
+            return Err(Error::StillAlive(self.members().name(peer)));
         }
         let member =
             self.members().get(peer).filter(|member| member.state() != PeerState::Forgotten);
-        let status = member.ok_or(Error::UnknownPeer(peer))?.status().with(PeerState::Forgotten);
+        let status =
+            member.ok_or(Error::UnknownPeer(peer.into()))?.status().with(PeerState::Forgotten);
         self.step(now, out, |Core { cx, .. }| match cx.members.is_out_of_reach(peer) {
             true => membership::report(cx, peer, PeerState::Forgotten, None),
             false => membership::set_status(cx, peer, status),
@@ -217,13 +275,14 @@ impl Core {
     pub fn peer(&self, now: Instant, peer: Peer) -> Option<PeerInfo> {
         let Record { progress, status, software, .. } = self.members().record(peer)?;
         let member = self.members().get(peer);
-        let state = member.map_or(status.state(), |member| member.state());
+        let state = member.map_or(status.state(), |member| member.listed_state());
         if state == PeerState::Forgotten {
             return None;
         }
         let awake = self.clock.at(now);
         Some(PeerInfo {
             peer,
+            name: self.members().name(peer),
             generation: progress.generation,
             is_self: member.is_none(),
             state,
@@ -250,7 +309,7 @@ impl Core {
 
     /// All peers with their states, in the order of their addresses.
     pub fn peers(&self) -> impl Iterator<Item = (Peer, PeerState)> + '_ {
-        let peers = self.members().iter().map(|(peer, member)| (peer, member.state()));
+        let peers = self.members().iter().map(|(peer, member)| (peer, member.listed_state()));
         peers.filter(|(_, state)| *state != PeerState::Forgotten)
     }
 
@@ -260,10 +319,19 @@ impl Core {
         out: &mut Output,
         call: impl FnOnce(&mut Context) -> R,
     ) -> Result<R, Error> {
+        self.unless_left_core(now, out, |core| call(&mut core.cx))
+    }
+
+    fn unless_left_core<R>(
+        &mut self,
+        now: Instant,
+        out: &mut Output,
+        call: impl FnOnce(&mut Core) -> R,
+    ) -> Result<R, Error> {
         if self.has_left() {
             return Err(Error::Stopped);
         }
-        Ok(self.step(now, out, |core| call(&mut core.cx)))
+        Ok(self.step(now, out, call))
     }
 }
 

@@ -21,21 +21,22 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::{Name, Peer};
 use crate::protocol::admission::Admission;
 use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};
 use crate::protocol::clock::AwakeClock;
-use crate::protocol::context::{Context, Notice};
+use crate::protocol::context::{Answer, Context, Notice};
 use crate::protocol::detector::{Isolation, Observers, Suspicions};
 use crate::protocol::maps;
-use crate::protocol::membership::{self, Refutation, Seeds};
+use crate::protocol::membership::{self, NameConflicts, Refutation, Seeds};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
 use crate::stats::Refusal;
+use crate::value::{NAME_KEY, Value};
 
 /// The most new members in one comparison that start rumors. If there are more, this node itself
 /// has just joined.
@@ -49,6 +50,7 @@ pub struct Core {
     admission: Admission,
     seeds: Seeds,
     refutation: Refutation,
+    name_conflicts: NameConflicts,
     observers: Observers,
     suspicions: Suspicions,
     isolation: Isolation,
@@ -63,8 +65,6 @@ pub struct Core {
 impl Core {
     /// Creates a node with the identity `me`, which starts at `now`. `unix_ms` is the wall clock in
     /// milliseconds since 1970. `seed` is that of the RNG.
-    ///
-    /// Seeds are contacted once [`Core::seed_resolved`] has their addresses.
     ///
     /// # Errors
     /// [`Error::Config`] if a setting is out of its range or `me` cannot be reached. Those of
@@ -89,7 +89,8 @@ impl Core {
         let mut core = Core {
             clock: AwakeClock::new(now),
             admission: Admission::default(),
-            seeds: Seeds::new(&cx),
+            seeds: Seeds::new(&mut cx),
+            name_conflicts: NameConflicts::default(),
             refutation: Refutation::default(),
             observers: Observers::new(&mut cx),
             suspicions: Suspicions::default(),
@@ -103,6 +104,10 @@ impl Core {
         };
         #[cfg(feature = "encryption")]
         core.set_keyring(core.cx.config.keyring.clone());
+        if let Some(name) = core.cx.config.name.clone() {
+            core.cx.members.set_name(me, Name::from(&*name));
+            core.set_any(now, NAME_KEY, Value::encode(&name)?, None, &mut Output::new())?;
+        }
         for (key, value) in core.cx.config.initial.clone() {
             core.set(now, &key, value, None, &mut Output::new())?;
         }
@@ -114,7 +119,7 @@ impl Core {
         let heartbeat = (!self.has_left()).then(|| self.observers.next_heartbeat());
         let deadlines = [
             heartbeat,
-            self.seeds.next_deadline(),
+            self.seeds.next_deadline(&self.cx).filter(|_| !self.has_left()),
             self.broadcast.next_deadline(self.cx.now),
             self.transfers.next_deadline(),
         ];
@@ -126,10 +131,13 @@ impl Core {
     pub fn gossip(&mut self, now: Instant, out: &mut Output) {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
-            core.seeds.handle_deadline(cx);
+            if !core.broadcast.has_left() {
+                core.seeds.handle_deadline(cx);
+            }
             if now >= core.observers.next_heartbeat() && !core.broadcast.has_left() {
                 core.observers.beat(cx);
                 core.seeds.handle_interval(cx);
+                NameConflicts::handle_interval(cx);
                 let substitute =
                     core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
                 core.anti_entropy.handle_interval(cx, substitute);
@@ -220,8 +228,9 @@ impl Core {
     }
 
     fn admit(&mut self, from: SocketAddr, opened: &Opened<'_>, size: usize) -> Result<(), Refusal> {
-        let cx = &mut self.cx;
-        let Some(sender) = self.admission.admit(cx, from, opened, size)? else { return Ok(()) };
+        let (is_open, cx) = (self.seeds.is_open(&self.cx), &mut self.cx);
+        let admitted = self.admission.admit(cx, from, opened, size, is_open)?;
+        let Some(sender) = admitted else { return Ok(()) };
         if sender.peer == cx.me() {
             // Another node has the same address.
             let claim = Progress { generation: sender.generation, ..Progress::default() };
@@ -248,7 +257,9 @@ impl Core {
         match message {
             Message::Heartbeat(heartbeat) => {
                 if membership::heartbeat(cx, sender, heartbeat.status) {
-                    self.observers.handle_heartbeat(cx, peer, heartbeat.counter);
+                    self.observers.handle_heartbeat(cx, peer, heartbeat);
+                    self.name_conflicts.handle_heartbeat(cx, peer);
+                    self.seeds.handle_heartbeat(cx, peer, heartbeat);
                     let is_busy = self.broadcast.is_busy(cx.now);
                     self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
                 }
@@ -280,6 +291,9 @@ impl Core {
             Message::Fetch(fetch) => self.server.handle_fetch(cx, sender, fetch, &self.transfers),
             Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
             Message::Retry(Retry { id }) => {
+                if let Some(to) = self.anti_entropy.receiver_of(*id) {
+                    self.seeds.answered(to, &Answer::Member(peer));
+                }
                 let repeated = self.transfers.handle_retry(cx, sender, *id);
                 repeated.or_else(|_| self.anti_entropy.handle_retry(cx, sender, *id))?;
             }
@@ -346,7 +360,14 @@ impl Core {
                     self.transfers.fetch_values(cx, owner, source)
                 }
                 Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
-                Notice::Join(addr) => self.anti_entropy.join(cx, addr),
+                Notice::MapArriving(peer) => membership::check_arrival(cx, peer),
+                Notice::Compare(peer) => self.anti_entropy.reconnect(cx, peer),
+                Notice::Contact(addr) => self.anti_entropy.contact(cx, addr),
+                Notice::Answered(id, answer) => {
+                    if let Some(to) = self.anti_entropy.receiver_of(id) {
+                        self.seeds.answered(to, &answer);
+                    }
+                }
             }
         }
     }
@@ -375,6 +396,7 @@ impl Core {
         self.route_notices();
         self.transfers.flush(&mut self.cx);
         self.route_notices();
+        self.seeds.finish(&mut self.cx, |time| self.transfers.is_fetching_since(time));
         let is_behind = self.transfers.is_behind(self.cx.now);
         self.broadcast.flush(&mut self.cx, is_behind);
         std::mem::swap(&mut self.cx.out, out);

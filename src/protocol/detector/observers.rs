@@ -4,8 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use log::Level;
+
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
+use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::detector::isolation::Isolation;
 use crate::protocol::detector::phi::{Detector, Parameters};
@@ -37,6 +40,8 @@ const SWEPT_PER_FAILURE: usize = 4;
 const MAX_PROBED: usize = 256;
 /// The time for which a refuted report makes its observer more patient, in intervals.
 const REPORT_MEMORY: u32 = 60;
+/// A node warns if heartbeats arrive only as answers for this time, or for three intervals.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// A member that this node observes.
 #[derive(Debug)]
@@ -84,6 +89,9 @@ pub(crate) struct Observers {
     /// The members that this node has reported lately.
     reported: VecDeque<(Instant, Peer)>,
     timeouts: Timeouts,
+    /// The first of the heartbeats in a row that were answers to probes.
+    only_answers_since: Option<Instant>,
+    warnings: Limiter,
 }
 
 impl Observers {
@@ -98,6 +106,8 @@ impl Observers {
             relayed: Vec::new(),
             reported: VecDeque::new(),
             timeouts: Timeouts::new(cx),
+            only_answers_since: None,
+            warnings: Limiter::default(),
         }
     }
 
@@ -111,17 +121,19 @@ impl Observers {
         // Skip the heartbeats that were due in a pause.
         self.next_heartbeat = if next > cx.now { next } else { cx.now + cx.config.interval };
         cx.stats.heartbeats += 1;
-        let heartbeat = self.heartbeat(cx);
+        self.only_answers_since.take_if(|_| cx.members.alive().is_empty());
+        let heartbeat = self.heartbeat(cx, false);
         for observer in self.ring.successors() {
             cx.send(&cx.path_to(observer).bare(), &heartbeat);
         }
         self.reported.retain(|(at, _)| cx.awake - *at < cx.config.interval * REPORT_MEMORY);
     }
 
-    fn heartbeat(&mut self, cx: &Context) -> Message<'static> {
+    fn heartbeat(&mut self, cx: &Context, is_answer: bool) -> Message<'static> {
         self.counter += 1;
         let (status, fingerprint) = (cx.members.own_record().status, cx.members.fingerprint());
-        Message::Heartbeat(Heartbeat { counter: self.counter, status, fingerprint })
+        let (counter, is_joining) = (self.counter, !cx.has_joined);
+        Message::Heartbeat(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
     }
 
     /// Follows the state of a peer.
@@ -214,10 +226,27 @@ impl Observers {
         Some(self.get(peer)?.detector.phi(awake, &self.timeouts.failure))
     }
 
-    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, counter: u64) {
-        self.sign_of_life(peer, counter, cx.awake, None);
+    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+        let Heartbeat { counter, is_answer, .. } = *heartbeat;
+        self.check_reachability(cx, is_answer);
+        self.sign_of_life(peer, counter, cx.awake, None, is_answer);
         for (.., observer) in self.relayed.extract_if(.., |(_, other, _)| *other == peer) {
             cx.send(&observer, &Message::Report(Report { peer, counter, age: Duration::ZERO }));
+        }
+    }
+
+    /// Answers go to the address that a probe came from, and other heartbeats to the advertised one.
+    fn check_reachability(&mut self, cx: &mut Context, is_answer: bool) {
+        let since = self.only_answers_since.unwrap_or(cx.awake);
+        self.only_answers_since = is_answer.then_some(since);
+        let is_long = cx.awake - since >= UNREACHABLE_AFTER.max(cx.config.interval * 3);
+        if is_answer && is_long && self.warnings.allows_once_a_minute(cx.now) {
+            let text = format!(
+                "members answer this node, but cannot reach it at its advertised address {}; \
+                 check `advertise`, and that firewalls and NAT let UDP pass to it",
+                cx.me()
+            );
+            cx.out.log(Level::Warn, text);
         }
     }
 
@@ -235,11 +264,18 @@ impl Observers {
         }
         // A heartbeat from before `since` belongs to an earlier generation.
         if at > observed.since {
-            self.sign_of_life(peer, counter, at, Some(sender.peer));
+            self.sign_of_life(peer, counter, at, Some(sender.peer), true);
         }
     }
 
-    fn sign_of_life(&mut self, peer: Peer, counter: u64, at: Instant, relay: Option<Peer>) {
+    fn sign_of_life(
+        &mut self,
+        peer: Peer,
+        counter: u64,
+        at: Instant,
+        relay: Option<Peer>,
+        is_answer: bool,
+    ) {
         let is_later = |observed: &Observed| observed.peer == peer && counter > observed.counter;
         let Some(index) = self.observed.iter().position(is_later) else { return };
         if !self.is_observer_of(peer) {
@@ -249,7 +285,7 @@ impl Observers {
         let (patience, observed) = (self.patience(peer), &mut self.observed[index]);
         // The answer to a probe comes between two regular heartbeats.
         match std::mem::take(&mut observed.probes).count {
-            0 => observed.detector.heartbeat(at, &self.timeouts.failure),
+            0 if !is_answer => observed.detector.heartbeat(at, &self.timeouts.failure),
             _ => observed.detector.alive(at),
         }
         (observed.counter, observed.relay, observed.patience) = (counter, relay, patience);
@@ -258,7 +294,7 @@ impl Observers {
     pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: Peer) {
         let path = sender.path.bare();
         if peer == cx.me() {
-            cx.send(&path, &self.heartbeat(cx));
+            cx.send(&path, &self.heartbeat(cx, true));
             return;
         }
         let (counter, at) = self.last_heartbeat(peer).unwrap_or((0, cx.awake));
@@ -291,6 +327,7 @@ impl Observers {
 
     /// Starts the probes again, because this node may have lost the answers.
     pub(crate) fn probe_again(&mut self) {
+        self.only_answers_since = None;
         for observed in &mut self.observed {
             observed.probes = Probes::default();
             observed.detector.skip_interval();

@@ -1,5 +1,7 @@
 //! Membership: the effects of member records on the states of peers.
 
+mod join;
+mod names;
 mod refutation;
 mod seeds;
 
@@ -7,13 +9,15 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::maps::{event_of, is_short_of_memory};
+use crate::protocol::maps::{change_member, is_short_of_memory};
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Record, Status};
 use crate::stats::Refusal;
 
+pub(super) use names::NameConflicts;
 use refutation::MAX_GENERATION_JUMP;
 pub(super) use refutation::{Refutation, first_generation};
+pub(crate) use seeds::JoinId;
 pub(super) use seeds::Seeds;
 
 /// Applies the record of a peer. Returns whether it introduced the peer, or a restart of it.
@@ -50,7 +54,7 @@ pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bo
             set_status(cx, sender.peer, status);
             return status.state() == PeerState::Alive;
         }
-        _ => cx.notify(Notice::Join(sender.from)),
+        _ => cx.notify(Notice::Compare(sender.from.into())),
     }
     false
 }
@@ -82,7 +86,8 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
     cx.members.insert(cx.now, record);
     let (peer, generation) = (record.peer, record.progress.generation);
     cx.out.events.push(Event::NewPeer { peer, generation });
-    publish(cx, peer, None);
+    cx.notify(Notice::StateChanged(peer));
+    check_arrival(cx, peer);
     if cx.members.alive().len() == 1 {
         // No other member has received what this node wrote while it was joining.
         cx.notify(Notice::RecordChanged(cx.me()));
@@ -94,15 +99,30 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
 fn restart(cx: &mut Context, record: &Record) {
     let (peer, generation) = (record.peer, record.progress.generation);
     cx.out.events.push(Event::NewPeer { peer, generation });
-    let state = state_after(cx, peer, record.status);
-    cx.members.change(peer, |member| {
+    let (state, now) = (state_after(cx, peer, record.status), cx.now);
+    if cx.members.state(peer) == Some(PeerState::Forgotten) {
+        // Its map is gone, so no change of it would end the old name.
+        cx.members.set_name(peer, peer.into());
+    }
+    change_member(cx, peer, Some(generation), |member, changed| {
         // If the new map is empty, the old entries disappear at once.
-        let changed = |change| cx.out.events.push(event_of(peer, generation, cx.now, change));
-        member.restart(cx.now, record, changed);
-        member.change_state(cx.now, record.status, state);
+        member.restart(now, record, changed);
+        member.change_state(now, record.status, state);
     });
-    publish(cx, peer, None);
+    match state {
+        PeerState::Alive => cx.notify(Notice::StateChanged(peer)),
+        _ => publish(cx, peer, None),
+    }
+    check_arrival(cx, peer);
     cx.notify(Notice::Restarted(peer));
+}
+
+/// Reports a peer that is joining as alive if its map has arrived.
+pub(super) fn check_arrival(cx: &mut Context, peer: Peer) {
+    let has_arrived = cx.members.change(peer, |member| member.finish_arrival()) == Some(true);
+    if has_arrived && cx.members.is_alive(peer) {
+        publish_state(cx, peer, None);
+    }
 }
 
 /// Changes the status of a peer if the new one is higher, or confirms that it is alive.
@@ -149,15 +169,26 @@ pub(super) fn report(cx: &mut Context, peer: Peer, state: PeerState, phi: Option
 }
 
 fn publish(cx: &mut Context, peer: Peer, phi: Option<f64>) {
-    let Some(member) = cx.members.get(peer) else { return };
-    let generation = member.generation();
-    cx.out.events.push(match member.state() {
-        PeerState::Alive => Event::PeerAlive { peer, generation },
-        PeerState::Failed => Event::PeerFailed { peer, generation, phi },
-        PeerState::Left => Event::PeerLeft { peer, generation },
-        PeerState::Forgotten => Event::PeerForgotten { peer, generation },
-    });
     cx.notify(Notice::StateChanged(peer));
+    publish_state(cx, peer, phi);
+}
+
+fn publish_state(cx: &mut Context, peer: Peer, phi: Option<f64>) {
+    let Some(member) = cx.members.get(peer) else { return };
+    let (name, generation, state) =
+        (cx.members.name(peer), member.generation(), member.listed_state());
+    cx.out.events.push(match state {
+        PeerState::Joining => Event::NewPeer { peer, generation },
+        PeerState::Alive => Event::PeerAlive { peer, name, generation },
+        PeerState::Failed => Event::PeerFailed { peer, name, generation, phi },
+        PeerState::Left => Event::PeerLeft { peer, name, generation },
+        PeerState::Forgotten => Event::PeerForgotten { peer, name, generation },
+    });
+    if state != PeerState::Forgotten {
+        for replaced in names::replaced(&cx.members, peer) {
+            report(cx, replaced, PeerState::Forgotten, None);
+        }
+    }
 }
 
 /// The next peer whose grace period ends, and when.

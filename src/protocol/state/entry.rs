@@ -57,6 +57,9 @@ pub struct Entry {
     /// Whether the entry before it had or announced the same value. Rumors then have only its id,
     /// even after the value has expired here: whole values would keep a cluster overloaded.
     pub(crate) is_renewal: bool,
+    /// Whether the entry with the next version belongs to the same update. No delta ends between
+    /// the two, so readers get both at once.
+    pub(crate) continues: bool,
     pub(super) value_hash: u64,
 }
 
@@ -71,7 +74,8 @@ impl Entry {
             Content::Awaited(id) => id.hash,
             Content::Deleted | Content::Expired => 0,
         };
-        Entry { version, content, deadline, stale: false, is_renewal: false, value_hash }
+        let (stale, is_renewal, continues) = (false, false, false);
+        Entry { version, content, deadline, stale, is_renewal, continues, value_hash }
     }
 
     /// The id of the value, whether it has arrived or not. Its size is 0 without a value.

@@ -207,6 +207,14 @@ impl Map {
         old
     }
 
+    /// Makes the entries with versions in (from, to] one update.
+    pub(crate) fn bind_together(&mut self, from: u64, to: u64) {
+        for (_, key) in self.by_version.range(from + 1..).take_while(|(version, _)| **version < to)
+        {
+            self.entries.get_mut(key).into_iter().for_each(|entry| entry.continues = true);
+        }
+    }
+
     /// Adds an entry whose value has not arrived. The old value stays readable until then.
     pub(crate) fn insert_awaited(&mut self, key: &Key, entry: Entry) {
         let after = self.awaits(key).map_or(entry.version.saturating_sub(1), |old| old.after);

@@ -1,9 +1,11 @@
 //! A peer, as this node knows it.
 
+use std::num::NonZeroU64;
+
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::state::contact::Contact;
-use crate::protocol::state::map::Map;
+use crate::protocol::state::map::{Awaited, Map};
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
@@ -23,6 +25,9 @@ pub struct Member {
     reported: Option<PeerState>,
     software: Software,
     since: Instant,
+    /// `None` once the map of this generation has arrived. Before, the version up to which its
+    /// values have to arrive: the one at which the copy first had all entries.
+    arriving: Option<NonZeroU64>,
     /// `None` for a copy that is complete and empty, at version 1.
     copy: Option<Box<Replica>>,
     /// The contact data of the peer.
@@ -38,6 +43,7 @@ impl Member {
             reported: None,
             software: record.software,
             since: now,
+            arriving: None,
             copy: None,
             contact: Contact::default(),
         };
@@ -56,6 +62,7 @@ impl Member {
         }
         self.software = record.software;
         self.contact = Contact::default();
+        self.arriving = Some(NonZeroU64::MAX);
         self.keep(copy);
     }
 
@@ -72,6 +79,33 @@ impl Member {
     /// The state of the peer, as this node reports it.
     pub fn state(&self) -> PeerState {
         self.reported.unwrap_or(self.status.state())
+    }
+
+    /// The state that programs see: a live peer is joining until its map has arrived.
+    pub fn listed_state(&self) -> PeerState {
+        match self.state() {
+            PeerState::Alive if self.is_arriving() => PeerState::Joining,
+            state => state,
+        }
+    }
+
+    /// Whether the map of this generation has not arrived yet.
+    pub fn is_arriving(&self) -> bool {
+        self.arriving.is_some()
+    }
+
+    /// Returns whether the map has arrived now. Large values that the owner writes after the copy
+    /// first had all entries do not count, or a busy owner would never arrive.
+    pub fn finish_arrival(&mut self) -> bool {
+        let Some(mut version) = self.arriving else { return false };
+        let (progress, map) = (self.progress(), self.map());
+        if progress.max_version >= map.owner_version && !progress.in_transfer() {
+            version = version.min(NonZeroU64::new(progress.max_version).unwrap_or(version));
+        }
+        let lacks = |(_, awaited): (_, &Awaited)| awaited.after < version.get();
+        let has_arrived = version < NonZeroU64::MAX && !map.awaited_after("").any(lacks);
+        self.arriving = (!has_arrived).then_some(version);
+        has_arrived
     }
 
     /// Whether a member has reported the peer as failed, and it may still refute that.

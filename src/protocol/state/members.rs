@@ -1,9 +1,9 @@
 //! All members that a node knows, itself included.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{Name, Peer, PeerState};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::map::Map;
 use crate::protocol::state::member::Member;
@@ -45,6 +45,11 @@ pub struct Members {
     /// The peers by state, in the order in which they entered it. Forgotten peers stay listed, so
     /// that outdated records cannot bring them back.
     lists: [Vec<Peer>; 4],
+    /// The live peers whose maps have not arrived.
+    joining: BTreeSet<Peer>,
+    /// The members that were given a name, this node included.
+    names: BTreeMap<Peer, Name>,
+    by_name: BTreeSet<(Name, Peer)>,
     fingerprint: u64,
     /// The next end of a TTL in the copy of each map that has one.
     deadlines: BTreeSet<(Instant, Peer)>,
@@ -72,6 +77,7 @@ struct Outline {
     deadline: Option<Instant>,
     bytes: usize,
     is_awaiting: bool,
+    is_joining: bool,
 }
 
 impl Outline {
@@ -83,6 +89,7 @@ impl Outline {
             deadline: map.next_deadline(),
             bytes: map.bytes(),
             is_awaiting: !map.has_all_values(),
+            is_joining: slot.member.listed_state() == PeerState::Joining,
         }
     }
 }
@@ -97,6 +104,9 @@ impl Members {
             own_hash: 0,
             peers: Vec::new(),
             lists: Default::default(),
+            joining: BTreeSet::new(),
+            names: BTreeMap::new(),
+            by_name: BTreeSet::new(),
             fingerprint: 0,
             deadlines: BTreeSet::new(),
             copied_bytes: 0,
@@ -209,7 +219,51 @@ impl Members {
 
     /// The peers in this state, in the order in which they came into it.
     pub fn in_state(&self, state: PeerState) -> &[Peer] {
-        &self.lists[state as usize]
+        self.lists.get(state as usize).map_or(&[], Vec::as_slice)
+    }
+
+    /// The live peers whose maps have not arrived.
+    pub fn joining(&self) -> &BTreeSet<Peer> {
+        &self.joining
+    }
+
+    /// The members that programs see as alive, this node included, in no order.
+    pub fn listed_alive(&self) -> impl Iterator<Item = Peer> + '_ {
+        let peers = self.alive().iter().copied().filter(|peer| !self.joining.contains(peer));
+        peers.chain([self.me])
+    }
+
+    /// The name of a member.
+    pub fn name(&self, peer: Peer) -> Name {
+        self.names.get(&peer).cloned().unwrap_or(peer.into())
+    }
+
+    /// Changes the name of a member.
+    pub fn set_name(&mut self, peer: Peer, name: Name) {
+        if let Some(old) = self.names.remove(&peer) {
+            self.by_name.remove(&(old, peer));
+        }
+        if name.as_peer().is_none() {
+            self.names.insert(peer, name.clone());
+            self.by_name.insert((name, peer));
+        }
+    }
+
+    /// The members that were given this name, this node and forgotten ones included.
+    pub fn named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Peer> + 'a {
+        let from = self.by_name.range((name.clone(), Peer::LOWEST)..);
+        from.take_while(move |(other, _)| other == name).map(|(_, peer)| *peer)
+    }
+
+    /// The member that a name selects. Of several with the same name, it is the live one that
+    /// started last: the others may have crashed a moment ago.
+    pub fn select(&self, name: &Name) -> Option<Peer> {
+        let rank = |peer: &Peer| match self.get(*peer) {
+            Some(member) => (member.listed_state() == PeerState::Alive, member.generation()),
+            None => (true, self.own.progress().generation),
+        };
+        let is_listed = |peer: &Peer| self.state(*peer) != Some(PeerState::Forgotten);
+        name.as_peer().or_else(|| self.named(name).filter(is_listed).max_by_key(rank))
     }
 
     /// The live peers.
@@ -261,6 +315,7 @@ impl Members {
             let slot = self.peers.remove(index);
             self.subtract(peer, Outline::of(&slot));
             self.unlist(peer, slot.member.state());
+            self.set_name(peer, peer.into());
         }
     }
 
@@ -287,12 +342,14 @@ impl Members {
         self.fingerprint = self.fingerprint.wrapping_add(outline.hash);
         self.copied_bytes += outline.bytes;
         self.deadlines.extend(outline.deadline.map(|deadline| (deadline, peer)));
+        self.joining.extend(outline.is_joining.then_some(peer));
         self.awaiting.extend(outline.is_awaiting.then_some(peer));
     }
 
     fn subtract(&mut self, peer: Peer, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_sub(outline.hash);
         self.copied_bytes -= outline.bytes;
+        self.joining.remove(&peer);
         self.awaiting.remove(&peer);
         if let Some(deadline) = outline.deadline {
             self.deadlines.remove(&(deadline, peer));

@@ -42,7 +42,6 @@ pub enum Change {
 
 impl Change {
     /// The key that changed.
-    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn key(&self) -> &Key {
         match self {
             Change::Update { key, .. }
@@ -122,6 +121,29 @@ impl OwnMap {
         let key = Key::from(key);
         let version = self.bury(now, &key, Content::Deleted);
         Some(Change::Delete { key, version })
+    }
+
+    /// Makes the changes after version `from` one update of `keys`. Those that have not changed
+    /// get new versions too, or a copy could receive them long before the others.
+    pub fn bind_together(
+        &mut self,
+        now: Instant,
+        from: u64,
+        keys: &[&str],
+        mut changed: impl FnMut(Change),
+    ) {
+        for key in keys.iter().map(|key| Key::from(*key)) {
+            let unchanged = self.map.get(&key).filter(|entry| entry.version <= from);
+            match unchanged.map(|entry| entry.content.clone()) {
+                Some(Content::Value(value)) => {
+                    let version = self.write(&key, Content::Value(value.clone()), None);
+                    changed(Change::Update { key, value, version, deadline: None });
+                }
+                Some(tombstone) => _ = self.bury(now, &key, tombstone),
+                None => {}
+            }
+        }
+        self.map.bind_together(from, self.version);
     }
 
     /// Ends one TTL that is due. Call it until it returns `None`.

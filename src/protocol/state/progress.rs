@@ -103,6 +103,8 @@ pub struct DeltaEntry {
     pub content: Content,
     /// The time until the TTL ends. `None` without a TTL.
     pub ttl: Option<Duration>,
+    /// Whether the entry with the next version belongs to the same update.
+    pub continues: bool,
 }
 
 /// The result of [`Progress::offer`].

@@ -182,7 +182,8 @@ impl Replica {
         let (key, Entry { version, deadline, .. }) = (key.clone(), fetched.clone());
         if fetched.value_id() == latest.value_id() || version == latest.version {
             let ttl = latest.deadline.map(|deadline| deadline - now);
-            let entry = DeltaEntry { key, version: latest.version, content: fetched.content, ttl };
+            let (version, content) = (latest.version, fetched.content);
+            let entry = DeltaEntry { key, version, content, ttl, continues: false };
             return self.take(now, entry, limits, &mut changed, &mut refused);
         }
         let most = limits.total_bytes.min(limits.map_bytes.saturating_mul(4));
@@ -341,7 +342,7 @@ impl Replica {
             self.refuse(&entry, reason, changed, refused);
             return;
         }
-        let DeltaEntry { key, version, mut content, ttl } = entry;
+        let DeltaEntry { key, version, mut content, ttl, continues } = entry;
         let mut deadline = ttl.map(|ttl| now + ttl);
         if let Some(held) =
             held.as_ref().filter(|held| content == Content::Awaited(held.value_id()))
@@ -362,7 +363,7 @@ impl Replica {
         if deadline.is_some_and(|deadline| deadline <= now) {
             content = Content::Expired;
         }
-        let new = Entry::new(version, content, deadline);
+        let new = Entry { continues, ..Entry::new(version, content, deadline) };
         if matches!(new.content, Content::Awaited(_)) {
             self.map.insert_awaited(&key, new);
             return;

@@ -139,6 +139,13 @@ impl Transfers {
         now < self.behind_until
     }
 
+    /// Whether entries are on their way that were missing at this time already.
+    pub(super) fn is_fetching_since(&self, time: Instant) -> bool {
+        let running = self.running.iter().filter(|transfer| transfer.name().is_none());
+        let waiting = self.entries.values().map(|missing| missing.since);
+        running.map(|transfer| transfer.since).chain(waiting).any(|since| since <= time)
+    }
+
     /// The number of maps with missing entries or values.
     pub(super) fn backlog(&self) -> usize {
         let running = self.running.iter().filter(|transfer| transfer.name().is_none());

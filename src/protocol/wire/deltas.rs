@@ -38,7 +38,7 @@ fn without_defaults<'a, T: PartialEq>(fields: &'a [T], defaults: &[T]) -> &'a [T
 }
 
 /// The largest size of a delta without its entries.
-pub(super) const DELTA_HEAD_BYTES: usize = 1 + 20 + 9 + 4 * 9 + 3;
+pub(crate) const DELTA_HEAD_BYTES: usize = 1 + 20 + 9 + 4 * 9 + 3;
 
 /// Appends an entry to those of one owner. `previous` is the version of the entry before it, or the
 /// `from` of the delta for the first one. Without `is_whole`, only the id of the value is sent.
@@ -58,8 +58,9 @@ pub fn put_entry(
         _ => WireContent::Awaited(entry.value_id()),
     };
     let hash = matches!(content, WireContent::Awaited(_)).then(|| entry.value_id().hash);
-    let last = [Some(entry.version.saturating_sub(previous)), entry.ttl(now).map(millis), hash];
-    let last = without_defaults(&last, &[Some(1), None, None]);
+    let (step, ttl) = (entry.version.saturating_sub(previous), entry.ttl(now).map(millis));
+    let last = [Some(step), ttl, hash, entry.continues.then_some(1)];
+    let last = without_defaults(&last, &[Some(1), None, None, None]);
     out.put_array(2 + last.len());
     out.put_str(key);
     match content {
@@ -137,6 +138,8 @@ pub struct WireEntry<'a> {
     pub ttl: Option<Duration>,
     /// The value or tombstone.
     pub content: WireContent<'a>,
+    /// Whether the entry with the next version belongs to the same update.
+    pub continues: bool,
 }
 
 impl WireEntry<'_> {
@@ -149,7 +152,8 @@ impl WireEntry<'_> {
             WireContent::Expired => Content::Expired,
         };
         let ttl = self.ttl.map(|ttl| ttl.saturating_sub(age));
-        DeltaEntry { key: self.key.into(), version: self.version, content, ttl }
+        let WireEntry { key, version, continues, .. } = self;
+        DeltaEntry { key: key.into(), version, content, ttl, continues }
     }
 }
 
@@ -185,7 +189,7 @@ impl<'a> Entries<'a> {
     }
 
     fn read(&mut self) -> Result<WireEntry<'a>, Malformed> {
-        self.reader.array((2, 5), |reader, fields| {
+        self.reader.array((2, 6), |reader, fields| {
             let key = reader.str()?;
             let mut content = if reader.nil() {
                 WireContent::Deleted
@@ -198,12 +202,13 @@ impl<'a> Entries<'a> {
             };
             let mut field = |n| if n < fields { reader.optional() } else { Ok(None) };
             let (step, ttl, hash) = (field(2)?.unwrap_or(1), field(3)?, field(4)?);
+            let continues = field(5)?.is_some_and(|flags: u64| flags & 1 == 1);
             if let WireContent::Awaited(id) = &mut content {
                 id.hash = hash.filter(|_| id.size > 0).ok_or(Malformed)?;
             }
             let version = self.previous.checked_add(step).filter(|_| step > 0).ok_or(Malformed)?;
             self.previous = version;
-            Ok(WireEntry { key, version, ttl: ttl.map(Duration::from_millis), content })
+            Ok(WireEntry { key, version, ttl: ttl.map(Duration::from_millis), content, continues })
         })
     }
 }

@@ -27,6 +27,10 @@ pub struct Heartbeat {
     /// The sender's [fingerprint](crate::protocol::state::Members::fingerprint) of all live
     /// members.
     pub fingerprint: u64,
+    /// Whether the sender has not joined yet, and so may not know the cluster.
+    pub is_joining: bool,
+    /// Whether it answers a probe.
+    pub is_answer: bool,
 }
 
 /// Asks for a sign of life of a member. The member itself answers with a [`Heartbeat`], its other
@@ -213,8 +217,15 @@ impl<'a> Message<'a> {
         let start = out.len();
         header.begin(self.kind().0, out);
         match *self {
-            Message::Heartbeat(Heartbeat { counter, status, fingerprint }) => {
-                out.put_uints(&[counter, status.to_wire(), fingerprint]);
+            Message::Heartbeat(Heartbeat {
+                counter,
+                status,
+                fingerprint,
+                is_joining,
+                is_answer,
+            }) => {
+                let flags = u64::from(is_joining) | u64::from(is_answer) << 1;
+                out.put_uints(&[counter, status.to_wire(), fingerprint, flags]);
             }
             Message::Probe(Probe { peer }) => out.put_bin(&peer.to_wire()),
             Message::Report(Report { peer, counter, age }) => {
@@ -357,7 +368,9 @@ impl Heartbeat {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (counter, status) = (reader.uint()?, reader.uint()?);
         let status = Status::from_wire(status).ok_or(Malformed)?;
-        Ok(Heartbeat { counter, status, fingerprint: reader.uint()? })
+        let (fingerprint, flags) = (reader.uint()?, reader.uint::<u64>()?);
+        let (is_joining, is_answer) = (flags & 1 != 0, flags & 2 != 0);
+        Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
     }
 }
 

@@ -90,11 +90,19 @@ impl Packer {
         let has_values = self.is_rumor && previous > 1;
         let until = if digest.until == 0 { u64::MAX } else { digest.until };
         self.entries.clear();
+        // The last place at which the delta may end: the size of the entries, and the version.
+        let (mut boundary, mut continues) = ((0, previous), false);
         let offer = progress.offer(map, last, &digest.progress, |key, entry| {
             let (before, size) = (self.entries.len(), entry.content.size());
+            let follows =
+                std::mem::replace(&mut continues, entry.continues) && entry.version == previous + 1;
+            if !follows {
+                boundary = (before, previous);
+            }
+            let is_renewal = entry.is_renewal && !follows && !continues;
             let is_whole = size == 0
                 || DELTA_HEAD_BYTES + ENTRY_HEAD_BYTES + key.len() + size <= self.room
-                    && !(has_values && entry.is_renewal && size > SMALL_VALUE);
+                    && !(has_values && is_renewal && size > SMALL_VALUE);
             put_entry(&mut self.entries, key, entry, previous, now, is_whole);
             previous = entry.version;
             let fits = entry.version <= until && self.entries.len() <= space;
@@ -105,6 +113,11 @@ impl Packer {
         });
         let Some(Offer { mut delta, cut }) = offer else { return Packed::All };
         let is_cut = cut.is_some_and(|version| version <= until);
+        // An update is split only if it does not fit into an empty datagram.
+        if is_cut && used + boundary.0 > 0 {
+            self.entries.truncate(boundary.0);
+            delta.to = boundary.1;
+        }
         if is_cut && if self.is_rumor { used > 0 } else { delta.to == delta.from } {
             return Packed::Cut;
         }

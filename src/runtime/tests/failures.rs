@@ -1,4 +1,4 @@
-//! Tests of panics in loggers and conditions, of forked processes, and of dropped datagrams.
+//! Tests of panics in conditions, of forked processes, and of dropped datagrams.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -10,12 +10,11 @@ use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::Core;
 use crate::runtime::Shared;
-use crate::runtime::seeds::Resolving;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::sync::Ordering;
 
-fn shared(seeds: Vec<String>) -> Arc<Shared> {
-    let config = Config { seeds, ..Config::default() };
+fn shared() -> Arc<Shared> {
+    let config = Config::default();
     let transport = UdpTransport::bind(config.bind).unwrap();
     let node =
         Core::new(config, Peer::from(transport.local_addr()), Instant::ZERO, 1_700_000_000_000, 1)
@@ -23,23 +22,9 @@ fn shared(seeds: Vec<String>) -> Arc<Shared> {
     Shared::new(node, Arc::new(transport))
 }
 
-/// A logger may panic on the thread that resolves a name.
-#[test]
-fn a_seed_is_resolved_again_after_a_panic() {
-    let shared = shared(vec!["localhost:9".to_owned()]);
-    let resolving = &shared.seeds[0].resolving;
-    resolving.store(true, Ordering::SeqCst);
-    let panicked = catch_unwind(AssertUnwindSafe(|| {
-        let _end = Resolving(&shared, 0);
-        panic!("deliberate panic of this test");
-    }));
-    assert!(panicked.is_err());
-    assert!(!resolving.load(Ordering::SeqCst));
-}
-
 #[test]
 fn panicking_condition_leaves_no_waiter() {
-    let shared = shared(Vec::new());
+    let shared = shared();
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         shared.wait_until(Duration::from_secs(1), || panic!("deliberate panic of this test"))
     }));
@@ -50,7 +35,7 @@ fn panicking_condition_leaves_no_waiter() {
 /// A process that was forked has the memory of the node, but not its threads.
 #[test]
 fn node_is_unusable_in_a_forked_process() {
-    let mut shared = shared(Vec::new());
+    let mut shared = shared();
     assert!(shared.check_running().is_ok());
     Arc::get_mut(&mut shared).unwrap().process += 1;
     assert!(matches!(shared.check_running(), Err(Error::Forked)));
@@ -60,7 +45,7 @@ fn node_is_unusable_in_a_forked_process() {
 #[test]
 #[cfg(target_os = "linux")]
 fn dropped_datagrams_are_noticed_once() {
-    let shared = shared(Vec::new());
+    let shared = shared();
     let to = shared.transport.local_addr();
     assert!(!shared.has_lost_datagrams());
     (0..10_000).for_each(|_| shared.transport.send(to, &[7; 1_400]).unwrap());

@@ -29,6 +29,8 @@ pub struct UdpTransport {
     dual_stack: bool,
     /// Identifies the socket in the statistics of the kernel.
     inode: Option<u64>,
+    /// The address that datagrams are sent from, if the socket is bound to all.
+    source: Option<IpAddr>,
 }
 
 impl UdpTransport {
@@ -66,7 +68,15 @@ impl UdpTransport {
             loopback: SocketAddr::new(loopback, local.port()),
             dual_stack,
             inode,
+            source: None,
         })
+    }
+
+    /// Sends from `ip` if this host has it. Otherwise the system chooses among the addresses of the
+    /// host, and firewalls may admit only the advertised one.
+    pub(crate) fn send_from(&mut self, ip: IpAddr) {
+        let is_own = || UdpSocket::bind((ip, 0)).is_ok();
+        self.source = (self.local.ip().is_unspecified() && is_own()).then_some(ip);
     }
 }
 
@@ -80,13 +90,20 @@ impl Transport for UdpTransport {
     }
 
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
+        let is_alike =
+            |ip: &IpAddr| (ip.is_ipv4(), ip.is_loopback()) == (to.is_ipv4(), to.ip().is_loopback());
+        let source = self.source.filter(|ip| is_alike(ip) && to != self.loopback);
         let to = match to {
             SocketAddr::V4(v4) if self.dual_stack => {
                 SocketAddr::new(v4.ip().to_ipv6_mapped().into(), v4.port())
             }
             other => other,
         };
-        self.socket.send_to(datagram, to).map(|_| ())
+        match source {
+            Some(source) => send_from(&self.socket, source, to, datagram),
+            None => self.socket.send_to(datagram, to),
+        }
+        .map(drop)
     }
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
@@ -133,6 +150,33 @@ impl Transport for UdpTransport {
             text.lines().find(|line| line.split_whitespace().nth(9) == Some(inode.as_str()))?;
         line.split_whitespace().last()?.parse().ok()
     }
+}
+
+/// Sends with the control message `IP_PKTINFO` or `IPV6_PKTINFO`; see ip(7) and cmsg(3).
+#[cfg(target_os = "linux")]
+fn send_from(socket: &UdpSocket, source: IpAddr, to: SocketAddr, data: &[u8]) -> io::Result<usize> {
+    const WORD: usize = size_of::<usize>();
+    const HEAD: usize = WORD + 8;
+    let mut control = [0; HEAD + 24];
+    // The level, the type, the size of the content, and the place of the address in it.
+    let (level, kind, size, place, ip): (i32, i32, _, _, &[u8]) = match source {
+        IpAddr::V4(ip) => (0, 8, 12, 4, &ip.octets()),
+        IpAddr::V6(ip) => (41, 50, 20, 0, &ip.octets()),
+    };
+    control[..WORD].copy_from_slice(&(HEAD + size).to_ne_bytes());
+    control[WORD..][..4].copy_from_slice(&level.to_ne_bytes());
+    control[WORD + 4..][..4].copy_from_slice(&kind.to_ne_bytes());
+    control[HEAD + place..][..ip.len()].copy_from_slice(ip);
+    let (to, buffers) = (to.into(), [io::IoSlice::new(data)]);
+    let control = &control[..(HEAD + size).next_multiple_of(WORD)];
+    let message =
+        socket2::MsgHdr::new().with_addr(&to).with_buffers(&buffers).with_control(control);
+    socket2::SockRef::from(socket).sendmsg(&message, 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn send_from(socket: &UdpSocket, _: IpAddr, to: SocketAddr, data: &[u8]) -> io::Result<usize> {
+    socket.send_to(data, to)
 }
 
 /// Turns IPv4-mapped IPv6 addresses into IPv4 ones.
@@ -209,6 +253,17 @@ mod tests {
             socket.send(socket.loopback, &[7; 1_400]).unwrap();
         }
         assert!(socket.dropped().unwrap() > 0);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn socket_for_all_addresses_sends_from_the_chosen_one() {
+        let (receiver, source) = (bound("127.0.0.1:0"), IpAddr::from([127, 0, 0, 9]));
+        for mut socket in [bound("0.0.0.0:0"), bound("[::]:0")] {
+            socket.send_from(source);
+            socket.send(receiver.local_addr(), b"x").unwrap();
+            assert_eq!(receiver.receive(&mut [0; 16]).unwrap().unwrap().1.ip(), source);
+        }
     }
 
     #[test]

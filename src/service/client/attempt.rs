@@ -1,14 +1,12 @@
 //! Makes a call: runs a handler of this program, or sends the message to a provider. A call moves
 //! to the next provider if the first one cannot take it.
 
-use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use siphasher::sip::SipHasher13;
 
-use crate::member::Peer;
+use crate::member::Name;
 use crate::service::client::connection::Reply;
 use crate::service::client::provider::Provider;
 use crate::service::context::{Context, Metadata};
@@ -42,7 +40,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) idempotent: bool,
     pub(crate) shard: Option<Vec<u8>>,
     /// The only node that may run the action.
-    pub(crate) to: Option<Peer>,
+    pub(crate) to: Option<Name>,
     /// The result if no node has the action.
     pub(crate) default: Option<Value>,
 }
@@ -185,7 +183,12 @@ impl Attempt<'_> {
         let directory = &self.shared.directory;
         let here = self.own_action(fields);
         let local = |(own, action)| (!tried.is_refused_here).then_some(Place::Local(own, action));
-        match (self.to, &self.shard) {
+        let select = |name| self.shared.node.with_core(|core, _| core.members().select(name));
+        let to = match &self.to {
+            Some(name) => Some(select(name)?),
+            None => None,
+        };
+        match (to, &self.shard) {
             (Some(peer), _) if peer == self.shared.node.peer() => here.and_then(local),
             (Some(peer), _) => {
                 let provider = directory.at(peer, fields);
@@ -230,13 +233,13 @@ impl Attempt<'_> {
         providers.retain(|provider| !excluded.contains(&provider.addr));
         let there = providers.into_iter().map(|provider| {
             let is_ready = provider.back_off(now) == Duration::ZERO;
-            ((is_ready, weight(key, &provider.addr)), Place::Remote(provider))
+            ((is_ready, provider.name.weight(key)), Place::Remote(provider))
         });
         let mut places: Vec<((bool, u64), Place)> = there.collect();
         // All nodes must choose the same place for a key. So an action of this program is a
         // candidate only if other nodes can call it.
         if let Some((own, action)) = here
-            && let Some(addr) = self.shared.addr
+            && self.shared.addr.is_some()
             && let Some(offered) = self.offered(fields, &own)
         {
             let here = Place::Local(own, action);
@@ -244,7 +247,7 @@ impl Attempt<'_> {
                 return Some(here).filter(|_| may_run);
             }
             if offered == pattern && may_run {
-                places.push(((true, weight(key, &addr.to_string())), here));
+                places.push(((true, self.shared.node.name().weight(key)), here));
             }
         }
         places.into_iter().max_by_key(|(weight, _)| *weight).map(|(_, place)| place)
@@ -401,18 +404,6 @@ impl Tried {
             _ => ActError::NotFound { message: fields.shown() },
         }
     }
-}
-
-/// Returns the weight of a provider for a key. The provider with the highest weight serves the key.
-/// When one joins or leaves, only its share of the keys moves. This is rendezvous hashing (Thaler,
-/// Ravishankar, "Using name-based mappings to increase hit rates", 1998).
-fn weight(key: &[u8], addr: &str) -> u64 {
-    // The hash has no secret key, because all nodes must compute the same weights.
-    let mut hasher = SipHasher13::new();
-    hasher.write(&(key.len() as u64).to_le_bytes());
-    hasher.write(key);
-    hasher.write(addr.as_bytes());
-    hasher.finish()
 }
 
 /// Returns whether `one` takes precedence over `other` for a message that matches both.

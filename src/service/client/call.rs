@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::member::Peer;
+use crate::member::Name;
 use crate::service::client::attempt::Attempt;
 use crate::service::config::LONGEST;
 use crate::service::context::{Context, Metadata};
@@ -61,7 +61,7 @@ pub struct CallOptions {
     #[serde(deserialize_with = "text_bytes")]
     pub shard: Option<Vec<u8>>,
     /// [`Call::to`].
-    pub to: Option<Peer>,
+    pub to: Option<Name>,
     /// [`Call::custom`].
     pub custom: Option<crate::value::Value>,
     /// [`Call::prior`].
@@ -121,7 +121,7 @@ impl<'a> Call<'a> {
     }
 
     /// Selects the provider by a key. Calls with the same key go to the same provider, from every
-    /// node.
+    /// node: the one that [`Node::owners`](crate::node::Node::owners) puts first among the providers.
     ///
     /// When a provider joins or leaves, only its share of the keys moves. If the provider of a key
     /// cannot be reached, the call goes to the next one.
@@ -148,8 +148,8 @@ impl<'a> Call<'a> {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn to(mut self, peer: Peer) -> Self {
-        self.options.to = Some(peer);
+    pub fn to(mut self, peer: impl Into<Name>) -> Self {
+        self.options.to = Some(peer.into());
         self
     }
 

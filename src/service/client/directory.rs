@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::member::{Peer, PeerState};
+use crate::member::{Name, Peer, PeerState};
 use crate::node::Node;
 use crate::runtime::subscription::{Published, Subscribers, Subscription};
 use crate::service::client::connection::{Common, Retired};
@@ -46,6 +46,9 @@ pub struct ServiceInfo {
     /// The node. `None` for a service outside of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<Peer>,
+    /// The name of the node. `None` for a service outside of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<Name>,
     /// The address at which the actions can be called.
     pub addr: String,
     /// The patterns of the actions, sorted.
@@ -191,8 +194,13 @@ impl Directory {
         }
         let source = Source::Client(addr.to_owned());
         let mut known = state.remove(&source).unwrap_or_else(|| Known {
-            info: ServiceInfo { peer: None, addr: addr.to_owned(), patterns: Vec::new() },
-            provider: Arc::new(Provider::new(addr, false, &self.common)),
+            info: ServiceInfo {
+                peer: None,
+                name: None,
+                addr: addr.to_owned(),
+                patterns: Vec::new(),
+            },
+            provider: Arc::new(Provider::new(addr, None, &self.common)),
             generation: 0,
             value: None,
         });
@@ -225,7 +233,7 @@ impl Directory {
         let generation = node.with_core(|core, _| {
             let member = core.members().get(peer);
             member
-                .filter(|member| member.state() == PeerState::Alive)
+                .filter(|member| member.listed_state() == PeerState::Alive)
                 .map(|member| member.progress().generation)
         });
         // Version 0 marks a value from before a restart. It does not describe the current process.
@@ -237,14 +245,14 @@ impl Directory {
         let Some(generation) = generation else {
             return self.withdraw(state, &source, Retired::Gone);
         };
-        let Some(value) = entry.map(|entry| entry.value) else {
+        let Some((name, value)) = entry.map(|entry| (entry.name, entry.value)) else {
             let is_same_run =
                 state.known.get(&source).is_some_and(|known| known.generation == generation);
             let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
             return self.withdraw(state, &source, reason);
         };
         if let Some(known) = state.known.get_mut(&source)
-            && known.value.as_ref() == Some(&value)
+            && (known.value.as_ref(), &known.provider.name) == (Some(&value), &name)
         {
             // A new generation is a new process, so the back-off ends.
             if std::mem::replace(&mut known.generation, generation) != generation {
@@ -259,7 +267,7 @@ impl Directory {
                 return self.withdraw(state, &source, Retired::Withdrawn);
             }
         };
-        let info = ServiceInfo { peer: Some(peer), addr, patterns };
+        let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
         let before = state.remove(&source);
         let event = match &before {
             None => ServiceEvent::Offered(info.clone()),
@@ -267,14 +275,16 @@ impl Directory {
         };
         let provider = match before {
             // Keep the connections if the address is the same.
-            Some(known) if known.info.addr == info.addr => known.provider,
+            Some(known) if (&known.info.addr, &known.info.name) == (&info.addr, &info.name) => {
+                known.provider
+            }
             before => {
                 if let Some(known) = before {
                     let is_same_run = known.generation == generation;
                     let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
                     known.provider.retire(reason);
                 }
-                Arc::new(Provider::new(&info.addr, true, &self.common))
+                Arc::new(Provider::new(&info.addr, info.name.as_ref(), &self.common))
             }
         };
         provider.reset_back_off();

@@ -5,6 +5,7 @@ use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::member::Name;
 use crate::service::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
 use crate::service::lock::{Condvar, Mutex};
 use crate::service::stats::{ProviderStats, count, read};
@@ -28,6 +29,8 @@ const LONGEST_BACK_OFF: Duration = Duration::from_secs(30);
 pub(crate) struct Provider {
     /// `HOST:PORT`. A host name is resolved whenever a connection is opened.
     pub(crate) addr: String,
+    /// The name of its node, or else its address. It decides the shards.
+    pub(crate) name: Name,
     /// Whether it is a node of the cluster.
     is_member: bool,
     common: Arc<Common>,
@@ -61,10 +64,11 @@ struct Health {
 }
 
 impl Provider {
-    pub(crate) fn new(addr: &str, is_member: bool, common: &Arc<Common>) -> Provider {
+    pub(crate) fn new(addr: &str, member: Option<&Name>, common: &Arc<Common>) -> Provider {
         Provider {
             addr: addr.to_owned(),
-            is_member,
+            name: member.map_or_else(|| addr.into(), Name::clone),
+            is_member: member.is_some(),
             common: common.clone(),
             connections: Mutex::new(Connections {
                 open: Some(Vec::new()),

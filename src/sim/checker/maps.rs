@@ -104,7 +104,7 @@ impl MapLog {
                 return Ok(());
             }
             Event::Update { peer, generation, key, version, .. }
-            | Event::Delete { peer, generation, key, version }
+            | Event::Delete { peer, generation, key, version, .. }
             | Event::Expire { peer, generation, key, version, .. } => {
                 (*peer, key, (*generation, *version))
             }

@@ -29,7 +29,7 @@ pub(super) struct MemberLog {
 struct Known {
     generation: u64,
     status: Status,
-    /// `None` while it is new, and when it is forgotten.
+    /// `None` when it is forgotten.
     state: Option<PeerState>,
     /// The value of [`MemberLog::awake`] at the last heartbeat.
     heard: Duration,
@@ -44,10 +44,10 @@ impl MemberLog {
                 Event::NewPeer { peer, generation } => {
                     self.new_peer(view, *peer, *generation, truth)?;
                 }
-                Event::PeerAlive { peer, generation }
+                Event::PeerAlive { peer, generation, .. }
                 | Event::PeerFailed { peer, generation, .. }
-                | Event::PeerLeft { peer, generation }
-                | Event::PeerForgotten { peer, generation } => {
+                | Event::PeerLeft { peer, generation, .. }
+                | Event::PeerForgotten { peer, generation, .. } => {
                     self.change(view, event, *peer, *generation, truth)?;
                 }
                 _ => {}
@@ -95,7 +95,7 @@ impl MemberLog {
         generation: u64,
         truth: &Truth,
     ) -> Result<(), Broken> {
-        use PeerState::{Alive, Failed, Left};
+        use PeerState::{Alive, Failed, Joining, Left};
         ensure(peer != view.me, Rule::NoNodeIsItsOwnPeer, || {
             format!("it reported itself: {event:?}")
         })?;
@@ -104,12 +104,14 @@ impl MemberLog {
         })?;
         let before = *known;
         let (from, to): (&[Option<PeerState>], Option<PeerState>) = match event {
-            Event::PeerAlive { .. } => (&[None, Some(Failed), Some(Left)], Some(Alive)),
+            Event::PeerAlive { .. } => (&[Some(Joining), Some(Failed), Some(Left)], Some(Alive)),
             // The node may have missed that a false report of leaving was refuted.
-            Event::PeerFailed { phi: None, .. } => (&[None, Some(Alive), Some(Left)], Some(Failed)),
-            Event::PeerFailed { .. } => (&[Some(Alive)], Some(Failed)),
-            Event::PeerLeft { .. } => (&[None, Some(Alive), Some(Failed)], Some(Left)),
-            _ => (&[None, Some(Alive), Some(Failed), Some(Left)], None),
+            Event::PeerFailed { phi: None, .. } => {
+                (&[Some(Joining), Some(Alive), Some(Left)], Some(Failed))
+            }
+            Event::PeerFailed { .. } => (&[Some(Joining), Some(Alive)], Some(Failed)),
+            Event::PeerLeft { .. } => (&[Some(Joining), Some(Alive), Some(Failed)], Some(Left)),
+            _ => (&[Some(Joining), Some(Alive), Some(Failed), Some(Left)], None),
         };
         ensure(
             known.generation == generation && from.contains(&known.state),
@@ -156,7 +158,10 @@ impl MemberLog {
         let before = self.peers.get(&peer).copied();
         let highest_alive = before.map_or(0, |before| before.highest_alive);
         let heard = self.awake;
-        self.peers.insert(peer, Known { generation, status, state: None, heard, highest_alive });
+        self.peers.insert(
+            peer,
+            Known { generation, status, state: Some(PeerState::Joining), heard, highest_alive },
+        );
         let Some(before) = before else { return Ok(()) };
         let is_same_run = generation == before.generation;
         ensure(
@@ -164,7 +169,9 @@ impl MemberLog {
             Rule::OldRunsDoNotReturn,
             || format!("generation {generation} of {peer} is new after {before:?}"),
         )?;
-        ensure(!is_same_run || before.state.is_none(), Rule::EventsMatchTheState, || {
+        // A peer that failed before its map arrived is joining again when it returns.
+        let is_listed = matches!(before.state, Some(PeerState::Joining | PeerState::Alive));
+        ensure(!is_same_run || !is_listed, Rule::EventsMatchTheState, || {
             format!("{peer} with generation {generation} was reported as new twice")
         })?;
         ensure(

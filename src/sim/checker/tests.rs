@@ -115,7 +115,7 @@ fn forged_state_is_detected() {
     breaks(Rule::OnlyTheOwnerWrites, "a false report of leaving", |view| {
         let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
         seen.state = PeerState::Left;
-        view.events.push(Event::PeerLeft { peer, generation });
+        view.events.push(Event::PeerLeft { peer, generation, name: "a".into() });
         Some(())
     });
     breaks(Rule::OnlyTheOwnerWrites, "a version", |view| {
@@ -191,7 +191,7 @@ fn returning_or_vanishing_value_is_detected() {
     breaks(Rule::NothingVanishes, "a deletion without a tombstone", |view| {
         let (peer, generation, key, entry) = copied(view, is_value)?;
         let version = entry.version;
-        view.events.push(Event::Delete { peer, generation, key, version });
+        view.events.push(Event::Delete { peer, generation, key, version, name: "a".into() });
         Some(())
     });
 }
@@ -211,7 +211,7 @@ fn ttl_that_ends_late_or_early_is_detected() {
             copied(view, |entry| is_value(entry) && entry.deadline.is_none())?;
         let Content::Value(value) = entry.content.clone() else { return None };
         let version = entry.version;
-        view.events.push(Event::Expire { peer, generation, key, value, version });
+        view.events.push(Event::Expire { peer, generation, key, value, version, name: "a".into() });
         Some(())
     });
 }
@@ -283,13 +283,13 @@ fn decreasing_progress_is_detected() {
 fn unfounded_failure_is_detected() {
     breaks(Rule::NoNodeIsItsOwnPeer, "its own failure", |view| {
         let (peer, generation) = (view.me, view.own.progress.generation);
-        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0) });
+        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0), name: "a".into() });
         Some(())
     });
     breaks(Rule::PausesCauseNoFailures, "a peer that was alive a moment ago", |view| {
         let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
         seen.state = PeerState::Failed;
-        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0) });
+        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0), name: "a".into() });
         Some(())
     });
 }

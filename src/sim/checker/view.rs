@@ -117,7 +117,7 @@ impl Outline {
 
         Outline {
             refused: member.last_servable() < progress.max_version,
-            ..Outline::of(member.state(), member.status(), progress, member.map())
+            ..Outline::of(member.listed_state(), member.status(), progress, member.map())
         }
     }
 
@@ -160,7 +160,7 @@ impl View {
                 gone.push(other);
             }
             let before = before.next_if(|(other, ..)| *other == peer);
-            let (state, status) = (member.state(), member.status());
+            let (state, status) = (member.listed_state(), member.status());
             let (outline, silence) = (Outline::of_member(member), node.last_heartbeat(local, peer));
             let is_new = before.is_none_or(|(.., before)| before != outline);
             has_changed |= is_new;

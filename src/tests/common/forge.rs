@@ -94,6 +94,8 @@ impl Forger<'_> {
             counter,
             status: Status::ALIVE,
             fingerprint: 0,
+            is_joining: false,
+            is_answer: false,
         }))
     }
 

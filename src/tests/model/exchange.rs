@@ -179,5 +179,5 @@ fn travelling(key: &Key, entry: &Entry, now: Instant, rules: &Rules) -> DeltaEnt
     let ended =
         matches!(content, Content::Value(_) | Content::Awaited(_)) && ttl == Some(Duration::ZERO);
     let content = if ended { Content::Expired } else { content };
-    DeltaEntry { key: key.clone(), version: entry.version, content, ttl }
+    DeltaEntry { key: key.clone(), version: entry.version, content, ttl, continues: false }
 }

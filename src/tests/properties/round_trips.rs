@@ -65,7 +65,7 @@ proptest! {
         let limit = AnswerLimit { datagrams, size };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
-            Message::Heartbeat(Heartbeat { counter, status, fingerprint }),
+            Message::Heartbeat(Heartbeat { counter, status, fingerprint, is_joining: counter & 1 == 1, is_answer: counter & 2 == 2 }),
             Message::Probe(Probe { peer }),
             Message::Report(Report { peer, counter, age: ms(millis) }),
             Message::Rumor(Rumor {

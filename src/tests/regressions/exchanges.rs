@@ -45,7 +45,7 @@ fn all_entries_of_an_unknown_peer_are_requested() {
     let answers = net.inject(me, forger.addr(), &forger.rumor(&[record(stranger, START_MS, 7)]));
     let events = net.take_events(me);
     assert!(matches!(events[..],
-            [Event::NewPeer { peer, generation: START_MS }, Event::PeerAlive { .. }]
+            [Event::NewPeer { peer, generation: START_MS }]
             if peer == stranger));
     let (_, wanted) = answers.iter().find_map(|(_, datagram)| digests(datagram)).unwrap();
     assert_eq!((wanted.len(), wanted[0].owner, wanted[0].progress.max_version), (1, stranger, 0));
@@ -84,7 +84,10 @@ fn update_is_readable_and_causes_one_event() {
     let first = forger.delta(&forger.part(other, delta(START_MS, 0, 12), &[("a", 12, "twelve")]));
     net.inject(me, forger.addr(), &first);
     assert_eq!(net.get(me, other, "a").as_deref(), Some("\"twelve\""));
-    assert!(matches!(&net.take_events(me)[..], [Event::Update { version: 12, .. }]));
+    assert!(matches!(
+        &net.take_events(me)[..],
+        [Event::Update { version: 12, .. }, Event::PeerAlive { .. }]
+    ));
 
     let second =
         forger.delta(&forger.part(other, delta(START_MS, 12, 14), &[("b", 14, "fourteen")]));

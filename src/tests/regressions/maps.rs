@@ -340,7 +340,7 @@ fn name_of_a_seed_is_no_peer() {
 #[test]
 fn a_wildcard_address_is_no_peer() {
     for wildcard in ["0.0.0.0:0", "[::]:0"] {
-        let error = Node::builder().bind(wildcard).start().unwrap_err();
+        let error = Node::builder().advertise(wildcard).start().unwrap_err();
         assert!(matches!(error, Error::Config { setting: "advertise", .. }), "{error}");
     }
     let mut net = Net::new(73);

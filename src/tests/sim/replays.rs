@@ -83,11 +83,10 @@ fn changes_nothing(sim: &mut Engine, at: Peer, from: SocketAddr, datagram: &[u8]
     let bytes: usize =
         replies.iter().filter(|(to, _)| *to == from).map(|(_, said)| said.len()).sum();
     assert!(bytes <= 3 * datagram.len(), "{bytes} bytes for {}", datagram.len());
-    assert_eq!(
-        replies.len(),
-        replies.iter().filter(|(to, _)| *to == from).count(),
-        "nothing to others"
-    );
+    // The member that made a rumor may get its ack again.
+    let to_others: usize =
+        replies.iter().filter(|(to, _)| *to != from).map(|(_, said)| said.len()).sum();
+    assert!(to_others < 100, "{replies:x?}");
 }
 
 #[test]

@@ -30,8 +30,10 @@ fn invariants_hold_with_eight_nodes() {
             statistics.add(&quarter.join().unwrap());
         }
     });
-    let idle: Vec<_> =
-        statistics.fields().filter(|(name, count)| *name != "lies" && *count == 0).collect();
+    let idle: Vec<_> = statistics
+        .fields()
+        .filter(|(name, count)| !["lies", "lookups"].contains(name) && *count == 0)
+        .collect();
     assert!(idle.is_empty(), "these faults did not happen: {idle:?}");
 }
 

@@ -2,10 +2,10 @@
 // Data from the cluster is inserted as text, never as HTML.
 
 const $ = id => document.getElementById(id);
-const SIGNS = { alive: '●', failed: '✕', left: '○' };
-const ORDER = ['failed', 'left', 'alive'];
+const SIGNS = { joining: '◐', alive: '●', failed: '✕', left: '○' };
+const ORDER = ['failed', 'joining', 'left', 'alive'];
 const HEALTH = {
-  joined: 'joined', alone: 'alone: no other member is known', joining: 'joining: no seed has answered yet',
+  joined: 'joined', alone: 'alone: no other member is known', joining: 'joining: waiting for the state of the cluster',
   isolated: 'isolated: cannot reach any other member', leaving: 'leaving',
 };
 const EVENTS = {
@@ -13,12 +13,13 @@ const EVENTS = {
   peer_forgotten: 'is forgotten', update: 'set', delete: 'deleted', expire: 'expired',
   service_offered: 'offers', service_changed: 'now offers', service_withdrawn: 'no longer offers',
   isolated: 'This node is isolated', paused: 'This node was paused', address_conflict: 'Address conflict',
-  reconnected: 'This node is no longer isolated',
+  reconnected: 'This node is no longer isolated', name_conflict: 'is also the name of the member',
   wrong_cluster: 'Wrong cluster', missed: 'Missed', stopped: 'The node has stopped',
 };
 const KEYS = ['update', 'delete', 'expire'];
 const HOUR = 3600_000;
 const MANY = 60;
+const CONTROLS = ['filter', 'state', 'keys'];
 
 let state = null;
 let events = [];
@@ -50,7 +51,7 @@ function drawHead() {
   $('cluster').textContent = state.cluster;
   $('health').textContent = HEALTH[state.health] || state.health;
   $('health').className = ['joined', 'alone'].includes(state.health) ? 'good' : 'bad';
-  $('self').textContent = `as ${state.peer} sees it`;
+  $('self').textContent = `as ${members[0].name} sees it`;
   document.title = `${state.cluster}: ${members.length} members`;
   const states = count(members, member => member.state);
   const versions = count(members.filter(member => member.state === 'alive'), member => member.software);
@@ -63,29 +64,49 @@ function drawHead() {
   }));
 }
 
+const words = id => $(id).value.split(/[\s,]+/).filter(Boolean);
+const entryOf = word => word.match(/^([^=]+)=(.*)$/)?.slice(1);
+
+// The chosen keys, and those in the filter.
+function shownKeys() {
+  return [...new Set([...words('keys'), ...words('filter').map(word => entryOf(word)?.[0]).filter(Boolean)])];
+}
+
+function fits(member) {
+  const text = `${member.name} ${member.peer} ${member.state} ${member.software}`.toLowerCase();
+  return ['', member.state].includes($('state').value) && words('filter').every(word => {
+    const [key, value] = entryOf(word) || [];
+    return key ? member.values?.[key] === value : text.includes(word.toLowerCase());
+  });
+}
+
 function drawMembers() {
-  const words = $('filter').value.toLowerCase().split(/\s+/).filter(Boolean);
-  const fits = member => words.every(word => `${member.peer} ${member.state} ${member.software}`.includes(word));
   const shown = state.members.filter(fits);
-  shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state));
-  $('shown').textContent = words.length ? `${shown.length} of ${state.members.length}` : '';
+  shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || a.name.localeCompare(b.name, 'en', { numeric: true }));
+  $('shown').textContent = shown.length < state.members.length ? `${shown.length} of ${state.members.length}` : '';
   const list = $('members');
   list.classList.toggle('many', shown.length > MANY);
+  // Cards are as wide as the longest name or address, so that none is cut or broken.
+  const longest = shown.reduce((most, member) => Math.max(most, member.name.length + 12, member.peer.length + 5), 24);
+  list.style.setProperty('--width', `${longest}ch`);
   // Elements are kept, so that the keyboard focus stays where it is.
   const old = new Map([...list.children].map(item => [item.dataset.peer, item]));
   const versions = [...count(state.members, member => member.software)].sort((a, b) => b[1] - a[1]);
   const items = shown.map(member => {
     const item = old.get(member.peer) || memberItem(member.peer);
     const [button] = item.children;
-    const [sign, , text, more] = button.children;
+    const [sign, name, text, address, values, more] = button.children;
+    name.textContent = member.name;
+    address.textContent = member.name === member.peer ? '' : member.peer;
+    values.textContent = Object.entries(member.values || {}).map(entry => entry.join('=')).join(' · ');
     const self = member.peer === state.peer ? 'this node, ' : '';
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;
     if (sign.textContent !== SIGNS[member.state]) sign.textContent = SIGNS[member.state];
     const label = member.suspected ? 'suspected' : member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
-    more.textContent = `${self}version ${member.software}, ${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
-    button.title = `${label}, ${more.textContent}`;
+    more.textContent = `${self}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
+    button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;
     return item;
   });
   if (items.length !== list.children.length || items.some((item, n) => item !== list.children[n])) {
@@ -101,7 +122,7 @@ function memberItem(peer) {
   item.dataset.peer = peer;
   const sign = element('span', '', 'sign');
   sign.ariaHidden = 'true';
-  button.append(sign, element('span', peer, 'address'), element('span', '', 'state'), element('span', '', 'more'));
+  button.append(sign, ...['name', 'state', 'address', 'values', 'more'].map(name => element('span', '', name)));
   button.addEventListener('click', () => showMember(peer));
   item.append(button);
   return item;
@@ -109,13 +130,13 @@ function memberItem(peer) {
 
 function drawEvents() {
   const kind = $('kind').value;
-  const fits = event => kind === 'all' || KEYS.includes(event.event) === (kind === 'keys');
-  const shown = events.filter(fits).slice(-200).reverse();
+  const isShown = event => kind === 'all' || KEYS.includes(event.event) === (kind === 'keys');
+  const shown = events.filter(isShown).slice(-200).reverse();
   $('events').replaceChildren(...shown.map(event => {
     const item = element('li');
     const time = element('time', new Date(event.time).toLocaleTimeString());
     time.dateTime = new Date(event.time).toISOString();
-    item.append(time, ` ${event.peer || ''} ${EVENTS[event.event] || event.event} `, element('span', event.text, 'dim'));
+    item.append(time, ' ', element('b', event.name), ` ${EVENTS[event.event] || event.event} `, element('span', event.text, 'dim'));
     return item;
   }));
   if (!shown.length) $('events').append(element('li', 'Nothing yet.', 'dim'));
@@ -154,6 +175,7 @@ async function drawMember() {
   try {
     const member = await get(`member?peer=${encodeURIComponent(peer)}`);
     if (peer !== openMember) return;
+    $('member-title').textContent = member.name === member.peer ? member.peer : `${member.name} (${member.peer})`;
     const phi = member.phi === undefined ? '' : `, suspicion level ${member.phi.toFixed(1)}`;
     const info = `${member.state} for ${duration(member.since_ms)}${phi}, Grapevine ${member.software}`;
     $('member-info').textContent = `${info}, ${member.keys} keys${member.keys > member.entries.length ? `, the first ${member.entries.length} are shown` : ''}`;
@@ -172,7 +194,10 @@ async function drawMember() {
 
 async function update() {
   try {
-    const next = await get(`state?after=${last}`);
+    const after = last;
+    const next = await get(`state?after=${after}&keys=${encodeURIComponent(shownKeys())}`);
+    // Another update has overtaken this one.
+    if (after !== last) return;
     // The server was restarted, and counts from 0 again.
     if (next.last < last) {
       [events, last] = [[], 0];
@@ -207,11 +232,21 @@ async function run() {
   }
 }
 
-$('filter').addEventListener('input', () => state && drawMembers());
+// The address of the page has the filters, so that a link to them can be shared.
+const query = new URLSearchParams(location.search);
+for (const id of CONTROLS) {
+  $(id).value = query.get(id) || '';
+  $(id).addEventListener('input', () => {
+    const chosen = CONTROLS.map(id => [id, $(id).value]).filter(([, value]) => value);
+    history.replaceState(null, '', `?${new URLSearchParams(chosen)}`);
+    if (state) drawMembers();
+    update();
+  });
+}
 $('kind').addEventListener('change', drawEvents);
 $('member').addEventListener('close', () => {
   openMember = null;
-  history.replaceState(null, '', ' ');
+  history.replaceState(null, '', location.pathname + location.search);
 });
 if (location.hash) showMember(decodeURIComponent(location.hash.slice(1)));
 run();

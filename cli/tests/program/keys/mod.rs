@@ -9,6 +9,7 @@ mod members;
 mod memory;
 mod requests;
 mod rotation;
+mod steps;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -12,6 +12,7 @@ use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Ended, Process, program, until};
 
 const REQUIRE: Encryption = Encryption::Require;
+const HEADING: &str = "KEY ID    USE       DECRYPTED  HAVE IT  ENCRYPT WITH IT";
 
 /// Runs a command with this standard input.
 fn run_with(agent: &Agent, args: &[&str], input: &str) -> Ended {
@@ -26,14 +27,17 @@ fn requests_list_and_change_keys() {
     let (one, two) = (new_key(), new_key());
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    let none = json!({"keyring": []});
+    let none = json!({"keyring": [], "missing": [], "alive": 1});
     assert_eq!(talk.done(json!({"do": "keyring"})), none);
-    let key =
-        |id: &str, encrypts: bool| json!({"key_id": id, "encrypts": encrypts, "decrypted": 0});
+    let key = |id: &str, encrypts: bool| {
+        json!({
+            "key_id": id, "encrypts": encrypts, "decrypted": 0, "members": 1, "encrypting": 0
+        })
+    };
     let (first, second) = (one.to_string(), two.to_string());
     let reply = |keyring: Value, step: &str| {
         json!({
-            "keyring": keyring, "encryption": step, "saved": false
+            "keyring": keyring, "missing": [], "alive": 1, "encryption": step, "saved": false
         })
     };
     // Other languages escape more characters than JSON requires.
@@ -56,7 +60,10 @@ fn requests_list_and_change_keys() {
     talk.done(json!({"do": "keyring_use", "key_id": second.to_uppercase()}));
     let step = talk.done(json!({"do": "keyring_remove", "key_id": first}));
     assert_eq!(step, reply(json!([key(&second, true)]), "accept"));
-    assert_eq!(talk.done(json!({"do": "keyring_off"})), json!({"keyring": [], "saved": false}));
+    assert_eq!(
+        talk.done(json!({"do": "keyring_off"})),
+        json!({"keyring": [], "missing": [], "alive": 1, "saved": false})
+    );
     talk.done(json!({"do": "keyring_off"}));
     assert_eq!(talk.done(json!({"do": "keyring"})), none);
 }
@@ -142,9 +149,11 @@ fn commands_list_and_change_keys() {
     let path = file.path().display();
     let agent = Agent::start(&["--key-file", file.path().to_str().unwrap()]);
     let listed = |rows: &[(String, &str)], step: &str| {
-        let rows: String =
-            rows.iter().map(|(id, usage)| format!("{id}  {usage}          0\n")).collect();
-        format!("KEY ID    USE       DECRYPTED\n{rows}encryption {step}\nkey file {path}\n")
+        let row = |(id, usage): &(String, &str)| {
+            format!("{id}  {usage}          0   1 of 1{:12} of 1\n", u8::from(*usage == "encrypts"))
+        };
+        let rows: String = rows.iter().map(row).collect();
+        format!("{HEADING}\n{rows}encryption {step}\nkey file {path}\n")
     };
     let (first, second) = (one.to_string(), two.to_string());
     assert_eq!(agent.run(&["keyring"]).done(), listed(&[(first.clone(), "encrypts")], "require"));
@@ -161,7 +170,10 @@ fn commands_list_and_change_keys() {
     assert_eq!(file.load().unwrap(), ring(&[&two], Encryption::Send));
     let json: Value = serde_json::from_str(&agent.run(&["keyring", "--json"]).done()).unwrap();
     let wanted = json!({
-        "ok": true, "keyring": [{"key_id": second, "encrypts": true, "decrypted": 0}],
+        "ok": true, "missing": [], "alive": 1,
+        "keyring": [
+            {"key_id": second, "encrypts": true, "decrypted": 0, "members": 1, "encrypting": 1}
+        ],
         "encryption": "send", "key_file": path.to_string()
     });
     assert_eq!(json, wanted);
@@ -181,7 +193,7 @@ fn commands_list_and_change_keys() {
     assert_eq!(output, "no keys: datagrams and calls are not encrypted\n");
     let output = run_with(&agent, &["keyring", "add", "-"], one.to_base64().as_str()).done();
     let wanted = format!(
-        "KEY ID    USE       DECRYPTED\n{first}  encrypts          0\nencryption accept\nthe \
+        "{HEADING}\n{first}  encrypts          0   1 of 1           0 of 1\nencryption accept\nthe \
          change lasts until the agent ends, because it has no key file\n"
     );
     assert_eq!(output, wanted);

@@ -26,7 +26,7 @@ fn changes_of_services_are_reported() {
     for talk in &mut readers {
         let event = talk.event(json!({"event": "service_offered"}));
         let wanted = json!({
-            "event": "service_offered", "peer": peer, "addr": addr, "patterns": ["a:1", "b:2"]
+            "event": "service_offered", "peer": peer, "name": peer, "addr": addr, "patterns": ["a:1", "b:2"]
         });
         assert_eq!(event.to_string(), wanted.to_string());
     }
@@ -35,7 +35,7 @@ fn changes_of_services_are_reported() {
     for talk in &mut readers {
         let event = talk.event(json!({"event": "service_changed"}));
         let wanted = json!({
-            "event": "service_changed", "peer": peer, "addr": addr,
+            "event": "service_changed", "peer": peer, "name": peer, "addr": addr,
             "patterns": ["a:1", "b:2", "c:3"]
         });
         assert_eq!(event, wanted);
@@ -50,7 +50,7 @@ fn changes_of_services_are_reported() {
     for talk in &mut readers {
         let event = talk.event(json!({"event": "service_withdrawn"}));
         let wanted = json!({
-            "event": "service_withdrawn", "peer": peer, "addr": addr, "patterns": ["a:1", "b:2"]
+            "event": "service_withdrawn", "peer": peer, "name": peer, "addr": addr, "patterns": ["a:1", "b:2"]
         });
         assert_eq!(event, wanted);
     }
@@ -99,8 +99,7 @@ fn commands_run_for_events_about_services() {
             events().iter().any(|event| event["event"] == "service_withdrawn")
         });
         let events = events();
-        let wanted =
-            json!({"event": "service_offered", "peer": peer, "addr": addr, "patterns": ["a:1"]});
+        let wanted = json!({"event": "service_offered", "peer": peer, "name": peer, "addr": addr, "patterns": ["a:1"]});
         assert!(events.contains(&wanted), "{events:#?}");
         if names != "all" {
             assert_eq!(events.len(), 2, "{events:#?}");

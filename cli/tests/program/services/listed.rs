@@ -15,7 +15,7 @@ fn services_are_listed() {
     let caller = calling(&server, &["a:\"x y\"", "cmd:b,role:a"]);
     let offered = |is_self| {
         json!([{
-            "peer": server.peer, "addr": listen(&server), "patterns": ["a:\"x y\"", "cmd:b,role:a"],
+            "peer": server.peer, "name": server.peer, "addr": listen(&server), "patterns": ["a:\"x y\"", "cmd:b,role:a"],
             "self": is_self
         }])
     };

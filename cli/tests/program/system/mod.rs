@@ -3,4 +3,5 @@
 mod container;
 mod control_group;
 mod hangup;
+mod pods;
 mod systemd;

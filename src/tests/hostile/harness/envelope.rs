@@ -141,7 +141,13 @@ fn real() -> Vec<u8> {
         echo: None,
         token: None,
     };
-    let heartbeat = Heartbeat { counter: 1, status: Status::ALIVE, fingerprint: 1 };
+    let heartbeat = Heartbeat {
+        counter: 1,
+        status: Status::ALIVE,
+        fingerprint: 1,
+        is_joining: false,
+        is_answer: false,
+    };
     let (mut plain, mut sealed) = (Vec::new(), Vec::new());
     Message::Heartbeat(heartbeat).encode(&header, &mut plain);
     seal.seal(&plain, &[5; 24], &mut sealed);

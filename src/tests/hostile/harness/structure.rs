@@ -230,7 +230,7 @@ impl<'a> Reader<'a> {
         self.uint_or_nil(Role::Token)?;
         self.uint_or_nil(Role::Token)?;
         match kind {
-            1 => self.uints(&[Role::Counter, Role::Status, Role::Hash]),
+            1 => self.uints(&[Role::Counter, Role::Status, Role::Hash, Role::Flags]),
             2 => self.bytes(Role::Owner),
             3 => {
                 self.bytes(Role::Owner)?;
@@ -307,7 +307,7 @@ impl<'a> Reader<'a> {
                 self.int(Role::Difference)?;
                 self.uint(Role::Version)?;
                 self.rows(Table::Entries)?;
-                self.last_fields(fields.checked_sub(4)?, [Role::Step, Role::GcVersion, Role::Step])
+                self.last_fields(fields.checked_sub(4)?, &[Role::Step, Role::GcVersion, Role::Step])
             }
             Table::Entries => {
                 self.text(Role::Key)?;
@@ -321,7 +321,10 @@ impl<'a> Reader<'a> {
                     0xc4..=0xc6 => self.bytes(Role::Content),
                     _ => self.uint(Role::Size),
                 }?;
-                self.last_fields(fields.checked_sub(2)?, [Role::Step, Role::Ttl, Role::Hash])
+                self.last_fields(
+                    fields.checked_sub(2)?,
+                    &[Role::Step, Role::Ttl, Role::Hash, Role::Flags],
+                )
             }
         }
     }
@@ -338,7 +341,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads so many of the fields that may be left out.
-    fn last_fields(&mut self, count: u32, roles: [Role; 3]) -> Option<()> {
+    fn last_fields(&mut self, count: u32, roles: &[Role]) -> Option<()> {
         roles.get(..count as usize)?.iter().try_for_each(|role| self.uint_or_nil(*role))
     }
 

@@ -1,0 +1,65 @@
+//! Errors of sending. A single one is usual, and a series has a cause that the user can remove.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::runtime::LOG_PAUSE;
+
+/// A series is logged when it has lasted for this time.
+const LASTING: Duration = Duration::from_secs(3);
+/// A series ends after this time without an error.
+const CALM: Duration = Duration::from_secs(10);
+
+/// The present series of errors.
+#[derive(Debug, Default)]
+pub(super) struct SendErrors {
+    /// The times of the first error and the last one.
+    series: Option<(Instant, Instant)>,
+    logged: Option<Instant>,
+}
+
+impl SendErrors {
+    /// Notes an error. Returns whether it should be logged.
+    pub(super) fn is_lasting(&mut self, now: Instant) -> bool {
+        let series = self.series.filter(|(_, last)| now - *last < CALM);
+        let first = series.map_or(now, |(first, _)| first);
+        self.series = Some((first, now));
+        let is_due = now - first >= LASTING && self.logged.is_none_or(|at| now - at >= LOG_PAUSE);
+        if is_due {
+            self.logged = Some(now);
+        }
+        is_due
+    }
+}
+
+/// The error with its likely cause. `is_reachable` if the socket has the family of the address.
+pub(super) fn explain(error: &io::Error, is_reachable: bool) -> String {
+    let cause = match error.kind() {
+        _ if !is_reachable => "the socket cannot send to this family; bind [::] for IPv4 and IPv6",
+        ErrorKind::PermissionDenied => "a firewall of this host blocks UDP",
+        ErrorKind::NetworkUnreachable
+        | ErrorKind::HostUnreachable
+        | ErrorKind::NetworkDown
+        | ErrorKind::AddrNotAvailable
+        | ErrorKind::InvalidInput => {
+            "there is no route, or this host no longer has the address of this node"
+        }
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => "the network interface is overloaded",
+        _ => return error.to_string(),
+    };
+    format!("{error}: {cause}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_series_is_logged_and_once_a_minute() {
+        let mut errors = SendErrors::default();
+        let seconds = [0, 1, 20, 40].into_iter().chain(100..200);
+        let logged = seconds.filter(|at| errors.is_lasting(Instant::from_micros(at * 1_000_000)));
+        assert_eq!(logged.collect::<Vec<_>>(), [103, 163]);
+    }
+}
