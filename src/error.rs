@@ -159,12 +159,11 @@ pub enum Error {
          caused it, please report this bug"
     )]
     ThreadPanicked(&'static str),
-    /// This process was forked after the node had started. The threads of the node run only in the
-    /// original process. Calls that cannot return an error may block here. Fork before the first
-    /// node starts.
+    /// This process was forked while a node ran. Its threads run only in the original process, and
+    /// no other node can start here. Calls that cannot return an error may block.
     #[error(
-        "the node runs in the process that this one was forked from; fork before the first node \
-         starts"
+        "this process was forked while a node ran, so no node can run in it; fork before the first \
+         node starts or after the last one has stopped, or attach to an agent"
     )]
     Forked,
     /// The node has left and stopped, but too few peers confirmed it within this time. Some peers

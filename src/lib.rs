@@ -27,7 +27,8 @@
 //!
 //! # Features
 //! - `encryption` (default): pre-shared keys, in the module `keyring`.
-//! - `service`: call actions on other nodes, in the module `service`.
+//! - `service`: call actions on other nodes, in the module `service`. It also has `host`, for
+//!   bindings to other languages.
 //! - `settings`: all settings by name, in the module `settings`, and `Deserialize` for [`Config`].
 //! - `sim`: test your own code on a simulated cluster, in the module `sim`.
 //!
@@ -45,6 +46,7 @@
 // The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
 // Vocabulary.
 mod sync;
+mod process;
 mod instant;
 mod msgpack;
 mod member;
@@ -64,6 +66,8 @@ mod node;
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
 pub mod json;
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
+pub mod host;
+#[cfg(all(feature = "service", not(all(test, shuttle))))]
 pub mod service;
 #[cfg(all(feature = "settings", not(all(test, shuttle))))]
 pub mod settings;
@@ -80,7 +84,6 @@ pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState, whole_millisec
 pub use node::{Builder, Change, Health, Node, PeerEntry, Watch};
 #[cfg(feature = "encryption")]
 pub use node::{KeyFileWatch, KeyUsage};
-#[cfg(unix)]
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::{Published, Subscription};
 pub use runtime::transport;

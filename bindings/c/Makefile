@@ -1,42 +1,73 @@
-# Installs the C library, its header and pkg-config file, and the program `grapevine`:
+# Installs the C library, its header, its files for pkg-config and CMake, and the program:
 #
-#     make -C bindings/c && sudo make -C bindings/c install BUILD=    # under /usr/local; root needs no toolchain
+#     make -C bindings/c && sudo make -C bindings/c install BUILD=    # under /usr/local
 #     make -C bindings/c install PREFIX=$HOME/.local
 #     make -C bindings/c deb                            # a Debian package, in target/
 #
-# It takes a Rust toolchain. PROFILE=dev builds faster; the result is larger and slower.
+# It takes GNU make and a Rust toolchain. PROFILE=dev builds faster; the result is larger and
+# slower. BUILD= installs what was built before, so root needs no toolchain.
 
 PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 DESTDIR ?=
 PROFILE ?= release
 BUILD ?= build
+SYSTEM ?= $(shell uname -s)
+OBJCOPY ?= objcopy
 
 version := $(shell sed -n 's/^version = "\(.*\)"/\1/p' ../../Cargo.toml | head -n 1)
 target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/../../target)/install
-built := $(target)/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+BUILT ?= $(target)/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 root := $(DESTDIR)$(abspath $(PREFIX))
 lib := $(DESTDIR)$(abspath $(LIBDIR))
-# The code of a small daemon should stay small.
-small := CARGO_PROFILE_RELEASE_OPT_LEVEL=s CARGO_PROFILE_RELEASE_LTO=true \
-	CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_STRIP=true
+# The code of a small daemon should stay small. With musl, Rust builds no shared library by default.
+options := CARGO_PROFILE_RELEASE_OPT_LEVEL=s CARGO_PROFILE_RELEASE_LTO=true \
+	CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_STRIP=true \
+	$(if $(findstring musl,$(shell rustc -vV 2> /dev/null)),RUSTFLAGS="$$RUSTFLAGS -Ctarget-feature=-crt-static")
+
+ifeq ($(SYSTEM),Darwin)
+shared := libgrapevine.dylib
+soname := libgrapevine.0.dylib
+versioned := libgrapevine.$(version).dylib
+else
+shared := libgrapevine.so
+soname := $(shared).0
+versioned := $(shared).$(version)
+endif
+
+# The way from LIBDIR to PREFIX, such as ../../
+to_prefix := $(shell awk -v from=$(abspath $(LIBDIR)) -v to=$(abspath $(PREFIX))/ 'BEGIN { \
+	while (index(to, from "/") != 1) { sub("/[^/]*$$", "", from); printf "../" }; \
+	print substr(to, length(from) + 2) }')
+fill := sed 's|@TO_PREFIX@|$(to_prefix)|; s|@VERSION@|$(version)|; s|@SONAME@|$(soname)|'
 
 .PHONY: build install deb
 build:
-	$(small) cargo build --profile $(PROFILE) --target-dir $(target) -p grapevine-c -p grapevine-cli
+	$(options) cargo build --profile $(PROFILE) --target-dir $(target) -p grapevine-c -p grapevine-cli
 
 install: $(BUILD)
-	install -D -m 755 $(built)/grapevine $(root)/bin/grapevine
-	install -D -m 644 grapevine.h $(root)/include/grapevine.h
-	install -D -m 644 $(built)/libgrapevine.a $(lib)/libgrapevine.a
-	install -D -m 755 $(built)/libgrapevine.so $(lib)/libgrapevine.so.$(version)
-	ln -sf libgrapevine.so.$(version) $(lib)/libgrapevine.so.0
-	ln -sf libgrapevine.so.0 $(lib)/libgrapevine.so
-	install -d $(lib)/pkgconfig
-	sed 's|@PREFIX@|$(abspath $(PREFIX))|; s|@LIBDIR@|$(abspath $(LIBDIR))|; s|@VERSION@|$(version)|' \
-		grapevine.pc.in > $(lib)/pkgconfig/grapevine.pc
-	chmod 644 $(lib)/pkgconfig/grapevine.pc
-	@if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && command -v ldconfig > /dev/null; then ldconfig; fi
+	install -d $(root)/bin $(root)/include $(lib)/pkgconfig $(lib)/cmake/grapevine
+	install -m 755 $(BUILT)/grapevine $(root)/bin/grapevine
+	install -m 644 grapevine.h $(root)/include/grapevine.h
+	install -m 755 $(BUILT)/$(shared) $(lib)/$(versioned)
+	ln -sf $(versioned) $(lib)/$(soname)
+	ln -sf $(soname) $(lib)/$(shared)
+ifeq ($(SYSTEM),Linux)
+# One object in which only gv_* is global, so that it links beside other libraries in Rust.
+	$(LD) -r --gc-sections --force-group-allocation -o $(lib)/grapevine.o \
+		$$(grep -o 'gv_[a-z_]*(' grapevine.h | sed 's/^/-u /; s/($$//') $(BUILT)/libgrapevine.a
+	$(OBJCOPY) --wildcard --keep-global-symbol='gv_*' --strip-unneeded --remove-section=.llvmbc \
+		--remove-section=.llvmcmd $(lib)/grapevine.o
+	rm -f $(lib)/libgrapevine.a && $(AR) rcs $(lib)/libgrapevine.a $(lib)/grapevine.o
+	rm $(lib)/grapevine.o
+else
+	cp $(BUILT)/libgrapevine.a $(lib)/libgrapevine.a
+endif
+	$(fill) grapevine.pc.in > $(lib)/pkgconfig/grapevine.pc
+	for name in grapevine-config.cmake grapevine-config-version.cmake; do \
+		$(fill) $$name.in > $(lib)/cmake/grapevine/$$name; done
+	chmod 644 $(lib)/libgrapevine.a $(lib)/pkgconfig/grapevine.pc $(lib)/cmake/grapevine/*
+	@if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && [ $(SYSTEM) = Linux ] && command -v ldconfig > /dev/null; then ldconfig; fi
 
 deb:
 	../../packaging/debian/build $(version) $(PROFILE) $(target)

@@ -1,8 +1,12 @@
-//! Gives the shared library its soname: programs then find the version that they were linked with.
+//! Gives the shared library its name with the version: programs then find the one that they were
+//! linked with.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
-        println!("cargo::rustc-cdylib-link-arg=-Wl,-soname,libgrapevine.so.0");
-    }
+    let argument = match std::env::var("CARGO_CFG_TARGET_OS").as_deref() {
+        Ok("windows") => return,
+        Ok("macos") => "-install_name,@rpath/libgrapevine.0.dylib",
+        _ => "-soname,libgrapevine.so.0",
+    };
+    println!("cargo::rustc-cdylib-link-arg=-Wl,{argument}");
 }

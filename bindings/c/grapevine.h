@@ -10,22 +10,26 @@
  *     gv_set(node, "service/web", "10.0.0.7:80", 0);
  *
  * Errors. A function that returns a pointer returns NULL when it fails, and one that returns an int
- * returns -1. gv_error() then explains why.
+ * returns -1. gv_error() then explains why. Warnings go to standard error; see gv_take_log.
  *
  * Memory. Free every result with gv_free, unless its type is const. Handles have functions of their
- * own: gv_close, gv_unwatch, gv_unsubscribe and gv_withdraw. They all accept NULL. Arguments are
- * copied.
+ * own: gv_close, gv_unwatch, gv_unsubscribe, gv_withdraw, gv_abandon and gv_end_log. They all accept
+ * NULL. Arguments are copied.
  *
  * Text is UTF-8 and ends with a zero byte.
  *
- * Threads. All threads may use all handles at the same time. Only the function that frees a handle
- * has to be the last one to use it. The library never calls back. Its threads block all signals.
- *
  * Time is in milliseconds. A negative timeout waits without end, and 0 does not wait.
  *
- * After fork(), a node runs in the parent only. In the child every function fails with the code
- * "forked" and frees nothing. For nodes in several processes, fork first, or call exec() in the
- * child: a lock that another thread held at the fork is never released there.
+ * Threads. All threads may use all handles at the same time, even while one of them frees it. A freed
+ * handle fails with the code "closed". The library never calls back. Its threads block all signals.
+ * pthread_cancel ends a wait in gv_next_*, gv_result, gv_wait_for and gv_join within 200 ms. Other
+ * functions, such as gv_act and gv_leave, return first.
+ *
+ * fork. A node runs in the parent only, and the child does not keep its ports or connections. In the
+ * child its handles fail with the code "forked". So does gv_start, if a node ran at the fork: fork
+ * first, or call exec() in the child.
+ *
+ * dlclose. Once a node has started, the library stays loaded. So does a plug-in that contains it.
  */
 #ifndef GRAPEVINE_H
 #define GRAPEVINE_H
@@ -40,6 +44,15 @@ typedef struct gv_node gv_node;
 typedef struct gv_events gv_events;
 typedef struct gv_changes gv_changes;
 typedef struct gv_calls gv_calls;
+typedef struct gv_pending gv_pending;
+typedef struct gv_log gv_log;
+
+/* What an event loop waits on: a file descriptor, or on Windows a SOCKET. Never read or close it. */
+#ifdef _WIN32
+typedef intptr_t gv_fd;
+#else
+typedef int gv_fd;
+#endif
 
 /* A key of a member. */
 typedef struct gv_entry {
@@ -52,7 +65,7 @@ typedef struct gv_entry {
     const char *name;  /* the name of the member; its address if it has none */
 } gv_entry;
 
-typedef enum gv_state { GV_ALIVE, GV_FAILED, GV_LEFT, GV_JOINING } gv_state;
+typedef enum gv_state { GV_ALIVE = 0, GV_FAILED = 1, GV_LEFT = 2, GV_JOINING = 3 } gv_state;
 
 typedef struct gv_member {
     const char *peer;    /* the address that the member advertises, as ADDRESS:PORT */
@@ -65,22 +78,23 @@ typedef struct gv_member {
 } gv_member;
 
 typedef enum gv_event_kind {
-    GV_NEW_PEER,         /* a new or restarted member; its keys follow, and then its state */
-    GV_PEER_ALIVE,       /* its name and its initial keys can be read */
-    GV_PEER_FAILED,
-    GV_PEER_LEFT,
-    GV_PEER_FORGOTTEN,
-    GV_UPDATE,           /* a key was set */
-    GV_DELETE,
-    GV_EXPIRE,           /* the TTL of a key has ended */
-    GV_ADDRESS_CONFLICT, /* the program at `peer` uses the address of this node */
-    GV_ISOLATED,         /* no datagram arrives: stop what only one member may do */
-    GV_RECONNECTED,      /* datagrams arrive again after GV_ISOLATED */
-    GV_PAUSED,           /* this process did not run for `number` milliseconds */
-    GV_WRONG_CLUSTER,    /* the node at `peer` belongs to another cluster */
-    GV_MISSED,           /* `number` events were lost; the current state follows */
-    GV_STOPPED,          /* the node has stopped; this is the last event */
-    GV_NAME_CONFLICT     /* the live member at `peer` has the name of this node */
+    GV_OTHER_EVENT = -1,      /* a kind without a constant; see its `name` */
+    GV_NEW_PEER = 0,          /* a new or restarted member; its keys follow, and then its state */
+    GV_PEER_ALIVE = 1,        /* its name and its initial keys can be read */
+    GV_PEER_FAILED = 2,
+    GV_PEER_LEFT = 3,
+    GV_PEER_FORGOTTEN = 4,
+    GV_UPDATE = 5,            /* a key was set */
+    GV_DELETE = 6,
+    GV_EXPIRE = 7,            /* the TTL of a key has ended */
+    GV_ADDRESS_CONFLICT = 8,  /* the program at `peer` uses the address of this node */
+    GV_ISOLATED = 9,          /* no datagram arrives: stop what only one member may do */
+    GV_RECONNECTED = 10,      /* datagrams arrive again after GV_ISOLATED */
+    GV_PAUSED = 11,           /* this process did not run for `number` milliseconds */
+    GV_WRONG_CLUSTER = 12,    /* the node at `peer` belongs to another cluster */
+    GV_MISSED = 13,           /* `number` events were lost; the current state follows */
+    GV_STOPPED = 14,          /* the node has stopped; this is the last event */
+    GV_NAME_CONFLICT = 15     /* the live member at `peer` has the name of this node */
 } gv_event_kind;
 
 typedef struct gv_event {
@@ -99,6 +113,8 @@ typedef struct gv_call {
     uint64_t id;         /* for gv_answer and gv_refuse */
     const char *message; /* a JSON object */
     uint64_t timeout;    /* the time for which the caller still waits */
+    const char *custom;  /* the data that callers have attached, a JSON object */
+    const char *transaction; /* the same for all calls that one call leads to */
 } gv_call;
 
 /* --- Errors and memory --- */
@@ -108,6 +124,12 @@ const char *gv_error(void);
 
 /* The code of the last error of this thread, such as "map_full", "stopped" or "act_not_found". */
 const char *gv_error_code(void);
+
+/* The details that the handler of a failed call has given, as JSON, or NULL. */
+const char *gv_error_details(void);
+
+/* 1 if the last error is that of a call whose action has not run, so that it can be repeated. */
+int gv_error_not_run(void);
 
 void gv_free(void *result);
 
@@ -136,10 +158,10 @@ int gv_join(gv_node *node, int timeout);
 int gv_join_seeds(gv_node *node, const char *const *seeds, int timeout);
 
 /*
- * Leaves the cluster and stops the node: the other members report it as left, not as failed. Waits
- * until enough of them have confirmed it, for a minute at most. Fails with "timed_out" if too few
- * did; the node has stopped anyway. Before that, it waits for up to a second for answers to the
- * calls of others.
+ * Leaves the cluster and stops the node: the other members report it as left, not as failed. Calls
+ * under way get `timeout` to finish, less a quarter or a second; a negative one stands for a minute.
+ * If the program reads no call for a second, those that wait fail over. Fails with "timed_out" if too
+ * few members have confirmed in time; the node has stopped anyway.
  */
 int gv_leave(gv_node *node, int timeout);
 
@@ -151,6 +173,47 @@ int gv_leave_soon(gv_node *node, int timeout);
  * once its events and calls are freed, too.
  */
 void gv_close(gv_node *node);
+
+/* --- What is wrong: the log, health, counters and metrics --- */
+
+typedef enum gv_level {
+    GV_LOG_OFF = 0,
+    GV_LOG_ERROR = 1,
+    GV_LOG_WARNING = 2,
+    GV_LOG_INFO = 3,
+    GV_LOG_DEBUG = 4
+} gv_level;
+
+typedef struct gv_line {
+    gv_level level;
+    const char *text; /* without control characters */
+} gv_line;
+
+/*
+ * Takes the log of all nodes of this process, up to a gv_level. Nothing goes to standard error until
+ * gv_end_log. Up to 1,024 lines wait, and then the oldest are dropped. An earlier gv_log ends.
+ */
+gv_log *gv_take_log(int level);
+
+/* A descriptor like that of gv_events_fd. */
+gv_fd gv_log_fd(const gv_log *log);
+
+/* The next line. Returns NULL after the timeout, with the code "timed_out". */
+gv_line *gv_next_line(gv_log *log, int timeout);
+
+void gv_end_log(gv_log *log);
+
+/* 1 from the moment the node has the state of the cluster until it leaves, otherwise 0. */
+int gv_is_ready(gv_node *node);
+
+/* The health in one word, as for /health in docs/PROGRAM.md. */
+char *gv_health(gv_node *node);
+
+/* The counters as a JSON object, as for `stats` in docs/PROGRAM.md. */
+char *gv_stats(gv_node *node);
+
+/* The metrics in the text format of Prometheus. */
+char *gv_metrics(gv_node *node);
 
 /* --- Keys --- */
 
@@ -192,7 +255,7 @@ gv_member *gv_owners(gv_node *node, const char *key, int count, const char *cons
 
 /* --- The live view --- */
 
-typedef enum gv_change_kind { GV_ADDED, GV_UPDATED, GV_REMOVED } gv_change_kind;
+typedef enum gv_change_kind { GV_ADDED = 0, GV_UPDATED = 1, GV_REMOVED = 2 } gv_change_kind;
 
 typedef struct gv_change {
     gv_change_kind kind;
@@ -206,7 +269,7 @@ typedef struct gv_change {
 gv_changes *gv_watch(gv_node *node, const char *prefix);
 
 /* A file descriptor like that of gv_events_fd. */
-int gv_changes_fd(const gv_changes *changes);
+gv_fd gv_changes_fd(const gv_changes *changes);
 
 /* The next change. Returns NULL after the timeout, with the code "timed_out", or "stopped" at the end. */
 gv_change *gv_next_change(gv_changes *changes, int timeout);
@@ -230,7 +293,7 @@ gv_events *gv_subscribe(gv_node *node, const char *prefix);
  * A file descriptor that is readable while events wait, and after GV_STOPPED, for poll, select and
  * epoll. Call gv_next_event until it returns NULL, and never read from the descriptor.
  */
-int gv_events_fd(const gv_events *events);
+gv_fd gv_events_fd(const gv_events *events);
 
 /* The next event. Returns NULL after the timeout, with the code "timed_out", or "stopped" at the end. */
 gv_event *gv_next_event(gv_events *events, int timeout);
@@ -241,7 +304,9 @@ void gv_unsubscribe(gv_events *events);
 
 /*
  * Calls an action, and returns its result as JSON. `message` is a JSON object, or short:
- * "role:api,cmd:add,left:2,right:3". The codes of errors are those in docs/SERVICES.md.
+ * "role:api,cmd:add,left:2,right:3". The codes of errors are those in docs/SERVICES.md. The shortest
+ * of `timeout`, the option "timeout_ms" and the message's "timeout$" counts. If `timeout` is negative
+ * and the others are missing, the setting `timeout` does.
  *
  * If this program offers the action itself, its own offer gets the call, and another thread has to
  * answer it.
@@ -254,25 +319,39 @@ char *gv_act(gv_node *node, const char *message, int timeout);
  *
  * The options are "idempotent", "shard", "to", "custom", "all" and "timeout_ms", as for the request
  * `act` in docs/PROGRAM.md. With "all", the result is the number of members that got the message.
+ * "for_call" is the id of the gv_call that this call helps to answer; it inherits the context. With
+ * "prior", that call is passed on to the next best action.
  */
 char *gv_act_with(gv_node *node, const char *pattern, const char *data, const char *options,
                   int timeout);
+
+/* The same without waiting, for event loops. Up to 1,024 such calls run at once, each on a thread. */
+gv_pending *gv_act_soon(gv_node *node, const char *pattern, const char *data, const char *options,
+                        int timeout);
+
+/* A descriptor that is readable once the call has ended. */
+gv_fd gv_pending_fd(const gv_pending *pending);
+
+/* Returns what gv_act would, once. Fails with "timed_out" while the call is under way. */
+char *gv_result(gv_pending *pending, int timeout);
+
+/* Frees the handle, also after gv_result. A call that is under way goes on. */
+void gv_abandon(gv_pending *pending);
 
 /* Waits until a live member offers an action for the message. Returns 1, or 0 after the timeout. */
 int gv_wait_for(gv_node *node, const char *message, int timeout);
 
 /*
  * Offers an action for all messages that match `pattern`, such as "role:api,cmd:add". Other members
- * can call it if the setting `listen` is given. A pattern that is offered already fails
- * with "already_served".
+ * can call it if the setting `listen` is given. If a pattern is offered several times, each call goes
+ * to the least busy offer.
  */
 gv_calls *gv_offer(gv_node *node, const char *pattern);
 
 /* A file descriptor that is readable while calls wait. Never read from it. */
-int gv_calls_fd(const gv_calls *calls);
+gv_fd gv_calls_fd(const gv_calls *calls);
 
-/* The next call whose caller still waits. Returns NULL after the timeout, with the code "timed_out".
- * Up to 16 calls wait for answers at once; the setting `workers` changes that. */
+/* The next call whose caller still waits. Returns NULL after the timeout, with the code "timed_out". */
 gv_call *gv_next_call(gv_calls *calls, int timeout);
 
 /* Answers a call with a JSON object or array. Fails with "unknown_call" if nobody waits any more. */
@@ -280,6 +359,10 @@ int gv_answer(gv_calls *calls, uint64_t id, const char *result);
 
 /* Answers a call with an error. The caller gets both texts. */
 int gv_refuse(gv_calls *calls, uint64_t id, const char *code, const char *text);
+
+/* The same with details in JSON, or NULL. If `not_run` is 1, the call fails over to another member. */
+int gv_refuse_with(gv_calls *calls, uint64_t id, const char *code, const char *text,
+                   const char *details, int not_run);
 
 /* Ends the offer. Calls that `gv_next_call` has not returned fail over to another member. The others
  * may have run, so they fail at the caller with "connection_lost", unless they are idempotent. */

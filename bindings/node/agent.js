@@ -3,10 +3,10 @@
 
 const { spawn } = require('node:child_process')
 const { EventEmitter } = require('node:events')
-const { lstatSync } = require('node:fs')
 const { connect } = require('node:net')
-const { join } = require('node:path')
 const { PassThrough } = require('node:stream')
+const { setTimeout: sleep } = require('node:timers/promises')
+const { GrapevineError, refused } = require('./errors')
 
 // The agent answers a longer line with an error without the id of the request.
 const MAX_LINE_BYTES = 1 << 20
@@ -18,32 +18,48 @@ const MAX_LOG_CHARS = 1000
 const LEAVE_MS = 35_000
 // A program that could not be started for one of these reasons may start later.
 const SHORTAGES = new Set(['EAGAIN', 'EMFILE', 'ENFILE', 'ENOMEM'])
-
-/** The errors of calls for which no action was run. */
-const notRun = new WeakSet()
+// Calls have the time-out of their caller, so a pattern needs none of its own.
+const SERVE_TIMEOUT_MS = 86_400_000
+// After the last process has withdrawn a pattern, calls wait this long for the next process.
+const LINGER_MS = 5000
+// The longest wait for running handlers after a withdrawal, and the time between two checks.
+const DRAIN_MS = 30_000
+const DRAIN_CHECK_MS = 20
+// The time for pending replies when a connection to a control socket is closed.
+const DETACH_MS = 1000
 
 class Agent {
-  #link
+  #transport
   #lastId = 0
   #replies = new Map()
   #problem
+  #hasServed = false
+  // The numbers of the calls that this connection has received and not answered yet.
+  #unanswered = new Set()
 
   /**
-   * `link` is the result of `start` or `attach`. `onEvent` receives each event. `onEnd` receives an
-   * error once the agent has ended, or if it cannot be reached.
+   * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event.
+   * `onEnd` receives an error once the agent has ended, or if it cannot be reached.
    */
-  constructor(link, onEvent, onEnd) {
-    this.#link = link
-    link.input.on(
+  constructor(transport, onEvent, onEnd = () => {}) {
+    this.#transport = transport
+    transport.input.on(
       'data',
       splitLines((line) => this.#take(line, onEvent)),
     )
-    this.ended = link.ended.then((problem) => {
+    this.ended = transport.ended.then((problem) => {
       this.#problem = problem
       for (const { reject } of this.#replies.values()) reject(problem)
       this.#replies.clear()
+      this.#unanswered.clear()
       onEnd(problem)
+      return problem
     })
+  }
+
+  /** The reason why the connection has ended, or undefined while it is open. */
+  get problem() {
+    return this.#problem
   }
 
   /** Sends a request. Resolves to the reply; rejects with the agent's error. */
@@ -54,17 +70,62 @@ class Agent {
     try {
       line = JSON.stringify({ id, do: name, ...fields }) + '\n'
     } catch (error) {
-      return Promise.reject(coded('invalid_message', `it cannot be written as JSON: ${error.message}`))
+      return Promise.reject(refused('invalid_message', `it cannot be written as JSON: ${error.message}`))
     }
     const length = Buffer.byteLength(line)
     if (length > MAX_LINE_BYTES) {
       const text = `it has ${length} bytes as JSON; at most ${MAX_LINE_BYTES} can be sent, so split it`
-      return Promise.reject(coded('message_too_large', text))
+      return Promise.reject(refused('message_too_large', text))
     }
     return new Promise((resolve, reject) => {
       this.#replies.set(id, { resolve, reject })
-      this.#link.output.write(line)
+      this.#transport.output.write(line)
     })
+  }
+
+  /** Offers a pattern, given as an object. Its calls arrive as events. */
+  serve(pattern) {
+    this.#hasServed = true
+    return this.request('serve', { pattern: JSON.stringify(pattern), timeout_ms: SERVE_TIMEOUT_MS })
+  }
+
+  /** Answers a call with `{result}` or `{error}`. Never rejects. */
+  async answer(call, answer) {
+    try {
+      await this.request('reply', { call, ...answer })
+    } catch ({ code, message }) {
+      // The caller waits until it gets an answer, unless its call is unknown to the agent.
+      if (code === 'unknown_call') return
+      // An error whose details cannot be sent keeps its code.
+      const error = answer.error
+        ? { ...answer.error, message: answer.error.message.slice(0, MAX_LOG_CHARS), details: undefined }
+        : { code: 'result_not_objarr', message: `the result cannot be sent: ${message}` }
+      await this.request('reply', { call, error }).catch(() => {})
+    } finally {
+      this.#unanswered.delete(call)
+    }
+  }
+
+  /** Withdraws all patterns, and waits until the calls that have arrived are answered. */
+  async withdraw() {
+    if (!this.#hasServed) return
+    // An agent that hangs must not keep this process from ending.
+    const timer = setTimeout(() => this.#transport.close(), DRAIN_MS)
+    try {
+      // `waiting` includes calls that are still on their way to this process.
+      const withdraw = () => this.request('withdraw', { linger_ms: LINGER_MS })
+      while ((await withdraw()).waiting > 0 || this.#unanswered.size > 0) await sleep(DRAIN_CHECK_MS)
+    } catch {
+      // The connection has ended, so no call can be answered any more.
+    } finally {
+      clearTimeout(timer)
+    }
+  }
+
+  /** Stops or resumes reading. The agent limits what waits for a slow reader. */
+  setPaused(isPaused) {
+    if (isPaused) this.#transport.input.pause()
+    else this.#transport.input.resume()
   }
 
   /**
@@ -72,7 +133,8 @@ class Agent {
    * done.
    */
   async close() {
-    this.#link.close()
+    this.setPaused(false)
+    this.#transport.close()
     await this.ended
   }
 
@@ -83,19 +145,19 @@ class Agent {
     } catch {
       return
     }
+    if (message?.event === 'call') this.#unanswered.add(message.call)
     if (typeof message?.event === 'string') return onEvent(message)
     const waiting = this.#replies.get(message?.id)
     if (!waiting) return
     this.#replies.delete(message.id)
     if (!message.error) return waiting.resolve(message)
-    const error = coded(message.error.code, message.error.message, message.error.details)
-    if (message.error.not_run) notRun.add(error)
-    waiting.reject(error)
+    const { code, message: text, details, not_run } = message.error
+    waiting.reject(new GrapevineError(code, text, { details, notRun: not_run === true }))
   }
 }
 
 /** Starts an agent as a child process. */
-function start(program, args, env) {
+function spawnAgent(program, args, env) {
   let log = ''
   const child = spawnOrFail(program, ['agent', '--stdio', ...args], { env, stdio: 'pipe' })
   const ended = new Promise((resolve) => {
@@ -143,36 +205,20 @@ function spawnOrFail(...args) {
 }
 
 /** Connects to the control socket of an agent. */
-function attach(control) {
+function connectAgent(control) {
   const socket = connect(control)
-  let problem = coded('agent_ended', `the Grapevine agent at ${control} has closed the connection`)
-  socket.on('error', ({ syscall, message }) => {
-    if (syscall === 'connect') problem = coded('agent_not_started', `cannot reach a Grapevine agent: ${message}`)
+  let problem = new GrapevineError('agent_ended', `the Grapevine agent at ${control} has closed the connection`)
+  socket.on('error', ({ syscall, code, message }) => {
+    if (syscall !== 'connect') return
+    problem = refused('agent_not_started', `cannot reach a Grapevine agent: ${message}`, { cause: code })
   })
   const ended = new Promise((resolve) => socket.on('close', () => resolve(problem)))
-  return { input: socket, output: socket, ended, close: () => socket.destroySoon() }
-}
-
-/**
- * Finds the control socket of an agent with this gossip port, at the default path of
- * `grapevine agent`. Resolves to undefined if no agent runs there.
- */
-async function findControl(port) {
-  const { XDG_RUNTIME_DIR: runtime, TMPDIR } = process.env
-  const folder = runtime?.startsWith('/') ? runtime : join(TMPDIR || '/tmp', `grapevine-${process.getuid()}`)
-  try {
-    // In a temporary folder, another user could imitate the agent.
-    const { uid, mode } = lstatSync(folder)
-    if (uid !== process.getuid() || mode & 0o022) return
-  } catch {
-    return
+  const close = () => {
+    socket.end()
+    const timer = setTimeout(() => socket.destroy(), DETACH_MS)
+    ended.then(() => clearTimeout(timer))
   }
-  const control = join(folder, `grapevine-${port}.sock`)
-  return new Promise((resolve) => {
-    const socket = connect(control, () => resolve(control))
-    socket.on('connect', () => socket.destroy())
-    socket.on('error', () => resolve())
-  })
+  return { input: socket, output: socket, ended, close }
 }
 
 /** Calls `onLine` with each line, without its end. */
@@ -195,27 +241,13 @@ function splitLines(onLine) {
   }
 }
 
-/** An error with a code, and with the fields of `details` as its own. */
-function coded(code, message, details) {
-  const error = new Error(String(message ?? code))
-  for (const [key, value] of Object.entries(isObject(details) ? details : {})) {
-    if (!(key in Object.prototype) && !(key in error)) error[key] = value
-  }
-  error.code = String(code)
-  return error
-}
-
-function isObject(value) {
-  return value !== null && typeof value === 'object' && !Array.isArray(value)
-}
-
 function notStarted(program, error) {
   const text =
     error.code === 'ENOENT'
       ? `cannot find the program ${program}; install it with \`cargo install --path cli\`, or set the option ` +
         '`program` or the variable GRAPEVINE to its path'
       : `cannot run ${program}: ${error.message}`
-  return coded('agent_not_started', text, { isTemporary: SHORTAGES.has(error.code) })
+  return refused('agent_not_started', text, { isTemporary: SHORTAGES.has(error.code) })
 }
 
 function endedWith(status, signal, log) {
@@ -223,7 +255,7 @@ function endedWith(status, signal, log) {
   // After wrong options (status 2) the first line has the reason, and the others explain the usage.
   const why = status === 2 ? lines[0] : lines.pop()
   const text = `the Grapevine agent has ended with ${signal ?? `status ${status}`}${why && `: ${why}`}`
-  return coded('agent_ended', text, { status })
+  return new GrapevineError('agent_ended', text, { details: { status } })
 }
 
-module.exports = { Agent, attach, coded, findControl, notRun, start }
+module.exports = { Agent, connectAgent, spawnAgent }

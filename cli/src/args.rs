@@ -1,6 +1,8 @@
 //! The command line: every command and option, with its description and default.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::builder::{FalseyValueParser, Resettable};
@@ -29,7 +31,14 @@ pub struct Args {
     pub command: Command,
 }
 
+/// The command line. Under Python it differs from that of the process.
+pub static WORDS: OnceLock<Vec<OsString>> = OnceLock::new();
+
 impl Args {
+    pub fn words() -> Vec<OsString> {
+        WORDS.get().cloned().unwrap_or_default()
+    }
+
     /// All commands and options.
     pub fn definition() -> clap::Command {
         without_empty_variables(Args::command())
@@ -38,7 +47,7 @@ impl Args {
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
     pub fn of_process() -> Args {
         let mut command = Args::definition();
-        let matches = command.try_get_matches_from_mut(std::env::args_os());
+        let matches = command.try_get_matches_from_mut(Args::words());
         let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
         args.unwrap_or_else(|error| error.format(&mut command).exit())
     }
@@ -430,7 +439,7 @@ pub struct AgentArgs {
     #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = level)]
     pub log: Option<LevelFilter>,
     /// How long to wait until others confirm that this node leaves, up to 1h [default: one
-    /// interval, but 5s to 30s].
+    /// interval, but 5s to 30s]. Before that, calls under way have as long to finish, or 3s.
     #[arg(
         long,
         env = "GRAPEVINE_LEAVE_TIME",

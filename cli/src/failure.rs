@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use grapevine::Error;
 
@@ -26,15 +25,15 @@ impl Failure {
     }
 
     /// Prints the error, and returns the exit status.
-    pub fn report(self) -> ExitCode {
+    pub fn report(self) -> u8 {
         let (text, status) = match self {
             Failure::Usage(text) => (text, 2),
             Failure::Failed(text) => (text, 1),
-            Failure::NobodyReads => return ExitCode::SUCCESS,
+            Failure::NobodyReads => return 0,
         };
         // If standard error is closed, only the exit status is left.
         let _ = writeln!(io::stderr(), "grapevine: {}", printable(&text));
-        ExitCode::from(status)
+        status
     }
 }
 

@@ -119,13 +119,25 @@ impl Writer {
     }
 }
 
-/// Waits until the other side of a pipe or connection is closed for good, for at most `timeout`.
-/// Returns whether it is closed.
-pub fn has_hung_up(file: &impl AsFd, timeout: Option<Duration>) -> bool {
-    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-    let mut polled = [PollFd::new(file, PollFlags::empty())];
-    let looked = rustix::io::retry_on_intr(|| poll(&mut polled, timeout.as_ref()));
-    looked.is_err() || !polled[0].revents().is_empty()
+/// Returns whether the other side of a pipe or connection is closed for good.
+pub fn has_hung_up(file: &impl AsFd) -> bool {
+    // macOS reports a hang-up only to a poll that asks for an event.
+    let mut polled = [PollFd::new(file, PollFlags::OUT)];
+    let _ = rustix::io::retry_on_intr(|| poll(&mut polled, Some(&Timespec::default())));
+    polled[0].revents().intersects(PollFlags::HUP | PollFlags::ERR)
+}
+
+/// Waits until [`has_hung_up`] is true.
+pub fn wait_for_hang_up(file: &impl AsFd) {
+    const LOOK: Duration = Duration::from_millis(500);
+    while !has_hung_up(file) {
+        // On most systems a hang-up ends this at once. macOS cannot poll devices.
+        let waited =
+            poll(&mut [PollFd::new(file, PollFlags::empty())], LOOK.try_into().ok().as_ref());
+        if waited != Ok(0) && !has_hung_up(file) {
+            std::thread::sleep(LOOK);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -133,6 +145,15 @@ mod tests {
     use super::*;
 
     const MAX: usize = 1_000;
+
+    #[test]
+    fn only_the_end_of_the_reader_is_a_hang_up() {
+        let (reader, writer) = std::os::unix::net::UnixStream::pair().unwrap();
+        reader.shutdown(std::net::Shutdown::Write).unwrap();
+        assert!(!has_hung_up(&writer) && !has_hung_up(&std::fs::File::open("/dev/null").unwrap()));
+        drop(reader);
+        wait_for_hang_up(&writer);
+    }
 
     fn read(input: &[u8]) -> Vec<Option<Vec<u8>>> {
         let mut lines = Lines::new(input, MAX);

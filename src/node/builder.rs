@@ -13,6 +13,7 @@ use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::node::Node;
+use crate::process;
 use crate::runtime::advertise;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::value::Value;
@@ -195,7 +196,7 @@ impl Builder {
     /// # Errors
     /// [`Error::Config`] for an invalid setting, [`Error::Bind`] if the address is in use, and
     /// [`Error::Thread`]. [`Error::KeyFile`] for an unusable key file. Those of [`Node::set`] for
-    /// an initial key.
+    /// an initial key. [`Error::Forked`] in a process that was forked while a node ran.
     pub fn start(self) -> Result<Node, Error> {
         self.start_with(|_| ()).map(|(node, ())| node)
     }
@@ -222,6 +223,9 @@ impl Builder {
     pub fn start_with<R>(mut self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
         if let Some(error) = self.error {
             return Err(error);
+        }
+        if process::has_lost_threads() {
+            return Err(Error::Forked);
         }
         self.config.validate()?;
         let addr = self.config.bind;

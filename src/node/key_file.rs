@@ -12,6 +12,7 @@ use crate::event::EventFilter;
 use crate::keyring::Keyring;
 use crate::keyring::file::KeyFile;
 use crate::node::{Builder, Node, WeakNode};
+use crate::process;
 use crate::runtime::subscription::Subscription;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -126,6 +127,8 @@ impl KeyFileWatch {
         interval: Duration,
     ) -> Result<KeyFileWatch, Error> {
         let interval = interval.max(MIN_INTERVAL);
+        // A daemon may change its working folder later.
+        let file = std::path::absolute(file.path()).map_or(file, KeyFile::new);
         let taken = Some(Stamp::of(&file));
         node.set_keyring(Some(file.load()?))?;
         let seen = Seen { looked_at: None, taken, problem: None };
@@ -151,7 +154,7 @@ impl KeyFileWatch {
         };
         let thread =
             thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
-        let thread = thread.spawn(body).map_err(Error::Thread)?;
+        let thread = process::spawn(thread, body).map_err(Error::Thread)?;
         Ok(KeyFileWatch { node, shared, thread: Some(thread), process: std::process::id() })
     }
 

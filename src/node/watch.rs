@@ -16,7 +16,6 @@ use crate::member::Peer;
 use crate::node::Node;
 use crate::node::backend::Backend;
 use crate::node::entry::PeerEntry;
-#[cfg(unix)]
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
 use crate::sync::{self, Mutex};
@@ -145,7 +144,6 @@ impl Watch {
     ///
     /// # Errors
     /// Those of the system, if the process has too many open files.
-    #[cfg(unix)]
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
         let readiness = self.events.readiness()?;
         Ok(Pollable::new(self, readiness))

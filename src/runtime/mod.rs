@@ -17,6 +17,7 @@ use std::time::{Duration, Instant as Clock};
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::process;
 use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
@@ -28,8 +29,10 @@ pub(crate) use shared::Shared;
 const MAX_DATAGRAM: usize = 65_535;
 /// The core takes about 20 KiB, or 40 KiB in debug builds; the rest is for loggers.
 const STACK_BYTES: usize = 256 << 10;
-/// The back-off after the first receive error. It doubles with each further one, up to
-/// `MAX_BACKOFF`.
+/// So many receive errors in a row mean that the socket is broken. Fewer may each be about one
+/// peer: systems report in many ways that a datagram did not arrive.
+const ERRORS_IN_A_ROW: u64 = if cfg!(shuttle) { 2 } else { 256 };
+/// The back-off after the first such row. It doubles with each further one, up to `MAX_BACKOFF`.
 const FIRST_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The shortest time between two log lines about the same problem.
@@ -57,7 +60,8 @@ pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> 
                 );
             }
         };
-        match thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES).spawn(body) {
+        let builder = thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
+        match process::spawn_counted(builder, body) {
             Ok(handle) => handles.push(handle),
             Err(error) => {
                 shared.stop(None);
@@ -75,13 +79,16 @@ pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> 
 fn receive(shared: &Arc<Shared>) {
     let mut out = Output::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
-    let mut backoff = FIRST_BACKOFF;
+    let (mut errors, mut backoff) = (0, FIRST_BACKOFF);
     let mut last_log: Option<Clock> = None;
     while !shared.is_stopped() {
         let asked = shared.drain.asked();
-        match shared.transport.receive(&mut buffer) {
+        let received = shared.transport.receive(&mut buffer);
+        if received.is_ok() {
+            (errors, backoff) = (0, FIRST_BACKOFF);
+        }
+        match received {
             Ok(Some((len, from))) => {
-                backoff = FIRST_BACKOFF;
                 shared.act(&mut out, |node, now, out| {
                     node.handle_datagram(now, from, &buffer[..len], out)
                 });
@@ -92,6 +99,10 @@ fn receive(shared: &Arc<Shared>) {
             Ok(None) => shared.drain.answer(asked),
             Err(error) => {
                 shared.receive_errors.fetch_add(1, Ordering::Relaxed);
+                errors += 1;
+                if errors % ERRORS_IN_A_ROW != 0 {
+                    continue;
+                }
                 if last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
                     last_log = Some(sync::now());
                     log::warn!("cannot receive datagrams: {error}; will retry");

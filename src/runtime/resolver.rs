@@ -3,6 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
+use crate::process;
 use crate::protocol::Output;
 use crate::runtime::{STACK_BYTES, Shared};
 use crate::sync::thread;
@@ -22,7 +23,7 @@ impl Shared {
             }
         };
         let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
-        if thread.stack_size(STACK_BYTES).spawn(resolve).is_err() {
+        if process::spawn(thread.stack_size(STACK_BYTES), resolve).is_err() {
             self.resolving.lock().remove(name);
         }
     }

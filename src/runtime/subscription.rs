@@ -8,9 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 
 use crate::event::{Event, EventFilter};
-#[cfg(unix)]
-use crate::runtime::pollable::Pollable;
-use crate::runtime::pollable::Readiness;
+use crate::runtime::pollable::{Pollable, Readiness};
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 
 /// A type of event that a [`Subscription`] delivers: those of a node, or of a service.
@@ -184,8 +182,10 @@ impl<E: Published> Subscription<E> {
     /// # Errors
     /// `Timeout`, or `Disconnected` after the last event.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<E, RecvTimeoutError> {
-        self.simulate(timeout, || self.try_recv())
-            .unwrap_or_else(|| self.next(|| self.receiver.recv_timeout(timeout)))
+        self.simulate(timeout, || self.try_recv()).unwrap_or_else(|| {
+            // `try_recv` also resets the descriptor.
+            self.try_recv().or_else(|_| self.next(|| self.receiver.recv_timeout(timeout)))
+        })
     }
 
     /// Returns the next event if one is waiting.
@@ -241,13 +241,11 @@ impl<E: Published> Subscription<E> {
     ///
     /// # Errors
     /// Those of the system, if the process has too many open files.
-    #[cfg(unix)]
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
         let readiness = self.readiness()?;
         Ok(Pollable::new(self, readiness))
     }
 
-    #[cfg(unix)]
     pub(crate) fn readiness(&self) -> std::io::Result<Arc<Readiness>> {
         let new = Arc::new(Readiness::new()?);
         Ok(self.readiness.get_or_init(|| new).clone())

@@ -188,6 +188,9 @@ impl ServiceBuilder {
             }
             return Service::start(self.config, node);
         }
+        if crate::process::has_lost_threads() {
+            return Err(Error::Forked);
+        }
         self.config.validate()?;
         let mut gossip = self.gossip.unwrap_or_default();
         if let Some(listen) = self.config.listen.filter(|_| !gossip.has_bind) {

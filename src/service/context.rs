@@ -77,7 +77,7 @@ struct Inner {
 impl Context {
     /// Returns the context of the handler that runs on this thread. `None` outside of handlers.
     pub fn current() -> Option<Context> {
-        CURRENT.with_borrow(Clone::clone)
+        CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
     /// Returns the time for which the caller still waits: zero if it no longer does.
@@ -110,9 +110,10 @@ impl Context {
 
     /// Runs a handler with this context.
     pub(super) fn run<R>(self, handler: impl FnOnce() -> R) -> R {
-        let outer = CURRENT.replace(Some(self));
+        // In a handler of `atexit`, the thread has no such variables any more.
+        let outer = CURRENT.try_with(|current| current.replace(Some(self)));
         let result = handler();
-        CURRENT.set(outer);
+        let _ = outer.map(|outer| CURRENT.set(outer));
         result
     }
 
@@ -142,6 +143,11 @@ impl Context {
         let result = self.inner.pool.wait(wait);
         self.inner.waits.fetch_sub(1, Ordering::SeqCst);
         result
+    }
+
+    /// Lets another handler run while this one waits.
+    pub(super) fn without_worker<R>(&self, wait: impl FnOnce() -> R) -> R {
+        self.inner.pool.wait(wait)
     }
 
     /// Whether the handler waits for a call that it has made.

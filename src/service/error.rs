@@ -75,6 +75,11 @@ impl ActError {
         }
     }
 
+    /// Returns the details that the handler has added to its failure.
+    pub fn details(&self) -> Option<&Value> {
+        if let ActError::Failed(failure) = self { failure.details() } else { None }
+    }
+
     /// Returns whether no action was run, so that the call can be repeated without running one
     /// twice. `false` if that is unknown.
     pub fn is_not_run(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The handle of a running service.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -29,6 +29,10 @@ use crate::sync;
 const QUIET_TIME: Duration = Duration::from_millis(500);
 /// The longest wait for the handlers of inboxes to send their refusals.
 const REFUSING_TIME: Duration = Duration::from_millis(200);
+/// A draining service refuses the calls in an inbox that is not used for this time.
+const UNREAD_TIME: Duration = Duration::from_secs(1);
+/// The part of its time that [`Service::leave`] keeps for the node, at most.
+const LEAVING_TIME: Duration = Duration::from_secs(1);
 /// The time between two checks of a draining service.
 const DRAIN_PERIOD: Duration = Duration::from_millis(10);
 
@@ -175,7 +179,7 @@ impl Service {
         self.add_action(pattern, Action::new(handler), true)
     }
 
-    pub(super) fn shared(&self) -> &Shared {
+    pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.inner.shared
     }
 
@@ -216,15 +220,7 @@ impl Service {
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        let shared = &self.inner.shared;
-        let publishing = shared.publishing.lock();
-        if shared.is_closed() {
-            return Err(Error::Stopped);
-        }
-        let removed = shared.actions.remove(&pattern);
-        let published = if removed.is_some() { cluster::publish(shared) } else { Ok(()) };
-        drop(publishing);
-        published.map(|()| removed.is_some())
+        remove_action(&self.inner.shared, &pattern)
     }
 
     /// Calls the action for a message, and waits for the result.
@@ -336,6 +332,18 @@ impl Service {
         }
     }
 
+    /// Returns the counters of the node and of this service, in the form of the program and the
+    /// bindings: those of the node, with the further field `service`.
+    pub fn all_stats(&self) -> impl Serialize + use<> {
+        #[derive(Serialize)]
+        struct All {
+            #[serde(flatten)]
+            node: crate::stats::Stats,
+            service: ServiceStats,
+        }
+        All { node: self.node().stats(), service: self.stats() }
+    }
+
     /// Closes the service after it has finished all calls, for example before a restart.
     ///
     /// It withdraws its actions, and closes when no call is in progress and none has arrived for
@@ -360,6 +368,7 @@ impl Service {
                 shared.withdraw();
             }
         }
+        shared.stop_lingering();
         let (mut requests, mut quiet_since) = (read(&shared.counters.requests), begun);
         let is_busy = || {
             shared.has_pending()
@@ -368,6 +377,10 @@ impl Service {
         };
         let drained = loop {
             let now = sync::now();
+            // The only thread that reads an inbox may be this one.
+            let mut unread = shared.inboxes();
+            unread.retain(|it| now - begun >= UNREAD_TIME && it.is_unread_since(now - UNREAD_TIME));
+            unread.iter().for_each(|inbox| _ = inbox.close());
             let came = read(&shared.counters.requests);
             if came != requests || is_busy() {
                 (requests, quiet_since) = (came, now);
@@ -382,6 +395,21 @@ impl Service {
         };
         self.close();
         drained
+    }
+
+    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. Calls under
+    /// way have `timeout` to finish, less a quarter of it or a second.
+    ///
+    /// # Errors
+    /// Those of [`Node::leave`].
+    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        let (begun, shared, kept) = (sync::now(), self.shared(), LEAVING_TIME.min(timeout / 4));
+        self.node().check()?;
+        match shared.has_pending() || read(&shared.counters.requests) > 0 {
+            true => _ = self.drain(timeout - kept),
+            false => self.close(),
+        }
+        self.node().leave(timeout.saturating_sub(sync::now() - begun).max(kept))
     }
 
     /// Closes the service. It withdraws its actions, and neither accepts nor makes calls any more.
@@ -416,6 +444,17 @@ impl Inner {
     }
 }
 
+pub(super) fn remove_action(shared: &Shared, pattern: &Pattern) -> Result<bool, Error> {
+    let publishing = shared.publishing.lock();
+    if shared.is_closed() {
+        return Err(Error::Stopped);
+    }
+    let removed = shared.actions.remove(pattern);
+    let published = if removed.is_some() { cluster::publish(shared) } else { Ok(()) };
+    drop(publishing);
+    published.map(|()| removed.is_some())
+}
+
 fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
     if shared.node.threads().is_some_and(|threads| threads.is_forked()) {
         // The sockets are shared with the process in which the service runs.
@@ -433,8 +472,8 @@ fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
     // Refuse the waiting calls while the connections are open, so that they move to other
     // providers.
     shared.pool.close();
-    let inboxes: Vec<_> = shared.inboxes.lock().iter().filter_map(Weak::upgrade).collect();
-    if inboxes.iter().filter(|inbox| inbox.close()).count() > 0 {
+    shared.stop_lingering();
+    if shared.inboxes().iter().filter(|inbox| inbox.close()).count() > 0 {
         let deadline = sync::now() + REFUSING_TIME;
         while shared.has_pending() && sync::now() < deadline {
             sync::thread::sleep(DRAIN_PERIOD);

@@ -1,6 +1,7 @@
 //! Actions without a handler: the program reads their calls, and answers them when it likes.
 
 use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +10,22 @@ use crossbeam_channel::RecvTimeoutError;
 use serde_json::value::RawValue;
 
 use crate::error::Error;
-#[cfg(unix)]
 use crate::runtime::pollable::{Pollable, Readiness};
 use crate::service::config::config;
+use crate::service::handle::remove_action;
 use crate::service::lock::Mutex;
 use crate::service::server::actions::Action;
+use crate::service::server::group::Group;
 use crate::service::server::queue::{IncomingCall, Queue};
-use crate::service::{Context, Failure, IntoPattern, Pattern, Service};
+use crate::service::shared::Shared;
+use crate::service::{Context, Failure, IntoPattern, Pattern, Service, threads};
+
+/// The longest time for which a pattern stays offered without an inbox.
+const MAX_LINGER: Duration = Duration::from_secs(60);
 
 /// A queue of incoming calls, for event loops and for programs in other languages.
+///
+/// Several inboxes may serve one pattern. Each call then goes to the least busy one.
 ///
 /// Dropping it withdraws its actions. Unread calls then fail over to another provider, or fail as
 /// `withdrawn`. The others may have run, and fail as `connection_lost`.
@@ -46,8 +54,9 @@ impl Service {
     /// Creates an inbox in which up to `capacity` calls wait for answers, with up to 8 MiB of
     /// unread messages. Further calls fail over, or fail as `overloaded`.
     ///
-    /// Each call also takes one of the [`workers`](crate::service::ServiceConfig::workers). It does
-    /// not count while it waits for a call that was made [with its
+    /// Each call waits on a thread, but does not count as one of the
+    /// [`workers`](crate::service::ServiceConfig::workers), up to 64 calls for each of them. It does
+    /// not count for `capacity` while it waits for a call that was made [with its
     /// context](crate::service::Call::context).
     pub fn inbox(&self, capacity: usize) -> Inbox {
         let (queue, mut inboxes) = (Queue::new(capacity), self.shared().inboxes.lock());
@@ -62,19 +71,56 @@ impl Service {
 
 impl Inbox {
     /// Registers an action whose calls arrive here. They fail as `action_timeout` if they have no
-    /// answer within `timeout`; by default, when their callers give up.
+    /// answer within `timeout`, or when their callers give up.
     ///
     /// # Errors
-    /// Those of [`Service::add`]. [`Error::AlreadyServed`] if the service has this pattern outside
-    /// of this inbox.
+    /// Those of [`Service::add`]. [`Error::AlreadyServed`] if the service has a handler for
+    /// this pattern.
     pub fn add(&self, pattern: impl IntoPattern, timeout: Option<Duration>) -> Result<(), Error> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        let (queue, mut patterns) = (self.queue.clone(), self.patterns.lock());
-        let action = Action::new(move |message: Box<RawValue>| queue.handle(message, timeout));
-        self.service.add_action(pattern.clone(), action, patterns.contains(&pattern))?;
+        let (mut patterns, mut groups) =
+            (self.patterns.lock(), self.service.shared().groups.lock());
+        if self.service.shared().is_closed() {
+            return Err(Error::Stopped);
+        }
+        self.queue.set_withdrawn(false);
+        match groups.entry(pattern.clone()) {
+            Entry::Occupied(group) => group.get().add(&self.queue, timeout),
+            Entry::Vacant(place) => {
+                let group = Arc::new(Group::default());
+                group.add(&self.queue, timeout);
+                let handler = group.clone();
+                let action = Action::new(move |message: Box<RawValue>| handler.handle(&message));
+                self.service.add_action(pattern.clone(), action, false)?;
+                place.insert(group);
+            }
+        }
         patterns.insert(pattern);
         Ok(())
+    }
+
+    /// Takes no further calls for a pattern, or for any if it is `None`. Those that have arrived can
+    /// still be read and answered.
+    ///
+    /// If no other inbox serves the pattern, it stays offered for `linger`, a minute at most. Calls
+    /// then wait for the next inbox, so none fails while a server replaces its workers.
+    pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
+        let (mut patterns, shared) = (self.patterns.lock(), self.service.shared());
+        patterns.retain(|own| {
+            let stays = pattern.is_some_and(|pattern| pattern != own);
+            if !stays {
+                withdraw(shared, own, &self.queue, linger.min(MAX_LINGER));
+            }
+            stays
+        });
+        self.queue.set_withdrawn(patterns.is_empty());
+    }
+
+    /// Returns the number of calls that wait for an answer, read or not. Once all patterns are
+    /// withdrawn and it is 0, closing the inbox harms no call.
+    pub fn waiting(&self) -> usize {
+        self.queue.len()
     }
 
     /// Waits for the next call, for at most `timeout`.
@@ -98,10 +144,7 @@ impl Inbox {
 
     /// Withdraws the actions, as dropping the inbox does. Threads that wait for a call return.
     pub fn close(&self) {
-        for pattern in std::mem::take(&mut *self.patterns.lock()) {
-            // A service that is closed offers nothing anyway.
-            let _ = self.service.remove(&pattern);
-        }
+        self.withdraw(None, Duration::ZERO);
         self.queue.close();
     }
 
@@ -109,12 +152,36 @@ impl Inbox {
     ///
     /// # Errors
     /// Those of the system, if the process has too many open files.
-    #[cfg(unix)]
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
         let new = Arc::new(Readiness::new()?);
         let readiness = self.queue.readiness.get_or_init(|| new).clone();
         self.queue.update_readiness();
         Ok(Pollable::new(self, readiness))
+    }
+}
+
+fn withdraw(shared: &Arc<Shared>, pattern: &Pattern, queue: &Arc<Queue>, linger: Duration) {
+    let Some(group) = shared.groups.lock().get(pattern).cloned() else { return };
+    let needs_timer = group.remove(queue, linger);
+    let (waiting, own, timed) = (shared.clone(), pattern.clone(), group.clone());
+    let timer = move || {
+        while let Some(left) = timed.timer_waits_for().filter(|_| !waiting.is_closed()) {
+            let _ = waiting.ended.recv_timeout(left);
+        }
+        remove_if_unused(&waiting, &own);
+    };
+    if needs_timer && threads::spawn("linger", timer).is_err() {
+        group.stop_lingering();
+    }
+    remove_if_unused(shared, pattern);
+}
+
+fn remove_if_unused(shared: &Shared, pattern: &Pattern) {
+    let mut groups = shared.groups.lock();
+    if groups.get(pattern).is_some_and(|group| group.is_unused()) {
+        groups.remove(pattern);
+        // A service that is closed offers nothing anyway.
+        let _ = remove_action(shared, pattern);
     }
 }
 

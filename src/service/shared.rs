@@ -1,5 +1,6 @@
 //! The state that all parts of a running service share.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -16,6 +17,7 @@ use crate::service::pattern::compare::Compared;
 use crate::service::seneca;
 use crate::service::server::actions::Actions;
 use crate::service::server::answers::Answers;
+use crate::service::server::group::Group;
 use crate::service::server::pool::Pool;
 use crate::service::server::queue::Queue;
 use crate::service::stats::Counters;
@@ -31,6 +33,8 @@ pub(crate) struct Shared {
     pub(super) instance: String,
     pub(super) actions: Actions,
     pub(super) inboxes: Mutex<Vec<Weak<Queue>>>,
+    /// The inboxes by the patterns that they serve. Locked before `publishing`.
+    pub(super) groups: Mutex<BTreeMap<Pattern, Arc<Group>>>,
     pub(super) pool: Arc<Pool>,
     pub(super) answers: Answers,
     /// The memory budget for received messages.
@@ -85,6 +89,7 @@ impl Shared {
             instance: format!("{name}/{}/{process}/grapevine-{version}/-", began.1),
             actions: Actions::default(),
             inboxes: Mutex::default(),
+            groups: Mutex::default(),
             pool: Pool::new(config.workers, config.queue),
             answers: Answers::new(),
             budget: MemoryBudget::new(config.buffered_bytes),
@@ -114,6 +119,14 @@ impl Shared {
             // This fails only if the node has stopped, which withdraws the actions as well.
             let _ = self.node.publish(KEY, None);
         }
+    }
+
+    pub(super) fn inboxes(&self) -> Vec<Arc<Queue>> {
+        self.inboxes.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn stop_lingering(&self) {
+        self.groups.lock().values().for_each(|group| group.stop_lingering());
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {

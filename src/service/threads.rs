@@ -5,6 +5,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use crate::process;
 use crate::sync::{self, thread};
 
 /// Enough for the deepest message that is permitted, in a build without optimisation.
@@ -16,16 +17,13 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// Starts a thread that runs no user code.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    thread::Builder::new()
-        .name(format!("grapevine-{name}"))
-        .stack_size(STACK_BYTES)
-        .spawn(work)
-        .map(drop)
+    let builder = thread::Builder::new().name(format!("grapevine-{name}"));
+    process::spawn(builder.stack_size(STACK_BYTES), work).map(drop)
 }
 
 /// Starts a thread for handlers, with the default stack size.
 pub(super) fn spawn_worker(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    thread::Builder::new().name("grapevine-handler".to_owned()).spawn(work).map(drop)
+    process::spawn(thread::Builder::new().name("grapevine-handler".to_owned()), work).map(drop)
 }
 
 /// Waits until a condition ends, for at most `timeout`.

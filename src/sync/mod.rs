@@ -8,8 +8,13 @@ pub(crate) mod model;
 
 #[cfg(not(all(test, shuttle)))]
 mod system {
-    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+    #[cfg(target_has_atomic = "64")]
+    pub(crate) use std::sync::atomic::AtomicU64;
+    pub(crate) use std::sync::atomic::{AtomicBool, Ordering};
     pub(crate) use std::thread;
+
+    #[cfg(not(target_has_atomic = "64"))]
+    pub(crate) use portable_atomic::AtomicU64;
 
     pub(crate) use crossbeam_channel::{Receiver, Sender, unbounded};
     #[cfg(feature = "service")]

@@ -1,7 +1,7 @@
 'use strict'
 // node member.js OPTIONS [CMD...]
 //
-// A member for plugin.test.js: a real Seneca 3 with the package `grapevine-seneca`. It offers
+// A member for plugin.test.js: a real Seneca with the package `grapevine-cluster`. It offers
 // `role:api` with each CMD: add or mcl. It prints {"peer":…} when other members can call it, and
 // ends when its input closes.
 
@@ -12,7 +12,7 @@ const [options, ...cmds] = process.argv.slice(2)
 const results = { add: (left, right) => left + right, mcl: (left, right) => left * right }
 
 process.stdin.on('end', () => process.exit(0)).resume()
-const instance = seneca('3')
+const instance = seneca(process.env.SENECA === 'seneca-4' ? '4' : '3')
 for (const cmd of cmds) {
   instance.add({ role: 'api', cmd }, ({ left, right }, respond) => {
     respond(null, { result: results[cmd](left, right), pid: process.pid })

@@ -1,6 +1,6 @@
 'use strict'
-// Tests the package `grapevine-seneca` with the real Seneca 3.38. GRAPEVINE is the path of the
-// program `grapevine`.
+// Tests the package `grapevine-cluster` with the real Seneca 3.38, or with 4 if SENECA is seneca-4.
+// GRAPEVINE is the path of the program `grapevine`.
 //
 //     npm ci --prefix tests/seneca
 //     GRAPEVINE=target/debug/grapevine node --test tests/seneca/plugin.test.js
@@ -16,7 +16,7 @@ const { after, afterEach, test } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
 const assert = require('node:assert/strict')
 const Gossip = require('../../bindings/node')
-const Seneca = require('seneca-3')
+const Seneca = require(process.env.SENECA || 'seneca-3')
 
 // A busy machine takes seconds to start a few processes.
 const TIMEOUT_MS = 60_000
@@ -221,13 +221,16 @@ test('errors of remote actions are the same as those of local ones', async () =>
     message,
     status,
     data,
-    orig: orig.code,
-    text: orig.message,
+    orig: orig?.code,
+    text: orig?.message,
   })
   for (const cmd of ['fail', 'plain']) {
-    const [remote, local] = [client, server].map(({ act }) => fails(act({ role: 'api', cmd }), 'act_execute'))
+    const [remote, local] = [client, server].map(({ act }) => act({ role: 'api', cmd }).catch((error) => error))
     const [expected, found] = [summary(await local), summary(await remote)]
-    if (cmd === 'plain') expected.orig = 'act_execute'
+    // Seneca 3 wraps the error of a handler, and Seneca 4 does not.
+    const field = process.env.SENECA === 'seneca-4' ? 'code' : 'orig'
+    assert.equal(expected[field], cmd === 'fail' ? 'shelf_empty' : undefined)
+    if (cmd === 'plain') expected[field] = 'act_execute'
     assert.deepEqual(found, expected)
   }
   await fails(client.act('role:api,cmd:inner'), 'act_not_found')
@@ -397,7 +400,7 @@ test('a missing program and wrong options are reported', async () => {
   for (const [options, code, text] of [
     [{ program: '/nowhere/grapevine' }, 'agent_not_started', /GRAPEVINE/],
     [{ args: ['--nonsense'] }, 'agent_ended', /status 2: .*--/],
-    [{ seeds: ['nonsense'] }, 'agent_ended', /nonsense/],
+    [{ seeds: ['no:body'] }, 'agent_ended', /no:body/],
   ]) {
     const [instance, started] = start(options)
     assert.match((await fails(started, code)).message, text)
@@ -515,7 +518,7 @@ test('each observer gets each message, and the caller gets null', async () => {
     return seen.every(({ length }) => length > 0)
   })
   const numbers = Array.from({ length: 10 }, (_, number) => number)
-  for (const number of numbers) await client.act({ role: 'log', number })
+  for (const number of numbers) await client.act({ role: 'log', number, shard$: number })
   const arrived = (observer) => observer.filter((number) => number >= 0).sort()
   await until('all have arrived', () => seen.every((observer) => arrived(observer).length >= numbers.length))
   assert.deepEqual(seen.map(arrived), [numbers, numbers])
@@ -533,7 +536,6 @@ test('programs share a running agent', async () => {
   // Added after the others have joined.
   add(server.instance, { 'role:api,cmd:late': () => ({ at: 'late' }) })
   await until('it is known', async () => (await client.act('role:api,cmd:late')).at === 'late')
-  await fails(member({ control, pin: 'role:api' }, { 'role:api': () => ({}) }), 'already_served')
   await close(server.instance)
   for (const { act } of [client, elsewhere]) {
     await until('it is withdrawn', () =>
@@ -544,6 +546,39 @@ test('programs share a running agent', async () => {
     )
   }
   assert.equal(agent.child.exitCode, null)
+})
+
+test('processes share a pattern of a running agent, and answer their calls when they leave', async () => {
+  const control = join(folder, 'workers')
+  const agent = await startAgent('--listen', '127.0.0.1:0', '--control', control)
+  const client = await member({ seeds: [agent.peer], wait: TIMEOUT_MS })
+  const running = []
+  const work = (at) => ({ 'role:api': () => new Promise((resolve) => running.push(() => resolve({ at }))) })
+  const first = await member({ control, pin: 'role:api' }, work('first'))
+  await member({ control, pin: 'role:api' }, work('second'))
+  const calls = [client.act('role:api'), client.act('role:api')]
+  await until('both run', () => running.length === 2)
+  const closed = first.joined.close()
+  // Without the wait for handlers, the connection would be closed before this time.
+  await Promise.race([closed, sleep(500)])
+  calls.push(client.act('role:api'), client.act('role:api'))
+  await until('all run', () => running.length === 4)
+  for (const end of running) end()
+  assert.deepEqual((await Promise.all(calls)).map(({ at }) => at).sort(), ['first', 'second', 'second', 'second'])
+  await closed
+})
+
+test('seneca.close() leaves the cluster', async () => {
+  const other = await Gossip.start({ interval: 200 })
+  try {
+    const { instance, peer } = await member({ seeds: [other.peer] })
+    const is = async (state) => (await other.members({ states: [state] })).some((member) => member.peer === peer)
+    await until('it has joined', () => is('alive'))
+    await close(instance)
+    await until('it has left', () => is('left'))
+  } finally {
+    await other.close()
+  }
 })
 
 test('a program finds the agent of its port, and uses it again after a restart', async () => {

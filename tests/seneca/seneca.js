@@ -1,11 +1,11 @@
 'use strict'
-// Helpers of the scripts. Both versions of Seneca run without a log, because the scripts use
+// Helpers of the scripts. All versions of Seneca run without a log, because the scripts use
 // standard output.
 
 const { createInterface } = require('node:readline')
 
 const STARTING_MS = 60_000
-const PACKAGES = { 0.9: 'seneca-0.9', 3: 'seneca-3' }
+const PACKAGES = { 0.9: 'seneca-0.9', 3: 'seneca-3', 4: 'seneca-4' }
 
 // Creates an instance. `timeout` applies once Seneca is ready: on a busy machine, a short one would
 // end the start. `instance.timeout(ms)` changes it later.

@@ -8,7 +8,7 @@ const Gossip = require('../../bindings/node')
 const { seneca, print } = require('./seneca')
 
 async function main() {
-  const member = Gossip(seneca('3'))
+  const member = Gossip(seneca(process.env.SENECA === 'seneca-4' ? '4' : '3'))
   const open = []
   try {
     for (;;) open.push(openSync('/dev/null'))

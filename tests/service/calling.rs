@@ -4,7 +4,7 @@ use grapevine::service::{ActError, Failure, Message, Pattern, Service};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::harness::{by, caller_and_provider, echo, finds, first, server, with_others};
+use crate::harness::{LONG, by, caller_and_provider, echo, finds, first, server, with_others};
 
 #[derive(Serialize, Deserialize)]
 struct Numbers {
@@ -373,4 +373,24 @@ fn keys_that_end_in_a_dollar_reach_no_handler() {
     for service in [&caller, &provider] {
         assert_eq!(service.act::<Value>(&message).unwrap()["message"], seen);
     }
+}
+
+/// The answer exceeds the buffers of the sockets, so the sender's writes time out meanwhile.
+#[test]
+fn caller_that_reads_late_gets_a_large_answer_once() {
+    use std::io::{BufRead, BufReader, Read, Write};
+    let text: String = (0..700_000).map(|n| format!("{n:09},")).collect();
+    let service = Service::builder().listen("127.0.0.1:0").start().unwrap();
+    let result = json!({"text": text});
+    service.add("a:1", move |_: Value| Ok(result.clone())).unwrap();
+    let mut stream = std::net::TcpStream::connect(service.local_addr().unwrap()).unwrap();
+    let request = json!({"id": "a/b", "kind": "act", "origin": "x", "sync": true, "act": {"a": 1}});
+    stream.write_all(format!("{request}\n").as_bytes()).unwrap();
+    stream.set_read_timeout(Some(LONG)).unwrap();
+    stream.peek(&mut [0]).unwrap();
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    let mut line = Vec::new();
+    BufReader::new(stream.take(100 << 20)).read_until(b'\n', &mut line).unwrap();
+    let answer: Value = serde_json::from_slice(&line).unwrap_or_default();
+    assert!(answer["res"]["text"] == text, "{} bytes for {}", line.len(), text.len());
 }

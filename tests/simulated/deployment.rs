@@ -237,7 +237,8 @@ fn no_member_sees_a_part_of_an_update() {
             (0..round % 9)
                 .for_each(|n| _ = owner.set_value(&format!("{n}"), value(round).unwrap(), None));
             // One key often stays the same, and one is deleted at times.
-            let changes = |n: u64| [value(n), value(n / 4), value(n).filter(|_| !n.is_multiple_of(3))];
+            let changes =
+                |n: u64| [value(n), value(n / 4), value(n).filter(|_| !n.is_multiple_of(3))];
             owner.update(["a", "b", "c"].into_iter().zip(changes(round))).unwrap();
             sim.run_until(ms(60), || {
                 for node in &nodes {

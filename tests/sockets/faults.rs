@@ -156,15 +156,26 @@ fn receive_errors_of_every_kind_are_counted_and_survived() {
     arrives(&node, &other, "after", "\"all\"");
 }
 
+/// Windows reports an error for each datagram that a router drops. A back-off after each of these
+/// would last for three minutes.
+#[test]
+fn errors_about_single_peers_do_not_delay_the_receiver() {
+    let _others = with_others();
+    let faulty = Faulty::new(&[io::ErrorKind::Other; 200]);
+    faulty.errors_in_a_row.store(true, Ordering::SeqCst);
+    let node = faulty.start(Vec::new());
+    all_alive(&[&node, &join(&node)]);
+}
+
 /// The back-off is 1, 2, 4 … ms, so that a broken socket does not use a whole core.
 #[test]
 fn errors_in_a_row_are_backed_off_from() {
     let _others = with_others();
-    let faulty = Faulty::new(&[io::ErrorKind::Other; 8]);
+    let faulty = Faulty::new(&[io::ErrorKind::Other; 8 * 256]);
     faulty.errors_in_a_row.store(true, Ordering::SeqCst);
     let started = Instant::now();
     let node = faulty.start(Vec::new());
-    until("all errors are counted", || node.stats().receive_errors == 8);
+    until("all errors are counted", || node.stats().receive_errors == 8 * 256);
     assert!(started.elapsed() >= ms(127), "{:?}", started.elapsed());
     all_alive(&[&node, &join(&node)]);
 }

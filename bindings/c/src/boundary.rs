@@ -1,23 +1,35 @@
-//! The common parts of all functions: arguments, errors, panics, forks and signals.
+//! The common parts of all functions: arguments, errors, panics and waiting.
 
 use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char, c_int};
-use std::mem::MaybeUninit;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use grapevine::Error;
 use grapevine::service::ActError;
+use grapevine::{Error, RecvTimeoutError};
+
+use crate::system::{cancellation_point, without_cancellation};
+
+/// The longest time until a waiting thread notices that it was cancelled, or its handle was freed.
+const STEP: Duration = Duration::from_millis(200);
 
 /// Why a function failed.
+#[derive(Default)]
 pub(crate) struct Problem {
-    code: String,
-    text: String,
+    code: CString,
+    text: CString,
+    details: Option<CString>,
+    not_run: bool,
+}
+
+/// An error text may quote an argument, but not a zero byte.
+fn c_text(text: &str) -> CString {
+    CString::new(text.replace('\0', " ")).unwrap_or_default()
 }
 
 impl Problem {
-    pub(crate) fn new(code: &str, text: impl Into<String>) -> Problem {
-        Problem { code: code.to_owned(), text: text.into() }
+    pub(crate) fn new(code: &str, text: impl AsRef<str>) -> Problem {
+        Problem { code: c_text(code), text: c_text(text.as_ref()), ..Problem::default() }
     }
 }
 
@@ -29,32 +41,57 @@ impl From<Error> for Problem {
 
 impl From<ActError> for Problem {
     fn from(error: ActError) -> Problem {
-        Problem::new(error.code(), error.to_string())
+        let details = error.details().map(|details| c_text(&details.to_string()));
+        let not_run = error.is_not_run();
+        Problem { details, not_run, ..Problem::new(error.code(), error.to_string()) }
+    }
+}
+
+impl From<std::io::Error> for Problem {
+    fn from(error: std::io::Error) -> Problem {
+        let text = format!("cannot create a descriptor or a thread: {error}");
+        Problem { not_run: true, ..Problem::new("resources", text) }
     }
 }
 
 thread_local! {
-    /// The code and the text of the last error of this thread.
-    static LAST: RefCell<(CString, CString)> = RefCell::default();
+    /// The last error of this thread. In handlers of `atexit` it no longer exists.
+    static LAST: RefCell<Problem> = RefCell::default();
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_error() -> *const c_char {
-    LAST.try_with(|last| last.borrow().1.as_ptr()).unwrap_or(c"".as_ptr())
+    LAST.try_with(|last| last.borrow().text.as_ptr()).unwrap_or(c"".as_ptr())
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_error_code() -> *const c_char {
-    LAST.try_with(|last| last.borrow().0.as_ptr()).unwrap_or(c"".as_ptr())
+    LAST.try_with(|last| last.borrow().code.as_ptr()).unwrap_or(c"".as_ptr())
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_error_details() -> *const c_char {
+    let details = LAST.try_with(|last| last.borrow().details.as_deref().map(CStr::as_ptr));
+    details.ok().flatten().unwrap_or(std::ptr::null())
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_error_not_run() -> c_int {
+    LAST.try_with(|last| last.borrow().not_run).unwrap_or(false).into()
 }
 
 /// A type that a function of the interface returns.
-pub(crate) trait Returned {
+pub(crate) trait Returned: Copy {
     const FAILED: Self;
 }
 
 impl Returned for c_int {
     const FAILED: c_int = -1;
+}
+
+#[cfg(windows)]
+impl Returned for isize {
+    const FAILED: isize = -1;
 }
 
 impl<T> Returned for *mut T {
@@ -63,7 +100,7 @@ impl<T> Returned for *mut T {
 
 /// Runs the body of a function. An error and a panic are kept for [`gv_error`].
 pub(crate) fn run<R: Returned>(body: impl FnOnce() -> Result<R, Problem>) -> R {
-    let problem = match catch_unwind(AssertUnwindSafe(body)) {
+    let problem = match without_cancellation(|| catch_unwind(AssertUnwindSafe(body))) {
         Ok(Ok(result)) => return result,
         Ok(Err(problem)) => problem,
         Err(_) => {
@@ -76,51 +113,48 @@ pub(crate) fn run<R: Returned>(body: impl FnOnce() -> Result<R, Problem>) -> R {
 
 /// Keeps an error for [`gv_error`].
 pub(crate) fn keep(problem: Problem) {
-    // An error text may quote an argument, but not a zero byte.
-    let text = |text: String| CString::new(text.replace('\0', " ")).unwrap_or_default();
-    // In handlers of `atexit`, the thread has no such variables any more.
-    let _ = LAST.try_with(|last| last.replace((text(problem.code), text(problem.text))));
+    let _ = LAST.try_with(|last| last.replace(problem));
 }
 
-/// The target of a handle.
-pub(crate) struct Handle<T> {
-    /// The process that created it. The threads behind it do not exist in a forked one.
-    process: u32,
-    inner: T,
-}
-
-impl<T> Handle<T> {
-    pub(crate) fn give(inner: T) -> *mut Handle<T> {
-        Box::into_raw(Box::new(Handle { process: std::process::id(), inner }))
+/// Runs `step` with short time-outs, until it has a result or `timeout` is over. Then the error is
+/// that there was no `what`, and the result is `late`.
+///
+/// Between the steps the thread may be cancelled. So all values here are `Copy`, and so must be
+/// those of the caller, which is `extern "C-unwind"`.
+pub(crate) fn wait<R: Returned>(
+    timeout: c_int,
+    (what, late): (&str, R),
+    step: impl Copy + Fn(Duration) -> Result<Option<R>, Problem>,
+) -> R {
+    let (begun, mut left) = (Instant::now(), duration(timeout));
+    loop {
+        let mut goes_on = false;
+        let result = run(|| {
+            let result = step(left.min(STEP))?;
+            left = duration(timeout).saturating_sub(begun.elapsed());
+            goes_on = result.is_none() && !left.is_zero();
+            if result.is_none() && !goes_on {
+                keep(Problem::new("timed_out", format!("there was no {what} in time")));
+            }
+            Ok(result.unwrap_or(late))
+        });
+        if !goes_on {
+            return result;
+        }
+        cancellation_point();
     }
 }
 
-/// # Safety
-/// The handle comes from [`Handle::give`] and was not freed.
-pub(crate) unsafe fn borrow<'a, T>(handle: *const Handle<T>) -> Result<&'a T, Problem> {
-    // SAFETY: the caller keeps the promise above; `as_ref` checks for NULL.
-    let handle =
-        unsafe { handle.as_ref() }.ok_or_else(|| Problem::new("config", "the handle is NULL"))?;
-    if handle.process != std::process::id() {
-        return Err(Error::Forked.into());
+/// Converts the outcome of `recv_timeout` for a step of [`wait`].
+pub(crate) fn received<T, R>(
+    outcome: Result<T, RecvTimeoutError>,
+    convert: impl FnOnce(T) -> Result<R, Problem>,
+) -> Result<Option<R>, Problem> {
+    match outcome {
+        Ok(item) => convert(item).map(Some),
+        Err(RecvTimeoutError::Timeout) => Ok(None),
+        Err(RecvTimeoutError::Disconnected) => Err(Error::Stopped.into()),
     }
-    Ok(&handle.inner)
-}
-
-/// # Safety
-/// The handle comes from [`Handle::give`], and this is its last use.
-pub(crate) unsafe fn free<T>(handle: *mut Handle<T>) {
-    if handle.is_null() {
-        return;
-    }
-    // SAFETY: see above.
-    let handle = unsafe { Box::from_raw(handle) };
-    if handle.process != std::process::id() {
-        // Another thread may have held a lock while this process was forked.
-        std::mem::forget(handle);
-        return;
-    }
-    let _ = catch_unwind(AssertUnwindSafe(|| drop(handle)));
 }
 
 /// # Safety
@@ -166,30 +200,4 @@ pub(crate) unsafe fn texts<'a>(
 /// A timeout in milliseconds. Negative: without end.
 pub(crate) fn duration(timeout: c_int) -> Duration {
     u64::try_from(timeout).map_or(Duration::MAX, Duration::from_millis)
-}
-
-/// Blocks all signals on this thread until it is dropped. Threads that start meanwhile block them
-/// for good, so the signal handlers of the program run on its own threads.
-pub(crate) struct SignalsBlocked(libc::sigset_t);
-
-impl SignalsBlocked {
-    pub(crate) fn new() -> SignalsBlocked {
-        let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
-        // SAFETY: both point to sets that live here, and `pthread_sigmask` fills the second one. It
-        // fails only for an unknown first argument.
-        unsafe {
-            libc::sigfillset(all.as_mut_ptr());
-            libc::pthread_sigmask(libc::SIG_BLOCK, all.as_ptr(), before.as_mut_ptr());
-            SignalsBlocked(before.assume_init())
-        }
-    }
-}
-
-impl Drop for SignalsBlocked {
-    fn drop(&mut self) {
-        // SAFETY: the set was filled by `pthread_sigmask`.
-        unsafe {
-            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, std::ptr::null_mut())
-        };
-    }
 }

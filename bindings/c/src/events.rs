@@ -1,22 +1,44 @@
 //! Subscriptions to the events of a node.
 
 use std::ffi::{c_char, c_int};
-use std::os::fd::{AsFd, AsRawFd};
-use std::ptr::null;
+use std::ptr::{null, null_mut};
 
-use grapevine::{Event, EventFilter, Pollable, RecvTimeoutError, Subscription};
+use grapevine::{Event, EventFilter, EventKind, Pollable, Subscription, whole_milliseconds};
 
-use crate::boundary::{self, Handle, Problem, borrow, duration, run, text};
+use crate::boundary::{received, run, text, wait};
+use crate::handles::{Handle, borrow, free, give};
 use crate::node::gv_node;
-use crate::results::one;
-use grapevine::whole_milliseconds;
+use crate::results::{Texts, one};
+use crate::system::{descriptor, gv_fd};
 
 pub type gv_events = Handle<Pollable<Subscription>>;
 
 #[repr(C)]
 #[derive(Clone, Copy)]
+pub enum gv_event_kind {
+    GV_OTHER_EVENT = -1,
+    GV_NEW_PEER = 0,
+    GV_PEER_ALIVE = 1,
+    GV_PEER_FAILED = 2,
+    GV_PEER_LEFT = 3,
+    GV_PEER_FORGOTTEN = 4,
+    GV_UPDATE = 5,
+    GV_DELETE = 6,
+    GV_EXPIRE = 7,
+    GV_ADDRESS_CONFLICT = 8,
+    GV_ISOLATED = 9,
+    GV_RECONNECTED = 10,
+    GV_PAUSED = 11,
+    GV_WRONG_CLUSTER = 12,
+    GV_MISSED = 13,
+    GV_STOPPED = 14,
+    GV_NAME_CONFLICT = 15,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
 pub struct gv_event {
-    kind: c_int,
+    kind: gv_event_kind,
     name: *const c_char,
     peer: *const c_char,
     key: *const c_char,
@@ -30,74 +52,79 @@ pub struct gv_event {
 pub unsafe extern "C" fn gv_subscribe(node: *mut gv_node, prefix: *const c_char) -> *mut gv_events {
     run(|| {
         // SAFETY: the promises of the header.
-        let (node, prefix) = unsafe { (borrow(node)?.node(), text("prefix", prefix)?) };
-        node.check()?;
-        let events = node.subscribe_with_state(EventFilter::all().key_prefix(prefix));
-        Ok(Handle::give(events.pollable().map_err(no_descriptor)?))
+        let (started, prefix) = (borrow(node)?, unsafe { text("prefix", prefix) }?);
+        started.node().check()?;
+        let events = started.node().subscribe_with_state(EventFilter::all().key_prefix(prefix));
+        Ok(give(events.pollable()?))
     })
 }
 
-pub(crate) fn not_received(error: RecvTimeoutError, what: &str) -> Problem {
-    match error {
-        RecvTimeoutError::Timeout => {
-            Problem::new("timed_out", format!("there was no {what} in time"))
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_events_fd(events: *const gv_events) -> gv_fd {
+    run(|| Ok(descriptor(&*borrow(events)?)))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn gv_next_event(events: *mut gv_events, timeout: c_int) -> *mut gv_event {
+    wait(timeout, ("event", null_mut()), |step| {
+        received(borrow(events)?.recv_timeout(step), |event| one(&event, event_of))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_unsubscribe(events: *mut gv_events) {
+    free(events, |_| ());
+}
+
+fn event_of(event: &Event, texts: &mut Texts) -> gv_event {
+    let other = match event {
+        Event::AddressConflict { addr, .. } | Event::WrongCluster { addr, .. } => {
+            Some(addr.to_string())
         }
-        RecvTimeoutError::Disconnected => grapevine::Error::Stopped.into(),
+        _ => event.peer().map(|peer| peer.to_string()),
+    };
+    let [value, json] = match event {
+        Event::Update { value, .. } | Event::Expire { value, .. } => texts.put_value(value),
+        _ => [null(); 2],
+    };
+    gv_event {
+        kind: kind_of(event.kind()),
+        name: texts.put(event.kind().as_str()),
+        peer: other.map_or(null(), |other| texts.put(&other)),
+        key: event.key().map_or(null(), |key| texts.put(key)),
+        value,
+        json,
+        number: match event {
+            Event::Update { version, .. }
+            | Event::Delete { version, .. }
+            | Event::Expire { version, .. } => *version,
+            Event::Paused { duration, .. } => whole_milliseconds(*duration),
+            Event::Missed { count, .. } => *count,
+            _ => 0,
+        },
+        peer_name: event.name().map_or(null(), |name| texts.put(&name.to_string())),
     }
 }
 
-pub(crate) fn no_descriptor(error: std::io::Error) -> Problem {
-    Problem::new("files", format!("cannot create a file descriptor: {error}"))
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_events_fd(events: *const gv_events) -> c_int {
-    // SAFETY: the promises of the header.
-    run(|| Ok(unsafe { borrow(events) }?.as_fd().as_raw_fd()))
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_next_event(events: *mut gv_events, timeout: c_int) -> *mut gv_event {
-    run(|| {
-        // SAFETY: the promises of the header.
-        let events = unsafe { borrow(events) }?;
-        // `try_recv` also resets the descriptor.
-        let event = events.try_recv().or_else(|_| events.recv_timeout(duration(timeout)));
-        let event = event.map_err(|error| not_received(error, "event"))?;
-        one(&event, |event, texts| {
-            let other = match event {
-                Event::AddressConflict { addr, .. } | Event::WrongCluster { addr, .. } => {
-                    Some(addr.to_string())
-                }
-                _ => event.peer().map(|peer| peer.to_string()),
-            };
-            let [value, json] = match event {
-                Event::Update { value, .. } | Event::Expire { value, .. } => texts.put_value(value),
-                _ => [null(); 2],
-            };
-            gv_event {
-                kind: event.kind() as c_int,
-                name: texts.put(event.kind().as_str()),
-                peer: other.map_or(null(), |other| texts.put(&other)),
-                key: event.key().map_or(null(), |key| texts.put(key)),
-                value,
-                json,
-                number: match event {
-                    Event::Update { version, .. }
-                    | Event::Delete { version, .. }
-                    | Event::Expire { version, .. } => *version,
-                    Event::Paused { duration, .. } => whole_milliseconds(*duration),
-                    Event::Missed { count, .. } => *count,
-                    _ => 0,
-                },
-                peer_name: event.name().map_or(null(), |name| texts.put(&name.to_string())),
-            }
-        })
-    })
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_unsubscribe(events: *mut gv_events) {
-    // SAFETY: the promises of the header.
-    unsafe { boundary::free(events) };
+fn kind_of(kind: EventKind) -> gv_event_kind {
+    use gv_event_kind::*;
+    match kind {
+        EventKind::NewPeer => GV_NEW_PEER,
+        EventKind::PeerAlive => GV_PEER_ALIVE,
+        EventKind::PeerFailed => GV_PEER_FAILED,
+        EventKind::PeerLeft => GV_PEER_LEFT,
+        EventKind::PeerForgotten => GV_PEER_FORGOTTEN,
+        EventKind::Update => GV_UPDATE,
+        EventKind::Delete => GV_DELETE,
+        EventKind::Expire => GV_EXPIRE,
+        EventKind::AddressConflict => GV_ADDRESS_CONFLICT,
+        EventKind::Isolated => GV_ISOLATED,
+        EventKind::Reconnected => GV_RECONNECTED,
+        EventKind::Paused => GV_PAUSED,
+        EventKind::WrongCluster => GV_WRONG_CLUSTER,
+        EventKind::Missed => GV_MISSED,
+        EventKind::Stopped => GV_STOPPED,
+        EventKind::NameConflict => GV_NAME_CONFLICT,
+        _ => GV_OTHER_EVENT,
+    }
 }

@@ -1,7 +1,7 @@
 //! The C interface of Grapevine. `grapevine.h` describes each function.
 //!
-//! This package has all `unsafe` code of the project. Each function takes its arguments apart with
-//! `boundary`, calls the safe library, and copies the result with `results`.
+//! Each function takes its arguments apart with `boundary` and `handles`, calls the safe library,
+//! and copies the result with `results`. `tests/header.py` checks the header against this code.
 
 #![deny(unsafe_op_in_unsafe_fn)]
 // The names are those of the header.
@@ -10,7 +10,13 @@
 mod boundary;
 mod calls;
 mod events;
+#[path = "../../guest.rs"]
+mod guest;
+mod handles;
 mod maps;
 mod node;
+mod offers;
+mod reports;
 mod results;
+mod system;
 mod watch;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use grapevine::{Name, PeerEntry, PeerInfo, PeerState, Value, whole_milliseconds};
 
-use crate::boundary::{Problem, borrow, optional, run, text, texts};
+use crate::boundary::{Problem, optional, run, text, texts};
+use crate::handles::borrow;
 use crate::node::gv_node;
 use crate::results::{Texts, list, one};
 
@@ -23,9 +24,18 @@ pub struct gv_entry {
 
 #[repr(C)]
 #[derive(Clone, Copy)]
+pub enum gv_state {
+    GV_ALIVE = 0,
+    GV_FAILED = 1,
+    GV_LEFT = 2,
+    GV_JOINING = 3,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
 pub struct gv_member {
     peer: *const c_char,
-    state: c_int,
+    state: gv_state,
     is_self: c_int,
     generation: u64,
     since: u64,
@@ -71,8 +81,7 @@ unsafe fn set(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_char) -> c_int {
     run(|| {
-        // SAFETY: the promises of the header.
-        let (node, mut list) = (unsafe { borrow(node) }?.node(), Vec::new());
+        let (node, mut list) = (borrow(node)?, Vec::new());
         // SAFETY: the array has keys and values in turn, and ends with NULL in the place of a key.
         let item = |index| unsafe { optional("changes", *changes.add(index)) };
         while !changes.is_null()
@@ -80,7 +89,7 @@ pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_
         {
             list.push((key, item(2 * list.len() + 1)?.map(Value::from_json).transpose()?));
         }
-        node.update(list)?;
+        node.node().update(list)?;
         Ok(0)
     })
 }
@@ -103,9 +112,9 @@ pub unsafe extern "C" fn gv_get(
     run(|| {
         // SAFETY: the promises of the header.
         let (node, peer, key) =
-            unsafe { (borrow(node)?.node(), optional("peer", peer)?, text("key", key)?) };
-        let peer = peer.map_or(node.peer().into(), Name::from);
-        let entry = node.entry(&peer, key);
+            unsafe { (borrow(node)?, optional("peer", peer)?, text("key", key)?) };
+        let peer = peer.map_or(node.node().peer().into(), Name::from);
+        let entry = node.node().entry(&peer, key);
         let entry =
             entry.ok_or_else(|| Problem::new("not_found", format!("{peer} has no key {key:?}")))?;
         one(&entry, entry_of)
@@ -116,8 +125,8 @@ pub unsafe extern "C" fn gv_get(
 pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *mut gv_entry {
     run(|| {
         // SAFETY: the promises of the header.
-        let (node, prefix) = unsafe { (borrow(node)?.node(), text("prefix", prefix)?) };
-        list(&node.find(prefix), entry_of)
+        let (node, prefix) = unsafe { (borrow(node)?, text("prefix", prefix)?) };
+        list(&node.node().find(prefix), entry_of)
     })
 }
 
@@ -135,12 +144,8 @@ pub(crate) fn entry_of(entry: &PeerEntry, texts: &mut Texts) -> gv_entry {
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
-    run(|| {
-        // SAFETY: the promises of the header.
-        let node = unsafe { borrow(node) }?.node();
-        list(&node.members(), member_of)
-    })
+pub extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
+    run(|| list(&borrow(node)?.node().members(), member_of))
 }
 
 #[unsafe(no_mangle)]
@@ -153,10 +158,10 @@ pub unsafe extern "C" fn gv_owners(
     run(|| {
         // SAFETY: the promises of the header.
         let (node, key, having) =
-            unsafe { (borrow(node)?.node(), text("key", key)?, texts("having", having)?) };
+            unsafe { (borrow(node)?, text("key", key)?, texts("having", having)?) };
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
-        let owners = node.owners_having(key, count, &having).into_iter();
-        list(&owners.filter_map(|peer| node.peer_info(peer)).collect::<Vec<_>>(), member_of)
+        let owners = node.node().owners_having(key, count, &having).into_iter();
+        list(&owners.filter_map(|peer| node.node().peer_info(peer)).collect::<Vec<_>>(), member_of)
     })
 }
 
@@ -164,10 +169,10 @@ fn member_of(info: &PeerInfo, texts: &mut Texts) -> gv_member {
     gv_member {
         peer: texts.put(&info.peer.to_string()),
         state: match info.state {
-            PeerState::Alive => 0,
-            PeerState::Left => 2,
-            PeerState::Joining => 3,
-            _ => 1,
+            PeerState::Alive => gv_state::GV_ALIVE,
+            PeerState::Left => gv_state::GV_LEFT,
+            PeerState::Joining => gv_state::GV_JOINING,
+            _ => gv_state::GV_FAILED,
         },
         is_self: c_int::from(info.is_self),
         generation: info.generation,

@@ -1,22 +1,22 @@
 //! The node: from its start to its end.
 
+use std::cell::RefCell;
 use std::ffi::{CString, c_char, c_int};
-use std::thread;
 use std::time::Duration;
 
+use grapevine::host::Task;
 use grapevine::service::Service;
 use grapevine::settings::Settings;
-use grapevine::{Error, KeyFileWatch, Node};
+use grapevine::{Error, KeyFileWatch, Node, Pollable};
 
-use crate::boundary::{self, Handle, Problem, SignalsBlocked, duration, run, text, texts};
+use crate::boundary::{Problem, duration, keep, received, run, text, texts, wait};
+use crate::handles::{Handle, borrow, free, give};
+use crate::reports::prepare_with_log;
 
-/// The longest time that leaving waits for calls that others have made.
-const ANSWERING_TIME: Duration = Duration::from_secs(1);
-
-/// The longest time that leaving waits for other members, which may all have failed.
+/// The time for leaving if the program gives none. The other members may all have failed.
 const LEAVING_TIME: Duration = Duration::from_secs(60);
 
-pub(crate) struct Started {
+pub struct Started {
     pub(crate) service: Service,
     peer: CString,
     name: CString,
@@ -28,14 +28,6 @@ pub type gv_node = Handle<Started>;
 impl Started {
     pub(crate) fn node(&self) -> &Node {
         self.service.node()
-    }
-}
-
-impl Drop for Started {
-    /// Offers and calls that were not freed would keep the node running.
-    fn drop(&mut self) {
-        self.service.close();
-        self.node().stop();
     }
 }
 
@@ -53,87 +45,87 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
             chosen.set(name, unsafe { text(name, value) }?)?;
             next = unsafe { next.add(2) };
         }
-        let _blocked = SignalsBlocked::new();
+        prepare_with_log()?;
         let (service, keys) = chosen.start()?;
         let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
         let name = CString::new(service.node().name().to_string()).unwrap_or_default();
-        Ok(Handle::give(Started { service, peer, name, _keys: keys }))
+        Ok(give(Started { service, peer, name, _keys: keys }))
     })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
-    // SAFETY: the promises of the header.
-    run(|| Ok(unsafe { boundary::borrow(node) }?.peer.as_ptr().cast_mut()))
+pub extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
+    run(|| Ok(borrow(node)?.peer.as_ptr().cast_mut()))
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
-    // SAFETY: the promises of the header.
-    run(|| Ok(unsafe { boundary::borrow(node) }?.name.as_ptr().cast_mut()))
+pub extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
+    run(|| Ok(borrow(node)?.name.as_ptr().cast_mut()))
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_join(node: *mut gv_node, timeout: c_int) -> c_int {
+pub unsafe extern "C-unwind" fn gv_join(node: *mut gv_node, timeout: c_int) -> c_int {
     // SAFETY: the promises of the header.
     unsafe { gv_join_seeds(node, std::ptr::null(), timeout) }
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_join_seeds(
+pub unsafe extern "C-unwind" fn gv_join_seeds(
     node: *mut gv_node,
     seeds: *const *const c_char,
     timeout: c_int,
 ) -> c_int {
-    run(|| {
-        // SAFETY: the promises of the header.
-        let (node, seeds) = unsafe { (boundary::borrow(node)?.node(), texts("seeds", seeds)?) };
-        match node.join_seeds(seeds, duration(timeout)) {
+    type Joining = Pollable<Task<Result<(), Error>>>;
+    thread_local! {
+        /// A join cannot be made in steps. Here it is freed even if the thread is cancelled.
+        static JOINING: RefCell<Option<Joining>> = const { RefCell::new(None) };
+    }
+    wait(-1, ("join", 0), |step| {
+        let joining = match JOINING.take() {
+            Some(joining) => joining,
+            None => {
+                // SAFETY: the promises of the header.
+                let (node, seeds) = (borrow(node)?, unsafe { texts("seeds", seeds) }?);
+                let seeds: Vec<_> = seeds.into_iter().map(String::from).collect();
+                Task::start(move || node.node().join_seeds(seeds, duration(timeout)))?
+            }
+        };
+        let joined = received(joining.recv_timeout(step), |joined| match joined {
             Err(error @ Error::NotJoined(_)) => {
-                boundary::keep(error.into());
+                keep(error.into());
                 Ok(0)
             }
             joined => Ok(joined.map(|()| 1)?),
-        }
+        })?;
+        JOINING.set(joined.is_none().then_some(joining));
+        Ok(joined)
     })
 }
 
+fn leave(node: &Started, timeout: c_int) -> Result<(), Error> {
+    node.service.leave(if timeout < 0 { LEAVING_TIME } else { duration(timeout) })
+}
+
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
+pub extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
+    run(|| Ok(leave(&*borrow(node)?, timeout).map(|()| 0)?))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
-        // SAFETY: the promises of the header.
-        let started = unsafe { boundary::borrow(node) }?;
-        leave(&started.service, duration(timeout))?;
+        let node = borrow(node)?;
+        node.node().check()?;
+        Task::start(move || leave(&node, timeout))?;
         Ok(0)
     })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
-    run(|| {
-        // SAFETY: the promises of the header.
-        let started = unsafe { boundary::borrow(node) }?;
-        let service = started.service.clone();
-        service.node().check()?;
-        let _blocked = SignalsBlocked::new();
-        let leaving = thread::Builder::new().name("grapevine-leave".to_owned());
-        leaving.spawn(move || leave(&service, duration(timeout))).map_err(Error::Thread)?;
-        Ok(0)
-    })
-}
-
-fn leave(service: &Service, timeout: Duration) -> Result<(), Error> {
-    if service.stats().requests > 0 {
-        // The answers of the program may still be on their way.
-        service.drain(timeout.min(ANSWERING_TIME));
-    } else {
-        service.close();
-    }
-    service.node().leave(timeout.min(LEAVING_TIME))
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_close(node: *mut gv_node) {
-    // SAFETY: the promises of the header.
-    unsafe { boundary::free(node) };
+pub extern "C" fn gv_close(node: *mut gv_node) {
+    // Offers, and calls of other threads, would keep the node running.
+    free(node, |started| {
+        started.service.close();
+        started.node().stop();
+    });
 }

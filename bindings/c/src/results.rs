@@ -63,6 +63,11 @@ pub(crate) fn list<I, T: Copy>(
     }
 }
 
+/// Returns a text: a list of characters, which ends with a zero.
+pub(crate) fn string(text: &str) -> Result<*mut c_char, Problem> {
+    list(text.as_bytes(), |byte, _| *byte).map(<*mut u8>::cast)
+}
+
 /// Returns a single item.
 pub(crate) fn one<I, T: Copy>(
     item: &I,

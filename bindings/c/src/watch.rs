@@ -1,22 +1,31 @@
 //! The live view of the cluster.
 
 use std::ffi::{c_char, c_int};
-use std::os::fd::{AsFd, AsRawFd};
+use std::ptr::null_mut;
 
 use grapevine::{Change, Pollable, Watch};
 
-use crate::boundary::{self, Handle, borrow, duration, run, text};
-use crate::events::{no_descriptor, not_received};
+use crate::boundary::{received, run, text, wait};
+use crate::handles::{Handle, borrow, free, give};
 use crate::maps::{entry_of, gv_entry};
 use crate::node::gv_node;
 use crate::results::one;
+use crate::system::{descriptor, gv_fd};
 
 pub type gv_changes = Handle<Pollable<Watch>>;
 
 #[repr(C)]
 #[derive(Clone, Copy)]
+pub enum gv_change_kind {
+    GV_ADDED = 0,
+    GV_UPDATED = 1,
+    GV_REMOVED = 2,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
 pub struct gv_change {
-    kind: c_int,
+    kind: gv_change_kind,
     entry: gv_entry,
 }
 
@@ -24,39 +33,35 @@ pub struct gv_change {
 pub unsafe extern "C" fn gv_watch(node: *mut gv_node, prefix: *const c_char) -> *mut gv_changes {
     run(|| {
         // SAFETY: the promises of the header.
-        let (node, prefix) = unsafe { (borrow(node)?.node(), text("prefix", prefix)?) };
-        node.check()?;
-        Ok(Handle::give(node.watch(prefix).pollable().map_err(no_descriptor)?))
+        let (started, prefix) = (borrow(node)?, unsafe { text("prefix", prefix) }?);
+        started.node().check()?;
+        Ok(give(started.node().watch(prefix).pollable()?))
     })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_changes_fd(changes: *const gv_changes) -> c_int {
-    // SAFETY: the promises of the header.
-    run(|| Ok(unsafe { borrow(changes) }?.as_fd().as_raw_fd()))
+pub extern "C" fn gv_changes_fd(changes: *const gv_changes) -> gv_fd {
+    run(|| Ok(descriptor(&*borrow(changes)?)))
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_next_change(
+pub extern "C-unwind" fn gv_next_change(
     changes: *mut gv_changes,
     timeout: c_int,
 ) -> *mut gv_change {
-    run(|| {
-        // SAFETY: the promises of the header.
-        let change = unsafe { borrow(changes) }?.recv_timeout(duration(timeout));
-        one(&change.map_err(|error| not_received(error, "change"))?, |change, texts| {
+    wait(timeout, ("change", null_mut()), |step| {
+        received(borrow(changes)?.recv_timeout(step), |change| {
             let (kind, entry) = match change {
-                Change::Added(entry) => (0, entry),
-                Change::Updated(entry) => (1, entry),
-                Change::Removed(entry) => (2, entry),
+                Change::Added(entry) => (gv_change_kind::GV_ADDED, entry),
+                Change::Updated(entry) => (gv_change_kind::GV_UPDATED, entry),
+                Change::Removed(entry) => (gv_change_kind::GV_REMOVED, entry),
             };
-            gv_change { kind, entry: entry_of(entry, texts) }
+            one(&entry, |entry, texts| gv_change { kind, entry: entry_of(entry, texts) })
         })
     })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_unwatch(changes: *mut gv_changes) {
-    // SAFETY: the promises of the header.
-    unsafe { boundary::free(changes) };
+pub extern "C" fn gv_unwatch(changes: *mut gv_changes) {
+    free(changes, |_| ());
 }

@@ -11,19 +11,7 @@
 #include <time.h>
 #include <unistd.h>
 
-#define LONG 30000
-
-#define CHECK(condition)                                                                           \
-    do {                                                                                           \
-        if (!(condition)) {                                                                        \
-            fprintf(stderr, "line %d: %s\n%s: %s\n", __LINE__, #condition, gv_error_code(), gv_error()); \
-            exit(1);                                                                               \
-        }                                                                                          \
-    } while (0)
-
-static int fails_with(const char *code) {
-    return strcmp(gv_error_code(), code) == 0 && strlen(gv_error()) > 10;
-}
+#include "check.h"
 
 static gv_node *start(const char *seed) {
     const char *settings[] = {"bind", "127.0.0.1:0", "interval", "100ms", "listen", "127.0.0.1:0",
@@ -219,14 +207,57 @@ static void only_unread_calls_move_after_a_withdrawal(gv_node *first, gv_node *s
     CHECK(pthread_join(threads[0], NULL) == 0 && pthread_join(threads[1], NULL) == 0);
 }
 
-/* The second offer would end when the first one is withdrawn. */
-static void a_pattern_is_offered_once(gv_node *node) {
-    gv_calls *calls = gv_offer(node, "role:api,cmd:one");
-    CHECK(calls && !gv_offer(node, "cmd:one,role:api") && fails_with("already_served"));
-    gv_withdraw(calls);
-    calls = gv_offer(node, "role:api,cmd:one");
-    CHECK(calls);
-    gv_withdraw(calls);
+/* One thread makes a call and answers it, as an event loop does. */
+static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
+    gv_calls *gone = gv_offer(first, "cmd:outer"), *outer = gv_offer(first, "cmd:outer,n:1");
+    gv_calls *inner = gv_offer(first, "cmd:outer");
+    gv_withdraw(gone); /* the other offer of its pattern stays */
+    CHECK(outer && inner && gv_wait_for(second, "cmd:outer", LONG) == 1);
+    gv_pending *pending = gv_act_soon(second, "cmd:outer,n:1", NULL, "{\"custom\": {\"user\": 7}}", LONG);
+    struct pollfd ready = {gv_pending_fd(pending), POLLIN, 0};
+    gv_call *call = gv_next_call(outer, LONG);
+    CHECK(call && poll(&ready, 1, 0) == 0 && !gv_result(pending, 0) && fails_with("timed_out"));
+    char options[100];
+    snprintf(options, sizeof options, "{\"for_call\": %llu, \"prior\": true}", (unsigned long long)call->id);
+    gv_abandon(gv_act_soon(first, call->message, NULL, options, LONG));
+    gv_call *prior = gv_next_call(inner, LONG);
+    CHECK(prior && strcmp(prior->custom, "{\"user\":7}") == 0 && strcmp(prior->transaction, call->transaction) == 0);
+    CHECK(gv_answer(inner, prior->id, "{}") == 0);
+    CHECK(gv_refuse_with(outer, call->id, "sold_out", "there is nothing left", "{\"left\":0}", 0) == 0);
+    CHECK(poll(&ready, 1, LONG) == 1 && !gv_result(pending, 0) && fails_with("sold_out"));
+    CHECK(strcmp(gv_error_details(), "{\"left\":0}") == 0 && !gv_error_not_run());
+    CHECK(!gv_result(pending, 0) && fails_with("closed") && !gv_error_details());
+    CHECK(!gv_act(second, "cmd:none", LONG) && gv_error_not_run());
+    CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"shrad\": 1}", LONG) && fails_with("bad_request"));
+    /* The shortest time-out counts, wherever it is given. */
+    CHECK(!gv_act(second, "{\"cmd\": \"outer\", \"timeout$\": 20}", LONG) && strstr(gv_error(), "ms"));
+    CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"timeout_ms\": 30000}", 20) && strstr(gv_error(), "ms"));
+    gv_free(call);
+    gv_free(prior);
+    gv_abandon(pending);
+    gv_withdraw(outer);
+    gv_withdraw(inner);
+}
+
+static void a_node_reports_on_itself(gv_node *node) {
+    char *health = gv_health(node), *stats = gv_stats(node), *metrics = gv_metrics(node);
+    CHECK(strcmp(health, "joined") == 0 && gv_is_ready(node) == 1);
+    CHECK(strstr(stats, "\"datagrams_sent\":") && strstr(stats, "\"service\":{") && strstr(metrics, "# TYPE grapevine_"));
+    gv_free(health);
+    gv_free(stats);
+    gv_free(metrics);
+    CHECK(!gv_take_log(9) && fails_with("config"));
+    gv_log *log = gv_take_log(GV_LOG_INFO);
+    gv_close(start(NULL));
+    struct pollfd ready = {gv_log_fd(log), POLLIN, 0};
+    CHECK(poll(&ready, 1, LONG) == 1);
+    for (int found = 0; !found;) {
+        gv_line *line = gv_next_line(log, LONG);
+        CHECK(line);
+        found = line->level == GV_LOG_INFO && strstr(line->text, "started");
+        gv_free(line);
+    }
+    gv_end_log(log);
 }
 
 static void *wait_for_calls(void *calls) {
@@ -322,6 +353,7 @@ static void a_forked_child_gets_errors(gv_node *node, gv_events *events) {
     if (forked == 0) {
         CHECK(gv_set(node, "a", "b", 0) == -1 && fails_with("forked"));
         CHECK(!gv_members(node) && fails_with("forked"));
+        CHECK(!gv_start(NULL) && fails_with("forked"));
         CHECK(!gv_next_event(events, LONG) && fails_with("forked"));
         gv_unsubscribe(events);
         gv_close(node);
@@ -348,7 +380,8 @@ int main(int argc, char **argv) {
     actions_are_called_from_the_other_node(first, second);
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);
-    a_pattern_is_offered_once(first);
+    calls_are_made_without_waiting(first, second);
+    a_node_reports_on_itself(second);
     a_closed_node_has_no_next_call(second);
     gv_events *events = gv_subscribe(second, "");
     if (!is_in_valgrind) { /* which has masks of its own, and misses the threads of the parent */

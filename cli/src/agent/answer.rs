@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::service::ServiceInfo;
+use grapevine::service::{self, ActError, Service, ServiceInfo};
 use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Value, Watch, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::calls::Act;
-use crate::agent::offers::{CallReply, Serve};
+use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::{Agent, keyring};
 use crate::lines::{Line, MAX_REQUEST_BYTES};
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{Fields, MemberLine, Problem, Reply, STATES, StatsLine, fields_of};
+use crate::protocol::{Fields, MemberLine, Problem, Reply, STATES, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,19 +49,21 @@ struct Owners {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Join {
+struct Join {
     #[serde(default)]
     seeds: Vec<String>,
     timeout_ms: Option<u64>,
 }
 
-impl Join {
-    pub fn run(self, node: &Node) -> Result<Reply, Problem> {
-        let timeout = self.timeout_ms.map_or(JOIN_TIME, Duration::from_millis);
-        node.join_seeds(self.seeds, timeout.min(MAX_JOIN_TIME))?;
-        Ok(Reply::Joined { alive: node.live_peers().len() + 1 })
-    }
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WaitFor {
+    message: String,
+    timeout_ms: Option<u64>,
 }
+
+/// A request that takes time.
+pub type Wait = Box<dyn FnOnce(&Service) -> Result<Reply, Problem> + Send>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -107,11 +109,12 @@ struct Nothing {}
 
 /// The names of all requests.
 const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, join, services, \
-                     stats, subscribe, watch, act, serve, reply, forget, keyring, keyring_add, \
-                     keyring_use, keyring_remove, keyring_encryption, keyring_off and leave";
-/// The default time-out of `join`, and the longest one.
-const JOIN_TIME: Duration = Duration::from_secs(10);
-const MAX_JOIN_TIME: Duration = Duration::from_secs(3_600);
+                     stats, health, metrics, subscribe, watch, act, wait_for, serve, withdraw, \
+                     reply, forget, keyring, keyring_add, keyring_use, keyring_remove, \
+                     keyring_encryption, keyring_off and leave";
+/// The default time-out of `join` and `wait_for`, and the longest one.
+const WAIT: Duration = Duration::from_secs(10);
+const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
 /// The outcome of a request. The session carries out all but `Done`.
 pub enum Asked {
@@ -122,7 +125,8 @@ pub enum Asked {
     /// The client follows the live view.
     Watch(Watch),
     Act(Act),
-    Join(Join),
+    Wait(Wait),
+    Withdraw(Withdraw),
     Serve(Serve),
     Reply(CallReply),
     Leave,
@@ -183,11 +187,21 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         }
         "members" => members(node, fields_of(name, fields)?)?,
         "owners" => owners(node, &fields_of(name, fields)?),
-        "join" => return fields_of(name, fields).map(Asked::Join),
+        "join" => return fields_of(name, fields).map(join),
+        "wait_for" => return fields_of(name, fields).map(wait_for),
+        "withdraw" => return fields_of(name, fields).map(Asked::Withdraw),
         "stats" => {
             fields_of::<Nothing>(name, fields)?;
-            let stats = StatsLine { node: node.stats(), service: agent.service.stats() };
-            Reply::Stats { stats: Box::new(stats) }
+            let stats = serde_json::value::to_raw_value(&agent.service.all_stats());
+            Reply::Stats { stats: stats.unwrap_or_default() }
+        }
+        "health" => {
+            let (Nothing {}, health) = (fields_of(name, fields)?, node.health());
+            Reply::Health { health, ready: health.is_ready() }
+        }
+        "metrics" => {
+            fields_of::<Nothing>(name, fields)?;
+            Reply::Metrics { metrics: node.metrics() + &agent.service.metrics() }
         }
         "services" => {
             fields_of::<Nothing>(name, fields)?;
@@ -242,6 +256,26 @@ fn update(node: &Node, Update { set, delete }: Update) -> Result<Reply, Problem>
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     node.update(delete.iter().map(|key| (&**key, None)).chain(values))?;
     Ok(Reply::Done {})
+}
+
+fn wait_time(timeout_ms: Option<u64>) -> Duration {
+    timeout_ms.map_or(WAIT, Duration::from_millis).min(MAX_WAIT)
+}
+
+fn join(Join { seeds, timeout_ms }: Join) -> Asked {
+    Asked::Wait(Box::new(move |service| {
+        service.node().join_seeds(seeds, wait_time(timeout_ms))?;
+        Ok(Reply::Joined { alive: service.node().live_peers().len() + 1 })
+    }))
+}
+
+fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
+    Asked::Wait(Box::new(move |service| {
+        match service.wait_for(service::message(&message, None)?, wait_time(timeout_ms)) {
+            Err(ActError::NotFound { .. }) => Ok(Reply::Offered { found: false }),
+            found => Ok(found.map(|()| Reply::Offered { found: true })?),
+        }
+    }))
 }
 
 fn members(node: &Node, Members { having, states, keys }: Members) -> Result<Reply, Problem> {

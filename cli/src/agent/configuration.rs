@@ -144,7 +144,7 @@ impl Entry {
 
 /// Parses the command line, with these options in front of its own.
 fn parse(options: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap::Error> {
-    let mut words: Vec<OsString> = std::env::args_os().collect();
+    let mut words = Args::words();
     words.splice(2..2, options);
     let mut matches = Args::definition().try_get_matches_from(words)?;
     Ok(matches.remove_subcommand().map(|(_, agent)| agent).unwrap_or_default())

@@ -65,13 +65,15 @@ pub struct Agent {
     http: Option<HttpServer>,
     pub control: Option<PathBuf>,
     leave_time: Duration,
+    /// The time in which calls under way can finish at the end.
+    finish_time: Duration,
     end: Sender<End>,
     /// Threads with output to write hold a clone. At the end, `run` drops this one and waits for
     /// them.
     writing: Mutex<Option<Sender<()>>>,
     /// The calls that clients make.
     calls: InFlight,
-    joins: InFlight,
+    waits: InFlight,
     /// The calls that commands and clients answer.
     handled: Arc<Handled>,
     commands: Commands,
@@ -149,10 +151,11 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         http,
         control: path,
         leave_time,
+        finish_time: args.leave_time.unwrap_or_default().max(FINISH_TIME),
         end,
         writing: Mutex::new(Some(writing)),
         calls: InFlight::default(),
-        joins: InFlight::default(),
+        waits: InFlight::default(),
         handled,
         commands,
         keys,
@@ -345,11 +348,11 @@ impl Agent {
         self.node.leave(self.leave_time)
     }
 
-    /// Withdraws all actions, and waits for calls under way for up to `FINISH_TIME`.
+    /// Withdraws all actions, and waits for calls under way for up to `finish_time`.
     fn finish_calls(&self) {
         let is_called =
             self.listens().iter().any(Option::is_some) && !self.service.patterns().is_empty();
-        if is_called && self.node.check().is_ok() && !self.service.drain(FINISH_TIME) {
+        if is_called && self.node.check().is_ok() && !self.service.drain(self.finish_time) {
             self.kill_commands();
         }
     }

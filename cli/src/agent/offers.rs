@@ -28,6 +28,14 @@ pub struct Serve {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+pub struct Withdraw {
+    pattern: Option<Pattern>,
+    #[serde(default)]
+    linger_ms: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct CallReply {
     call: u64,
     #[serde(default)]
@@ -41,6 +49,8 @@ struct ErrorFields {
     code: Option<String>,
     message: String,
     details: Option<Value>,
+    #[serde(default)]
+    not_run: bool,
 }
 
 /// The patterns that the program at the other end of a connection serves.
@@ -88,9 +98,10 @@ impl Offers {
         let bad = |text: &str| Problem::new("bad_request", format!("reply: {text}"));
         let answer = match (result, error) {
             (Some(_), Some(_)) => return Err(bad("there is both a `result` and an `error`")),
-            (None, Some(ErrorFields { code, message, details })) => {
+            (None, Some(ErrorFields { code, message, details, not_run })) => {
                 let failure =
                     Failure::new(code.unwrap_or_else(|| "act_execute".to_owned()), message);
+                let failure = if not_run { failure.not_run() } else { failure };
                 Err(match details {
                     Some(details) => {
                         failure.with_details(serde_json::to_value(details).unwrap_or_default())
@@ -116,15 +127,23 @@ impl Offers {
         Ok(Reply::Done {})
     }
 
+    /// Sends no further calls to the program. It can still answer those that it has.
+    pub fn withdraw(&self, Withdraw { pattern, linger_ms }: &Withdraw) -> Reply {
+        if let Some(inbox) = &self.inbox {
+            inbox.withdraw(pattern.as_ref(), Duration::from_millis(*linger_ms));
+        }
+        Reply::Withdrawn { waiting: self.inbox.as_ref().map_or(0, |inbox| inbox.waiting()) }
+    }
+
     /// Withdraws all patterns. Calls that wait for the program end in an error.
-    pub fn withdraw(&mut self) {
+    pub fn close(&mut self) {
         self.inbox.take().iter().for_each(|inbox| inbox.close());
     }
 }
 
 impl Drop for Offers {
     fn drop(&mut self) {
-        self.withdraw();
+        self.close();
     }
 }
 

@@ -12,21 +12,21 @@ use grapevine::{Change, Watch};
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
-use crate::agent::answer::{self, Asked, Join};
+use crate::agent::answer::{self, Asked, Wait};
 use crate::agent::calls;
 use crate::agent::handled::InFlight;
 use crate::agent::offers::Offers;
 use crate::agent::{Agent, End};
 use crate::events::Events;
-use crate::lines::{Line, Lines, MAX_REQUEST_BYTES, Writer, has_hung_up};
+use crate::lines::{Line, Lines, MAX_REQUEST_BYTES, Writer, has_hung_up, wait_for_hang_up};
 use crate::protocol::{Problem, Reply, line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
 /// The time between two checks whether a client that closed its side still waits for replies.
 const LOOK: Duration = Duration::from_millis(100);
-/// The most joins at once, of all clients.
-const JOINS: usize = 256;
+/// The most requests `join` and `wait_for` at once, of all clients.
+const WAITS: usize = 256;
 /// Why an agent with `--stdio` ends when its output was closed.
 const NOBODY_READS: &str = "the output was closed";
 
@@ -56,7 +56,7 @@ pub fn over_socket(agent: &Arc<Agent>, stream: UnixStream) -> io::Result<()> {
     let mut session = Session::new(agent, writer);
     let result = session.run(&*stream);
     if result.is_ok() {
-        session.wait_for_replies(|| has_hung_up(&*stream, Some(Duration::ZERO)));
+        session.wait_for_replies(|| has_hung_up(&*stream));
     }
     // This unblocks the thread that writes events.
     let _ = stream.shutdown(Shutdown::Both);
@@ -83,7 +83,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
     thread::Builder::new().name("hang-up".to_owned()).spawn(move || {
         // Watch the output, because another process may hold the input open after a crash of the
         // program.
-        let _ = has_hung_up(&io::stdout(), None);
+        wait_for_hang_up(&io::stdout());
         let _ = end.try_send(end_after(parent, NOBODY_READS));
     })?;
     thread::Builder::new().name("stdio".to_owned()).spawn(move || {
@@ -138,7 +138,7 @@ impl Session {
                 _ => lines.next(),
             };
         }
-        self.offers.withdraw();
+        self.offers.close();
         end.map(drop)
     }
 
@@ -184,7 +184,8 @@ impl Session {
                     Err(problem) => self.reply(id, Err(problem)),
                 }
             }
-            Ok(Asked::Join(join)) => self.join(id, join),
+            Ok(Asked::Wait(wait)) => self.wait(id, wait),
+            Ok(Asked::Withdraw(withdraw)) => self.reply(id, Ok(self.offers.withdraw(&withdraw))),
             Ok(Asked::Serve(serve)) => {
                 let offered = self.offers.serve(serve);
                 self.reply(id, offered)
@@ -195,21 +196,22 @@ impl Session {
         }
     }
 
-    /// Joins on a separate thread, so that other requests do not wait.
-    fn join(&self, id: Box<RawValue>, join: Join) -> io::Result<()> {
-        let Some(counted) = self.agent.joins.enter(JOINS) else {
-            let text = format!("{JOINS} joins are already under way; wait until one has ended");
+    /// Waits on a separate thread, so that other requests do not wait.
+    fn wait(&self, id: Box<RawValue>, wait: Wait) -> io::Result<()> {
+        let Some(counted) = self.agent.waits.enter(WAITS) else {
+            let text =
+                format!("{WAITS} requests are waiting already; try again when one has ended");
             return self.reply(id, Err(Problem::new("overloaded", text)));
         };
         let (agent, writer, replying) =
             (self.agent.clone(), self.writer.clone(), self.replying.clone());
-        let join = move || {
+        let work = move || {
             let _held = (agent.writing(), replying);
-            let joined = join.run(&agent.node);
+            let reply = wait(&agent.service);
             drop(counted);
-            let _ = writer.write(&reply_line(&id, joined));
+            let _ = writer.write(&reply_line(&id, reply));
         };
-        thread::Builder::new().name("join".to_owned()).spawn(join).map(drop)
+        thread::Builder::new().name("wait".to_owned()).spawn(work).map(drop)
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls meanwhile.

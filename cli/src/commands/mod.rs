@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use crate::args::{ClientArgs, Command, MembersArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
-use crate::lines::has_hung_up;
+use crate::lines::wait_for_hang_up;
 use crate::plain::{self, printable, printable_json};
 use crate::table::{self, Cell};
 use grapevine::whole_milliseconds;
@@ -282,9 +282,8 @@ fn watch(prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
         // In `grapevine watch | head -1`, the shell waits for this process, too.
         thread::Builder::new().name("hang-up".to_owned()).spawn(|| {
-            if has_hung_up(&io::stdout(), None) {
-                std::process::exit(0);
-            }
+            wait_for_hang_up(&io::stdout());
+            std::process::exit(0);
         })?;
     }
     let mut out = io::stdout().lock();

@@ -59,11 +59,15 @@ impl HttpServer {
 fn accept(listener: &TcpListener, pages: &Arc<Pages>, token: Option<Arc<str>>) {
     let connections = Arc::new(Connections::default());
     for number in 0.. {
-        let Ok((stream, _)) = listener.accept() else {
-            std::thread::sleep(BACK_OFF);
-            continue;
+        let stream = match listener.accept() {
+            Ok((stream, _)) => Arc::new(stream),
+            // On BSD, a client that has gone while it waited.
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => continue,
+            Err(_) => {
+                std::thread::sleep(BACK_OFF);
+                continue;
+            }
         };
-        let stream = Arc::new(stream);
         let Some(place) = connections.add(number, &stream) else { continue };
         let (pages, token) = (pages.clone(), token.clone());
         // If no thread can be started, the connection is closed.

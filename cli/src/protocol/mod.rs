@@ -6,8 +6,8 @@ pub mod services;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use grapevine::service::{IncomingCall, ServiceEvent, ServiceStats};
-use grapevine::{Error, Event, Key, Name, Node, Peer, PeerEntry, PeerInfo, Stats, Value};
+use grapevine::service::{IncomingCall, ServiceEvent};
+use grapevine::{Error, Event, Health, Key, Name, Node, Peer, PeerEntry, PeerInfo, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -94,7 +94,22 @@ pub enum Reply {
         sent: usize,
     },
     Stats {
-        stats: Box<StatsLine>,
+        stats: Box<RawValue>,
+    },
+    Health {
+        health: Health,
+        ready: bool,
+    },
+    Metrics {
+        metrics: String,
+    },
+    /// The number of calls that the program still has to answer.
+    Withdrawn {
+        waiting: usize,
+    },
+    /// Whether an action is offered.
+    Offered {
+        found: bool,
     },
     Keyring(keyring::KeyringLine),
 }
@@ -135,14 +150,6 @@ pub fn reply_line(id: &RawValue, carried_out: Result<Reply, Problem>) -> String 
         Ok(reply) => Line::Ok { id, ok: true, reply },
         Err(error) => Line::Error { id, error },
     })
-}
-
-/// The counters in the reply to `stats`.
-#[derive(Debug, Serialize)]
-pub struct StatsLine {
-    #[serde(flatten)]
-    pub node: Stats,
-    pub service: ServiceStats,
 }
 
 /// An event. The field `event` has its name.

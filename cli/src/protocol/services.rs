@@ -25,10 +25,7 @@ impl From<ActError> for Problem {
             ActError::Failed(failure) => failure.message().to_owned(),
             other => other.to_string(),
         };
-        let details = match &error {
-            ActError::Failed(failure) => failure.details().cloned().map(Box::new),
-            _ => None,
-        };
+        let details = error.details().cloned().map(Box::new);
         let (code, not_run) = (error.code().to_owned().into(), error.is_not_run());
         Problem { code, message, details, not_run }
     }

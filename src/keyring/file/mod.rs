@@ -103,20 +103,16 @@ impl KeyFile {
 
     /// Keeps other programs that change the file waiting until the result is dropped.
     ///
-    /// The lock is on the folder, because each change replaces the file. Other users who can read
-    /// the folder may hold the lock, so there is a time-out.
+    /// The lock is not on the file, because each change replaces it. Other users who can read the
+    /// folder may hold the lock, so there is a time-out.
     pub(crate) fn lock(&self) -> Result<File, Error> {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
-        let folder =
-            path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let cannot = |problem: &dyn Display| {
-            self.wrong(format!("cannot lock the folder of the file: {problem}"))
-        };
-        let folder = File::open(folder).map_err(|error| cannot(&error))?;
+        let cannot = |problem: &dyn Display| self.wrong(format!("cannot lock the file: {problem}"));
+        let lock = open_lock(&path).map_err(|error| cannot(&error))?;
         let deadline = sync::now() + LOCK_TIME;
         loop {
-            match folder.try_lock() {
-                Ok(()) => return Ok(folder),
+            match lock.try_lock() {
+                Ok(()) => return Ok(lock),
                 Err(TryLockError::Error(error)) => return Err(cannot(&error)),
                 Err(TryLockError::WouldBlock) if sync::now() >= deadline => {
                     return Err(cannot(&"another program holds the lock; end it, or try again"));
@@ -181,6 +177,20 @@ impl KeyFile {
     pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
         Error::KeyFile { path: self.path.clone(), problem: problem.into() }
     }
+}
+
+/// Opens the folder of a key file.
+#[cfg(unix)]
+fn open_lock(path: &Path) -> io::Result<File> {
+    File::open(path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+/// Windows cannot lock a folder, so this opens `NAME.lock` beside the key file.
+#[cfg(not(unix))]
+fn open_lock(path: &Path) -> io::Result<File> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".lock");
+    OpenOptions::new().write(true).create(true).truncate(false).open(name)
 }
 
 /// Checks the type, the permissions and the size of a file.

@@ -17,7 +17,6 @@ mod replica;
 pub use contact::{Contact, Window};
 pub use entry::{Content, Entry, ValueId};
 pub use map::{Awaited, Map};
-#[cfg(any(feature = "sim", all(test, not(shuttle))))]
 pub use member::Member;
 pub use members::{Members, Span};
 pub use own::{Change, OwnMap};

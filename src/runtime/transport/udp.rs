@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::process::Unshared;
 use crate::runtime::transport::Transport;
 
 /// The requested size of the receive buffer, for about 900 datagrams. The system may set a lower
 /// limit (`net.core.rmem_max`).
 const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
+/// Enough for the largest datagram.
+const SEND_BUFFER_BYTES: usize = 128 << 10;
 /// `receive` returns after this time without a datagram, in case an interruption was lost.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -21,7 +24,7 @@ const SEND_TIMEOUT: Duration = Duration::from_millis(1);
 /// A UDP socket.
 #[derive(Debug)]
 pub struct UdpTransport {
-    socket: UdpSocket,
+    socket: Unshared<UdpSocket>,
     local: SocketAddr,
     /// The address at which the socket reaches itself.
     loopback: SocketAddr,
@@ -44,10 +47,13 @@ impl UdpTransport {
         if addr.is_ipv6() {
             socket.set_only_v6(!dual_stack)?;
         }
-        // A smaller buffer is acceptable: the node counts the datagrams that it loses.
-        let _ = socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
+        enlarge(socket.recv_buffer_size()?, |bytes| socket.set_recv_buffer_size(bytes));
+        // By default, BSD and macOS refuse to send a datagram above 9 KiB.
+        if socket.send_buffer_size()? < SEND_BUFFER_BYTES {
+            let _ = socket.set_send_buffer_size(SEND_BUFFER_BYTES);
+        }
         socket.bind(&addr.into())?;
-        let socket = UdpSocket::from(socket);
+        let socket = Unshared::new(UdpSocket::from(socket));
         socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let local = socket.local_addr()?;
@@ -150,6 +156,13 @@ impl Transport for UdpTransport {
             text.lines().find(|line| line.split_whitespace().nth(9) == Some(inode.as_str()))?;
         line.split_whitespace().last()?.parse().ok()
     }
+}
+
+/// Asks for ever smaller receive buffers until one is granted. Linux lowers a size that is too
+/// large, but BSD refuses it.
+fn enlarge(now: usize, mut resize: impl FnMut(usize) -> io::Result<()>) {
+    let sizes = std::iter::successors(Some(RECEIVE_BUFFER_BYTES), |bytes| Some(bytes / 4 * 3));
+    sizes.take_while(|bytes| *bytes > now).any(|bytes| resize(bytes).is_ok());
 }
 
 /// Sends with the control message `IP_PKTINFO` or `IPV6_PKTINFO`; see ip(7) and cmsg(3).
@@ -263,6 +276,17 @@ mod tests {
             socket.send_from(source);
             socket.send(receiver.local_addr(), b"x").unwrap();
             assert_eq!(receiver.receive(&mut [0; 16]).unwrap().unwrap().1.ip(), source);
+        }
+    }
+
+    #[test]
+    fn refused_buffer_size_is_followed_by_a_smaller_one() {
+        for (limit, expected) in [(1_864_135, 1_572_864), (1 << 20, 884_736), (0, 42_080)] {
+            let mut size = 42_080;
+            enlarge(size, |bytes| {
+                (bytes <= limit).then(|| size = bytes).ok_or(io::ErrorKind::OutOfMemory.into())
+            });
+            assert_eq!(size, expected);
         }
     }
 

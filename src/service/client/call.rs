@@ -66,9 +66,42 @@ pub struct CallOptions {
     pub custom: Option<crate::value::Value>,
     /// [`Call::prior`].
     pub prior: bool,
+    /// [`Call::context`], by the [id](Context::id) of a call that waits in an
+    /// [`Inbox`](crate::service::Inbox).
+    pub for_call: Option<u64>,
     /// Whether [`Call::send`] does the same as [`Call::tell_all`]. Its result is then the number of
     /// nodes.
     pub all: bool,
+}
+
+impl CallOptions {
+    /// Adds the options that the message has, and refuses those that contradict each other.
+    fn take_directives(&mut self, message: &Message) -> Result<(), ActError> {
+        let invalid = |name, value: &Value, expected| {
+            ActError::InvalidMessage(format!("{name} is {value}, not {expected}"))
+        };
+        if let Some(value) = message.get("timeout$") {
+            let timeout = value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+            let timeout = timeout.ok_or_else(|| invalid("timeout$", value, "milliseconds"))?;
+            self.timeout = Some(timeout.min(self.timeout.unwrap_or(timeout)));
+        }
+        if let Some(value) = message.get("idempotent$") {
+            self.idempotent |=
+                value.as_bool().ok_or_else(|| invalid("idempotent$", value, "a boolean"))?;
+        }
+        match message.get("shard$").filter(|_| self.shard.is_none()) {
+            Some(Value::String(key)) => self.shard = Some(key.clone().into()),
+            Some(Value::Number(key)) => self.shard = Some(key.to_string().into()),
+            Some(value) => return Err(invalid("shard$", value, "a string or a number")),
+            None => {}
+        }
+        if [self.all, self.shard.is_some(), self.to.is_some()].iter().filter(|it| **it).count() > 1
+        {
+            let problem = "`all`, `shard` and `to` each choose the provider; use one of them";
+            return Err(ActError::InvalidMessage(problem.to_owned()));
+        }
+        Ok(())
+    }
 }
 
 fn milliseconds<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Duration>, D::Error> {
@@ -103,18 +136,21 @@ impl<'a> Call<'a> {
         if let Some(custom) = &options.custom {
             self.custom = serde_json::to_value(custom).unwrap_or_default().into_message();
         }
+        if let Some(id) = options.for_call {
+            self.context = self.shared.inboxes().iter().find_map(|inbox| inbox.context(id));
+        }
         Call { options, ..self }
     }
 
-    /// Sets the time that the call may take. Default: the `timeout$` of the message in
-    /// milliseconds, or [`ServiceConfig::timeout`](crate::service::ServiceConfig::timeout).
+    /// Sets the time that the call may take. If the message has a `timeout$` in milliseconds, the
+    /// shorter one counts. Default: [`ServiceConfig::timeout`](crate::service::ServiceConfig::timeout).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = Some(timeout);
         self
     }
 
     /// Declares that the action may run twice. The call then fails over to another provider if the
-    /// connection breaks after the message was sent.
+    /// connection breaks after the message was sent. Default: the `idempotent$` of the message.
     pub fn idempotent(mut self) -> Self {
         self.options.idempotent = true;
         self
@@ -124,7 +160,7 @@ impl<'a> Call<'a> {
     /// node: the one that [`Node::owners`](crate::node::Node::owners) puts first among the providers.
     ///
     /// When a provider joins or leaves, only its share of the keys moves. If the provider of a key
-    /// cannot be reached, the call goes to the next one.
+    /// cannot be reached, the call goes to the next one. Default: the `shard$` of the message.
     pub fn shard(mut self, key: impl AsRef<[u8]>) -> Self {
         self.options.shard = Some(key.as_ref().to_vec());
         self
@@ -243,29 +279,20 @@ impl<'a> Call<'a> {
     /// Sends the message to every node that has an action for it, this one included, and does not
     /// wait for results. Returns the number of nodes. Seneca calls this the model `observe`.
     ///
-    /// Nodes that cannot be reached are left out. [`Call::shard`] has no effect.
+    /// Nodes that cannot be reached are left out. [`Call::shard`] and [`Call::to`] are refused.
     ///
     /// # Errors
     /// [`ActError::NotFound`] if no node has an action, and the errors of [`Call::tell`] if the
     /// message reached none of them.
-    pub fn tell_all(self) -> Result<usize, ActError> {
+    pub fn tell_all(mut self) -> Result<usize, ActError> {
+        self.options.all = true;
         self.prepare(sync::now())?.tell_all()
     }
 
     fn prepare(mut self, begun: Instant) -> Result<Attempt<'a>, ActError> {
         let mut message = std::mem::replace(&mut self.message, Ok(Message::new()))?;
-        let timeout = match (self.options.timeout, message.get("timeout$")) {
-            (Some(timeout), _) => timeout,
-            (None, Some(milliseconds)) => milliseconds
-                .as_f64()
-                .and_then(|milliseconds| Duration::try_from_secs_f64(milliseconds / 1_000.0).ok())
-                .ok_or_else(|| {
-                    ActError::InvalidMessage(format!(
-                        "timeout$ is {milliseconds}, not milliseconds"
-                    ))
-                })?,
-            (None, None) => self.shared.config.timeout,
-        };
+        self.options.take_directives(&message)?;
+        let timeout = self.options.timeout.unwrap_or(self.shared.config.timeout);
         let default = self.default.take().or_else(|| message.remove("default$"));
         if let Some(default) =
             default.as_ref().filter(|default| !default.is_object() && !default.is_array())

@@ -1,11 +1,12 @@
 //! The bytes of a connection: plain, or encrypted in frames. A frame is the length of its
 //! ciphertext in two bytes, big-endian, and the ciphertext.
 
-use std::io::{self, Read};
+use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 
 use crate::service::net::encryption::{Session, TAG_BYTES};
+use crate::service::net::sockets::{self, Stream};
 
 /// The largest plaintext of a frame, in bytes.
 const FRAME: usize = 16 << 10;
@@ -16,7 +17,7 @@ const CHUNK: usize = 4 << 10;
 
 /// The receiving half of a connection.
 pub(crate) struct Incoming {
-    stream: Arc<TcpStream>,
+    stream: Arc<Stream>,
     form: Form,
 }
 
@@ -40,11 +41,11 @@ struct Opener {
 
 impl Incoming {
     /// Receives plain data. The bytes `ahead` were read already.
-    pub(crate) fn plain(stream: &Arc<TcpStream>, ahead: &[u8]) -> Incoming {
+    pub(crate) fn plain(stream: &Arc<Stream>, ahead: &[u8]) -> Incoming {
         Incoming { stream: stream.clone(), form: Form::Plain(ahead.to_vec()) }
     }
 
-    pub(crate) fn sealed(stream: &Arc<TcpStream>, session: Session) -> Incoming {
+    pub(crate) fn sealed(stream: &Arc<Stream>, session: Session) -> Incoming {
         let (sealed, opened) = (Vec::new(), Vec::new());
         let opener = Opener { session, nonce: 0, sealed, start: 0, opened, given: 0 };
         Incoming { stream: stream.clone(), form: Form::Sealed(opener) }
@@ -54,7 +55,7 @@ impl Incoming {
     /// if authentication fails, and `Interrupted` if only a part of a frame has arrived.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match &mut self.form {
-            Form::Plain(ahead) if ahead.is_empty() => (&*self.stream).read(into),
+            Form::Plain(ahead) if ahead.is_empty() => sockets::read(&self.stream, into),
             Form::Plain(ahead) => {
                 let taken = ahead.len().min(into.len());
                 into[..taken].copy_from_slice(&ahead[..taken]);
@@ -92,7 +93,7 @@ impl Incoming {
 impl Opener {
     /// Decrypts the next frame, unless a part of the last one is left. Reads from the stream if no
     /// frame is complete. Returns `false` if the stream has ended.
-    fn has_data(&mut self, mut stream: &TcpStream) -> io::Result<bool> {
+    fn has_data(&mut self, stream: &TcpStream) -> io::Result<bool> {
         if self.given < self.opened.len() || self.open_next()? {
             return Ok(true);
         }
@@ -101,7 +102,7 @@ impl Opener {
         let len = self.sealed.len();
         let room = self.next_length().map_or(CHUNK, |length| LENGTH_BYTES + length - len);
         self.sealed.resize(len + room.max(CHUNK), 0);
-        let read = stream.read(&mut self.sealed[len..]);
+        let read = sockets::read(stream, &mut self.sealed[len..]);
         self.sealed.truncate(len + read.as_ref().copied().unwrap_or(0));
         match read {
             Ok(0) if len > 0 => Err(unauthentic("it ended within a frame")),
@@ -209,7 +210,7 @@ mod tests {
     fn connection() -> (Sealer, TcpStream, Incoming) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let far = Arc::new(listener.accept().unwrap().0);
+        let far = Arc::new(Stream::new(listener.accept().unwrap().0));
         far.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         let (ours, theirs) = sessions();
         (Sealer::new(ours), near, Incoming::sealed(&far, theirs))

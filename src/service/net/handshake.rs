@@ -1,6 +1,6 @@
 //! The start of a connection: with a handshake, or without encryption.
 
-use std::io::{self, Read};
+use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crate::service::net::encryption::{Keys, MAGIC, MESSAGE_BYTES, Protection, Refused, Session};
 use crate::service::net::frames::Incoming;
 use crate::service::net::sockets;
+use crate::service::net::sockets::Stream;
 use crate::sync;
 
 /// The time limit of an incoming handshake, up to the first frame. It starts with the first byte,
@@ -42,13 +43,13 @@ pub(crate) type NoHandshake = Option<Refused>;
 
 impl Handshake {
     /// The bytes `ahead` were read already.
-    pub(crate) fn plain(stream: &Arc<TcpStream>, version: u64, ahead: &[u8]) -> Handshake {
+    pub(crate) fn plain(stream: &Arc<Stream>, version: u64, ahead: &[u8]) -> Handshake {
         let incoming = Incoming::plain(stream, ahead);
         Handshake { incoming, session: None, protection: Protection::Plain, version }
     }
 
     fn sealed(
-        stream: &Arc<TcpStream>,
+        stream: &Arc<Stream>,
         version: u64,
         session: Session,
         protection: Protection,
@@ -69,7 +70,7 @@ impl Accepted {
 /// Starts a connection to a provider, encrypted as `keys` requires. Without keys it is plain, for a
 /// provider outside of the cluster.
 pub(crate) fn initiate(
-    stream: &Arc<TcpStream>,
+    stream: &Arc<Stream>,
     keys: Option<&Keys>,
     time: Duration,
 ) -> io::Result<Handshake> {
@@ -114,7 +115,7 @@ fn explain(error: io::Error, refused: &'static str) -> io::Error {
 
 /// Detects how an incoming connection starts, and answers a handshake. Errors are not answered.
 pub(crate) fn answer(
-    stream: &Arc<TcpStream>,
+    stream: &Arc<Stream>,
     keys: &Keys,
     accepted: Accepted,
 ) -> Result<Handshake, NoHandshake> {
@@ -174,7 +175,7 @@ fn first_bytes(
 ) -> Result<([u8; MAGIC.len()], usize, Instant), NoHandshake> {
     let (mut bytes, mut len, mut since) = ([0; MAGIC.len()], 0, None);
     loop {
-        let read = { stream }.read(&mut bytes[len..]);
+        let read = sockets::read(stream, &mut bytes[len..]);
         let now = sync::now();
         match read {
             Ok(0) if len == 0 => return Err(None),

@@ -1,8 +1,8 @@
 //! The outgoing lines of a connection: in order and bounded. Senders wait for a slow reader only
 //! when the buffer is full.
 
-use std::io::{self, Write};
-use std::net::{Shutdown, TcpStream};
+use std::io;
+use std::net::Shutdown;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::service::lock::{Condvar, Mutex, MutexGuard};
 use crate::service::net::budget::{MemoryBudget, Reservation, SMALL};
 use crate::service::net::encryption::Session;
 use crate::service::net::frames::Sealer;
-use crate::service::net::sockets::WRITE_TIMEOUT;
+use crate::service::net::sockets::{self, Stream, WRITE_TIMEOUT};
 use crate::service::threads;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
 
@@ -36,7 +36,7 @@ const ROUNDS: usize = 64;
 /// If the reader is slow, a writer thread takes over. If there is no memory for that, the sender
 /// continues.
 pub(crate) struct Outbox {
-    stream: Arc<TcpStream>,
+    stream: Arc<Stream>,
     /// Encrypts the lines, unless the connection is plain. Only the writing thread uses it. Lines
     /// in the buffer are not encrypted yet.
     sealer: OnceLock<Mutex<Sealer>>,
@@ -91,7 +91,7 @@ enum Written {
 
 impl Outbox {
     /// Creates the outbox. `budget` is for the unsent data of all connections.
-    pub(crate) fn new(stream: &Arc<TcpStream>, budget: &Arc<MemoryBudget>) -> Arc<Outbox> {
+    pub(crate) fn new(stream: &Arc<Stream>, budget: &Arc<MemoryBudget>) -> Arc<Outbox> {
         let state = State {
             waiting: Vec::new(),
             writing: false,
@@ -218,7 +218,7 @@ impl Outbox {
 
     fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
         loop {
-            match (&*self.stream).write(bytes) {
+            match sockets::write(&self.stream, bytes) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(written) => {
@@ -270,7 +270,7 @@ impl Outbox {
         loop {
             match self.write(bytes, &mut written) {
                 Ok(()) => return Written::All,
-                Err(error) if is_full(&error) => {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     if hand_over(&bytes[written..]) {
                         return Written::HandedOver;
                     }
@@ -338,20 +338,16 @@ impl Outbox {
     }
 }
 
-/// Returns whether a write timed out because the socket's buffer is full.
-fn is_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     #[test]
     fn memory_of_long_lines_is_freed() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let stream =
+            Arc::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()));
         let outbox = Outbox::new(&stream, &MemoryBudget::new(0));
         let (mut lines, mut rest) = (vec![0; 8 << 20], Vec::new());
         assert!(!outbox.take_waiting(&mut lines));
@@ -370,9 +366,10 @@ mod tests {
         use crate::service::net::frames::Incoming;
 
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let near = Arc::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
-        near.set_write_timeout(Some(WRITE_TIMEOUT)).unwrap();
-        let far = Arc::new(listener.accept().unwrap().0);
+        let near =
+            Arc::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()));
+        sockets::prepare(&near).unwrap();
+        let far = Arc::new(Stream::new(listener.accept().unwrap().0));
         let (ours, theirs) = sessions();
         let (outbox, mut incoming) =
             (Outbox::new(&near, &MemoryBudget::new(64 << 20)), Incoming::sealed(&far, theirs));

@@ -4,9 +4,15 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+#[cfg(windows)]
+use rustix::event::{PollFd, PollFlags, poll};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
+use crate::process::Unshared;
 use crate::sync;
+
+/// A connection.
+pub(crate) type Stream = Unshared<TcpStream>;
 
 /// The number of connections that may wait for `accept`.
 const BACKLOG: i32 = 1_024;
@@ -23,7 +29,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_retries(3);
 
 /// Listens on an address. `[::]` accepts IPv4 as well.
-pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<Unshared<TcpListener>> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     if addr.is_ipv6() {
         socket.set_only_v6(addr.ip() != IpAddr::V6(Ipv6Addr::UNSPECIFIED))?;
@@ -34,12 +40,19 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
-    Ok(socket.into())
+    Ok(Unshared::new(socket.into()))
 }
 
 /// Ends a waiting `accept`. On some systems, only a connection to the socket does that.
 pub(crate) fn end_listening(listener: &TcpListener) {
     let _ = SockRef::from(listener).shutdown(Shutdown::Both);
+}
+
+/// Whether an error of `accept` is about one connection. The next one can be accepted at once.
+pub(crate) fn is_of_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::*;
+    let kinds = [ConnectionAborted, ConnectionReset, HostUnreachable, NetworkUnreachable];
+    kinds.contains(&error.kind())
 }
 
 /// The address at which this host reaches a socket that is bound to `bound`.
@@ -52,8 +65,8 @@ pub(crate) fn reachable(bound: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, bound.port())
 }
 
-pub(crate) fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&addr, timeout)?;
+pub(crate) fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+    let stream = Stream::new(TcpStream::connect_timeout(&addr, timeout)?);
     if stream.local_addr()? == addr {
         // Nothing listens there, and the system gave the same port to this socket. It would be
         // connected to itself, and keep the address from a provider that restarts.
@@ -68,11 +81,47 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(READ_TIMEOUT))?;
     stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
+    #[cfg(windows)]
+    stream.set_nonblocking(true)?;
     // Without this option, the time-outs of calls still apply.
     let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
     #[cfg(any(target_os = "android", target_os = "linux"))]
     let _ = SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE));
     Ok(())
+}
+
+/// Reads some bytes. Returns `WouldBlock` after the read time-out.
+pub(crate) fn read(mut stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
+    match stream.read(into) {
+        #[cfg(windows)]
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            wait(stream, PollFlags::IN, stream.read_timeout()?)?;
+            stream.read(into)
+        }
+        read => read,
+    }
+}
+
+/// Writes some bytes. Returns `WouldBlock` after the write time-out, and only if none was sent.
+pub(crate) fn write(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    // Windows takes a buffer of any size if it has room for a byte.
+    let bytes = if cfg!(windows) { &bytes[..bytes.len().min(64 << 10)] } else { bytes };
+    match stream.write(bytes) {
+        #[cfg(windows)]
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            wait(stream, PollFlags::OUT, stream.write_timeout()?)?;
+            stream.write(bytes)
+        }
+        written => written,
+    }
+}
+
+/// After a blocking call has timed out, Windows leaves it open how many bytes were transferred. So
+/// its connections do not block, and wait here.
+#[cfg(windows)]
+fn wait(stream: &TcpStream, until: PollFlags, timeout: Option<Duration>) -> io::Result<usize> {
+    let timeout = timeout.and_then(|timeout| timeout.try_into().ok());
+    Ok(poll(&mut [PollFd::new(stream, until)], timeout.as_ref())?)
 }
 
 /// Fills a buffer. Returns `TimedOut` after `deadline`.
@@ -83,7 +132,7 @@ pub(crate) fn read_by(
 ) -> io::Result<()> {
     while !into.is_empty() {
         stream.set_read_timeout(Some(until(deadline)?))?;
-        match { stream }.read(into) {
+        match read(stream, into) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(read) => into = &mut into[read..],
             Err(error) if may_retry(&error) => {}
@@ -97,7 +146,7 @@ pub(crate) fn read_by(
 pub(crate) fn write_by(stream: &TcpStream, mut bytes: &[u8], deadline: Instant) -> io::Result<()> {
     while !bytes.is_empty() {
         until(deadline)?;
-        match { stream }.write(bytes) {
+        match write(stream, bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => bytes = &bytes[written..],
             Err(error) if may_retry(&error) => {}
@@ -115,10 +164,8 @@ fn until(deadline: Instant) -> io::Result<Duration> {
 
 /// Returns whether an operation may be repeated, because it timed out or was interrupted.
 pub(crate) fn may_retry(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
-    )
+    // `TimedOut` is the end of the connection.
+    matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
 
 #[cfg(test)]

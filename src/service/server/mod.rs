@@ -3,6 +3,7 @@
 pub(crate) mod actions;
 pub(crate) mod answers;
 pub(crate) mod caller;
+pub(crate) mod group;
 pub(crate) mod pool;
 pub(crate) mod queue;
 pub(crate) mod requests;
@@ -13,11 +14,12 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::process::Unshared;
 use crate::service::lock::Mutex;
 use crate::service::net::encryption::Refused;
 use crate::service::net::handshake::{self, Accepted, Handshake};
 use crate::service::net::outbox::Outbox;
-use crate::service::net::sockets;
+use crate::service::net::sockets::{self, Stream};
 use crate::service::server::caller::Caller;
 use crate::service::server::requests::Requests;
 use crate::service::shared::Shared;
@@ -44,7 +46,7 @@ pub(crate) struct Server {
     pub(crate) is_plain: bool,
     connections: Arc<Connections>,
     /// `None` after the socket was closed.
-    listener: Mutex<Option<Arc<TcpListener>>>,
+    listener: Mutex<Option<Arc<Unshared<TcpListener>>>>,
     /// The accepting thread sends a value when it has ended.
     ended: (Sender<()>, Receiver<()>),
 }
@@ -84,10 +86,13 @@ impl Server {
                     break;
                 }
                 let started = accepted.and_then(|(stream, addr)| {
-                    start_connection(stream, addr, is_plain, &connections, &shared)
+                    start_connection(Stream::new(stream), addr, is_plain, &connections, &shared)
                 });
                 if let Err(error) = started {
                     shared.counters.refuse("connection_failed", None, &error);
+                    if sockets::is_of_one_connection(&error) {
+                        continue;
+                    }
                     // An idle connection may hold the descriptor that is missing.
                     let pause = if connections.close_idle(&shared) { REUSE_TIME } else { BACK_OFF };
                     // This wait ends early when the service is closed.
@@ -112,7 +117,7 @@ impl Server {
 }
 
 fn start_connection(
-    stream: TcpStream,
+    stream: Stream,
     addr: SocketAddr,
     is_plain: bool,
     connections: &Arc<Connections>,
@@ -158,7 +163,7 @@ fn start_connection(
 
 /// Answers the caller's handshake, if the connection needs one. Returns `None` if it fails.
 fn answer_handshake(
-    stream: &Arc<TcpStream>,
+    stream: &Arc<Stream>,
     accepted: Option<Accepted>,
     caller: &Caller,
     shared: &Shared,

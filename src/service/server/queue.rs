@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
 use serde::{Serialize, Serializer};
@@ -68,6 +68,10 @@ struct Calls {
     /// The calls without an answer, read or not.
     waiting: BTreeMap<u64, (Context, Sender<Answer>)>,
     is_closed: bool,
+    /// Whether the inbox serves no pattern. It refuses calls that were on their way to it.
+    is_withdrawn: bool,
+    /// The last time at which the program read or answered a call.
+    last_used: Option<Instant>,
 }
 
 impl Queue {
@@ -76,16 +80,30 @@ impl Queue {
         Arc::new(Queue { capacity, calls, changed, readiness })
     }
 
-    /// Queues the call of this thread's handler, and waits for the answer.
-    pub(crate) fn handle(&self, message: Box<RawValue>, timeout: Option<Duration>) -> Answer {
-        let context = Context::current().ok_or_else(gone_before)?;
-        let (id, timeout) = (context.id(), timeout.unwrap_or(context.time_left()));
+    /// The number of calls without an answer.
+    pub(crate) fn len(&self) -> usize {
+        self.calls.lock().waiting.len()
+    }
+
+    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.calls.lock().is_withdrawn = is_withdrawn;
+    }
+
+    /// Queues a call, and waits for the answer.
+    pub(crate) fn handle(
+        &self,
+        message: &RawValue,
+        context: &Context,
+        timeout: Option<Duration>,
+    ) -> Answer {
+        let (id, timeout) =
+            (context.id(), context.time_left().min(timeout.unwrap_or(Duration::MAX)));
         let (sender, answer) = bounded(1);
         let mut calls = self.calls.lock();
         // Handlers that wait for others do not count, or two services could block each other.
         let busy = calls.waiting.values().filter(|(other, _)| !other.is_waiting()).count();
         let unread: usize = calls.unread.iter().map(|call| call.message.get().len()).sum();
-        if calls.is_closed {
+        if calls.is_closed || calls.is_withdrawn {
             return Err(gone_before());
         } else if busy >= self.capacity {
             let text = format!("{busy} calls already wait for the program");
@@ -94,12 +112,16 @@ impl Queue {
             let text = "the program reads its calls too slowly";
             return Err(Failure::new("overloaded", text).not_run());
         }
-        calls.unread.push_back(IncomingCall { message, context: context.clone() });
+        calls
+            .unread
+            .push_back(IncomingCall { message: message.to_owned(), context: context.clone() });
         calls.waiting.insert(id, (context.clone(), sender));
         self.signal(&calls);
         drop(calls);
         self.changed.notify_one();
-        answer.recv_timeout(timeout).unwrap_or_else(|_| {
+        // The program decides how many calls it runs at once. If unread calls held all workers, a
+        // call that one of its handlers waits for could not reach it.
+        context.without_worker(|| answer.recv_timeout(timeout)).unwrap_or_else(|_| {
             let pattern = context.pattern();
             let text =
                 format!("the program that serves {pattern} did not answer within {timeout:?}");
@@ -116,7 +138,10 @@ impl Queue {
             let next = calls.unread.pop_front();
             self.signal(&calls);
             match (next, timeout.saturating_sub(sync::now() - start)) {
-                (Some(call), _) => return Ok(call),
+                (Some(call), _) => {
+                    calls.last_used = Some(sync::now());
+                    return Ok(call);
+                }
                 _ if calls.is_closed => return Err(RecvTimeoutError::Disconnected),
                 (None, Duration::ZERO) => return Err(RecvTimeoutError::Timeout),
                 (None, left) => calls = self.changed.wait_for(calls, left).0,
@@ -130,9 +155,18 @@ impl Queue {
 
     pub(crate) fn answer(&self, id: u64, answer: Answer) -> bool {
         let mut calls = self.calls.lock();
+        calls.last_used = Some(sync::now());
         calls.unread.retain(|call| call.context.id() != id);
         self.signal(&calls);
         calls.waiting.remove(&id).is_some_and(|(_, sender)| sender.try_send(answer).is_ok())
+    }
+
+    /// Whether calls wait, and the program has worked on none since this time.
+    pub(crate) fn is_unread_since(&self, time: Instant) -> bool {
+        let calls = self.calls.lock();
+        !calls.unread.is_empty()
+            && calls.unread.len() == calls.waiting.len()
+            && calls.last_used < Some(time)
     }
 
     /// Refuses further calls, and ends those that wait. Returns whether there were any.
@@ -150,7 +184,6 @@ impl Queue {
         !waiting.is_empty()
     }
 
-    #[cfg(unix)]
     pub(crate) fn update_readiness(&self) {
         self.signal(&self.calls.lock());
     }
@@ -170,7 +203,7 @@ fn gone() -> Failure {
     Failure::new("connection_lost", text)
 }
 
-fn gone_before() -> Failure {
+pub(crate) fn gone_before() -> Failure {
     let text = "the program that serves this pattern has withdrawn it; the action was not run";
     Failure::new("withdrawn", text).not_run()
 }

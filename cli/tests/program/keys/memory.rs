@@ -1,6 +1,7 @@
 //! Keys in the memory of an agent.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
 use grapevine::keyring::{Encryption, SecretKey};
@@ -65,7 +66,8 @@ fn removed_keys_are_erased_from_memory() {
         // A client that disconnects within a line.
         let mut stream = UnixStream::connect(&agent.control).unwrap();
         write!(stream, "{{\"do\":\"keyring_add\",\"secret_keys\":[\"{text}\"").unwrap();
-        drop(stream);
+        stream.shutdown(Shutdown::Write).unwrap();
+        stream.read_to_end(&mut Vec::new()).unwrap();
     }
     for key in [by_file, by_command, by_request] {
         talk.done(json!({"do": "keyring_remove", "key_id": key.to_string()}));

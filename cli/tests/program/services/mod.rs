@@ -9,6 +9,7 @@ mod moving;
 mod nested;
 mod programs;
 mod settings;
+mod workers;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;

@@ -153,13 +153,11 @@ fn invalid_patterns_are_refused() {
         let error = program.refused("bad_request", request.clone());
         assert!(error.starts_with(wanted), "{request}: {error}");
     }
-    // Each pattern is served by one command or program, which may repeat its request.
+    // A program may repeat its request, but cannot take the pattern of a command.
     serve(&mut program, "b:2,a:1");
     serve(&mut program, "a:1,b:2");
-    for pattern in ["a:1,b:2", "cmd:own"] {
-        let error = other.refused("already_served", json!({"do": "serve", "pattern": pattern}));
-        assert_eq!(error, format!("{pattern} is served already; withdraw that action first"));
-    }
+    let error = other.refused("already_served", json!({"do": "serve", "pattern": "cmd:own"}));
+    assert_eq!(error, "cmd:own is served already; withdraw that action first");
     assert_eq!(result(&mut other, "cmd:own"), json!([1]));
     // The size of all patterns together is limited. Further ones are not offered.
     let long = |n: usize| format!("n:{n},x:\"{}\"", "v".repeat(250));
@@ -242,7 +240,7 @@ fn unanswered_calls_time_out() {
     let error = refusal("action_timeout", &talk.reply());
     assert_eq!(error, "the program that serves b:2 did not answer within 50ms");
     program.refused("unknown_call", json!({"do": "reply", "call": number, "result": {}}));
-    program.done(json!({"do": "reply", "call": late, "result": {}}));
+    program.refused("unknown_call", json!({"do": "reply", "call": late, "result": {}}));
     // The program can still answer further calls.
     send(&mut talk, 3, act("a:1"));
     let (number, _) = next_call(&mut program);

@@ -241,7 +241,11 @@ fn node_stops_while_a_seed_is_resolved() {
 fn node_stops_while_its_socket_fails() {
     explore_at_any_pace(|pace| {
         let (node, _events, socket) = alone();
-        socket.receive_errors.lock().unwrap().extend([io::ErrorKind::Other; 15]);
+        socket
+            .receive_errors
+            .lock()
+            .unwrap()
+            .extend([io::ErrorKind::Other; 15 * crate::runtime::ERRORS_IN_A_ROW as usize]);
         node.wait_until(secs(3), |_| false);
         let stopped_at = elapsed();
         drop(node);

@@ -1,0 +1,118 @@
+//! Offers of actions, without a callback.
+
+use std::ffi::{c_char, c_int};
+use std::ptr::{null, null_mut};
+
+use grapevine::service::{Failure, Inbox};
+use grapevine::{Pollable, json, whole_milliseconds};
+use serde_json::value::RawValue;
+
+use crate::boundary::{Problem, optional, received, run, text, wait};
+use crate::handles::{Handle, borrow, free, give};
+use crate::node::gv_node;
+use crate::results::one;
+use crate::system::{descriptor, gv_fd};
+
+pub type gv_calls = Handle<Pollable<Inbox>>;
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct gv_call {
+    id: u64,
+    message: *const c_char,
+    timeout: u64,
+    custom: *const c_char,
+    transaction: *const c_char,
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_offer(node: *mut gv_node, pattern: *const c_char) -> *mut gv_calls {
+    run(|| {
+        // The service limits the calls of all inboxes.
+        let inbox = borrow(node)?.service.inbox(usize::MAX).pollable()?;
+        // SAFETY: the promises of the header.
+        inbox.add(unsafe { text("pattern", pattern) }?, None)?;
+        Ok(give(inbox))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_calls_fd(calls: *const gv_calls) -> gv_fd {
+    run(|| Ok(descriptor(&*borrow(calls)?)))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn gv_next_call(calls: *mut gv_calls, timeout: c_int) -> *mut gv_call {
+    wait(timeout, ("call", null_mut()), |step| {
+        received(borrow(calls)?.recv_timeout(step), |call| {
+            let custom = serde_json::Value::Object(call.context.custom()).to_string();
+            one(&call, |call, texts| gv_call {
+                id: call.context.id(),
+                message: texts.put(call.message.get()),
+                timeout: whole_milliseconds(call.context.time_left()),
+                custom: texts.put(&custom),
+                transaction: texts.put(call.context.transaction()),
+            })
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_answer(calls: *mut gv_calls, id: u64, result: *const c_char) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let result = json::from_slice(&mut Vec::from(unsafe { text("result", result) }?));
+        answer(calls, id, Ok(result.map_err(|error| not_json("result", &error))?))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_refuse(
+    calls: *mut gv_calls,
+    id: u64,
+    code: *const c_char,
+    reason: *const c_char,
+) -> c_int {
+    // SAFETY: the promises of the header.
+    unsafe { gv_refuse_with(calls, id, code, reason, null(), 0) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_refuse_with(
+    calls: *mut gv_calls,
+    id: u64,
+    code: *const c_char,
+    reason: *const c_char,
+    details: *const c_char,
+    not_run: c_int,
+) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let (code, reason, details) =
+            unsafe { (text("code", code)?, text("text", reason)?, optional("details", details)?) };
+        let mut failure = Failure::new(code, reason);
+        if let Some(details) = details.map(json::parse) {
+            failure = failure.with_details(details.map_err(|error| not_json("details", &error))?);
+        }
+        answer(calls, id, Err(if not_run == 0 { failure } else { failure.not_run() }))
+    })
+}
+
+fn not_json(name: &str, error: &serde_json::Error) -> Problem {
+    Problem::new("encode", format!("`{name}` is not JSON: {error}"))
+}
+
+fn answer(
+    calls: *mut gv_calls,
+    id: u64,
+    answer: Result<Box<RawValue>, Failure>,
+) -> Result<c_int, Problem> {
+    borrow(calls)?.answer(id, answer).then_some(0).ok_or_else(|| {
+        Problem::new("unknown_call", format!("nobody waits for an answer to the call {id}"))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_withdraw(calls: *mut gv_calls) {
+    free(calls, |inbox| inbox.close());
+}

@@ -1,0 +1,203 @@
+/* The library does no harm to its host. Each test runs in a process of its own. */
+#define _GNU_SOURCE
+#include <grapevine.h>
+
+#include <dlfcn.h>
+#include <poll.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "check.h"
+
+#define START(...) gv_start((const char *[]){"interval", "100ms", __VA_ARGS__, NULL})
+#define LISTEN "listen", "127.0.0.1:0"
+
+static const char *plug_in;
+static gv_node *node;
+static gv_events *events;
+static gv_calls *calls;
+
+static void in_child(void (*test)(void)) {
+    int status;
+    pid_t child = fork();
+    if (child == 0) {
+        alarm(60);
+        test();
+        exit(0);
+    }
+    CHECK(waitpid(child, &status, 0) == child && status == 0);
+}
+
+static void has_no_network_socket(void) {
+    for (int fd = 3; fd < 256; fd++) {
+        struct sockaddr_storage address;
+        socklen_t size = sizeof address;
+        CHECK(getsockname(fd, (struct sockaddr *)&address, &size) == -1 || address.ss_family == AF_UNIX);
+    }
+}
+
+static void starts_a_node(void) {
+    CHECK(gv_set(node, "a", "b", 0) == -1 && fails_with("forked"));
+    gv_node *first = START(LISTEN), *second = START("seed", gv_peer(first));
+    CHECK(gv_join(second, LONG) == 1);
+}
+
+static void child_keeps_no_ports_or_connections(void) {
+    node = START(LISTEN);
+    gv_node *caller = START("seed", gv_peer(node));
+    calls = gv_offer(node, "cmd:wait");
+    CHECK(gv_wait_for(caller, "cmd:wait", LONG) == 1 && gv_act_soon(caller, "cmd:wait", NULL, NULL, LONG));
+    CHECK(gv_next_call(calls, LONG));
+    in_child(has_no_network_socket);
+}
+
+static void child_starts_a_node_after_the_parent_has_closed_its_own(void) {
+    node = START(LISTEN);
+    gv_close(node);
+    in_child(starts_a_node);
+}
+
+static void *waits(void *way) {
+    switch (*(int *)way) {
+    case 0: gv_next_event(events, -1); break;
+    case 1: gv_next_call(calls, -1); break;
+    case 2: gv_next_change(gv_watch(node, "none"), -1); break;
+    case 3: gv_wait_for(node, "cmd:none", -1); break;
+    case 4: gv_join_seeds(node, (const char *[]){"127.0.0.1:1", NULL}, -1); break;
+    case 5: gv_result(gv_act_soon(node, "cmd:slow", NULL, NULL, LONG), -1); break;
+    case 6: gv_act(node, "cmd:slow", 500); break;
+    }
+    pthread_testcancel();
+    return NULL;
+}
+
+static void waiting_threads_are_cancelled(void) {
+    node = START(LISTEN);
+    events = gv_subscribe(node, "none");
+    calls = gv_offer(node, "cmd:wait");
+    CHECK(gv_offer(node, "cmd:slow"));
+    int ways[] = {0, 1, 2, 3, 4, 5, 6};
+    pthread_t threads[7];
+    for (int n = 0; n < 7; n++)
+        CHECK(pthread_create(&threads[n], NULL, waits, &ways[n]) == 0);
+    poll(NULL, 0, 100);
+    for (int n = 0; n < 7; n++)
+        CHECK(pthread_cancel(threads[n]) == 0);
+    for (int n = 0; n < 7; n++) {
+        void *result;
+        CHECK(pthread_join(threads[n], &result) == 0 && (result == PTHREAD_CANCELED || n == 6));
+    }
+    CHECK(gv_set(node, "a", "b", 0) == 0 && gv_leave(node, LONG) == 0);
+}
+
+static void *reads(void *unused) {
+    for (gv_entry *found; (found = gv_find(node, ""));)
+        gv_free(found);
+    CHECK(fails_with("closed"));
+    for (gv_event *event; (event = gv_next_event(events, -1));)
+        gv_free(event);
+    return unused;
+}
+
+static void handles_are_freed_while_others_use_them(void) {
+    for (int round = 0; round < 20; round++) {
+        node = START("set", "a=1", "set", "b=2");
+        events = gv_subscribe(node, "");
+        pthread_t threads[4];
+        for (int n = 0; n < 4; n++)
+            CHECK(pthread_create(&threads[n], NULL, reads, NULL) == 0);
+        poll(NULL, 0, 5);
+        gv_unsubscribe(events);
+        gv_close(node);
+        gv_close(node);
+        for (int n = 0; n < 4; n++)
+            CHECK(pthread_join(threads[n], NULL) == 0);
+    }
+}
+
+static void plug_in_stays_loaded(void) {
+    void *loaded = dlopen(plug_in, RTLD_NOW);
+    CHECK(loaded && dlclose(loaded) == 0 && !dlopen(plug_in, RTLD_NOW | RTLD_NOLOAD));
+    loaded = dlopen(plug_in, RTLD_NOW);
+    void *(*run)(void *) = (void *(*)(void *))dlsym(loaded, "run");
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, run, NULL) == 0 && pthread_join(thread, NULL) == 0);
+    CHECK(dlclose(loaded) == 0 && dlopen(plug_in, RTLD_NOW | RTLD_NOLOAD));
+}
+
+static void warnings_go_to_standard_error(void) {
+    int ends[2], error = dup(2);
+    char text[1000] = "";
+    CHECK(pipe(ends) == 0 && dup2(ends[1], 2) == 2);
+    node = START("seed", "127.0.0.1:1");
+    CHECK(read(ends[0], text, sizeof text - 1) > 0 && dup2(error, 2) == 2);
+    CHECK(strstr(text, "grapevine: ") == text && strstr(text, "seed"));
+}
+
+static void leaving_answers_a_slow_call(void) {
+    node = START(LISTEN);
+    gv_node *caller = START("seed", gv_peer(node));
+    calls = gv_offer(node, "cmd:slow");
+    CHECK(gv_wait_for(caller, "cmd:slow", LONG) == 1);
+    gv_pending *pending = gv_act_soon(caller, "cmd:slow", NULL, NULL, LONG);
+    gv_call *call = gv_next_call(calls, LONG);
+    CHECK(call && gv_leave_soon(node, LONG) == 0);
+    poll(NULL, 0, 1500);
+    CHECK(gv_answer(calls, call->id, "{}") == 0 && gv_result(pending, LONG));
+}
+
+static void *relays(void *unused) {
+    for (gv_call *call; (call = gv_next_call(calls, -1)); gv_free(call))
+        if (strstr(call->message, "inner") || gv_act(node, "role:relay,cmd:inner", LONG))
+            gv_answer(calls, call->id, "{}");
+    return unused;
+}
+
+static void more_calls_than_workers_call_each_other(void) {
+    node = START(LISTEN, "workers", "2");
+    gv_node *caller = START("seed", gv_peer(node));
+    calls = gv_offer(node, "role:relay");
+    CHECK(gv_wait_for(caller, "role:relay", LONG) == 1);
+    pthread_t thread;
+    gv_pending *pending[40];
+    for (int n = 0; n < 41; n++)
+        CHECK(pthread_create(&thread, NULL, relays, NULL) == 0);
+    for (int n = 0; n < 40; n++)
+        pending[n] = gv_act_soon(caller, "role:relay", NULL, NULL, LONG);
+    for (int n = 0; n < 40; n++)
+        CHECK(gv_result(pending[n], -1));
+}
+
+/* Thread-local variables are gone by then. */
+static void calls_and_leaves(void) {
+    if (!gv_act(node, "role:relay,cmd:inner", LONG) || gv_leave(node, LONG) != 0)
+        _exit(1);
+}
+
+static void node_is_used_at_exit(void) {
+    node = START(LISTEN);
+    calls = gv_offer(node, "role:relay");
+    pthread_t thread;
+    CHECK(pthread_create(&thread, NULL, relays, NULL) == 0 && gv_act(node, "role:relay,cmd:inner", LONG));
+    CHECK(atexit(calls_and_leaves) == 0);
+}
+
+int main(int argc, char **argv) {
+    CHECK(argc == 2);
+    plug_in = argv[1];
+    in_child(child_keeps_no_ports_or_connections);
+    in_child(child_starts_a_node_after_the_parent_has_closed_its_own);
+    in_child(waiting_threads_are_cancelled);
+    in_child(handles_are_freed_while_others_use_them);
+    in_child(plug_in_stays_loaded);
+    in_child(warnings_go_to_standard_error);
+    in_child(leaving_answers_a_slow_call);
+    in_child(more_calls_than_workers_call_each_other);
+    in_child(node_is_used_at_exit);
+    puts("the C library is a good guest");
+}

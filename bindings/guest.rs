@@ -1,0 +1,57 @@
+//! What every binding does once for its host process: signals and forks. The bindings share this
+//! file, because the library has no `unsafe` code.
+
+use std::sync::Once;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+static FORKS: AtomicUsize = AtomicUsize::new(0);
+
+/// A number that is higher in a forked child. What was created under another one must be neither
+/// used nor dropped: its threads are gone, and may have held locks.
+pub(crate) fn forks() -> usize {
+    FORKS.load(Ordering::Relaxed)
+}
+
+/// Call it before the first thread or socket of the library exists.
+pub(crate) fn prepare() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(system::prepare);
+}
+
+#[cfg(not(unix))]
+mod system {
+    /// There are neither signals nor forks.
+    pub(super) fn prepare() {}
+}
+
+#[cfg(unix)]
+mod system {
+    use std::mem::MaybeUninit;
+    use std::ptr::null_mut;
+
+    use super::{FORKS, Ordering};
+
+    pub(super) fn prepare() {
+        grapevine::host::set_spawn_hook(with_signals_blocked);
+        // SAFETY: the handler neither locks nor allocates.
+        unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+    }
+
+    extern "C" fn in_child() {
+        FORKS.fetch_add(1, Ordering::Relaxed);
+        // SAFETY: the owners of these descriptors are never used or dropped in this process.
+        grapevine::host::take_inherited_sockets(|socket| _ = unsafe { libc::close(socket) });
+    }
+
+    /// The new thread inherits the mask, so the signal handlers of the host run on its own threads.
+    fn with_signals_blocked(spawn: &mut dyn FnMut()) {
+        let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
+        // SAFETY: both sets live here, and each is filled before it is read.
+        unsafe {
+            libc::sigfillset(all.as_mut_ptr());
+            libc::pthread_sigmask(libc::SIG_BLOCK, all.as_ptr(), before.as_mut_ptr());
+            spawn();
+            libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), null_mut());
+        }
+    }
+}

@@ -1,0 +1,253 @@
+// All times are milliseconds. Results keep the field names of the line protocol.
+
+/** Creates the member for a Seneca 3 or 4 instance. See SENECA.md. */
+declare function Gossip(seneca: object): Gossip.SenecaMember
+
+declare namespace Gossip {
+  /** The same as the default export. */
+  function Gossip(seneca: object): SenecaMember
+
+  /** Starts an own node. Resolves once its sockets are bound; it may not have joined yet. */
+  function start(settings?: Settings): Promise<Node>
+
+  /** Attaches to the agent of this host. The node reconnects when the agent restarts. */
+  function attach(options?: AttachOptions): Promise<Node>
+
+  class Node {
+    private constructor()
+    /** The gossip address of the member, as a seed for others. */
+    readonly peer: string
+    /** The name of the member, or its address if it has none. */
+    readonly name: string
+
+    /** Joins the cluster of these seeds, or of its own, within 10 s. Counts the live members. */
+    join(seeds?: List<string>, timeout?: number): Promise<number>
+    /** Lists this member and its peers. `having` takes `KEY` or `KEY=VALUE`. */
+    members(options?: { having?: string[]; states?: State[]; keys?: string[] }): Promise<Member[]>
+    /** The first `count` (1) live members for any text, its owner first. */
+    owners(key: string, options?: { count?: number; having?: string[] }): Promise<Member[]>
+
+    /** Sets a key of this member. Resolves to its version. */
+    set(key: string, value: unknown, options?: { ttl?: number }): Promise<number>
+    /** A value of this member, or of `peer`. Undefined if the key is not set. */
+    get<T = unknown>(key: string, options?: { peer?: string }): Promise<T | undefined>
+    /** Sets and deletes small keys. No member sees only some of the changes. */
+    update(changes: { set?: Record<string, unknown>; delete?: string[] }): Promise<void>
+    /** Deletes a key of this member. */
+    delete(key: string): Promise<void>
+    /** The entries of live members with this key prefix. */
+    find<T = unknown>(prefix?: string): Promise<Entry<T>[]>
+    /** The entries that `find` returns, and their changes. A slow reader gets the latest value. */
+    watch<T = unknown>(prefix?: string): Stream<Change<T>>
+    /** The current state, and then events. `missed` reports a gap, also after a reconnection. */
+    events(prefix?: string): Stream<Event>
+
+    /** Sends the message to every member that offers an action for it. Resolves to their number. */
+    act(pattern: Pattern, data: object | null | undefined, options: ActOptions & { all: true }): Promise<number>
+    /** Calls an action. If both have a key, `pattern` wins, so put input from users in `data`. */
+    act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
+    /** Resolves to true once an action for the message is offered, or to false after 10 s. */
+    waitFor(message: Pattern, timeout?: number): Promise<boolean>
+    /** Answers matching calls. Other members can call only if the agent has `listen`. */
+    serve<M = Record<string, unknown>>(pattern: Pattern, handler: Handler<M>): Promise<void>
+
+    stats(): Promise<Stats>
+    health(): Promise<{ health: 'joining' | 'joined' | 'alone' | 'isolated' | 'leaving'; ready: boolean }>
+    /** The metrics in the text format of Prometheus. */
+    metrics(): Promise<string>
+
+    /** Answers running calls, and ends all streams. An own node leaves; an attached one detaches. */
+    leave(): Promise<void>
+    /** The same as `leave`. */
+    close(): Promise<void>
+  }
+
+  class GrapevineError extends Error {
+    private constructor()
+    /** A code of the line protocol or of a handler, `agent_not_started` or `agent_ended`. */
+    code: string
+    details: unknown
+    /** True if no action was run, so that the call can be repeated. */
+    notRun: boolean
+  }
+
+  type List<T> = T | readonly T[]
+  /** Milliseconds, or a text such as `1h`. */
+  type Duration = number | string
+  /** A text such as `role:api,cmd:add`, or an object. */
+  type Pattern = string | object
+  type State = 'joining' | 'alive' | 'failed' | 'left'
+
+  /**
+   * Returns an object, an array or nothing. The `code`, `message` and `details` of a thrown error
+   * reach the caller. If the handler sets `notRun` on its error, another provider gets the call.
+   */
+  type Handler<M> = (message: M, call: Call) => object | null | void | Promise<object | null | void>
+
+  interface Call {
+    readonly pattern: string
+    readonly custom?: Record<string, unknown>
+    readonly transaction: string
+    /** The time for which the caller waits, from the arrival of the call. */
+    readonly timeout: number
+  }
+
+  interface ActOptions {
+    /** Default: the setting `timeout` of the agent, 22222. */
+    timeout?: number
+    /** The action may run twice. The call then survives a failed provider or a restarted agent. */
+    idempotent?: boolean
+    /** Calls with the same value go to the same member. */
+    shard?: string | number
+    /** The name or address of the only member to call. */
+    to?: string
+    all?: boolean
+    /** Data for the handler, and for those that it calls. */
+    custom?: object
+    /** Passes the call of `context` on to the next best action. */
+    prior?: boolean
+    /** The call that the handler answers. The new call shares its `custom` data and transaction. */
+    context?: Call
+  }
+
+  interface AttachOptions {
+    /** The control socket. Default: the one that `grapevine members` uses. */
+    control?: string
+    /** How long `attach` and each request wait for the agent. Default: 10000. */
+    timeout?: number
+  }
+
+  /** See docs/SETTINGS.md. */
+  interface Settings {
+    /** The path of the program. Default: GRAPEVINE, the one in this package, or the one on PATH. */
+    program?: string
+    /** A control socket, for `attach` and for commands. Default: a private one. */
+    control?: string
+    log?: 'off' | 'error' | 'warn' | 'info' | 'debug' | 'trace'
+    leave_time?: Duration
+    name?: string
+    bind?: string
+    advertise?: string
+    interface?: string
+    seed?: List<string>
+    cluster?: string
+    key_file?: string
+    set?: Record<string, unknown> | List<string>
+    interval?: Duration
+    fanout?: number
+    grace?: Duration
+    max_datagram?: number
+    rumor_bytes?: number
+    'detector.threshold'?: number
+    'detector.tolerance'?: number
+    'detector.isolation'?: number
+    'limits.peers'?: number
+    'limits.keys'?: number
+    'limits.key_bytes'?: number
+    'limits.value_bytes'?: number
+    'limits.map_bytes'?: number
+    'limits.total_bytes'?: number
+    'limits.transfer_datagrams'?: number
+    'limits.events'?: number
+    listen?: string
+    advertise_service?: string
+    listen_plain?: string
+    pin?: List<string>
+    client?: List<string>
+    timeout?: Duration
+    workers?: number
+    queue?: number
+    line_bytes?: number
+    buffered_bytes?: number
+    line_time?: Duration
+    connections?: number
+    connections_per_provider?: number
+    connect_timeout?: Duration
+    service_events?: number
+  }
+
+  /**
+   * Has its own connection to the agent, until the loop ends or `return` is called. It waits for a
+   * restarted agent without a time limit, and throws if an own agent ends.
+   */
+  interface Stream<T> extends AsyncIterableIterator<T> {
+    return(): Promise<IteratorResult<T>>
+  }
+
+  interface Member {
+    peer: string
+    name: string
+    self: boolean
+    state: State
+    suspected: boolean
+    generation: number
+    since_ms: number
+    phi?: number
+    last_heartbeat_ms?: number
+    version: number
+    keys: number
+    bytes_received: number
+    bytes_sent: number
+    software: string
+    protocol_min: number
+    protocol_max: number
+    values?: Record<string, unknown>
+  }
+
+  interface Entry<T = unknown> {
+    peer: string
+    name: string
+    key: string
+    value: T
+    version: number
+    ttl_ms?: number
+    stale?: boolean
+  }
+
+  interface Change<T = unknown> extends Entry<T> {
+    change: 'added' | 'updated' | 'removed'
+  }
+
+  /** docs/PROGRAM.md lists the events and their fields. */
+  interface Event {
+    event: string
+    peer?: string
+    name?: string
+    key?: string
+    value?: unknown
+    [field: string]: unknown
+  }
+
+  /** docs/PROGRAM.md lists all counters. */
+  interface Stats {
+    peers: number
+    alive: number
+    service: { calls: number; call_errors: number; [counter: string]: unknown }
+    [counter: string]: unknown
+  }
+
+  interface SenecaOptions {
+    pin?: List<Pattern>
+    pins?: List<Pattern>
+    type?: 'tcp'
+    port?: number | string
+    host?: string
+    seeds?: List<string>
+    cluster?: string
+    keyFile?: string
+    model?: 'consume' | 'observe'
+    wait?: number
+    program?: string
+    args?: string[]
+    control?: string
+  }
+
+  interface SenecaMember {
+    /** The gossip address, once `start` has resolved. */
+    readonly peer: string | undefined
+    start(options?: SenecaOptions, done?: (error: Error | null, member?: SenecaMember) => void): Promise<this>
+    close(done?: () => void): Promise<void>
+  }
+}
+
+export = Gossip

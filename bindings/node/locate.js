@@ -1,0 +1,64 @@
+'use strict'
+// Finds the program, and the control socket of a running agent. See cli/src/place.rs.
+
+const { existsSync, lstatSync } = require('node:fs')
+const { connect, isIP } = require('node:net')
+const { dirname, join, resolve } = require('node:path')
+
+const DEFAULT_PORT = 9000
+const SERVICE_CONTROL = '/run/grapevine/control.sock'
+const PACKED = join(__dirname, 'bin', `grapevine-${process.platform}-${process.arch}`)
+
+/** The program to run: `program`, GRAPEVINE, the one in this package, or the one on PATH. */
+function findProgram(program) {
+  return program || process.env.GRAPEVINE || (existsSync(PACKED) ? PACKED : 'grapevine')
+}
+
+/** The control socket of this user's agent with this gossip port, or undefined if none runs. */
+async function runningControl(port) {
+  const { XDG_RUNTIME_DIR: runtime, TMPDIR } = process.env
+  const user = process.getuid()
+  // The agent's environment may differ: cron, for example, does not set XDG_RUNTIME_DIR.
+  const folders = [`/run/user/${user}`, resolve(TMPDIR || '/tmp', `grapevine-${user}`)].filter(isPrivate)
+  if (runtime?.startsWith('/')) folders.unshift(runtime)
+  for (const folder of folders) {
+    const control = join(folder, `grapevine-${port}.sock`)
+    if (await isRunning(control)) return control
+  }
+}
+
+/** The control socket that `grapevine members` would use, or undefined if there is no agent. */
+async function defaultControl() {
+  const port = gossipPort()
+  const own = await runningControl(port ?? DEFAULT_PORT)
+  if (own || port !== undefined) return own
+  // The folder may be closed to this user. The error of the connection then says so.
+  return existsSync(dirname(SERVICE_CONTROL)) ? SERVICE_CONTROL : undefined
+}
+
+function gossipPort() {
+  const { GRAPEVINE_BIND: bind, GRAPEVINE_LISTEN: listen } = process.env
+  const address = bind || listen || ''
+  const port = isIP(address) ? undefined : /:(\d+)$/.exec(address)?.[1]
+  return port && Number(port) + (bind ? 0 : 1)
+}
+
+/** In a folder that is not private, another user could imitate the agent. */
+function isPrivate(folder) {
+  try {
+    const stats = lstatSync(folder)
+    return stats.isDirectory() && stats.uid === process.getuid() && (stats.mode & 0o077) === 0
+  } catch {
+    return false
+  }
+}
+
+function isRunning(control) {
+  return new Promise((done) => {
+    const socket = connect(control, () => done(true))
+    socket.on('connect', () => socket.destroy())
+    socket.on('error', () => done(false))
+  })
+}
+
+module.exports = { defaultControl, findProgram, runningControl }

@@ -1,0 +1,535 @@
+'use strict'
+// Offers the actions of a Seneca instance to a cluster, and adds those of other members to its
+// router.
+
+const { Agent, connectAgent, spawnAgent } = require('./agent')
+const { findProgram, runningControl } = require('./locate')
+const { CALLS, CALLS_OF_HANDLER, MAX_WAITING, Slots, isOverloaded, repeat } = require('./waiting')
+
+const WAIT_MS = 5000
+const MIN_BACK_OFF_MS = 1000
+const MAX_BACK_OFF_MS = 30_000
+const OBSERVED = 'seneca/observe/'
+// The agent's own patterns. They change if another process uses the same agent.
+const OFFERED = 'grapevine/service'
+// Events after which other members may offer other actions.
+const CHANGES = new Set(
+  'service_offered service_changed service_withdrawn missed update delete peer_failed peer_left'.split(' '),
+)
+// Errors of the cluster keep their codes. Seneca wraps all others as act_execute, as it does for a
+// local action.
+const CODES = new Set(
+  (
+    'act_not_found action_timeout agent_ended agent_not_started bad_request connection_lost invalid_message ' +
+    'message_too_large overloaded result_not_objarr stopped unreachable withdrawn'
+  ).split(' '),
+)
+// Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
+const ADDED_TO_ERRORS = new Set('callpoint code details eraro message meta$ msg orig package seneca stack'.split(' '))
+
+class Member {
+  /** The gossip address of this member, as a seed for others. Set once `start()` has resolved. */
+  peer
+  #seneca
+  #options
+  #pins
+  #agent
+  // The control socket of an agent that was not started here.
+  #control
+  // The reason why there is no agent now.
+  #problem
+  // While this is true, calls whose action no member offers are held.
+  #isJoining = false
+  #isClosed = false
+  #timer
+  #backOff = MIN_BACK_OFF_MS
+  #offered = new Set()
+  // Patterns of other members, as the agent writes them. Those in #remote have an action in the
+  // router.
+  #others = new Set()
+  #remote = new Map()
+  #observed = new Set()
+  #elsewhere
+  #next
+  #held = new Set()
+  #slots = new Slots(CALLS)
+  // Calls from other members that run here, by number. Messages that their handlers send have this
+  // number in `call$`. Each item has the agent's number of the call, and the slots for these
+  // messages.
+  #answering = new Map()
+  #lastAnswering = 0
+  #refreshing = false
+  #isStale = false
+
+  constructor(seneca) {
+    if (!seneca?.private$?.actrouter) throw new TypeError('Gossip(seneca) needs an instance of Seneca 3 or 4')
+    this.#seneca = seneca.root
+  }
+
+  /**
+   * Joins the cluster. Resolves to this object when other members can call the actions that match
+   * `pin`. Rejects if the agent cannot be started. `done`, if given, is called in both cases.
+   */
+  start(options = {}, done) {
+    const { type = 'tcp', model = 'consume' } = options
+    if (this.#options) throw new Error('start() was called already; use another Seneca instance for another member')
+    if (type !== 'tcp') throw new Error(`type is ${type}; members call each other over TCP, so use type: 'tcp'`)
+    if (!['consume', 'observe'].includes(model)) throw new Error(`model is ${model}; it can be 'consume' or 'observe'`)
+    this.#control = options.control || process.env.GRAPEVINE_CONTROL
+    if (model === 'observe' && this.#control) {
+      throw new Error("model: 'observe' needs an agent of its own, so leave out `control` and GRAPEVINE_CONTROL")
+    }
+    this.#options = options
+    this.#pins = this.#pinsOf(options.pin ?? options.pins)
+    this.#addActions()
+    this.#watchSeneca()
+    const started = this.#run()
+    // A program may ignore the result.
+    settle(started, done ?? ((error) => error && this.#report(error)))
+    return started
+  }
+
+  /**
+   * Leaves the cluster. Resolves once the agent has ended. An agent that was not started here
+   * continues without the actions of this process, once its running calls are answered.
+   * `seneca.close()` calls this. `done`, if given, is called at the end.
+   */
+  async close(done) {
+    this.#isClosed = true
+    clearTimeout(this.#timer)
+    // Running handlers may still call other members, so their actions stay in the router meanwhile.
+    if (this.#control) await this.#agent?.withdraw()
+    this.#others.clear()
+    this.#endJoining()
+    await this.#agent?.close()
+    if (typeof done === 'function') process.nextTick(done)
+  }
+
+  // The agent
+
+  async #run() {
+    this.#problem = undefined
+    this.#isJoining = true
+    this.#router.add({}, this.#elsewhere)
+    this.#agent = undefined
+    const { port, model, program } = this.#options
+    // If an agent already runs on this port, use only that one, also after it restarts.
+    if (!this.#control && Number(port) && model !== 'observe') this.#control = await runningControl(Number(port) + 1)
+    if (this.#isClosed) throw coded('agent_ended', 'this Seneca instance was closed')
+    const agent = new Agent(
+      this.#control ? connectAgent(this.#control) : spawnAgent(findProgram(program), this.#arguments(), environment()),
+      (event) => this.#onEvent(event),
+      (problem) => this.#onEnd(problem),
+    )
+    this.#agent = agent
+    // An agent answers at once, possibly before it has joined. Calls therefore wait for offers.
+    await agent.request('subscribe', { prefix: OFFERED })
+    this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
+    // Offer the actions that were added meanwhile again, so that `start` rejects if that fails.
+    this.#offered.clear()
+    const [{ members }] = await Promise.all([agent.request('members'), this.#offer(), this.#refresh()])
+    this.peer = members.find((member) => member.self).peer
+    if (this.#control) this.#warnOfOptions()
+    return this
+  }
+
+  #arguments() {
+    const { host = '127.0.0.1', port = 0, seeds = [], cluster, keyFile, args = [] } = this.#options
+    const address = (port) => `${host.includes(':') ? `[${host}]` : host}:${port}`
+    const gossip = Number(port) && Number(port) + 1
+    return [
+      // Gossip uses the port above that of the service, also if there is no service.
+      ...(this.#pins.length ? ['--listen', address(port)] : ['--bind', address(gossip)]),
+      ...[].concat(seeds).flatMap((seed) => ['--seed', seed]),
+      ...(cluster === undefined ? [] : ['--cluster', cluster]),
+      ...(keyFile === undefined ? [] : ['--key-file', keyFile]),
+      ...args,
+    ].map(String)
+  }
+
+  #warnOfOptions() {
+    const ignored = ['seeds', 'cluster', 'keyFile', 'args'].filter((name) => this.#options[name] !== undefined)
+    if (ignored.length === 0) return
+    this.#seneca.log.warn(`ignoring ${ignored.join(', ')}: the running agent at ${this.#control} has its own`)
+  }
+
+  #onEvent(event) {
+    try {
+      if (event.event === 'call') this.#answer(event)
+      else if (CHANGES.has(event.event)) this.#refresh()
+    } catch (error) {
+      this.#seneca.log.warn(`ignoring an invalid event of the agent: ${error.message}`)
+    }
+  }
+
+  #onEnd(problem) {
+    clearTimeout(this.#timer)
+    if (this.#isClosed) return
+    this.#problem = problem
+    this.#others.clear()
+    this.#answering.clear()
+    this.#releaseHeld()
+    // Do not retry after a missing program, invalid options (status 2), or Ctrl-C and `grapevine
+    // leave` (status 0). An agent that was not started here may be restarted.
+    const { status, isTemporary } = problem.details ?? {}
+    const isMissing = problem.code === 'agent_not_started' && !isTemporary
+    if (!this.#control && (isMissing || status === 2 || status === 0)) {
+      this.#seneca.log.error(problem.message)
+      return
+    }
+    this.#seneca.log.warn(`${problem.message}; trying again in ${this.#backOff} ms`)
+    this.#timer = setTimeout(() => this.#restart(), this.#backOff)
+    this.#backOff = Math.min(this.#backOff * 2, MAX_BACK_OFF_MS)
+  }
+
+  async #restart() {
+    try {
+      await this.#run()
+      this.#backOff = MIN_BACK_OFF_MS
+    } catch (error) {
+      this.#report(error)
+    }
+  }
+
+  #report(error) {
+    // `#onEnd` reports why there is no agent.
+    if (!this.#problem && !this.#isClosed) this.#seneca.log.error(`cannot offer all actions: ${error.message}`)
+  }
+
+  // Local actions
+
+  #pinsOf(pin) {
+    const pins = [].concat(pin ?? []).flatMap((pin) => (typeof pin === 'string' ? pin.split(';') : pin))
+    return pins.map((pin) => this.#patternOf(pin)).filter((pin) => Object.keys(pin).length > 0)
+  }
+
+  #patternOf(pattern) {
+    const { Jsonic, clean } = this.#seneca.util
+    const pairs = Object.entries(clean(typeof pattern === 'string' ? Jsonic(pattern) : pattern))
+    return Object.fromEntries(pairs.filter(([, value]) => value != null).map(([key, value]) => [key, String(value)]))
+  }
+
+  /**
+   * The patterns of local actions that match a pin. A pin itself is included if a more general
+   * action runs its messages.
+   */
+  #ownPatterns() {
+    return this.#pins.flatMap((pin) => {
+      const matching = this.#seneca.list(pin).filter((pattern) => Object.keys(pin).every((key) => key in pattern))
+      const own = matching.filter((pattern) => this.#isOwn(this.#exact(pattern)))
+      return this.#isOwn(this.#router.find(pin)) ? [...own, pin] : own
+    })
+  }
+
+  async #offer() {
+    const agent = this.#agent
+    const isObserver = this.#options.model === 'observe'
+    const requests = []
+    for (const pattern of this.#ownPatterns()) {
+      const name = this.#seneca.util.pattern(pattern)
+      if (this.#offered.has(name)) continue
+      this.#offered.add(name)
+      if (isObserver) requests.push(agent.request('set', { key: OBSERVED + name, value: true }))
+      requests.push(agent.serve(pattern))
+    }
+    await Promise.all(requests)
+    if (!this.#control || requests.length === 0) return
+    const { services } = await agent.request('services')
+    if (services.some((service) => service.self)) return
+    throw new Error(`other members cannot call the agent at ${this.#control}; start it with the option --listen`)
+  }
+
+  #answer({ call, pattern, message, custom, transaction, timeout_ms }) {
+    const { clean } = this.#seneca.util
+    // The number is that of this agent. Another one, started later, may use it for another call.
+    const agent = this.#agent
+    const id = ++this.#lastAnswering
+    this.#answering.set(id, { call, slots: new Slots(CALLS_OF_HANDLER) })
+    const isObserver = this.#options.model === 'observe'
+    if (isObserver) agent.answer(call, { result: null })
+    const done = (error, result) => {
+      this.#answering.delete(id)
+      if (!isObserver) agent.answer(call, error ? { error: describe(error) } : { result: result ?? null })
+    }
+    const options = {
+      ...(custom && { custom$: custom }),
+      ...(transaction && { tx$: transaction }),
+      ...(timeout_ms && { timeout$: timeout_ms }),
+      // Calls that are running are answered while this instance closes.
+      ...(this.#isClosed && { closing$: true }),
+    }
+    const found = this.#router.find(clean(message))
+    if (!this.#isOwn(found) || !this.#offered.has(found.pattern)) {
+      // Other members can call only actions that match a pin, and their calls are not passed on to
+      // a third member. So run the action of the pattern that was called.
+      const offered = this.#router.find(this.#patternOf(pattern))
+      if (!this.#isOwn(offered)) return done(coded('act_not_found', `no action found for ${pattern}`))
+      options.prior$ = offered.id
+    }
+    try {
+      this.#seneca.delegate({ call$: id }).act({ ...clean(message), ...options }, done)
+    } catch (error) {
+      done(error)
+    }
+  }
+
+  // Actions of other members
+
+  /** Reads the actions of other members, and reads them again if an event arrives meanwhile. */
+  async #refresh() {
+    this.#isStale = true
+    if (this.#refreshing) return
+    this.#refreshing = true
+    try {
+      while (this.#isStale && !this.#isClosed) {
+        this.#isStale = false
+        const { services } = await this.#agent.request('services')
+        const { found } = await this.#agent.request('find', { prefix: OBSERVED })
+        this.#others = new Set(services.flatMap((service) => service.patterns))
+        this.#observed = new Set(found.map(({ key }) => key.slice(OBSERVED.length)))
+        this.#route()
+      }
+    } catch (error) {
+      // `#run` reads them again after a restart of the agent.
+      if (!this.#problem && !this.#isClosed) this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
+    } finally {
+      this.#refreshing = false
+    }
+  }
+
+  #route() {
+    for (const text of this.#others) {
+      try {
+        if (!this.#remote.has(text)) this.#addRemote(text)
+      } catch (error) {
+        this.#seneca.log.warn(`ignoring the pattern ${text} of another member: ${error.message}`)
+      }
+    }
+    if (!this.#isJoining) {
+      for (const text of this.#remote.keys()) if (!this.#others.has(text)) this.#removeRemote(text)
+    }
+    this.#releaseHeld()
+  }
+
+  #addRemote(text) {
+    const pattern = this.#patternOf(text)
+    // The router keeps patterns in plain objects, so these names would change the prototype of all
+    // objects.
+    const names = Object.entries(pattern).flat()
+    if (names.some((name) => name in Object.prototype)) return
+    const name = this.#seneca.util.pattern(pattern)
+    if (this.#offered.has(name) || this.#exact(pattern)) return
+    const member = this
+    const remote = function remote(msg, reply, meta) {
+      member.#forward(text, name, this, msg, reply, meta)
+    }
+    remotes.add(remote)
+    this.#seneca.add({ ...pattern, client$: true, strict$: { add: true } }, remote)
+    this.#remote.set(text, { pattern, action: this.#exact(pattern) })
+  }
+
+  #removeRemote(text) {
+    const { pattern, action } = this.#remote.get(text)
+    this.#remote.delete(text)
+    // The program may have added its own action with this pattern since then.
+    if (this.#exact(pattern) === action) this.#router.remove(pattern)
+    delete this.#seneca.private$.actdef[action.id]
+  }
+
+  #forward(text, name, seneca, msg, reply, meta) {
+    if (this.#isJoining && !this.#problem && !this.#others.has(text)) return this.#hold(seneca, msg, reply, meta)
+    settle(this.#act(msg, meta, this.#observed.has(name) ? { all: true } : {}), reply)
+  }
+
+  async #act(msg, meta, fields) {
+    const { slots = this.#slots } = this.#answering.get(msg.call$) ?? {}
+    // Another agent may have been started meanwhile, which does not know the call.
+    const send = () => this.#send(msg, meta, { for_call: this.#answering.get(msg.call$)?.call, ...fields })
+    const left = () => timeLeft(meta)
+    try {
+      return await slots.run(left(), () => repeat(send, left, isOverloaded))
+    } catch (problem) {
+      // Seneca modifies the errors that it receives, and several calls may share this one.
+      const { code, message, details } = problem
+      const error = CODES.has(code)
+        ? Object.assign(coded(code, message), { seneca: true })
+        : coded(code, message, details)
+      if (problem.notRun) notRun.add(error)
+      throw error
+    }
+  }
+
+  async #send(msg, meta, fields) {
+    if (this.#problem) throw this.#problem
+    const timeout = timeLeft(meta)
+    // Seneca has already reported the time-out to the caller.
+    if (timeout <= 0) throw coded('action_timeout', 'the call timed out before it could be sent')
+    const { result } = await this.#agent.request('act', {
+      message: this.#seneca.util.clean(msg),
+      timeout_ms: timeout,
+      ...(msg.idempotent$ && { idempotent: true }),
+      // Every observer gets the message, so there is no member to select.
+      ...(msg.shard$ !== undefined && !fields.all && { shard: String(msg.shard$) }),
+      ...(Object.keys(meta.custom ?? {}).length > 0 && { custom: meta.custom }),
+      ...fields,
+    })
+    return result ?? null
+  }
+
+  // Seneca
+
+  get #router() {
+    return this.#seneca.private$.actrouter
+  }
+
+  #exact(pattern) {
+    const action = this.#router.find(pattern, true)
+    // The router also returns the action of the empty pattern.
+    return action === this.#elsewhere ? undefined : action
+  }
+
+  #isOwn(action) {
+    return Boolean(action) && !action.client && !remotes.has(action.func)
+  }
+
+  /**
+   * Creates two special actions: `elsewhere` is in the router only while this member joins, and
+   * `next` never is.
+   */
+  #addActions() {
+    const member = this
+    const make = (name, func) => {
+      const action = {
+        id: `grapevine/${name}`,
+        name,
+        func,
+        pattern: '',
+        client: true,
+        plugin: {},
+        rules: {},
+        priorpath: '',
+      }
+      remotes.add(func)
+      this.#seneca.private$.actdef[action.id] = action
+      return action
+    }
+    // For messages without a matching action while this member joins.
+    this.#elsewhere = make('elsewhere', function elsewhere(msg, reply, meta) {
+      // Seneca starts its own plugins with local messages, and processes no others meanwhile.
+      if (meta.local) reply(meta.dflt ? null : coded('act_not_found', 'no local action found'), meta.dflt)
+      else member.#hold(this, msg, reply, meta)
+    })
+    // The prior of local actions that have no local one. It passes the call on to the agent.
+    this.#next = make('next', (msg, reply, meta) => this.#passOn(msg, reply, meta))
+  }
+
+  #watchSeneca() {
+    const member = this
+    const adopt = (action) => {
+      if (!this.#isOwn(action)) return
+      // An action of another member can disappear, so it must not be a prior. The agent selects the
+      // next action.
+      if (!action.priordef || remotes.has(action.priordef.func)) action.priordef = this.#next
+    }
+    for (const pattern of this.#seneca.list()) adopt(this.#exact(pattern))
+    this.#seneca.private$.action_modifiers.push((action) => {
+      adopt(action)
+      if (this.#agent && !this.#problem && !this.#isClosed) {
+        this.#offer().catch((error) => this.#report(error))
+      }
+    })
+    const closing = parseInt(this.#seneca.version) >= 4 ? 'sys:seneca,cmd:close' : 'role:seneca,cmd:close'
+    this.#seneca.add(closing, function close(msg, reply) {
+      settle(member.close(), () => this.prior(msg, reply))
+    })
+  }
+
+  #passOn(msg, reply, meta) {
+    const nothing = meta.dflt ?? null
+    if (!this.#answering.has(msg.call$)) return reply(null, nothing)
+    settle(this.#act(msg, meta, { prior: true }), (error, result) => {
+      if (error?.code === 'act_not_found' && notRun.has(error)) reply(null, nothing)
+      else reply(error, result)
+    })
+  }
+
+  #hold(seneca, msg, reply, meta) {
+    const { code, message } = this.#problem ?? {}
+    if (code) return reply(Object.assign(coded(code, message), { seneca: true }))
+    if (this.#held.size >= MAX_WAITING) return reply(coded('overloaded', `${MAX_WAITING} calls wait already`))
+    this.#held.add({ seneca, msg, reply, meta })
+  }
+
+  /** Returns held calls to Seneca: those whose action is offered now, or all after joining. */
+  #releaseHeld() {
+    const offered = [...this.#remote].filter(([text]) => this.#others.has(text)).map(([, { action }]) => action)
+    const isKnown = new Set(offered)
+    for (const call of this.#held) {
+      const { seneca, msg, reply, meta } = call
+      const action = this.#router.find(this.#seneca.util.clean(msg))
+      if (this.#isJoining && !this.#problem && !isKnown.has(action) && !this.#isOwn(action)) continue
+      this.#held.delete(call)
+      seneca.act({ ...msg, timeout$: Math.max(1, timeLeft(meta)), ...(meta.dflt && { default$: meta.dflt }) }, reply)
+    }
+  }
+
+  #endJoining() {
+    this.#isJoining = false
+    // The router cannot remove the empty pattern.
+    if (this.#router.find({}) === this.#elsewhere) this.#router.add({}, null)
+    this.#route()
+  }
+}
+
+/** The functions of all actions that run on other members. */
+const remotes = new WeakSet()
+
+/** The errors of calls for which no action was run. */
+const notRun = new WeakSet()
+
+/** An error with a code, and with the fields of `details` as its own, as Seneca expects it. */
+function coded(code, message, details) {
+  const error = new Error(message)
+  const isObject = details !== null && typeof details === 'object' && !Array.isArray(details)
+  for (const [key, value] of Object.entries(isObject ? details : {})) {
+    if (!(key in Object.prototype) && !(key in error)) error[key] = value
+  }
+  error.code = code
+  return error
+}
+
+/** The remaining time of a call, in milliseconds. */
+function timeLeft({ start, timeout }) {
+  return start + timeout - Date.now()
+}
+
+/** Calls `done` outside of the promise, so that an exception in it is not a rejection. */
+function settle(promise, done) {
+  promise.then(
+    (result) => process.nextTick(done, null, result),
+    (error) => process.nextTick(done, error),
+  )
+}
+
+/** The error for the calling member: the handler's own error, with its fields as details. */
+function describe(error) {
+  const origin = (error.code === 'act_execute' && error.orig) || error
+  const fields = Object.entries(origin).filter(([key]) => !ADDED_TO_ERRORS.has(key))
+  let details
+  try {
+    details = JSON.parse(JSON.stringify(Object.fromEntries(fields)))
+  } catch {
+    // Omit the fields if they cannot be written as JSON.
+  }
+  const code = typeof origin.code === 'string' ? origin.code : 'act_execute'
+  return { code, message: String(origin.message), ...(fields.length && details && { details }) }
+}
+
+/** The environment for a new agent, without variables that would change its addresses. */
+function environment() {
+  const env = { RUST_LOG: 'warn', ...process.env }
+  for (const name of ['BIND', 'LISTEN']) delete env[`GRAPEVINE_${name}`]
+  return env
+}
+
+module.exports = { Member }

@@ -1,0 +1,105 @@
+'use strict'
+// Attached nodes: restarts of the agent, and several processes for one pattern.
+
+const assert = require('node:assert/strict')
+const { describe, test } = require('node:test')
+const { TIMEOUT_MS, attach, collect, gate, start, startAgent, until } = require('./support')
+
+describe('an attached node', { concurrency: 4 }, () => {
+  for (const signal of ['SIGKILL', 'SIGTERM']) {
+    test(`restores its keys and patterns after ${signal}`, async (t) => {
+      const { control, stop } = await startAgent(t)
+      const node = await attach(t, { control })
+      await node.serve('cmd:ping', () => ['pong'])
+      await node.set('lease', 1, { ttl: 600_000 })
+      await node.update({ set: { kept: 1, present: 1, deleted: 1 } })
+      await node.delete('deleted')
+      await stop(signal)
+      const waiting = node.find('')
+      const next = await startAgent(t, { control, args: ['--set=present=2'] })
+      const found = Object.fromEntries((await waiting).map((entry) => [entry.key, entry]))
+      assert.deepEqual(Object.keys(found).sort(), ['kept', 'lease', 'present'])
+      assert.deepEqual([found.kept.value, found.present.value, node.peer], [1, 2, next.peer])
+      assert(found.lease.ttl_ms < 600_000)
+      assert.deepEqual(await node.act('cmd:ping'), ['pong'])
+    })
+  }
+
+  test('repeats only idempotent calls after a restart', async (t) => {
+    const other = await start(t, { listen: '127.0.0.1:0', leave_time: 100 })
+    const args = [`--seed=${other.peer}`, '--leave-time=100ms']
+    const { control, stop } = await startAgent(t, { args })
+    const node = await attach(t, { control })
+    const [runs, finish] = [[], gate(t)]
+    await other.serve('cmd:slow', async ({ n }) => (runs.push(n), await finish, [n]))
+    await node.waitFor('cmd:slow', TIMEOUT_MS)
+    const lost = assert.rejects(node.act('cmd:slow,n:1'), { code: 'connection_lost', notRun: false })
+    const repeated = node.act('cmd:slow,n:2', {}, { idempotent: true, timeout: TIMEOUT_MS })
+    await until('both run', () => runs.length === 2)
+    await stop()
+    await lost
+    finish.open()
+    await startAgent(t, { control, args })
+    assert.deepEqual(await repeated, [2])
+    assert.deepEqual(runs.sort(), [1, 2, 2])
+  })
+
+  test('reports the true differences after a restart', async (t) => {
+    const other = await start(t, { set: { 'k/same': 1, 'k/changed': 1, 'k/deleted': 1 }, leave_time: 100 })
+    const args = [`--seed=${other.peer}`, '--leave-time=100ms']
+    const { control, stop } = await startAgent(t, { args })
+    const node = await attach(t, { control })
+    const [changes, events] = [collect(node.watch('k/')), collect(node.events('k/'))]
+    await until('the view is complete', () => changes.length === 3 && events.length > 0)
+    await stop()
+    await other.update({ set: { 'k/changed': 2, 'k/new': 1 }, delete: ['k/deleted'] })
+    await startAgent(t, { control, args })
+    await until('the removal is reported', () => changes.some(({ change }) => change === 'removed'))
+    await other.set('k/end', 1)
+    await until('the end is reported', () => [changes, events].every((all) => all.some(({ key }) => key === 'k/end')))
+    const seen = changes.slice(3).map(({ change, key }) => `${change} ${key}`)
+    assert.deepEqual(seen.sort(), ['added k/end', 'added k/new', 'removed k/deleted', 'updated k/changed'])
+    assert(events.some(({ event }) => event === 'missed'))
+  })
+
+  test('waits for its agent only up to its time-out, and for a bounded number of requests', async (t) => {
+    const { control, stop } = await startAgent(t)
+    const node = await attach(t, { control })
+    await stop()
+    await node.act('cmd:any', {}, { timeout: 100 }).catch(() => {})
+    await assert.rejects(node.act('cmd:any', {}, { timeout: 100 }), { code: /^agent_/, notRun: true })
+    const requests = Array.from({ length: 10_001 }, () => node.get('k').catch(({ code }) => code))
+    assert.equal(await requests.pop(), 'overloaded')
+    await node.close()
+    assert.deepEqual(new Set(await Promise.all(requests)), new Set(['stopped']))
+  })
+
+  test('shares a pattern with others, and can pass a call on', async (t) => {
+    const { control } = await startAgent(t)
+    const [first, second] = [await attach(t, { control }), await attach(t, { control })]
+    const finish = gate(t)
+    let refusals = 0
+    await first.serve('cmd:work', () => {
+      refusals++
+      throw Object.assign(new Error('busy'), { notRun: true })
+    })
+    await second.serve('cmd:work', () => finish.then(() => ['second']))
+    const calls = [first.act('cmd:work'), first.act('cmd:work')]
+    await until('the first has refused', () => refusals > 0)
+    finish.open()
+    assert.deepEqual(await Promise.all(calls), [['second'], ['second']])
+  })
+
+  test('keeps its patterns offered for its successor', async (t) => {
+    const { control } = await startAgent(t)
+    const [old, next] = [await attach(t, { control }), await attach(t, { control })]
+    await old.serve('cmd:work', () => ['old'])
+    await old.close()
+    const call = next.act('cmd:work').catch(({ code }) => code)
+    // The agent has received the call when it answers this.
+    await next.stats()
+    assert.equal(await next.waitFor('cmd:work', 0), true)
+    await next.serve('cmd:work', () => ['next'])
+    assert.deepEqual(await call, ['next'])
+  })
+})

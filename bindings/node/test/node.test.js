@@ -1,0 +1,191 @@
+'use strict'
+// Every method of `Node`, for an own node and for an attached one.
+
+const assert = require('node:assert/strict')
+const { describe, test } = require('node:test')
+const { GrapevineError, Node } = require('..')
+const { TIMEOUT_MS, attach, collect, gate, start, startAgent, until } = require('./support')
+const table = require('../../../tests/front_ends.json')
+
+const KINDS = {
+  own: (t) => start(t, { name: 'here', listen: '127.0.0.1:0' }),
+  attached: async (t) => attach(t, { control: (await startAgent(t, { args: ['--name=here'] })).control }),
+}
+
+for (const [kind, open] of Object.entries(KINDS)) {
+  const pair = async (t) => {
+    const other = await start(t, { name: 'there', listen: '127.0.0.1:0', set: { zone: 'eu' } })
+    const node = await open(t)
+    assert.equal(await node.join([other.peer], TIMEOUT_MS), 2)
+    return { node, other }
+  }
+
+  describe(`an ${kind} node`, { concurrency: 4 }, () => {
+    test('lists members, owners and counters', async (t) => {
+      const { node, other } = await pair(t)
+      const names = (members) => members.map(({ name }) => name)
+      assert(node instanceof Node)
+      assert.equal(node.name, 'here')
+      assert.equal((await node.members()).find(({ self }) => self).peer, node.peer)
+      assert.deepEqual(names(await node.members({ having: ['zone=eu'] })), ['there'])
+      assert.deepEqual(names(await node.owners('job', { count: 2 })).sort(), ['here', 'there'])
+      assert.deepEqual(names(await node.owners('job', { having: ['zone'] })), [other.name])
+      assert((await node.stats()).datagrams_sent > 0)
+      assert.deepEqual(await node.health(), { health: 'joined', ready: true })
+      assert.match(await node.metrics(), /^grapevine_ready/m)
+      await assert.rejects(node.join('no:body', 100), { code: 'config' })
+    })
+
+    test('sets, reads and deletes keys', async (t) => {
+      const { node } = await pair(t)
+      assert((await node.set('a', { port: 80 })) > 0)
+      assert.deepEqual(await node.get('a'), { port: 80 })
+      assert.equal(await node.get('zone', { peer: 'there' }), 'eu')
+      await node.update({ set: { b: 1, c: null }, delete: ['a'] })
+      await node.delete('b')
+      assert.deepEqual(await Promise.all(['a', 'b', 'c'].map((key) => node.get(key))), [undefined, undefined, null])
+      const [{ name, key, value }] = await node.find('zo')
+      assert.deepEqual([name, key, value], ['there', 'zone', 'eu'])
+      await node.set('brief', 1, { ttl: 50 })
+      await until('it expires', async () => (await node.get('brief')) === undefined)
+      await assert.rejects(node.set('grapevine/x', 1), { code: 'reserved_key' })
+      await assert.rejects(node.get('a', { peer: 'nobody' }), { code: 'unknown_peer' })
+      await assert.rejects(node.set('a', 1, { ttl_ms: 5 }), /unknown option ttl_ms/)
+      await assert.rejects(node.update({ set: { a: undefined } }), TypeError)
+    })
+
+    test('reports changes and events', async (t) => {
+      const { node, other } = await pair(t)
+      const [changes, events] = [collect(node.watch('zo')), collect(node.events('zo'))]
+      await until('both have the state', () => changes.length === 1 && events.some(({ key }) => key === 'zone'))
+      await other.set('zone', 'us')
+      await until('it is updated', () => changes.length === 2)
+      await other.leave()
+      await until('it has left', () => changes.length === 3 && events.some(({ event }) => event === 'peer_left'))
+      const seen = changes.map(({ change, value }) => `${change} ${value}`)
+      assert.deepEqual(seen, ['added eu', 'updated us', 'removed us'])
+      const idle = node.watch('none')
+      const next = idle.next()
+      await idle.return()
+      assert((await next).done)
+    })
+
+    test('keeps a bounded number of changes and events for a slow reader', async (t) => {
+      const node = await open(t)
+      await node.set('n', -1)
+      const [watch, stream] = [node.watch('n'), node.events('n')]
+      await Promise.all([watch.next(), stream.next()])
+      const last = 1500
+      const padding = 'x'.repeat(2000)
+      for (let n = 0; n <= last; n++) await node.set('n', [n, padding])
+      const [changes, events] = [collect(watch), collect(stream)]
+      await until('both are read', () => [changes, events].every((all) => all.some(({ value }) => value?.[0] === last)))
+      assert(changes.length < last / 2)
+      assert(events.some(({ event }) => event === 'missed'))
+    })
+
+    test('passes on all options of a call', async (t) => {
+      const { node, other } = await pair(t)
+      const runs = []
+      for (const member of [node, other]) {
+        await member.serve('cmd:who', (message, call) => (runs.push(message), { name: member.name, ...call }))
+      }
+      await other.serve('cmd:ready', () => {})
+      assert.equal(await node.waitFor('cmd:ready', TIMEOUT_MS), true)
+      assert.equal(await node.waitFor('cmd:none', 20), false)
+      const seen = await node.act('cmd:who', { n: 1 }, { to: 'there', custom: { user: 'ann' }, timeout: 50_000 })
+      assert.deepEqual([seen.name, seen.custom, runs], ['there', { user: 'ann' }, [{ cmd: 'who', n: 1 }]])
+      assert(seen.timeout > 22_222 && seen.timeout <= 50_000 && seen.transaction)
+      const shards = () => Promise.all(Array.from({ length: 40 }, (_, shard) => node.act('cmd:who', {}, { shard })))
+      const [first, second] = [await shards(), await shards()].map((all) => all.map(({ name }) => name))
+      assert.deepEqual(first, second)
+      assert.equal(new Set(first).size, 2)
+      assert.equal(await node.act('cmd:who', null, { all: true }), 2)
+      await assert.rejects(node.act('cmd:who', {}, { all: true, shard: 'a' }), { code: 'invalid_message' })
+      await assert.rejects(node.act('cmd:who', {}, { timeOut: 1 }), /unknown option timeOut/)
+      await assert.rejects(node.act('cmd:who', {}, { prior: true }), { code: 'invalid_message' })
+    })
+
+    test('lets handlers call others, with their context', async (t) => {
+      const { node, other } = await pair(t)
+      await other.serve('role:shop', (_, { custom, transaction }) => ({ custom, transaction }))
+      await node.serve({ role: 'shop', cmd: 'price' }, async (message, context) => {
+        return [context.transaction, await node.act(message, null, { context, prior: true })]
+      })
+      await node.waitFor('role:shop', TIMEOUT_MS)
+      // These are more calls than the agent accepts at once.
+      const calls = Array.from({ length: 200 }, (_, n) => node.act('role:shop,cmd:price', {}, { custom: { n } }))
+      for (const [n, [transaction, inner]] of (await Promise.all(calls)).entries()) {
+        assert.deepEqual(inner, { custom: { n }, transaction })
+      }
+    })
+
+    test('reports errors with code, details and notRun', async (t) => {
+      const node = await open(t)
+      const never = gate(t)
+      await node.serve('cmd:fail', () => {
+        throw Object.assign(new Error('sold out'), { code: 'empty', details: { shelf: 3 } })
+      })
+      await node.serve('cmd:inner', (_, context) => node.act('cmd:none', {}, { context }))
+      await node.serve('cmd:number', () => 7)
+      await node.serve('cmd:slow', () => never)
+      const failure = { code: 'empty', message: /sold out/, details: { shelf: 3 }, notRun: false }
+      await assert.rejects(node.act('cmd:fail'), failure)
+      await assert.rejects(node.act('cmd:none'), GrapevineError)
+      await assert.rejects(node.act('cmd:none'), { code: 'act_not_found', notRun: true })
+      await assert.rejects(node.act('cmd:inner'), { code: 'act_not_found', notRun: false })
+      await assert.rejects(node.act('cmd:number'), { code: 'result_not_objarr' })
+      await assert.rejects(node.act('cmd:slow', {}, { timeout: 50 }), { code: 'action_timeout' })
+      await assert.rejects(
+        node.serve({ cmd: 'slow' }, () => {}),
+        { code: 'already_served' },
+      )
+    })
+
+    test('finds the handler for every spelling of a pattern', async (t) => {
+      const node = await open(t)
+      const texts = [' b: 1, a: x  z:1 ', '{"c":"1,2"}', "d:'q'", 'e:1.50', 'f:true', 'g:a*', 'h:"a:b"']
+      const objects = ['', 'a"b', "it's", 'é\n\u0001\\', '1.0', '007', ' ', '{', 'null'].map((v) => ({ 'o k': v }))
+      for (const [n, pattern] of [...texts, ...objects].entries()) {
+        await node.serve(pattern, () => [n])
+        assert.deepEqual(await node.act(pattern), [n])
+      }
+      await assert.rejects(
+        node.serve('cmd', () => {}),
+        { code: 'bad_request' },
+      )
+    })
+
+    test('answers running calls when it leaves', async (t) => {
+      const { node, other } = await pair(t)
+      const [begun, finish] = [gate(t), gate(t)]
+      await node.set('k', 1)
+      await node.serve('cmd:slow', async () => (begun.open(), await finish, [await node.get('k')]))
+      await other.waitFor('cmd:slow', TIMEOUT_MS)
+      const call = other.act('cmd:slow')
+      await begun
+      const left = node.leave()
+      // Without the wait for handlers, the node would be closed before this time.
+      setTimeout(finish.open, 500)
+      assert.deepEqual(await call, [1])
+      await left
+      await assert.rejects(node.get('k'), { code: 'stopped' })
+      const state = kind === 'own' ? 'left' : 'alive'
+      await until(state, async () => (await other.members()).find(({ name }) => name === 'here').state === state)
+    })
+
+    test('agrees with the values and calls of the other front ends', async (t) => {
+      const node = await open(t)
+      const watch = node.watch('k')
+      for (const { json, value } of table.values) {
+        await node.set('k', JSON.parse(json))
+        assert.deepEqual(await node.get('k'), JSON.parse(value))
+        assert.deepEqual((await watch.next()).value.value, JSON.parse(value))
+      }
+      for (const cmd of ['read', 'erase']) await node.serve({ cmd }, () => [cmd])
+      for (const { pattern, data, result } of table.calls) {
+        assert.deepEqual(await node.act(pattern, JSON.parse(data)).catch(({ code }) => [code]), [result], data)
+      }
+    })
+  })
+}

@@ -1,0 +1,73 @@
+'use strict'
+// The settings of `start`, and how `attach` finds an agent.
+
+const assert = require('node:assert/strict')
+const { chmodSync, mkdirSync, readdirSync, writeFileSync } = require('node:fs')
+const { join } = require('node:path')
+const { test } = require('node:test')
+const { PROGRAM, attach, defer, folder, start, startAgent, until } = require('./support')
+const table = require('../../../tests/front_ends.json')
+
+function setVariables(t, variables) {
+  for (const [name, value] of Object.entries(variables)) {
+    const before = process.env[name]
+    process.env[name] = value
+    defer(t, () => (before === undefined ? delete process.env[name] : (process.env[name] = before)))
+  }
+}
+
+test('settings agree with the other front ends', async (t) => {
+  for (const { name, text, value, error } of table.settings) {
+    const started = start(t, { [name]: text })
+    if (error) await assert.rejects(started, ({ message }) => message.includes(error), text)
+    else assert.deepEqual(await (await started).get('k'), JSON.parse(value))
+  }
+})
+
+test('settings take numbers, arrays and objects, and none comes from the environment', async (t) => {
+  setVariables(t, { GRAPEVINE_NAME: 'host' })
+  const [first, second] = [await start(t), await start(t)]
+  const node = await start(t, { seed: [first.peer, second.peer], 'limits.value_bytes': 500, set: { a: '80', b: [1] } })
+  assert.equal(node.name, node.peer)
+  assert.deepEqual([await node.get('a'), await node.get('b')], ['80', [1]])
+  await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })
+  await until('it has joined', async () => (await node.health()).health === 'joined')
+  for (const settings of [{ seeds: [] }, { help: 'x' }, { name: null }, { set: { 'a=b': 1 } }]) {
+    await assert.rejects(start(t, settings), { code: 'config' })
+  }
+  await assert.rejects(start(t, { program: '/nowhere' }), { code: 'agent_not_started' })
+})
+
+test('an own node whose agent is killed reports that, and leaves no files', async (t) => {
+  const [program, temporary] = [join(folder(), 'program'), folder()]
+  writeFileSync(program, `#!/bin/sh\nexec '${PROGRAM}' "$@" --set pid=$$\n`, { mode: 0o700 })
+  setVariables(t, { TMPDIR: temporary })
+  const node = await start(t, { program })
+  const watch = node.watch('pid')
+  process.kill((await watch.next()).value.value, 'SIGKILL')
+  await assert.rejects(watch.next(), { code: 'agent_ended' })
+  await assert.rejects(node.get('pid'), { code: 'agent_ended', message: /SIGKILL/ })
+  assert.deepEqual(readdirSync(temporary), [])
+})
+
+test('attach finds the agent as the program does', async (t) => {
+  const [runtime, temporary] = [folder(), folder()]
+  const fallback = join(temporary, `grapevine-${process.getuid()}`)
+  mkdirSync(fallback, { mode: 0o700 })
+  const usual = await startAgent(t, { control: join(runtime, 'grapevine-9000.sock') })
+  const other = await startAgent(t, { control: join(fallback, 'grapevine-2.sock') })
+  setVariables(t, { XDG_RUNTIME_DIR: runtime, TMPDIR: temporary })
+  assert.equal((await attach(t)).peer, usual.peer)
+  setVariables(t, { GRAPEVINE_LISTEN: '127.0.0.1:1' })
+  assert.equal((await attach(t)).peer, other.peer)
+  chmodSync(fallback, 0o777)
+  await assert.rejects(attach(t, { timeout: 200 }), { code: 'agent_not_started' })
+  // A relative path stays valid for later connections.
+  setVariables(t, { GRAPEVINE_CONTROL: 'grapevine-9000.sock' })
+  const before = process.cwd()
+  process.chdir(runtime)
+  const node = await attach(t).finally(() => process.chdir(before))
+  await node.set('k', 1)
+  assert.equal((await node.watch('k').next()).value.peer, usual.peer)
+  await assert.rejects(attach(t, { socket: 'x' }), /unknown option socket/)
+})

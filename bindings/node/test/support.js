@@ -1,0 +1,92 @@
+'use strict'
+// Helpers of the tests. GRAPEVINE is the path of the program.
+
+const assert = require('node:assert/strict')
+const { spawn } = require('node:child_process')
+const { once } = require('node:events')
+const { mkdtempSync, rmSync } = require('node:fs')
+const { tmpdir } = require('node:os')
+const { join, resolve } = require('node:path')
+const { createInterface } = require('node:readline')
+const { setTimeout: sleep } = require('node:timers/promises')
+const grapevine = require('..')
+
+assert(process.env.GRAPEVINE, 'set GRAPEVINE to the path of the program')
+const PROGRAM = resolve(process.env.GRAPEVINE)
+// A busy machine takes seconds to start a few processes.
+const TIMEOUT_MS = 60_000
+// Fast gossip, but no false failures on a busy machine.
+const FAST = { interval: 100, 'detector.tolerance': 300, 'detector.isolation': 300 }
+const FAST_OPTIONS = ['--interval=100ms', '--detector-tolerance=300', '--detector-isolation=300']
+
+const root = mkdtempSync(join(tmpdir(), 'grapevine-test-'))
+process.on('exit', () => rmSync(root, { recursive: true, force: true }))
+for (const name of ['CONTROL', 'BIND', 'LISTEN']) delete process.env[`GRAPEVINE_${name}`]
+
+const cleanups = new WeakMap()
+
+/** Runs `cleanup` after the test, the latest one first. */
+function defer(t, cleanup) {
+  if (!cleanups.has(t)) {
+    cleanups.set(t, [])
+    t.after(async () => {
+      for (const cleanup of cleanups.get(t).reverse()) await cleanup()
+    })
+  }
+  cleanups.get(t).push(cleanup)
+}
+
+function folder() {
+  return mkdtempSync(join(root, 't'))
+}
+
+async function start(t, settings) {
+  const node = await grapevine.start({ ...FAST, ...settings })
+  defer(t, () => node.close())
+  return node
+}
+
+async function attach(t, options) {
+  const node = await grapevine.attach({ timeout: TIMEOUT_MS, ...options })
+  defer(t, () => node.close())
+  return node
+}
+
+/** Starts an agent as a separate process. `stop` resolves when it has ended. */
+async function startAgent(t, { control = join(folder(), 'control'), args = [] } = {}) {
+  const options = ['--json', '--log=error', '--listen=127.0.0.1:0', `--control=${control}`, ...FAST_OPTIONS, ...args]
+  const child = spawn(PROGRAM, ['agent', ...options], { stdio: ['ignore', 'pipe', 'inherit'] })
+  const exited = once(child, 'exit')
+  const stop = (signal = 'SIGKILL') => (child.kill(signal), exited)
+  defer(t, () => stop('SIGTERM'))
+  const { value } = await createInterface({ input: child.stdout })[Symbol.asyncIterator]().next()
+  return { ...JSON.parse(value), control, stop }
+}
+
+async function until(what, condition) {
+  const deadline = Date.now() + TIMEOUT_MS
+  while (!(await condition())) {
+    assert(Date.now() < deadline, `not within ${TIMEOUT_MS} ms: ${what}`)
+    await sleep(10)
+  }
+}
+
+/** Reads a stream into the returned array, in the background. */
+function collect(stream) {
+  const items = []
+  const read = async () => {
+    for await (const item of stream) items.push(item)
+  }
+  read()
+  return items
+}
+
+/** A promise with a method that resolves it. */
+function gate(t) {
+  let open
+  const opened = new Promise((resolve) => (open = resolve))
+  defer(t, open)
+  return Object.assign(opened, { open })
+}
+
+module.exports = { PROGRAM, TIMEOUT_MS, attach, collect, defer, folder, gate, start, startAgent, until }

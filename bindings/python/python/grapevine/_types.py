@@ -1,0 +1,88 @@
+"""Errors and data, and how they are read from the forms of the line protocol."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from typing import Any, NamedTuple
+
+log = logging.getLogger("grapevine")
+dumps = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
+
+
+class Error(Exception):
+    """Why something has failed. A handler may raise it to choose what its caller gets.
+
+    `code` is for programs, such as "map_full" or "act_not_found". `details` is further data from a
+    handler. `not_run` says that no action has run, so that the call can be repeated.
+    """
+
+    __module__ = "grapevine"
+
+    def __init__(self, code: str, text: str, details: Any = None, not_run: bool = False) -> None:
+        super().__init__(code, text, details, not_run)
+        self.code, self.text, self.details, self.not_run = code, text, details, not_run
+
+    def __str__(self) -> str:
+        return self.text
+
+
+class Entry(NamedTuple):
+    """A key of a member. `ttl` is the time until it expires, and `name` that of the member."""
+
+    peer: str
+    key: str
+    value: Any
+    version: int
+    ttl: float | None
+    name: str
+
+
+class Member(NamedTuple):
+    """`state` is "joining", "alive", "failed" or "left". `since` is the time since it changed."""
+
+    peer: str
+    state: str
+    is_self: bool
+    generation: int
+    since: float
+    suspected: bool
+    name: str
+
+
+class Event(NamedTuple):
+    """`name` is the kind, such as "update" or "peer_failed"; docs/PROGRAM.md lists them.
+
+    `number` is the version of a key, the count of "missed", or the seconds of "paused".
+    """
+
+    name: str
+    peer: str | None
+    key: str | None
+    value: Any
+    number: float
+    peer_name: str | None
+
+
+def entry_of(form: Any) -> Entry:
+    ttl = form["ttl_ms"] / 1000 if "ttl_ms" in form else None
+    return Entry(form["peer"], form["key"], form["value"], form["version"], ttl, form["name"])
+
+
+def member_of(form: Any) -> Member:
+    state = form["peer"], form["state"], form["self"], form["generation"]
+    return Member(*state, form["since_ms"] / 1000, form["suspected"], form["name"])
+
+
+def event_of(form: Any) -> Event:
+    peer = form.get("peer", form.get("addr"))
+    number = form.get("version") or form.get("count") or form.get("duration_ms", 0) / 1000
+    return Event(form["event"], peer, form.get("key"), form.get("value"), number, form.get("name"))
+
+
+def milliseconds(seconds: float) -> int:
+    """Rounds up, so that a short time does not become none."""
+    if not seconds >= 0:
+        raise ValueError(f"a time must be 0 or more seconds, and is {seconds}")
+    return math.ceil(round(min(seconds, 1e15) * 1000, 6))

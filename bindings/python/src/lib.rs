@@ -1,0 +1,60 @@
+//! The module `grapevine._native`. The package in `python` builds the interface for users on it.
+//!
+//! Nothing here waits for the network. What takes time is a [`Source`] with a descriptor, on which
+//! Python waits itself: so signals, gevent and asyncio work. Data has the forms of the line
+//! protocol, so that an attached agent looks the same.
+
+#![cfg(unix)]
+#![deny(unsafe_code)]
+
+mod convert;
+#[allow(unsafe_code)]
+#[path = "../../guest.rs"]
+mod guest;
+mod member;
+mod owned;
+mod source;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use grapevine::settings::Setting;
+use log::LevelFilter;
+use pyo3::prelude::*;
+
+use convert::{Problem, Result};
+use member::Member;
+use source::{Kind, Source};
+
+/// Whether a number for this setting is a time.
+#[pyfunction]
+fn is_duration(setting: &str) -> bool {
+    Setting::named(setting).is_ok_and(|setting| setting.form == "DURATION")
+}
+
+#[pyfunction]
+fn take_log(debug: bool) -> Result<Source> {
+    if grapevine::host::has_lost_threads() {
+        return Err(grapevine::Error::Forked.into());
+    }
+    guest::prepare();
+    let level = if debug { LevelFilter::Debug } else { LevelFilter::Info };
+    Ok(Source::new(Kind::Log(grapevine::host::take_log(level).pollable()?)))
+}
+
+#[pyfunction]
+fn default_control() -> Result<PathBuf> {
+    grapevine_cli::default_control().map_err(|text| Problem::new("config", text))
+}
+
+/// Runs the program `grapevine`.
+#[pyfunction]
+fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
+    py.detach(|| grapevine_cli::main(words))
+}
+
+#[pymodule]
+mod _native {
+    #[pymodule_export]
+    use super::{Member, Source, default_control, is_duration, main, take_log};
+}

@@ -1,0 +1,175 @@
+//! A node that runs in this process.
+
+use std::time::Duration;
+
+use grapevine::service::{self, ActError, CallOptions, Service};
+use grapevine::settings::Settings;
+use grapevine::{EventFilter, KeyFileWatch, Name, Value, json};
+use pyo3::prelude::*;
+use serde_json::value::RawValue;
+
+use crate::convert::{self, Result, plain};
+use crate::guest;
+use crate::owned::Owned;
+use crate::source::{Kind, Source};
+
+struct Started {
+    service: Service,
+    _keys: Option<KeyFileWatch>,
+}
+
+/// Values, data and options are JSON. Times are milliseconds.
+#[pyclass(frozen, module = "grapevine._native")]
+pub(crate) struct Member(Owned<Started>);
+
+impl Member {
+    fn with<R>(&self, work: impl FnOnce(&Service) -> R) -> Result<R> {
+        Ok(work(&self.0.get()?.service))
+    }
+
+    fn soon(
+        &self,
+        work: impl FnOnce(&Service) -> Result<String> + Send + 'static,
+    ) -> Result<Source> {
+        let service = self.with(Service::clone)?;
+        Source::reply(move || work(&service))
+    }
+}
+
+#[pymethods]
+impl Member {
+    #[new]
+    fn new(py: Python<'_>, settings: Vec<(String, String)>) -> Result<Member> {
+        guest::prepare();
+        // Both steps may ask DNS.
+        py.detach(|| {
+            let mut chosen = Settings::default();
+            settings.iter().try_for_each(|(name, text)| chosen.set(name, text))?;
+            let (service, _keys) = chosen.start()?;
+            Ok(Member(Owned::new(Started { service, _keys })))
+        })
+    }
+
+    /// The address and the name.
+    fn identity(&self) -> Result<(String, String)> {
+        self.with(|it| (it.node().peer().to_string(), it.node().name().to_string()))
+    }
+
+    fn set(&self, key: &str, value: &str, ttl: Option<u64>) -> Result<()> {
+        let (value, ttl) = (Value::from_json(value)?, ttl.map(Duration::from_millis));
+        Ok(self.with(|it| it.node().set_value(key, value, ttl))?.map(drop)?)
+    }
+
+    fn update(&self, changes: Vec<(String, Option<String>)>) -> Result<()> {
+        let mut values = Vec::new();
+        for (key, value) in &changes {
+            values.push((&**key, value.as_deref().map(Value::from_json).transpose()?));
+        }
+        Ok(self.with(|it| it.node().update(values))?.map(drop)?)
+    }
+
+    fn delete(&self, key: &str) -> Result<bool> {
+        Ok(self.with(|it| it.node().delete(key))??.is_some())
+    }
+
+    fn get(&self, py: Python<'_>, key: &str, peer: Option<&str>) -> PyResult<Option<Py<PyAny>>> {
+        let entry = self.with(|it| {
+            it.node().entry(peer.map_or_else(|| it.node().peer().into(), Name::from), key)
+        })?;
+        entry.map(|entry| convert::entry(py, &entry)).transpose()
+    }
+
+    fn find(&self, py: Python<'_>, prefix: &str) -> PyResult<Vec<Py<PyAny>>> {
+        let entries = self.with(|it| it.node().find(prefix))?;
+        entries.iter().map(|entry| convert::entry(py, entry)).collect()
+    }
+
+    fn members(&self, py: Python<'_>, having: Vec<String>) -> PyResult<Py<PyAny>> {
+        plain(py, &self.with(|it| it.node().members_having(&having))?)
+    }
+
+    fn owners(
+        &self,
+        py: Python<'_>,
+        key: &str,
+        count: usize,
+        having: Vec<String>,
+    ) -> PyResult<Py<PyAny>> {
+        let owners: Vec<_> = self.with(|it| {
+            let owners = it.node().owners_having(key, count, &having).into_iter();
+            owners.filter_map(|peer| it.node().peer_info(peer)).collect()
+        })?;
+        plain(py, &owners)
+    }
+
+    fn stats(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        plain(py, &self.with(Service::all_stats)?)
+    }
+
+    /// The health, and whether the node is ready.
+    fn health(&self) -> Result<(&'static str, bool)> {
+        self.with(|it| it.node().health()).map(|health| (health.as_str(), health.is_ready()))
+    }
+
+    fn metrics(&self) -> Result<String> {
+        self.with(|it| it.node().metrics() + &it.metrics())
+    }
+
+    fn watch(&self, prefix: &str) -> Result<Source> {
+        let watch = self.with(|it| it.node().check().map(|()| it.node().watch(prefix)))??;
+        Ok(Source::new(Kind::Changes(watch.pollable()?)))
+    }
+
+    fn subscribe(&self, prefix: &str) -> Result<Source> {
+        self.with(|it| it.node().check())??;
+        let filter = EventFilter::all().key_prefix(prefix);
+        let events = self.with(|it| it.node().subscribe_with_state(filter))?;
+        Ok(Source::new(Kind::Events(events.pollable()?)))
+    }
+
+    fn offer(&self, pattern: &str) -> Result<Source> {
+        // The service limits the calls of all inboxes.
+        let inbox = self.with(|it| it.inbox(usize::MAX))?.pollable()?;
+        inbox.add(pattern, None)?;
+        Ok(Source::new(Kind::Calls(inbox)))
+    }
+
+    fn act(&self, pattern: &str, data: Option<&str>, options: &str) -> Result<Source> {
+        let message = service::message(pattern, data)?;
+        let options: CallOptions = json::from_slice(&mut Vec::from(options))?;
+        self.soon(|service| {
+            let result: Box<RawValue> = service.call(message).options(options).send()?;
+            Ok(format!("{{\"result\":{result}}}"))
+        })
+    }
+
+    fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Source> {
+        let message = service::message(pattern, None)?;
+        self.soon(move |service| match service.wait_for(message, Duration::from_millis(timeout)) {
+            Err(ActError::NotFound { .. }) => Ok(r#"{"found":false}"#.to_owned()),
+            found => Ok(found.map(|()| r#"{"found":true}"#.to_owned())?),
+        })
+    }
+
+    fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Source> {
+        self.soon(move |service| {
+            service.node().join_seeds(seeds, Duration::from_millis(timeout))?;
+            Ok("{}".to_owned())
+        })
+    }
+
+    fn leave(&self, timeout: u64) -> Result<Source> {
+        self.soon(move |service| {
+            service.leave(Duration::from_millis(timeout))?;
+            Ok("{}".to_owned())
+        })
+    }
+
+    fn close(&self, py: Python<'_>) {
+        let Some(started) = self.0.close() else { return };
+        py.detach(move || {
+            started.service.close();
+            started.service.node().stop();
+        });
+    }
+}

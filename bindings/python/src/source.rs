@@ -1,0 +1,107 @@
+//! Everything that Python waits for: events, changes, calls, lines of the log, and results.
+
+use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::time::Duration;
+
+use grapevine::host::{LogLine, Task};
+use grapevine::service::{Failure, Inbox};
+use grapevine::{Pollable, RecvTimeoutError, Subscription, Watch, json};
+use pyo3::prelude::*;
+
+use crate::convert::{Problem, Result, loads, plain};
+use crate::owned::Owned;
+
+pub(crate) enum Kind {
+    Events(Pollable<Subscription>),
+    Changes(Pollable<Watch>),
+    Calls(Pollable<Inbox>),
+    Log(Pollable<Subscription<LogLine>>),
+    /// Its one item is a JSON object, like a reply of the agent.
+    Reply(Pollable<Task<Result<String>>>),
+}
+
+#[pyclass(frozen, module = "grapevine._native")]
+pub(crate) struct Source(Owned<Kind>);
+
+impl Source {
+    pub(crate) fn new(kind: Kind) -> Source {
+        Source(Owned::new(kind))
+    }
+
+    /// Does `work` in the background.
+    pub(crate) fn reply(work: impl FnOnce() -> Result<String> + Send + 'static) -> Result<Source> {
+        Ok(Source::new(Kind::Reply(Task::start(work)?)))
+    }
+
+    fn with_inbox<R>(&self, work: impl FnOnce(&Inbox) -> R) -> Result<R> {
+        match &*self.0.get()? {
+            Kind::Calls(inbox) => Ok(work(inbox)),
+            _ => Err(Problem::new("bad_request", "this is no offer")),
+        }
+    }
+}
+
+#[pymethods]
+impl Source {
+    fn fileno(&self) -> Result<RawFd> {
+        Ok(match &*self.0.get()? {
+            Kind::Events(source) => source.as_fd().as_raw_fd(),
+            Kind::Changes(source) => source.as_fd().as_raw_fd(),
+            Kind::Calls(source) => source.as_fd().as_raw_fd(),
+            Kind::Log(source) => source.as_fd().as_raw_fd(),
+            Kind::Reply(source) => source.as_fd().as_raw_fd(),
+        })
+    }
+
+    /// Returns the next item if one waits. Fails as `stopped` after the last one.
+    fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let now = Duration::ZERO;
+        let item = match &*self.0.get()? {
+            Kind::Events(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Changes(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Calls(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Log(source) => {
+                source.recv_timeout(now).map(|it| plain(py, &(it.level.as_str(), it.text)))
+            }
+            Kind::Reply(source) => source.recv_timeout(now).map(|it| loads(py, &it?)),
+        };
+        match item {
+            Ok(item) => item.map(Some),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(Problem::from(grapevine::Error::Stopped))?,
+        }
+    }
+
+    fn answer(&self, call: u64, result: &str) -> Result<()> {
+        let result = json::from_slice(&mut Vec::from(result))?;
+        self.with_inbox(|inbox| _ = inbox.answer(call, Ok(result)))
+    }
+
+    fn refuse(
+        &self,
+        call: u64,
+        code: &str,
+        text: &str,
+        details: &str,
+        not_run: bool,
+    ) -> Result<()> {
+        let failure = match json::parse(details)? {
+            serde_json::Value::Null => Failure::new(code, text),
+            details => Failure::new(code, text).with_details(details),
+        };
+        let failure = if not_run { failure.not_run() } else { failure };
+        self.with_inbox(|inbox| _ = inbox.answer(call, Err(failure)))
+    }
+
+    /// Takes no further calls. Returns the number of those that wait for an answer.
+    fn withdraw(&self) -> Result<usize> {
+        self.with_inbox(|inbox| {
+            inbox.withdraw(None, Duration::ZERO);
+            inbox.waiting()
+        })
+    }
+
+    fn close(&self) {
+        self.0.close();
+    }
+}

@@ -1,0 +1,95 @@
+import pathlib
+import socket
+import subprocess
+import sys
+import tempfile
+import textwrap
+import time
+
+import pytest
+
+import grapevine
+
+LONG = 30
+LOCAL = "127.0.0.1:0"
+ROOT = pathlib.Path(__file__).parents[3]
+# The program that the wheel has installed.
+PROGRAM = pathlib.Path(sys.executable).with_name("grapevine")
+
+
+def until(condition):
+    end = time.monotonic() + LONG
+    while not (result := condition()):
+        assert time.monotonic() < end, "the condition does not become true"
+        time.sleep(0.01)
+    return result
+
+
+def states(node):
+    return {member.peer: member.state for member in node.members()}
+
+
+def free_address(kind=socket.SOCK_DGRAM):
+    with socket.socket(type=kind) as probe:
+        probe.bind(("127.0.0.1", 0))
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+class Agent:
+    def __init__(self, folder, seed):
+        self.control, self.bind, self.seed = f"{folder}/control", free_address(), seed
+        self.start()
+
+    def start(self):
+        options = ["--bind", self.bind, "--listen", LOCAL, "--seed", self.seed, "--name", "subject"]
+        command = [PROGRAM, "agent", "--control", self.control, *options]
+        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+
+    def crash(self):
+        self.process.kill()
+        self.process.wait()
+
+
+@pytest.fixture
+def other():
+    """Another member of the cluster."""
+    node = grapevine.Node(listen=LOCAL, name="other")
+    yield node
+    node.close()
+
+
+@pytest.fixture
+def agent(other):
+    with tempfile.TemporaryDirectory() as folder:
+        agent = Agent(folder, other.peer)
+        yield agent
+        agent.crash()
+
+
+@pytest.fixture(params=["embedded", "attached"])
+def node(request, other):
+    """Both kinds of node pass the same tests."""
+    if request.param == "embedded":
+        node = grapevine.Node(listen=LOCAL, seed=other.peer, name="subject")
+    else:
+        node = grapevine.attach(request.getfixturevalue("agent").control, LONG)
+    assert node.join(LONG)
+    yield node
+    node.close()
+
+
+@pytest.fixture
+def program():
+    """Starts a program in Python. Its output is text."""
+    started = []
+
+    def start(source, *arguments):
+        command = [sys.executable, "-u", "-c", textwrap.dedent(source), *map(str, arguments)]
+        pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        started.append(subprocess.Popen(command, text=True, **pipes))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()

@@ -1,0 +1,92 @@
+"""The package inside other people's programs."""
+
+import signal
+import time
+
+import pytest
+from conftest import LONG, states, until
+
+START = "import grapevine, os, sys, threading, time\nnode = grapevine.Node(seed=sys.argv[1])\n"
+
+
+@pytest.mark.parametrize(
+    "waiting",
+    [
+        "node.act('cmd:slow')",
+        "node.wait_for('cmd:none')",
+        "node.join(seeds=['127.0.0.1:1'])",
+        "node.watch('none').next(None)",
+    ],
+)
+def test_ctrl_c_ends_a_wait(program, other, waiting):
+    with other.offer("cmd:slow"):
+        host = program(
+            START + "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+            f"node.wait_for('cmd:slow')\ntry: print(); {waiting}\n"
+            "except KeyboardInterrupt: print('interrupted'); os._exit(0)",
+            other.peer,
+        )
+        host.stdout.readline()
+        time.sleep(0.2)
+        host.send_signal(signal.SIGINT)
+        assert host.communicate(timeout=10)[0] == "interrupted\n"
+
+
+@pytest.mark.parametrize("kind", ["Node(seed=sys.argv[1])", "attach(sys.argv[2])"])
+def test_greenlets_wait_side_by_side_with_many_open_files(program, other, agent, kind):
+    source = f"""
+    from gevent import monkey, spawn; monkey.patch_all()
+    import grapevine, os, resource, sys
+    resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
+    files = [open(os.devnull) for _ in range(1100)]
+    node = grapevine.{kind}
+    node.wait_for("cmd:slow")
+    print([it.get() for it in [spawn(node.act, "cmd:slow") for _ in range(8)]])
+    """
+    with other.offer("cmd:slow") as calls:
+        host = program(source, other.peer, agent.control)
+        # No call is answered before all have arrived.
+        for call in [calls.next(LONG) for _ in range(8)]:
+            call.answer([])
+        assert host.communicate(timeout=LONG)[0] == f"{[[]] * 8}\n" and host.returncode == 0
+
+
+@pytest.mark.parametrize("run", ["work()", "get_context('fork').Process(target=work).start()"])
+def test_normal_exit_leaves(program, other, run):
+    source = f"""
+    import grapevine, sys
+    from multiprocessing import get_context
+    def work():
+        node = grapevine.Node(seed=sys.argv[1])
+        node.join()
+        print(node.peer)
+    {run}
+    """
+    peer = program(source, other.peer).communicate(timeout=LONG)[0].strip()
+    until(lambda: states(other).get(peer) in ("left", "failed"))
+    assert states(other)[peer] == "left"
+
+
+def test_forked_child_is_refused_and_leaves_its_parent_alone(program, other):
+    source = """
+import socket
+events = node.events()
+node.join()
+if os.fork() == 0:
+    for use in (node.find, events.next, grapevine.Node):
+        try: use()
+        except grapevine.Error as error: print(error.code)
+    del events, node
+    sys.exit(0)
+print(os.wait()[1], node.health())
+address, (wait, _) = ("127.0.0.1", int(node.peer.split(":")[1])), os.pipe()
+started, starts = os.pipe()
+if os.fork() == 0:
+    os.close(_), os.write(starts, b"1"), os.read(wait, 1), os._exit(0)
+os.read(started, 1)
+node.close()
+socket.socket(type=socket.SOCK_DGRAM).bind(address)
+"""
+    host = program(START + source, other.peer)
+    assert host.communicate(timeout=LONG)[0] == "forked\n" * 3 + "0 joined\n"
+    assert host.returncode == 0

@@ -1,0 +1,178 @@
+"""The interface of a node, embedded and attached."""
+
+import asyncio
+import concurrent.futures
+import logging
+import pickle
+import select
+import threading
+
+import pytest
+from conftest import LOCAL, LONG, free_address, states, until
+
+from grapevine import Error, Node
+
+
+def code_of(work, *arguments, **options):
+    with pytest.raises(Error) as raised:
+        work(*arguments, **options)
+    return raised.value.code
+
+
+def test_keys(node, other):
+    node.set("a", {"port": [80, None]}, ttl=60)
+    node.update({"b": 1, "c": "text"})
+    del node["b"]
+    entry = until(lambda: other.get("a", "subject"))
+    assert (entry.peer, entry.name, entry.value) == (node.peer, node.name, {"port": [80, None]})
+    assert 1 < node.get("a").ttl <= 60 and node.get("c").ttl is None
+    assert [(entry.key, entry.value) for entry in node.find("c")] == [("c", "text")]
+    assert "b" not in node and "c" in node and node.get("a", "nobody") is None
+    with pytest.raises(KeyError):
+        del node["b"]
+    assert code_of(node.set, "grapevine/a", 1) == "reserved_key"
+    assert code_of(node.update, {"a": "x" * 900}) == "update_too_large"
+
+
+def test_members_and_owners(node, other):
+    other["role"] = "web"
+    until(lambda: node.get("role", "other") and len(other.owners("anna", 2)) == 2)
+    assert [(it.name, it.is_self) for it in node.members()] == [("subject", True), ("other", False)]
+    assert [it.name for it in node.owners("anna", 2, having=["role=web"])] == ["other"]
+    for key in "abcdef":
+        assert node.owners(key)[0].peer == other.owners(key)[0].peer
+
+
+def test_watch_and_events(node, other):
+    watch, events = node.watch("k"), node.events("k")
+    for kind, value in [("added", 1), ("updated", 2)]:
+        assert watch.next() is None and not select.select([watch], [], [], 0)[0]
+        other["k"] = value
+        assert select.select([watch], [], [], LONG)[0]
+        change, entry = watch.next(LONG)
+        assert (change, entry.name, entry.value) == (kind, "other", value)
+    other.leave(LONG)
+    assert watch.next(LONG)[0] == "removed"
+    seen = [events.next(LONG) for _ in range(4)]
+    assert [event.name for event in seen] == ["peer_alive", "update", "update", "peer_left"]
+    assert (seen[2].key, seen[2].value, seen[2].peer_name) == ("k", 2, "other")
+
+
+def test_reports(node):
+    until(lambda: node.health() == "joined")
+    assert node.is_ready() and node.stats()["datagrams_sent"] > 0
+    assert node.stats()["service"]["calls"] == 0 and "# TYPE grapevine_" in node.metrics()
+
+
+def test_options_of_a_call(node, other):
+    node.serve("cmd:who", lambda call: ["subject"])
+    other.serve("cmd:who", lambda call: ["other"])
+    until(lambda: node.act("cmd:who", all=True) == other.act("cmd:who", all=True) == 2)
+    assert node.act("cmd:who", to="other") == ["other"]
+    for key in range(10):
+        owner = [node.owners(str(key))[0].name]
+        assert node.act("cmd:who", shard=key) == node.act("cmd:who", {"shard$": key}) == owner
+    with node.offer("cmd:slow"):
+        assert code_of(node.act, "cmd:slow", timeout=0.05) == "action_timeout"
+    assert code_of(node.act, "cmd:who", to="other", shard=1) == "invalid_message"
+    with pytest.raises(TypeError):
+        node.act("cmd:who", shrad=1)
+
+
+def test_only_an_idempotent_call_runs_twice(node, other):
+    other.serve("cmd:once", lambda call: ["second"])
+    assert node.wait_for("cmd:once", LONG)
+    for idempotent in False, True:
+        with Node(listen=LOCAL, seed=other.peer) as third, third.offer("cmd:once,n:1") as calls:
+            until(lambda: node.get("grapevine/service", third.peer))
+            pending = node.act_soon("cmd:once,n:1", idempotent=idempotent)
+            assert calls.next(LONG)
+            third.close()
+        if idempotent:
+            assert pending.result(LONG) == ["second"]
+        else:
+            assert code_of(pending.result, LONG) == "connection_lost"
+
+
+def test_context_and_prior(node, other):
+    other.serve("cmd:price", lambda call: [call.custom, call.transaction])
+    assert node.wait_for("cmd:price", LONG)
+    node.serve("cmd:price,region:eu", lambda it: [node.act(it.message, prior=True), it.transaction])
+    [custom, inner], outer = node.act("cmd:price,region:eu", custom={"user": "anna"})
+    assert custom == {"user": "anna"} and inner == outer
+
+
+def test_errors_of_handlers(node, other):
+    def refuse(call):
+        raise Error("sold_out", "nothing is left", {"left": 0})
+
+    node.serve("cmd:refuse", refuse)
+    node.serve("cmd:fail", lambda call: 5)
+    assert other.wait_for("cmd:fail", LONG) and not node.wait_for("cmd:none", 0.01)
+    assert code_of(other.act, "cmd:fail") == code_of(node.act, "cmd:fail") == "act_execute"
+    for pattern, expected in [("cmd:refuse", ("sold_out", {"left": 0}, False)),
+                              ("cmd:none", ("act_not_found", None, True))]:
+        with pytest.raises(Error) as raised:
+            node.act(pattern)
+        error = pickle.loads(pickle.dumps(raised.value))
+        assert (error.code, error.details, error.not_run) == expected
+        assert str(error) == str(raised.value) and not str(error).startswith("(")
+
+
+def test_one_event_loop_calls_and_answers(node):
+    async def answer(calls):
+        async for call in calls:
+            call.answer([call.message["n"]])
+
+    async def main():
+        answering = asyncio.ensure_future(answer(node.offer("cmd:echo")))
+        results = await asyncio.gather(*(node.act_soon("cmd:echo", {"n": n}) for n in range(20)))
+        answering.cancel()
+        return results
+
+    assert asyncio.run(main()) == [[n] for n in range(20)]
+
+
+def test_leaving_answers_calls(node, other):
+    arrived, goes_on = threading.Event(), threading.Event()
+    node.serve("cmd:slow", lambda call: [arrived.set(), goes_on.wait(LONG)])
+    assert other.wait_for("cmd:slow", LONG)
+    pending = other.act_soon("cmd:slow")
+    assert arrived.wait(LONG) and not pending.done()
+    threading.Timer(0.3, goes_on.set).start()
+    node.leave(LONG)
+    assert pending.result(LONG) == [None, True]
+
+
+def test_node_is_closed_while_threads_use_it(node):
+    def find():
+        while True:
+            node.find()
+
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        finding = [threads.submit(code_of, find) for _ in range(3)]
+        watching = threads.submit(list, node.watch())
+        node.close()
+        assert [it.result(LONG) for it in finding] == ["closed"] * 3
+        assert watching.result(LONG) == []
+
+
+def test_port_is_free_after_the_end():
+    address = free_address()
+    with Node(bind=address) as first:
+        kept = first.watch(), first.offer("a:1")
+    with Node(bind=address) as second:
+        assert second.peer == address and kept[0].next() is None
+
+
+def test_settings_take_python_values(other):
+    with Node(interval=0.25, seed=(other.peer,), name=None, set={"port": "80"}) as node:
+        assert node["port"] == "80" and node.join(LONG) and states(node)[other.peer] == "alive"
+    with pytest.raises(Error, match="5ms"):
+        Node(interval=0.005)
+
+
+def test_library_uses_logging(caplog):
+    with caplog.at_level(logging.WARNING), Node(seed="127.0.0.1:1", interval="50ms") as node:
+        until(lambda: any(it.name == "grapevine" and "seed" in it.message for it in caplog.records))
+        assert not node.join(0.05) and "does not answer" in caplog.text

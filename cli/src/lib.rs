@@ -1,0 +1,87 @@
+//! The program `grapevine`. It runs a node in the foreground, and sends commands to a running one.
+//!
+//! It uses only the public API of the library. `protocol` formats output for programs, `plain` and
+//! `table` for people.
+//!
+//! This crate is a library only so that the Python package can contain the program. Its two
+//! functions may change in any release.
+
+// It talks over Unix sockets.
+#![cfg(unix)]
+#![forbid(unsafe_code)]
+// No input may cause a panic. `println` panics if standard output is closed.
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
+// The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
+mod plain;
+mod logging;
+mod failure;
+mod lines;
+mod place;
+mod table;
+mod protocol;
+mod events;
+mod args;
+mod client;
+mod commands;
+mod top;
+mod http;
+mod agent;
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::CommandFactory;
+
+use args::{Args, Command};
+use failure::Failure;
+
+/// How long to wait at the end of an agent until its log is written.
+const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+/// Runs the program with this command line, once for each process. Returns its exit status.
+pub fn main(words: Vec<OsString>) -> u8 {
+    args::WORDS.get_or_init(|| words);
+    let args = Args::of_process();
+    let log = match args.command {
+        Command::Agent(_) => logging::start().ok(),
+        _ => {
+            logging::of_environment("warn").init();
+            None
+        }
+    };
+    let ended = run(args.command);
+    // If nobody reads the log, printing an error would block.
+    let is_read = log.is_none_or(|log| log.flush(FLUSH_TIME));
+    match ended {
+        Ok(()) => 0,
+        Err(failure) if is_read => failure.report(),
+        Err(_) => 1,
+    }
+}
+
+/// Returns the control socket that commands use without `--control`, if its owner is trusted.
+pub fn default_control() -> Result<PathBuf, String> {
+    let own = place::running_control(None);
+    let path = place::or_of_the_service(own.clone(), place::SERVICE_CONTROL.as_ref());
+    if path == own {
+        place::check_default(&path)?;
+    }
+    Ok(path)
+}
+
+fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Agent(_) => agent::run(),
+        Command::Top(args) => top::run(&args),
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Args::command(), "grapevine", &mut script);
+            Ok(std::io::stdout().write_all(&script)?)
+        }
+        other => commands::run(other),
+    }
+}

@@ -1,0 +1,70 @@
+//! Several programs serve one pattern, and replace each other.
+
+use serde_json::{Value, json};
+
+use crate::harness::{Agent, Conversation, until};
+
+fn worker(agent: &Agent) -> Conversation {
+    let mut talk = agent.connect();
+    talk.done(json!({"do": "serve", "pattern": "a:1"}));
+    talk
+}
+
+fn call(caller: &mut Conversation) {
+    caller.send("{\"do\":\"act\",\"message\":\"a:1\",\"timeout_ms\":60000}\n");
+}
+
+fn next_call(worker: &mut Conversation) -> Value {
+    worker.event(json!({"event": "call"}))["call"].take()
+}
+
+fn is_offered(caller: &mut Conversation) -> bool {
+    caller.done(json!({"do": "wait_for", "message": "a:1", "timeout_ms": 0}))["found"] == true
+}
+
+#[test]
+fn call_goes_to_the_least_busy_program_and_moves_if_it_is_not_run() {
+    let agent = Agent::start(&[]);
+    let (mut busy, mut caller) = (worker(&agent), agent.connect());
+    call(&mut caller);
+    next_call(&mut busy);
+    let mut idle = worker(&agent);
+    for _ in 0..2 {
+        call(&mut caller);
+        let id = next_call(&mut idle);
+        idle.done(json!({"do": "reply", "call": id, "error": {"message": "no", "not_run": true}}));
+        let id = next_call(&mut busy);
+        busy.done(json!({"do": "reply", "call": id, "result": [7]}));
+        assert_eq!(caller.reply()["result"], json!([7]));
+    }
+}
+
+#[test]
+fn calls_wait_for_the_successor_of_a_program() {
+    let agent = Agent::start(&[]);
+    let (mut old, mut caller) = (worker(&agent), agent.connect());
+    call(&mut caller);
+    let id = next_call(&mut old);
+    old.done(json!({"do": "withdraw", "linger_ms": 60_000}));
+    old.done(json!({"do": "reply", "call": id, "result": ["old"]}));
+    assert_eq!(caller.reply()["result"], json!(["old"]));
+    drop(old);
+    call(&mut caller);
+    assert!(is_offered(&mut caller));
+    let mut new = worker(&agent);
+    let id = next_call(&mut new);
+    new.done(json!({"do": "reply", "call": id, "result": ["new"]}));
+    assert_eq!(caller.reply()["result"], json!(["new"]));
+}
+
+#[test]
+fn pattern_without_a_successor_is_withdrawn() {
+    let agent = Agent::start(&[]);
+    let (mut old, mut caller) = (worker(&agent), agent.connect());
+    old.done(json!({"do": "withdraw", "pattern": "b:2"}));
+    assert!(is_offered(&mut caller));
+    old.done(json!({"do": "withdraw", "pattern": "a:1", "linger_ms": 200}));
+    call(&mut caller);
+    assert_eq!(caller.reply()["error"]["not_run"], true);
+    until("it is withdrawn", || !is_offered(&mut caller));
+}

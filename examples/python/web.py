@@ -1,0 +1,29 @@
+"""A Flask application whose workers share one member, the agent of the host.
+
+    grapevine agent --listen 127.0.0.1:10201 --control /tmp/control &
+    GRAPEVINE_CONTROL=/tmp/control gunicorn --workers 4 web:app    # also reads gunicorn.conf.py
+    curl localhost:8000/hello
+"""
+import os
+
+from flask import Flask
+
+import grapevine
+
+app = Flask(__name__)
+node = grapevine.attach()  # this also works before a fork, with --preload
+
+
+def start_worker():
+    """Each worker answers calls from the cluster. Threads do not survive a fork."""
+    node.serve("role:web,cmd:hello", lambda call: {"worker": os.getpid()})
+
+
+@app.get("/hello")
+def hello():
+    return node.act("role:web,cmd:hello")  # any worker of any host may answer
+
+
+@app.get("/members")
+def members():
+    return [member.name for member in node.members() if member.state == "alive"]

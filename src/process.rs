@@ -1,0 +1,163 @@
+//! The state of this library that belongs to the whole process: its threads and its sockets.
+
+use std::io;
+use std::ops::Deref;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+
+use crate::sync::thread::{Builder, JoinHandle};
+
+/// The number of running threads of this library, and the process that started the last one.
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+static OWNER: AtomicU32 = AtomicU32::new(0);
+
+/// A function that calls its argument, which starts a thread.
+pub type SpawnHook = fn(&mut dyn FnMut());
+static SPAWN_HOOK: OnceLock<SpawnHook> = OnceLock::new();
+
+/// Starts all further threads of this library within `hook`. Only the first hook counts.
+///
+/// A thread inherits the signal mask. So a hook that blocks all signals meanwhile keeps the signals
+/// of the program on its own threads.
+#[cfg_attr(not(feature = "service"), allow(dead_code))]
+pub fn set_spawn_hook(hook: SpawnHook) {
+    SPAWN_HOOK.get_or_init(|| hook);
+}
+
+/// Counts a thread until it is dropped.
+struct Counted;
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        THREADS.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Starts a thread that takes the locks of a node, and waits on them.
+pub(crate) fn spawn_counted(
+    builder: Builder,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    OWNER.store(std::process::id(), Ordering::SeqCst);
+    THREADS.fetch_add(1, Ordering::SeqCst);
+    let counted = Counted;
+    spawn(builder, move || {
+        let _counted = counted;
+        work();
+    })
+}
+
+/// Starts a thread.
+pub(crate) fn spawn(
+    builder: Builder,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    // Boxed, so that the code that starts a thread is compiled only once.
+    let work: Box<dyn FnOnce() + Send> = Box::new(work);
+    let (mut thread, mut started) = (Some((builder, work)), None);
+    let mut start = || started = thread.take().map(|(builder, work)| builder.spawn(work));
+    match SPAWN_HOOK.get() {
+        Some(hook) => hook(&mut start),
+        None => start(),
+    }
+    started.unwrap_or_else(|| Err(io::Error::other("the spawn hook has not started it")))
+}
+
+/// Whether this process was forked while a node ran. No node can run in it: `parking_lot` has one
+/// table of all waiting threads, and its entries point into the stacks of threads that are gone.
+pub fn has_lost_threads() -> bool {
+    THREADS.load(Ordering::SeqCst) > 0 && OWNER.load(Ordering::SeqCst) != std::process::id()
+}
+
+/// One bit for each descriptor of an [`Unshared`] socket, up to the usual limit of Linux. Pages
+/// that are never written take no memory.
+#[cfg(unix)]
+static SOCKETS: [AtomicU32; 32_768] = [const { AtomicU32::new(0) }; 32_768];
+/// The number of words that may have a bit set.
+#[cfg(unix)]
+static SOCKET_WORDS: AtomicUsize = AtomicUsize::new(0);
+
+/// Calls `close` with the descriptor of each socket that a forked child has inherited from this
+/// library. A child that keeps them open keeps the ports of its parent in use, even after a crash.
+///
+/// Call it only in the child, right after the fork, and never drop the nodes of the parent there.
+/// It neither locks nor allocates, so it is safe in a handler of `pthread_atfork`.
+#[cfg(unix)]
+#[cfg_attr(not(feature = "service"), allow(dead_code))]
+pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
+    for (word, first) in
+        SOCKETS[..SOCKET_WORDS.load(Ordering::SeqCst)].iter().zip((0..).step_by(32))
+    {
+        let bits = word.swap(0, Ordering::SeqCst);
+        (0..32).filter(|bit| bits >> bit & 1 == 1).for_each(|bit| close(first + bit));
+    }
+}
+
+/// A socket that forked children should not keep.
+#[derive(Debug)]
+pub(crate) struct Unshared<S: Socket>(S);
+
+#[cfg(unix)]
+pub(crate) use std::os::fd::AsRawFd as Socket;
+#[cfg(windows)]
+pub(crate) use std::os::windows::io::AsRawSocket as Socket;
+
+impl<S: Socket> Unshared<S> {
+    pub(crate) fn new(socket: S) -> Self {
+        let socket = Unshared(socket);
+        socket.mark(true);
+        socket
+    }
+
+    #[cfg(unix)]
+    fn mark(&self, is_open: bool) {
+        let descriptor = self.0.as_raw_fd() as usize;
+        let (index, bit) = (descriptor / 32, 1 << (descriptor % 32));
+        let Some(word) = SOCKETS.get(index) else { return };
+        SOCKET_WORDS.fetch_max(index + 1, Ordering::SeqCst);
+        match is_open {
+            true => word.fetch_or(bit, Ordering::SeqCst),
+            false => word.fetch_and(!bit, Ordering::SeqCst),
+        };
+    }
+
+    #[cfg(not(unix))]
+    fn mark(&self, _: bool) {}
+}
+
+impl<S: Socket> Deref for Unshared<S> {
+    type Target = S;
+
+    fn deref(&self) -> &S {
+        &self.0
+    }
+}
+
+impl<S: Socket> Drop for Unshared<S> {
+    /// Runs before the socket is closed, so a child never closes a descriptor of the program.
+    fn drop(&mut self) {
+        self.mark(false);
+    }
+}
+
+#[cfg(all(test, unix, not(shuttle)))]
+mod tests {
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn socket_is_marked_while_it_is_open() {
+        // A descriptor that no other test uses.
+        struct Fake;
+        impl AsRawFd for Fake {
+            fn as_raw_fd(&self) -> i32 {
+                1_000_003
+            }
+        }
+        let (socket, word) = (Unshared::new(Fake), || SOCKETS[31_250].load(Ordering::SeqCst));
+        assert_eq!(word(), 1 << 3);
+        drop(socket);
+        assert_eq!(word(), 0);
+    }
+}
