@@ -74,8 +74,11 @@ fn configure(mut args: impl Iterator<Item = String>) -> Result<ServiceBuilder, S
         match arg.as_str() {
             "--listen" => builder = builder.listen(value),
             "--seed" => gossip = gossip.seed(value),
+            "--name" => gossip = gossip.name(value),
+            "--key-file" => gossip = gossip.key_file(value),
             _ => {
-                return Err("usage: service --listen ADDRESS:PORT [--seed HOST:PORT]...".to_owned());
+                let options = "[--seed HOST:PORT]... [--name NAME] [--key-file FILE]";
+                return Err(format!("usage: service --listen ADDRESS:PORT {options}"));
             }
         }
     }

@@ -69,5 +69,5 @@ endif
 	chmod 644 $(lib)/libgrapevine.a $(lib)/pkgconfig/grapevine.pc $(lib)/cmake/grapevine/*
 	@if [ -z "$(DESTDIR)" ] && [ "$$(id -u)" = 0 ] && [ $(SYSTEM) = Linux ] && command -v ldconfig > /dev/null; then ldconfig; fi
 
-deb:
-	../../packaging/debian/build $(version) $(PROFILE) $(target)
+deb: $(BUILD)
+	../../packaging/debian/build $(version) $(BUILT) $(or $(OUT),$(target)/..)

@@ -14,6 +14,8 @@ mod regressions;
 mod properties;
 #[cfg(feature = "encryption")]
 mod protocol;
+#[cfg(feature = "encryption")]
+mod releases;
 mod restarts;
 mod sim;
 mod outside_datagrams;

@@ -31,7 +31,7 @@ def test_keys(node, other):
     with pytest.raises(KeyError):
         del node["b"]
     assert code_of(node.set, "grapevine/a", 1) == "reserved_key"
-    assert code_of(node.update, {"a": "x" * 900}) == "update_too_large"
+    assert code_of(node.update, {"a": "x" * 900, "b": 1}) == "update_too_large"
 
 
 def test_members_and_owners(node, other):

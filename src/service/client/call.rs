@@ -67,10 +67,10 @@ pub struct CallOptions {
     /// [`Call::prior`].
     pub prior: bool,
     /// [`Call::context`], by the [id](Context::id) of a call that waits in an
-    /// [`Inbox`](crate::service::Inbox).
+    /// [`Inbox`](crate::service::Inbox). If that call has ended, this one has no context.
     pub for_call: Option<u64>,
-    /// Whether [`Call::send`] does the same as [`Call::tell_all`]. Its result is then the number of
-    /// nodes.
+    /// Whether [`Call::send`] and [`Call::tell`] do the same as [`Call::tell_all`]. The result of
+    /// `send` is then the number of nodes.
     pub all: bool,
 }
 
@@ -273,6 +273,9 @@ impl<'a> Call<'a> {
     /// [`ActError::InvalidMessage`], [`ActError::MessageTooLarge`], [`ActError::TimedOut`] and
     /// [`ActError::Stopped`]. The message was not sent then.
     pub fn tell(self) -> Result<(), ActError> {
+        if self.options.all {
+            return self.tell_all().map(drop);
+        }
         self.prepare(sync::now())?.make(false).map(drop)
     }
 
