@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error::Error, thread};
 
 use grapevine::{Change, Node};
 use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::iterator::Signals;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,8 +26,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
     let watch = node.watch("service/web");
-    let (leaving, mut signals) = (node.clone(), Signals::new([SIGINT, SIGTERM])?);
-    thread::spawn(move || signals.forever().next().map(|_| leaving.leave(Duration::from_secs(5))));
+    let (leaving, is_ending) = (node.clone(), Arc::new(AtomicBool::new(false)));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, is_ending.clone())?;
+    }
+    thread::spawn(move || {
+        while !is_ending.load(Ordering::SeqCst) {
+            thread::sleep(Duration::from_millis(50));
+        }
+        leaving.leave(Duration::from_secs(5))
+    });
 
     let addr = service.parse()?;
     thread::spawn(move || -> Result<(), grapevine::Error> {

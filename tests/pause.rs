@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
 use grapevine::{Builder, Event, Node};
+use rustix::process::{Pid, Signal, kill_process};
 
 const NAME: &str = "a_process_that_was_stopped_reports_no_peer_as_failed";
 /// The environment variable that contains the seed, set only for the process to stop.
@@ -49,7 +50,7 @@ fn stop_and_continue(least: Duration) {
     let alive = |node: &Node| node.live_peers().len();
     assert!(first.wait_until(LONG, |node| alive(node) == 3));
 
-    stopped.signal("-STOP");
+    stopped.signal(Signal::STOP);
     let stopped_at = Instant::now();
     for node in others.iter().chain([&first]) {
         assert!(
@@ -58,7 +59,7 @@ fn stop_and_continue(least: Duration) {
         );
     }
     std::thread::sleep(least.saturating_sub(stopped_at.elapsed()));
-    stopped.signal("-CONT");
+    stopped.signal(Signal::CONT);
     stopped.announce_end_of_pause();
 
     stopped.says("noticed a pause");
@@ -106,7 +107,9 @@ struct Stopped {
 
 impl Stopped {
     fn start(seed: &Node) -> Stopped {
-        let mut command = Command::new(env::current_exe().unwrap());
+        // On Linux, `current_exe` needs /proc.
+        let program = env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap().into());
+        let mut command = Command::new(program);
         command
             .args(["--exact", NAME, "--nocapture"])
             .env(SEED, seed.peer().to_string())
@@ -140,10 +143,8 @@ impl Stopped {
         self.child.stdin.as_mut().unwrap().write_all(b"over\n").unwrap();
     }
 
-    fn signal(&self, signal: &str) {
-        let status =
-            Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap();
-        assert!(status.success());
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 }
 

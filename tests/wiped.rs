@@ -1,10 +1,12 @@
 //! Keys are erased after use. The test uses keys in every possible way, and then searches the
 //! memory of its process for them. It runs in a process of its own, because other tests have keys,
 //! too.
-#![cfg(target_os = "linux")]
+#![cfg(unix)]
 
 #[path = "common/memory.rs"]
 mod memory;
+#[path = "common/skip.rs"]
+mod skip;
 
 use std::fs;
 use std::sync::mpsc::{Receiver, channel};
@@ -219,6 +221,9 @@ fn change(node: &Node, change: impl FnOnce(&mut Keyring) -> Result<(), Error>) {
 
 #[test]
 fn nothing_is_left_of_keys_that_were_dropped() {
+    if skip::without_proc() {
+        return;
+    }
     // Keys are used on another thread, whose stack stays in memory for later threads.
     let mut needles = std::thread::spawn(have_keys).join().unwrap();
     let (done, is_done) = channel();

@@ -16,7 +16,6 @@ use crate::sync::{AtomicBool, Ordering};
 /// `try_recv` returns `Disconnected`.
 ///
 /// ```
-/// # #[cfg(unix)] {
 /// use grapevine::Node;
 /// use rustix::event::{PollFd, PollFlags, poll};
 ///
@@ -27,7 +26,6 @@ use crate::sync::{AtomicBool, Ordering};
 /// while let Ok(event) = events.try_recv() {
 ///     println!("{event:?}");
 /// }
-/// # }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]

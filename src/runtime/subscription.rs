@@ -343,7 +343,6 @@ mod tests {
         assert!(subscribers.lock().list.is_empty());
     }
 
-    #[cfg(unix)]
     #[test]
     fn descriptor_is_readable_while_events_wait() {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -353,8 +352,9 @@ mod tests {
         subscribers.lock().publish(&event(1));
         let events = events.pollable().unwrap();
         let is_readable = || {
-            poll(&mut [PollFd::new(&events, PollFlags::IN)], Some(&Timespec::default())).unwrap()
-                == 1
+            // Windows may deliver a datagram on the loopback interface after `send` has returned.
+            let wait = Timespec { tv_sec: 0, tv_nsec: if cfg!(unix) { 0 } else { 500_000_000 } };
+            poll(&mut [PollFd::new(&events, PollFlags::IN)], Some(&wait)).unwrap() == 1
         };
         assert!(is_readable(), "an event was waiting before");
         assert_eq!((events.try_recv().ok(), events.try_recv().ok()), (Some(event(1)), None));

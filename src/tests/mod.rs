@@ -16,6 +16,8 @@ mod properties;
 mod protocol;
 mod restarts;
 mod sim;
+#[path = "../../tests/common/skip.rs"]
+pub(crate) mod skip;
 mod outside_datagrams;
 mod suspicion;
 mod transfers;

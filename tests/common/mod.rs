@@ -1,6 +1,8 @@
 //! Helpers that the integration tests share.
 #![allow(dead_code)] // Each test program uses only a part.
 
+pub mod skip;
+
 use std::thread;
 use std::time::{Duration, Instant};
 

@@ -8,7 +8,7 @@ use grapevine::service::{ActError, Pattern, Service, ServiceEvent, ServiceInfo};
 use grapevine::{Builder, Error, PeerState, Subscription};
 use serde_json::Value;
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, skip};
 use crate::harness::{
     LONG, alert, by, caller_and_provider, calm, echo, finds, finds_offers, first, join, server,
     until, with_others,
@@ -332,6 +332,9 @@ fn members_keep_working_after_their_seeds_failed() {
 
 #[test]
 fn services_find_each_other_over_ipv6() {
+    if skip::without_ipv6() {
+        return;
+    }
     let _others = with_others();
     let caller = Service::builder().gossip(calm().bind("[::1]:0")).start().unwrap();
     let seed = caller.node().peer().to_string();

@@ -14,14 +14,13 @@ use grapevine::service::{ActError, Service, ServiceConfig};
 use serde_json::{Value, json};
 use socket2::SockRef;
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, skip};
 use crate::harness::{
     Client, Gate, LONG, alone, by, caller_and_provider, calm, echo, finds, finds_offers, first,
     is_keyed, join, request, server, until, with_others,
 };
 
 /// Counts the threads of the library by name. The system cuts names after 15 bytes.
-#[cfg(target_os = "linux")]
 fn threads() -> BTreeMap<String, usize> {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let names =
@@ -35,14 +34,15 @@ fn threads() -> BTreeMap<String, usize> {
     threads
 }
 
-#[cfg(target_os = "linux")]
 fn descriptors() -> usize {
     std::fs::read_dir("/proc/self/fd").unwrap().count()
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_dropped_service_releases_its_threads_and_descriptors() {
+    if skip::without_proc() {
+        return;
+    }
     let _alone = alone();
     until("others are gone", || threads().is_empty());
     let descriptors_before = descriptors();
@@ -100,8 +100,10 @@ fn a_dropped_service_releases_its_threads_and_descriptors() {
 
 /// Services that cannot start release everything, too.
 #[test]
-#[cfg(target_os = "linux")]
 fn a_failed_start_releases_its_threads_and_descriptors() {
+    if skip::without_proc() {
+        return;
+    }
     let _alone = alone();
     until("others are gone", || threads().is_empty());
     let descriptors_before = descriptors();
@@ -177,12 +179,13 @@ fn draining_waits_for_own_calls() {
 
 /// A running request does not keep its connection open.
 #[test]
-#[cfg(target_os = "linux")]
 fn closed_connections_are_released_before_their_calls_end() {
+    if skip::without_proc() {
+        return;
+    }
     let _alone = alone();
     let service = first(server().workers(1));
     let gate = Gate::new(&service, "slow:1");
-    let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
     let mut clients: Vec<Client> = (0..40).map(|_| Client::of(&service)).collect();
     for (n, client) in clients.iter_mut().enumerate() {
         client.send(&request(&format!("{n}"), &json!({"slow": 1})));

@@ -5,7 +5,7 @@ use std::time::Instant;
 use grapevine::service::{ActError, Service, ServiceConfig};
 use serde_json::{Value, json};
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, skip};
 use crate::harness::{
     Client, Gate, LONG, by, caller_and_provider, echo, finds, first, join, refused, request,
     server, until, with_others,
@@ -225,8 +225,11 @@ fn clients_that_close_their_sending_side_get_all_answers() {
 
 #[test]
 fn calls_work_beside_hundreds_of_idle_connections() {
+    // Half of them are for the tests that run in parallel.
+    if skip::without_descriptors(2_048) {
+        return;
+    }
     let _others = with_others();
-    more_descriptors();
     let (caller, provider) = caller_and_provider(server());
     echo(&provider, "a:1", "it");
     finds(&caller, "a:1");
@@ -335,17 +338,6 @@ fn long_lines_stay_within_the_memory_budget() {
         assert!(client.ask(&large(&format!("again/{n}"))).get("res").is_some());
     }
 }
-
-/// Raises this process's limit of open files to the maximum.
-#[cfg(unix)]
-fn more_descriptors() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-}
-
-#[cfg(not(unix))]
-fn more_descriptors() {}
 
 /// Requests wait as text, and share a memory budget.
 #[test]

@@ -1,13 +1,14 @@
 //! Bound, advertised and seed addresses.
 
-use crate::{all_alive, arrives, has_ipv6, join, quick, with_others};
+use crate::common::skip;
+use crate::{all_alive, arrives, join, quick, with_others};
 use grapevine::{Error, Peer};
 
 #[test]
 fn nodes_find_each_other_over_either_family() {
     let _others = with_others();
     for addr in ["127.0.0.1:0", "[::1]:0"] {
-        if addr.starts_with('[') && !has_ipv6() {
+        if addr.starts_with('[') && skip::without_ipv6() {
             continue;
         }
         let first = quick().bind(addr).start().unwrap();
@@ -22,7 +23,7 @@ fn nodes_find_each_other_over_either_family() {
 #[test]
 fn a_dual_stack_node_has_peers_of_both_families() {
     let _others = with_others();
-    if !has_ipv6() {
+    if skip::without_ipv6() {
         return;
     }
     let both = quick().bind("[::]:0").advertise("127.0.0.1:0").start().unwrap();

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use grapevine::{Error, Event, EventFilter, EventKind, Node, PeerState};
 
-use crate::common::secs;
+use crate::common::{secs, skip};
 use crate::{LONG, PROCESS, all_alive, join, quick, until, with_others};
 
 #[test]
@@ -39,7 +39,6 @@ fn a_node_without_peers_leaves_at_once() {
 
 /// Returns the names of the nodes' threads. The system cuts names after 15 bytes. Threads that
 /// resolve host names are not included: they hold nothing of the node, and may take long.
-#[cfg(target_os = "linux")]
 fn node_threads() -> Vec<String> {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let names =
@@ -53,8 +52,10 @@ fn node_threads() -> Vec<String> {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn a_node_has_three_threads_until_it_is_dropped() {
+    if skip::without_proc() {
+        return;
+    }
     let _alone = PROCESS.write();
     until("others are gone", || node_threads().is_empty());
     let three = ["grapevine-detec", "grapevine-gossi", "grapevine-recei"];

@@ -1,7 +1,5 @@
 //! Helpers for the tests with real sockets.
 
-use std::net::UdpSocket;
-
 use grapevine::{Builder, Node};
 use parking_lot::{RwLock, RwLockReadGuard};
 
@@ -46,9 +44,4 @@ pub fn arrives(node: &Node, from: &Node, key: &str, value: &str) {
         "{key}: {:?}",
         shown(node)
     );
-}
-
-pub fn has_ipv6() -> bool {
-    // Containers often have no IPv6. The tests are then skipped.
-    UdpSocket::bind("[::1]:0").is_ok()
 }

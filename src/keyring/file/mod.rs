@@ -1,7 +1,7 @@
 //! Key files, which can be changed while the node runs.
 
 mod format;
-#[cfg(all(test, not(shuttle), unix))]
+#[cfg(all(test, not(shuttle)))]
 mod tests;
 
 use std::fmt::Display;

@@ -1,11 +1,14 @@
 //! Tests of key files: invalid ones, written ones, and those that change while a node runs.
 
-use std::os::unix::fs::{PermissionsExt, symlink};
+#[cfg(unix)]
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+#[cfg(unix)]
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+#[cfg(unix)]
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
 use super::*;
@@ -44,16 +47,21 @@ fn saved_file_can_be_loaded_by_its_owner_only() {
     let mut keyring = Keyring::new(key()).with_encryption(Encryption::Send);
     file.create(&keyring).unwrap();
     assert_eq!(file.load().unwrap(), keyring);
+    #[cfg(unix)]
     let mode = || fs::metadata(file.path()).unwrap().permissions().mode() & 0o7777;
+    #[cfg(unix)]
     assert_eq!(mode(), 0o600);
     let error = file.create(&Keyring::new(key())).unwrap_err().to_string();
     assert!(error.contains("the file exists"), "{error}");
     assert_eq!(file.load().unwrap(), keyring);
     keyring.add(key()).unwrap();
     // `save` corrects the mode.
+    #[cfg(unix)]
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
     file.save(&keyring).unwrap();
-    assert_eq!((file.load().unwrap(), mode()), (keyring, 0o600));
+    assert_eq!(file.load().unwrap(), keyring);
+    #[cfg(unix)]
+    assert_eq!(mode(), 0o600);
     assert_eq!(folder.path().read_dir().unwrap().count(), 1);
     let nowhere = KeyFile::new(folder.path().join("none/keys"));
     for error in [
@@ -65,6 +73,7 @@ fn saved_file_can_be_loaded_by_its_owner_only() {
 }
 
 #[test]
+#[cfg(unix)]
 fn links_are_followed() {
     let folder = TempDir::new().unwrap();
     let file = file_in(&folder);
@@ -79,10 +88,10 @@ fn links_are_followed() {
 }
 
 #[test]
-fn invalid_files_are_rejected() {
+#[cfg(unix)]
+fn files_that_other_users_can_access_are_rejected() {
     let folder = TempDir::new().unwrap();
     let file = file_in(&folder);
-    assert!(refused(&file).starts_with("the file does not exist; "));
     file.create(&Keyring::new(key())).unwrap();
     for mode in [0o650, 0o644, 0o660, 0o604, 0o620, 0o601, 0o777] {
         fs::set_permissions(file.path(), fs::Permissions::from_mode(mode)).unwrap();
@@ -94,9 +103,15 @@ fn invalid_files_are_rejected() {
         file.load().unwrap();
     }
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o640)).unwrap();
-    let is_of_root = std::os::unix::fs::MetadataExt::uid(&fs::metadata(file.path()).unwrap()) == 0;
+    let is_of_root = fs::metadata(file.path()).unwrap().uid() == 0;
     assert_eq!(file.load().is_ok(), is_of_root);
-    fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
+}
+
+#[test]
+fn invalid_files_are_rejected() {
+    let folder = TempDir::new().unwrap();
+    let file = file_in(&folder);
+    assert!(refused(&file).starts_with("the file does not exist; "));
     write(&file, "");
     assert!(refused(&file).starts_with("there is no key in the file; "));
     write(&file, "\nsecret\n");
@@ -109,6 +124,12 @@ fn invalid_files_are_rejected() {
         refused(&file).starts_with("the file has 65537 bytes, but a key file has at most 65536; ")
     );
     assert_eq!(refused(&KeyFile::new(folder.path())), "not a regular file");
+}
+
+#[test]
+#[cfg(unix)]
+fn pipes_and_devices_are_rejected() {
+    let folder = TempDir::new().unwrap();
     let pipe = KeyFile::new(folder.path().join("pipe"));
     assert!(Command::new("mkfifo").arg(pipe.path()).status().unwrap().success());
     assert_eq!(refused(&pipe), "not a regular file");
@@ -131,6 +152,7 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
     // Write to the same file, with the same length.
     write(&file, format!("{}\n", old.primary().to_base64().as_str()));
     until("the old key is used", || node.keyring() == Some(old.clone()));
+    #[cfg(unix)]
     for bad in ["nonsense", ""] {
         write(&file, bad);
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
@@ -191,10 +213,13 @@ fn key_changes_are_written_to_the_file() {
 }
 
 /// Panics at every warning of a watch.
+#[cfg(unix)]
 struct PanickingLogger;
 
+#[cfg(unix)]
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
+#[cfg(unix)]
 impl log::Log for PanickingLogger {
     fn enabled(&self, _: &log::Metadata<'_>) -> bool {
         true
@@ -213,13 +238,20 @@ impl log::Log for PanickingLogger {
 /// The file cannot be opened for a while, because the process has too many open files. The limit
 /// and the logger are those of the whole process, so the test runs in one of its own.
 #[test]
+#[cfg(unix)]
 fn watch_survives_passing_errors_and_panicking_loggers() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
     const IS_CHILD: &str = "GRAPEVINE_TEST_IS_CHILD";
     if std::env::var_os(IS_CHILD).is_none() {
-        let name = "key_file::tests::watch_survives_passing_errors_and_panicking_loggers";
-        let mut child = Command::new(std::env::current_exe().unwrap());
-        let done = child.args(["--exact", name]).env(IS_CHILD, "1").output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stdout));
+        let name = std::thread::current().name().unwrap().to_owned();
+        // On Linux, `current_exe` needs /proc.
+        let program =
+            std::env::current_exe().unwrap_or_else(|_| std::env::args_os().next().unwrap().into());
+        let done =
+            Command::new(program).args(["--exact", &name]).env(IS_CHILD, "1").output().unwrap();
+        let output = String::from_utf8_lossy(&done.stdout);
+        assert!(done.status.success() && output.contains(" 1 passed"), "{output}");
         return;
     }
     let folder = TempDir::new().unwrap();
@@ -281,7 +313,7 @@ fn a_lock_that_is_never_released_does_not_block_changes() {
     file.create(&Keyring::new(key())).unwrap();
     let node = Node::builder().start().unwrap();
     let watch = file.watch(&node, LOOK).unwrap();
-    let lock = File::open(folder.path()).unwrap();
+    let lock = open_lock(file.path()).unwrap();
     lock.lock().unwrap();
     let (changed, outcome) = std::sync::mpsc::channel();
     std::thread::spawn(move || {

@@ -12,6 +12,7 @@ use crate::protocol::Core;
 use crate::runtime::Shared;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::sync::Ordering;
+use crate::tests::skip;
 
 fn shared() -> Arc<Shared> {
     let config = Config::default();
@@ -43,8 +44,10 @@ fn node_is_unusable_in_a_forked_process() {
 
 /// The detector probes again if the answers may have been dropped.
 #[test]
-#[cfg(target_os = "linux")]
 fn dropped_datagrams_are_noticed_once() {
+    if skip::without_proc() {
+        return;
+    }
     let shared = shared();
     let to = shared.transport.local_addr();
     assert!(!shared.has_lost_datagrams());

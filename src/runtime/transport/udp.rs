@@ -211,9 +211,10 @@ fn inode(_: &UdpSocket) -> Option<u64> {
     None
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
+    use crate::tests::skip;
 
     fn bound(addr: &str) -> UdpTransport {
         UdpTransport::bind(addr.parse().unwrap()).unwrap()
@@ -221,6 +222,9 @@ mod tests {
 
     #[test]
     fn dual_stack_talks_to_both_families() {
+        if skip::without_ipv6() {
+            return;
+        }
         let both = bound("[::]:0");
         let mut buffer = [0; 16];
         for other in [bound("127.0.0.1:0"), bound("[::1]:0")] {
@@ -236,7 +240,12 @@ mod tests {
 
     #[test]
     fn interruption_comes_after_waiting_datagrams() {
-        for addr in ["127.0.0.1:0", "0.0.0.0:0", "[::1]:0", "[::]:0"] {
+        for addr in ["127.0.0.1:0", "0.0.0.0:0", "[::]:0", "[::1]:0"] {
+            if addr == "[::]:0" && skip::without_ipv6_sockets()
+                || addr == "[::1]:0" && skip::without_ipv6()
+            {
+                return;
+            }
             let socket = bound(addr);
             socket.send(socket.loopback, b"x").unwrap();
             socket.interrupt();
@@ -249,6 +258,9 @@ mod tests {
     /// Many containers have no `::1`.
     #[test]
     fn dual_stack_socket_can_be_interrupted_without_an_ipv6_loopback() {
+        if skip::without_ipv6_sockets() {
+            return;
+        }
         let mut socket = bound("[::]:0");
         socket.loopback.set_ip(Ipv4Addr::LOCALHOST.into());
         let start = std::time::Instant::now();
@@ -258,8 +270,10 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn datagrams_dropped_by_the_kernel_are_counted() {
+        if skip::without_proc() {
+            return;
+        }
         let socket = bound("127.0.0.1:0");
         assert_eq!(socket.dropped(), Some(0));
         for _ in 0..10_000 {
@@ -272,7 +286,11 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn socket_for_all_addresses_sends_from_the_chosen_one() {
         let (receiver, source) = (bound("127.0.0.1:0"), IpAddr::from([127, 0, 0, 9]));
-        for mut socket in [bound("0.0.0.0:0"), bound("[::]:0")] {
+        for addr in ["0.0.0.0:0", "[::]:0"] {
+            if addr == "[::]:0" && skip::without_ipv6_sockets() {
+                return;
+            }
+            let mut socket = bound(addr);
             socket.send_from(source);
             socket.send(receiver.local_addr(), b"x").unwrap();
             assert_eq!(receiver.receive(&mut [0; 16]).unwrap().unwrap().1.ip(), source);
