@@ -1,11 +1,14 @@
-//! What some tests need of the system. Each function returns `true` if that is missing, and reports
-//! it. The test then returns early, or leaves out the part that needs it.
+//! What some tests need of the system. `unless` and `without_…` report what is missing, and return
+//! `true`. The test then returns early, or leaves out the part that needs it.
 #![allow(dead_code)] // Each test program uses only a part.
 
 use std::io::{self, Write};
 use std::net::UdpSocket;
 use std::path::Path;
 use std::thread;
+
+/// Enough for a test with hundreds of connections, and for those that run in parallel.
+const DESCRIPTORS: u64 = 2_048;
 
 /// Reports that the running test needs `what`, unless it is there.
 pub fn unless(is_there: bool, what: &str) -> bool {
@@ -31,16 +34,20 @@ pub fn without_proc() -> bool {
     unless(cfg!(target_os = "linux") && Path::new("/proc/self/task").exists(), "/proc of Linux")
 }
 
-/// Raises this process's limit of open files, if that is necessary and permitted.
-pub fn without_descriptors(count: u64) -> bool {
-    #[cfg(unix)]
-    let has_them = {
-        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-        let limit = getrlimit(Resource::Nofile);
-        limit.current.is_none_or(|current| current >= count)
-            || setrlimit(Resource::Nofile, Rlimit { current: Some(count), ..limit }).is_ok()
-    };
-    #[cfg(not(unix))]
-    let has_them = true;
-    unless(has_them, &format!("{count} descriptors"))
+pub fn without_descriptors() -> bool {
+    unless(has_descriptors(), &format!("{DESCRIPTORS} descriptors"))
+}
+
+/// Raises this process's limit of open files if necessary. Returns whether it is high enough.
+#[cfg(unix)]
+pub fn has_descriptors() -> bool {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    limit.current.is_none_or(|current| current >= DESCRIPTORS)
+        || setrlimit(Resource::Nofile, Rlimit { current: Some(DESCRIPTORS), ..limit }).is_ok()
+}
+
+#[cfg(not(unix))]
+pub fn has_descriptors() -> bool {
+    true
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use siphasher::sip::SipHasher13;
 use socket2::SockRef;
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, skip};
 use crate::harness::{
     Fake, LONG, by, echo, finds, first, is_keyed, join, refused, refusing, server, until,
     with_others,
@@ -22,8 +22,8 @@ use crate::harness::{
 
 #[test]
 fn an_advertised_address_that_is_no_service_is_passed_over() {
-    if is_keyed() {
-        // Without a key, these addresses cause other errors, which `keyed.rs` tests.
+    // With a key, these addresses cause other errors, which `keyed.rs` tests.
+    if skip::unless(!is_keyed(), "a cluster without keys") {
         return;
     }
     let _others = with_others();
@@ -290,8 +290,8 @@ struct ForgedAdvertisement<'a> {
 
 #[test]
 fn a_malformed_advertisement_is_counted_and_offers_nothing() {
-    if is_keyed() {
-        // The transport cannot change encrypted datagrams.
+    // The transport cannot change encrypted datagrams.
+    if skip::unless(!is_keyed(), "a cluster without keys") {
         return;
     }
     let _others = with_others();

@@ -225,8 +225,7 @@ fn clients_that_close_their_sending_side_get_all_answers() {
 
 #[test]
 fn calls_work_beside_hundreds_of_idle_connections() {
-    // Half of them are for the tests that run in parallel.
-    if skip::without_descriptors(2_048) {
+    if skip::without_descriptors() {
         return;
     }
     let _others = with_others();

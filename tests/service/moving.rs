@@ -266,7 +266,8 @@ fn calls_move_from_providers_that_refuse_to_run_them() {
 fn moving_does_not_extend_the_time_out_of_a_call() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(secs(30)));
-    let (unresponsive, good) = (Unresponsive::start(), good());
+    let Some(unresponsive) = Unresponsive::start() else { return };
+    let good = good();
     caller.client(&unresponsive.addr(), "a:1").unwrap();
     caller.client(&good.addr(), "b:1").unwrap();
     let begun = Instant::now();
@@ -364,7 +365,8 @@ fn a_call_that_returns_to_its_sender_moves() {
 fn message_to_all_is_valid_at_each_provider() {
     let _others = with_others();
     let caller = first(Service::builder());
-    let (unresponsive, later) = (Unresponsive::start(), Fake::start(|_| true));
+    let Some(unresponsive) = Unresponsive::start() else { return };
+    let later = Fake::start(|_| true);
     // Messages are sent in the order of the addresses, and letters follow digits.
     let later_addr = later.addr().replace("127.0.0.1", "localhost");
     for addr in [unresponsive.addr(), later_addr] {
@@ -379,7 +381,8 @@ fn message_to_all_is_valid_at_each_provider() {
 fn keys_of_a_provider_in_back_off_go_to_the_next_one() {
     let _others = with_others();
     let caller = first(Service::builder());
-    let (unresponsive, good) = (Unresponsive::start(), Fake::start(|line| line.answer(&json!({}))));
+    let Some(unresponsive) = Unresponsive::start() else { return };
+    let good = Fake::start(|line| line.answer(&json!({})));
     for addr in [unresponsive.addr(), good.addr()] {
         caller.client(&addr, "a:1").unwrap();
     }

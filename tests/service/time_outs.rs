@@ -118,7 +118,7 @@ fn an_answer_that_comes_too_late_is_dropped() {
 fn an_unreachable_host_delays_calls_by_one_time_out_at_most() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(ms(300)));
-    let gone = Unresponsive::start();
+    let Some(gone) = Unresponsive::start() else { return };
     caller.client(&gone.addr(), "a:1").unwrap();
     let begun = Instant::now();
     let result = caller.call("a:1").timeout(ms(100)).send::<Value>();
@@ -144,7 +144,7 @@ fn an_unreachable_host_delays_calls_by_one_time_out_at_most() {
 fn time_outs_while_connecting_cause_no_back_off() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(secs(60)));
-    let slow = Unresponsive::start();
+    let Some(slow) = Unresponsive::start() else { return };
     caller.client(&slow.addr(), "a:1").unwrap();
     for _ in 0..5 {
         timed_out(&caller.call("a:1").timeout(ms(20)).send(), ms(20));
@@ -190,7 +190,7 @@ fn a_slow_provider_gets_no_back_off() {
 fn calls_use_the_open_connection_while_another_one_opens() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(secs(60)).timeout(secs(50)));
-    let provider = Unresponsive::start();
+    let Some(provider) = Unresponsive::start() else { return };
     caller.client(&provider.addr(), "a:1").unwrap();
     thread::scope(|scope| {
         let call = || drop(scope.spawn(|| caller.act::<Value>("a:1")));

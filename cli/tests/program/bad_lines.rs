@@ -148,7 +148,7 @@ fn interrupted_clients_leave_no_threads() {
         talk.send([*byte]);
     }
     assert_eq!(talk.reply(), json!({"id": 1, "ok": true, "keys": ["large"]}));
-    until("their threads have ended", || threads(&agent.process) <= before);
+    until("their threads have ended", || before.is_none() || threads(&agent.process) <= before);
 }
 
 /// The last line needs no line end. The replies come before the end.

@@ -13,7 +13,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::agent::{agent_command, free_address};
-use crate::harness::{Agent, Conversation, Ended, Process, program, run, until};
+use crate::harness::{Agent, Conversation, Ended, Process, program, run, skip, until};
 
 /// Starts an agent that is expected to fail, and checks that it leaves no control socket behind.
 fn start(args: &[&str]) -> Ended {
@@ -292,7 +292,7 @@ fn agent_waits_for_a_short_lock() {
     flock(&locked, FlockOperation::LockExclusive).unwrap();
     let mut agent = Process::start(agent_command(&["--json"]).arg("--control").arg(&control));
     let files = Path::new("/proc").join(agent.id().to_string()).join("fd");
-    if files.exists() {
+    if !skip::without_proc() {
         until("it wants the lock", || {
             let mut files = files.read_dir().unwrap().flatten();
             files.any(|file| fs::read_link(file.path()).is_ok_and(|is| is == folder.path()))

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::agent::{agent_command, agent_command_within, free_address};
-use crate::harness::{Agent, Conversation, Ended, Process, all_alive, has, run, until};
+use crate::harness::{Agent, Conversation, Ended, Process, all_alive, has, run, skip, until};
 
 /// Two agents that see each other. The second one is to end.
 fn pair(args: &[&str]) -> (Agent, Agent) {
@@ -323,6 +323,10 @@ fn leave_time_can_be_set() {
 
 #[test]
 fn agent_continues_after_sighup_under_nohup() {
+    // An agent with a terminal learns from /proc that the signal is ignored.
+    if std::fs::File::open("/dev/tty").is_ok() && skip::without_proc() {
+        return;
+    }
     let folder = tempfile::TempDir::new().unwrap();
     let control = folder.path().join("control");
     let agent_program = agent_command(&[]);

@@ -11,7 +11,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Conversation, Process, all_alive, program, run, until};
+use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
 const COMMANDS: [&str; 18] = [
     "join",
@@ -96,6 +96,9 @@ fn completions_contain_every_command() {
             let word = if shell == "fish" { word.trim_start_matches('-') } else { word };
             assert!(script.contains(word), "{shell}: {word}");
         }
+    }
+    if skip_without(&["bash", "--version"]) {
+        return;
     }
     let mut bash = Command::new("bash");
     let mut bash = bash.arg("-n").stdin(Stdio::piped()).spawn().unwrap();

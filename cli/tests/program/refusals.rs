@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, all_alive, until};
+use crate::harness::{Agent, Conversation, all_alive, skip, until};
 
 /// The limit of concurrent clients.
 const MAX_CLIENTS: usize = 320;
@@ -156,6 +156,9 @@ fn leave_without_confirmation_times_out() {
 /// A further client is served once another one has disconnected.
 #[test]
 fn too_many_connections_are_refused() {
+    if skip::without_descriptors() {
+        return;
+    }
     let agent = Agent::start(&[]);
     let mut talks: Vec<Conversation> = (0..MAX_CLIENTS).map(|_| agent.connect()).collect();
     for talk in &mut talks {

@@ -5,11 +5,10 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, all_alive, until};
+use crate::harness::{Agent, all_alive, make_pipe, until};
 
 /// The peers in a file.
 fn peers_in(file: &Path) -> Vec<String> {
@@ -166,7 +165,7 @@ fn links_and_pipes_are_replaced() {
     let folder = TempDir::new().unwrap();
     let (pipe, precious, link) =
         (folder.path().join("pipe"), folder.path().join("precious"), folder.path().join("link"));
-    mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+    make_pipe(&pipe);
     let agent = Agent::join(&seed, &["--remember", pipe.to_str().unwrap()]);
     agent.logs(&format!(
         "{} cannot be read and is ignored: it is not a regular file",

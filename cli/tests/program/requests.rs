@@ -2,13 +2,12 @@
 //! input and output.
 
 use std::io::Write;
-use std::net::UdpSocket;
 use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
 
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, all_alive, has, until};
+use crate::harness::{Agent, Conversation, all_alive, has, skip, until};
 
 /// Runs a check over both kinds of connection.
 fn both(mut check: impl FnMut(&Agent, &mut Conversation)) {
@@ -285,8 +284,7 @@ fn addresses_are_accepted_in_any_spelling() {
 
 #[test]
 fn agents_communicate_over_ipv6() {
-    // Containers often lack IPv6.
-    if UdpSocket::bind("[::1]:0").is_err() {
+    if skip::without_ipv6() {
         return;
     }
     let first = Agent::start(&["--bind", "[::1]:0", "--set", "a=1"]);

@@ -194,7 +194,7 @@ fn clients_that_never_read_do_not_delay_others() {
     }
     assert_eq!(agent.run(&["get", "k"]).done(), "99\n");
     drop(silent);
-    until("their threads have ended", || threads(&agent.process) <= before);
+    until("their threads have ended", || before.is_none() || threads(&agent.process) <= before);
 }
 
 #[test]

@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
+use crate::common::skip;
+
 /// Accepts connections, and calls a function for each line, until it is dropped.
 pub struct Fake {
     addr: SocketAddr,
@@ -137,13 +139,15 @@ fn serve(stream: &TcpStream, state: &State, answer: &dyn Fn(&Line<'_>) -> bool) 
     let _ = stream.shutdown(std::net::Shutdown::Both);
 }
 
-/// Returns an address that refuses connections while the socket exists. The socket is bound, but
-/// does not listen.
-pub fn refusing() -> (Socket, String) {
+/// Returns an address that refuses connections while the sockets exist. One end of a connection
+/// holds the port, because macOS does not answer for a socket that is only bound.
+pub fn refusing() -> ((Socket, TcpListener), String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
+    socket.connect(&listener.local_addr().unwrap().into()).unwrap();
     let addr = socket.local_addr().unwrap().as_socket().unwrap();
-    (socket, addr.to_string())
+    ((socket, listener), addr.to_string())
 }
 
 /// An address that behaves like an unreachable host: connections neither open nor fail. The listen
@@ -155,14 +159,18 @@ pub struct Unresponsive {
 }
 
 impl Unresponsive {
-    pub fn start() -> Unresponsive {
+    /// Returns `None` on systems that refuse a connection when the queue is full.
+    pub fn start() -> Option<Unresponsive> {
+        if skip::unless(cfg!(target_os = "linux"), "the listen queue of Linux") {
+            return None;
+        }
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&"127.0.0.1:0".parse::<SocketAddr>().unwrap().into()).unwrap();
         socket.listen(0).unwrap();
         let addr = socket.local_addr().unwrap().as_socket().unwrap();
         let unresponsive = Unresponsive { addr, socket, queued: Mutex::default() };
         unresponsive.fill_queue();
-        unresponsive
+        Some(unresponsive)
     }
 
     /// Fills the listen queue, so that no further connection opens.

@@ -13,22 +13,23 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::service::{Service, ServiceBuilder, ServiceInfo, ServiceStats};
 use grapevine::{Builder, DetectorConfig, Node, PeerState};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde_json::{Value, json};
 
 pub use fake::{Fake, Unresponsive, refusing};
 pub use relay::{Relay, Way};
 pub use wire::{Client, request};
 
-use crate::common::keyring;
-use crate::common::ms;
 pub use crate::common::{LONG, is_keyed, until};
+use crate::common::{keyring, ms, skip};
 
 /// Tests hold a read lock. Those that examine the whole process hold the write lock.
 static PROCESS: RwLock<()> = RwLock::new(());
 
-pub fn with_others() -> RwLockReadGuard<'static, ()> {
-    PROCESS.read()
+/// If the process has few descriptors, the tests run one at a time, because some need over 100.
+pub fn with_others() -> (Option<MutexGuard<'static, ()>>, RwLockReadGuard<'static, ()>) {
+    static TURN: Mutex<()> = Mutex::new(());
+    ((!skip::has_descriptors()).then(|| TURN.lock()), PROCESS.read())
 }
 
 pub fn alone() -> RwLockWriteGuard<'static, ()> {

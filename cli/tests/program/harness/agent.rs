@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::process::program_within;
-use super::{Conversation, Ended, Process, program, run, until};
+use super::{Conversation, Ended, Process, program, run, skip, until};
 
 /// The default options. They tolerate an additional second of silence, so that no agent fails
 /// because of a busy machine.
@@ -204,8 +204,11 @@ pub fn free_address() -> String {
     std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
-/// The number of threads of a process, on systems with `/proc`.
+/// The number of threads of a process. Without `/proc`, it reports a skip and returns `None`.
 pub fn threads(process: &Process) -> Option<usize> {
+    if skip::without_proc() {
+        return None;
+    }
     let folder = Path::new("/proc").join(process.id().to_string()).join("task");
     Some(folder.read_dir().ok()?.count())
 }

@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::process::ChildStdin;
+use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
@@ -16,28 +18,29 @@ use super::{LONG, Process, has};
 /// A thread reads all lines at once, so the agent never waits for the test.
 pub struct Conversation {
     lines: Receiver<Vec<u8>>,
-    writer: Option<Box<dyn Write + Send>>,
+    input: Option<ChildStdin>,
     /// Events that arrived before a reply.
     waiting: VecDeque<Value>,
-    stream: Option<UnixStream>,
+    /// Shared with the thread, because some systems allow only 256 descriptors.
+    stream: Option<Arc<UnixStream>>,
     asked: u64,
 }
 
 impl Conversation {
     pub fn over_socket(path: &Path) -> Conversation {
-        let stream = UnixStream::connect(path).unwrap();
+        let stream = Arc::new(UnixStream::connect(path).unwrap());
         let (sender, lines) = unbounded();
-        let mut reader = BufReader::new(stream.try_clone().unwrap());
+        let shared = stream.clone();
         thread::spawn(move || {
+            let mut reader = BufReader::new(&*shared);
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line).is_ok_and(|len| len > 0) {
                 let _ = sender.send(std::mem::take(&mut line));
             }
         });
-        let writer: Box<dyn Write + Send> = Box::new(stream.try_clone().unwrap());
         Conversation {
             lines,
-            writer: Some(writer),
+            input: None,
             waiting: VecDeque::new(),
             stream: Some(stream),
             asked: 0,
@@ -45,10 +48,9 @@ impl Conversation {
     }
 
     pub fn over_stdio(process: &mut Process) -> Conversation {
-        let writer = process.input.take().map(|input| Box::new(input) as Box<dyn Write + Send>);
         Conversation {
             lines: process.lines.clone(),
-            writer,
+            input: process.input.take(),
             waiting: VecDeque::new(),
             stream: None,
             asked: 0,
@@ -57,12 +59,15 @@ impl Conversation {
 
     /// Sends bytes unchanged.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.writer.as_mut().unwrap().write_all(bytes.as_ref()).unwrap();
+        match self.stream.as_deref() {
+            Some(mut stream) => stream.write_all(bytes.as_ref()).unwrap(),
+            None => self.input.as_mut().unwrap().write_all(bytes.as_ref()).unwrap(),
+        }
     }
 
     /// Closes the sending side.
     pub fn close(&mut self) {
-        self.writer = None;
+        self.input = None;
         if let Some(stream) = &self.stream {
             stream.shutdown(Shutdown::Write).unwrap();
         }

@@ -6,8 +6,11 @@ pub mod conversation;
 #[path = "../../../../tests/common/memory.rs"]
 pub mod memory;
 pub mod process;
+#[path = "../../../../tests/common/skip.rs"]
+pub mod skip;
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
@@ -42,6 +45,18 @@ pub fn lines(file: &Path) -> Vec<String> {
         .filter_map(|line| line.strip_suffix('\n'))
         .map(str::to_owned)
         .collect()
+}
+
+/// Creates a named pipe. rustix cannot do that on macOS.
+pub fn make_pipe(path: &Path) {
+    assert!(Command::new("mkfifo").arg(path).status().unwrap().success());
+}
+
+/// Skips a test unless this command works. It may be missing, lack an option, or need root.
+pub fn skip_without(command: &[&str]) -> bool {
+    let output = Command::new(command[0]).args(&command[1..]).output();
+    let works = output.is_ok_and(|output| output.status.success());
+    skip::unless(works, &format!("`{}` to work", command.join(" ")))
 }
 
 /// Whether a line has all these fields, with these values.

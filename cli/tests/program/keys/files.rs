@@ -6,13 +6,12 @@ use std::path::Path;
 
 use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, SecretKey};
-use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{expected_keys, file_of, key_file, keys_of, new_key, ring, set_mode};
 use crate::harness::agent::agent_command;
-use crate::harness::{Agent, Ended, Process, program, run, until};
+use crate::harness::{Agent, Ended, Process, make_pipe, program, run, until};
 
 const REQUIRE: Encryption = Encryption::Require;
 
@@ -95,7 +94,7 @@ fn invalid_key_files_are_refused() {
             .ends_with("the file does not exist; create it with `grapevine keygen --output`")
     );
     let pipe = folder.path().join("pipe");
-    mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+    make_pipe(&pipe);
     let link = folder.path().join("link");
     symlink(&pipe, &link).unwrap();
     for no_file in [folder.path(), &pipe, &link, Path::new("/dev/null")] {

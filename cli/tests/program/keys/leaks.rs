@@ -8,7 +8,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{expected_keys, key_file, keys_of, new_key, ring, set_mode};
-use crate::harness::{Agent, Ended, Process, all_alive, program, until};
+use crate::harness::{Agent, Ended, Process, all_alive, program, skip, until};
 
 /// A secret in every form in which it could be printed, as a whole or in parts.
 struct Secret {
@@ -180,6 +180,8 @@ fn program_shows_no_keys() {
     all_alive(&[&agents[0], &agents[1], &contact]);
     let mut seen = Seen::default();
     let agent = &agents[0];
+    // Without it, the arguments and the environment of processes are not searched.
+    skip::without_proc();
     seen.take_process(&agent.process);
 
     // Valid and invalid key files.

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{Cluster, new_key, ring};
 use crate::harness::memory::{Needle, search};
-use crate::harness::{Process, program};
+use crate::harness::{Process, program, skip};
 
 fn base64(key: &SecretKey) -> Needle {
     Needle::new(format!("base64 of {key}"), key.to_base64().as_bytes())
@@ -18,7 +18,7 @@ fn base64(key: &SecretKey) -> Needle {
 /// The keys come from a file, from commands, and from valid and invalid requests.
 #[test]
 fn removed_keys_are_erased_from_memory() {
-    if !cfg!(target_os = "linux") {
+    if skip::without_proc() {
         return;
     }
     let keys: Vec<SecretKey> = (0..4).map(|_| new_key()).collect();

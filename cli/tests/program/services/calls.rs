@@ -191,7 +191,7 @@ fn closed_connections_release_their_calls() {
     });
     // The remaining threads wait for a command, or for a place to run one.
     until("their threads have ended", || {
-        threads(&agent.process) <= before.map(|before| before + 62)
+        before.is_none_or(|before| threads(&agent.process) <= Some(before + 62))
     });
 }
 

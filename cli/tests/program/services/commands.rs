@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::{act, calling, failure, knows, listen_plain, on_the_wire, result, serving};
 use crate::harness::conversation::refusal;
 use crate::harness::process::{is_running, signal_to};
-use crate::harness::{Agent, lines, until};
+use crate::harness::{Agent, lines, skip, until};
 
 /// Calls the commands from a client of their agent, and from another agent over TCP.
 fn both(commands: &[&str], args: &[&str], check: impl Fn(&mut crate::harness::Conversation)) {
@@ -130,6 +130,10 @@ fn command_with_too_much_output_is_killed() {
 /// The error says that the command was killed, which includes the process in the background.
 #[test]
 fn background_process_is_killed_at_the_time_limit() {
+    // Only /proc shows that a child of a paused process has ended.
+    if skip::without_proc() {
+        return;
+    }
     const LIMIT: Duration = Duration::from_secs(2);
     let folder = TempDir::new().unwrap();
     let (ids, go) = (folder.path().join("ids"), folder.path().join("go"));

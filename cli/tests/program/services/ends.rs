@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::{act, calling, failure, knows, serve, serving};
 use crate::harness::conversation::refusal;
 use crate::harness::process::is_running;
-use crate::harness::{Agent, Conversation, LONG, until};
+use crate::harness::{Agent, Conversation, LONG, skip, until};
 
 /// The program does not reply. The agent waits for it only if it accepts calls from others.
 #[test]
@@ -90,6 +90,10 @@ fn disconnected_clients_make_room_for_others() {
 /// The program has closed only its receiving side.
 #[test]
 fn program_that_cannot_be_written_to_is_disconnected() {
+    if skip::unless(cfg!(target_os = "linux"), "Linux, where writing to a half-closed socket fails")
+    {
+        return;
+    }
     let server = serving(&[], &[]);
     let caller = Agent::join(&server, &[]);
     let mut program = Conversation::over_socket(&server.control);

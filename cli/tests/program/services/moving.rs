@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{act, failure, knows, next_call, result, send, serve, serving};
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, until};
+use crate::harness::{Agent, Conversation, skip, until};
 
 /// A command that creates a file when it starts, and runs until another file exists.
 fn waiting(folder: &TempDir) -> String {
@@ -146,6 +146,10 @@ fn calls_move_from_a_busy_program() {
 /// The program has closed only its receiving side.
 #[test]
 fn calls_move_from_a_disconnected_program() {
+    if skip::unless(cfg!(target_os = "linux"), "Linux, where writing to a half-closed socket fails")
+    {
+        return;
+    }
     let ([(broken, mut program), (_whole, mut other)], caller) = two_programs();
     program.read_no_more();
     assert_eq!(failure(&mut broken.connect(), "a:1").0, "connection_lost");

@@ -1,30 +1,15 @@
 //! The agent as in a container: the first process of a PID namespace, with its own `/etc/hosts`.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::Write;
 use std::net::UdpSocket;
-use std::process::Command;
 
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::process::signal_to;
-use crate::harness::{Agent, LONG};
-
-/// Whether this host allows namespaces. Containers often forbid them even to root.
-fn can_unshare(what: &str) -> bool {
-    let can = Command::new("unshare")
-        .args([what, "--", "true"])
-        .output()
-        .is_ok_and(|output| output.status.success());
-    if !can {
-        // Macros would print to the captured output of the test.
-        let _ =
-            writeln!(io::stderr(), "SKIPPED: `unshare {what}` does not work here; it takes root");
-    }
-    can
-}
+use crate::harness::{Agent, LONG, skip, skip_without};
 
 /// The only child of a process.
 fn child_of(process: u32) -> u32 {
@@ -35,7 +20,8 @@ fn child_of(process: u32) -> u32 {
 /// The kernel drops signals to the first process of a container unless it handles them.
 #[test]
 fn first_process_of_a_container_leaves_on_signals() {
-    if !can_unshare("--pid") {
+    if skip_without(&["unshare", "--pid", "--fork", "--mount-proc", "true"]) || skip::without_proc()
+    {
         return;
     }
     let mut other = Agent::start(&[]);
@@ -59,7 +45,7 @@ const RIGHT: &str = "127.0.0.1 seed.grapevine.test\n";
 
 #[test]
 fn new_address_of_a_seed_is_used() {
-    if !can_unshare("--mount") {
+    if skip_without(&["unshare", "--mount", "true"]) {
         return;
     }
     let mut seed = Agent::start(&[]);

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::harness::agent::agent_command;
 use crate::harness::process::program_within;
-use crate::harness::{Agent, Process, run};
+use crate::harness::{Agent, Process, run, skip};
 
 /// A group that root is not a member of. It needs no name.
 const OTHER_GROUP: u32 = 54_321;
@@ -33,7 +33,7 @@ fn members_of_the_group_may_connect() {
     let agent = Agent::start(&options);
     let is = fs::metadata(&socket).unwrap();
     assert_eq!((is.gid(), is.mode() & 0o7777), (group, 0o660));
-    if is_root {
+    if !skip::unless(is_root, "root") {
         chown(folder.path(), None, Some(group)).unwrap();
         fs::set_permissions(folder.path(), Permissions::from_mode(0o710)).unwrap();
         assert!(may_connect(group, &socket));

@@ -10,7 +10,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, run};
+use crate::harness::{Agent, run, skip_without};
 
 /// Starts a command in a session without a terminal.
 const DETACHED: [&str; 1] = ["setsid"];
@@ -75,6 +75,9 @@ fn sighup_without_files_is_ignored() {
 
 #[test]
 fn closed_terminal_ends_the_agent() {
+    if skip_without(&["env", "--default-signal=HUP", "true"]) {
+        return;
+    }
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Conversation, all_alive, until};
+use crate::harness::{Agent, Conversation, all_alive, skip, until};
 
 /// The options of every pod, beside its name. The others restore defaults that the harness changes.
 const OPTIONS: &str = "--bind 0.0.0.0 --seed members --http 127.0.0.1:9100 --interval 1s \
@@ -56,8 +56,8 @@ struct Pod {
 impl Network {
     fn new(test: &str) -> Option<Network> {
         let name = format!("grapevine-{}-{test}", std::process::id());
-        if !shell(&format!("command -v nft curl > /dev/null && ip netns add {name}")) {
-            eprintln!("SKIPPED: {test} needs root, ip, nft and curl");
+        let is_created = shell(&format!("command -v nft curl > /dev/null && ip netns add {name}"));
+        if skip::unless(is_created, "root, ip, nft and curl") {
             return None;
         }
         let (router, etc) = (Namespace(name), TempDir::new().unwrap());

@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use super::terminal::{self, Terminal};
 use super::{cluster, top};
 use crate::harness::process::signal_to;
-use crate::harness::{Agent, until};
+use crate::harness::{Agent, skip, until};
 
 /// Starts `top` in a terminal that is wide enough for any error on one line.
 fn top_of(agent: &Agent, alive: usize) -> Terminal {
@@ -26,15 +26,15 @@ fn is_restored(terminal: &Terminal, said: &[String], status: u8) {
     });
     assert!(terminal.is("cursor_flag") && !terminal.is("alternate_on"));
     terminal.run("echo status $?; stty -a");
-    let screen = terminal
-        .shows("its settings", |screen| screen.iter().any(|line| line.contains(" icanon ")));
+    // Systems print the settings in different orders. A setting that is off begins with `-`.
+    let screen = terminal.shows("its settings", |screen| {
+        let lines = screen.iter().skip_while(|line| !line.starts_with("status "));
+        let settings = lines.flat_map(|line| line.split_whitespace());
+        let is_on = |name: &&str| settings.clone().any(|word| word == *name);
+        ["isig", "icanon", "iexten", "echo", "opost"].iter().all(is_on)
+    });
     assert!(screen.contains(&"$ echo status $?; stty -a".to_owned()), "{screen:#?}");
     assert!(screen.contains(&format!("status {status}")), "{screen:#?}");
-    assert!(screen.iter().any(|line| line.contains("isig icanon iexten echo ")), "{screen:#?}");
-    assert!(
-        screen.iter().any(|line| line.contains("opost "))
-            && !screen.iter().any(|line| line.contains("-opost"))
-    );
 }
 
 /// The process that runs in the foreground of a terminal.
@@ -49,7 +49,7 @@ fn process_in(terminal: &Terminal) -> u32 {
 
 #[test]
 fn keys_and_signals_end_top() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     let agents = cluster(2);
@@ -57,6 +57,9 @@ fn keys_and_signals_end_top() {
         let terminal = top_of(&agents[0], 2);
         terminal.press(key);
         is_restored(&terminal, &[], 0);
+    }
+    if skip::without_proc() {
+        return;
     }
     for signal in [Signal::TERM, Signal::INT] {
         let terminal = top_of(&agents[0], 2);
@@ -67,7 +70,7 @@ fn keys_and_signals_end_top() {
 
 #[test]
 fn end_of_the_agent_is_reported() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     for signal in [Signal::TERM, Signal::KILL] {
@@ -81,7 +84,7 @@ fn end_of_the_agent_is_reported() {
 
 #[test]
 fn slow_agent_does_not_delay_keys() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     let agent = Agent::start(&[]);
@@ -100,7 +103,7 @@ fn slow_agent_does_not_delay_keys() {
 
 #[test]
 fn top_ends_with_its_terminal() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() || skip::without_proc() {
         return;
     }
     let agent = Agent::start(&[]);

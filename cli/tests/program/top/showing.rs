@@ -1,7 +1,6 @@
 //! The screen of `top`, and its keys.
 
 use std::collections::BTreeSet;
-use std::net::UdpSocket;
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -9,7 +8,7 @@ use serde_json::json;
 use super::table::{Row, rows};
 use super::terminal::{self, Terminal};
 use super::{cluster, top};
-use crate::harness::Agent;
+use crate::harness::{Agent, skip};
 
 /// Waits until the screen and its table meet a condition, and returns the screen.
 fn shows(
@@ -37,7 +36,7 @@ fn states(screen: &[String]) -> Vec<String> {
 
 #[test]
 fn every_member_is_shown() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     let agents = cluster(4);
@@ -72,7 +71,7 @@ fn every_member_is_shown() {
 
 #[test]
 fn failed_members_come_first() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     let mut agents = cluster(4);
@@ -97,7 +96,7 @@ fn failed_members_come_first() {
 
 #[test]
 fn keys_scroll_and_change_the_order() {
-    if !terminal::is_there() {
+    if terminal::skip_without_tmux() {
         return;
     }
     let agents = cluster(8);
@@ -146,7 +145,7 @@ fn keys_scroll_and_change_the_order() {
 
 #[test]
 fn ipv6_addresses_fit() {
-    if !terminal::is_there() || UdpSocket::bind("[::1]:0").is_err() {
+    if terminal::skip_without_tmux() || skip::without_ipv6() {
         return;
     }
     let first = Agent::start(&["--bind", "[::1]:0"]);

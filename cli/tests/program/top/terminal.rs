@@ -1,26 +1,15 @@
 //! A virtual terminal: a shell in tmux.
 
-use std::io::{self, Write};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use tempfile::TempDir;
 
-use crate::harness::{Agent, LONG, PROGRAM};
+use crate::harness::{Agent, LONG, PROGRAM, skip_without};
 
-/// Whether tmux is installed.
-pub fn is_there() -> bool {
-    let is_there =
-        Command::new("tmux").arg("-V").output().is_ok_and(|output| output.status.success());
-    if !is_there {
-        // Macros would print to the captured output of the test.
-        let _ = writeln!(
-            io::stderr(),
-            "SKIPPED: there is no tmux here, so nothing was seen in a terminal"
-        );
-    }
-    is_there
+pub fn skip_without_tmux() -> bool {
+    skip_without(&["tmux", "-V"])
 }
 
 /// A tmux server with one window. Its shell has the prompt `$ `, and `"$G"` is the program.
