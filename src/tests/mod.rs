@@ -18,6 +18,8 @@ mod protocol;
 mod releases;
 mod restarts;
 mod sim;
+#[path = "../../tests/common/skip.rs"]
+pub(crate) mod skip;
 mod outside_datagrams;
 mod suspicion;
 mod transfers;
