@@ -348,7 +348,8 @@ fn unread_calls_are_limited() {
     let agent = serving(&[], &[]);
     let mut silent = UnixStream::connect(&agent.control).unwrap();
     silent.set_read_timeout(Some(LONG)).unwrap();
-    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\",\"timeout_ms\":1000}\n").unwrap();
+    // The calls must reach the limit before the first one times out, also on a busy machine.
+    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\",\"timeout_ms\":5000}\n").unwrap();
     let mut talk = agent.connect();
     knows(&agent, &agent.peer, &["a:1"]);
     let message = json!({"a": 1, "text": "x".repeat(900_000)});
