@@ -1,6 +1,7 @@
 //! Tests of whole nodes, most of them on virtual time.
 
 pub(crate) mod common;
+#[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
 mod costs;
 mod detection;
 #[cfg(feature = "encryption")]

@@ -29,7 +29,11 @@ fn lines_over_the_limit_are_skipped() {
     service.add("a:1", |_: Value| Ok(json!({"by": "it"}))).unwrap();
     let mut client = Client::of(&service);
     assert_eq!(by(&client.ask(&line_of(2_000))["res"]), "it");
-    let long = |bytes| request("x/long", &json!({"a": 1, "text": "x".repeat(bytes)})).to_string();
+    // The id comes first, as with Seneca.
+    let long = |bytes| {
+        let act = json!({"a": 1, "text": "x".repeat(bytes)});
+        format!(r#"{{"id":"x/long","kind":"act","origin":"tester","sync":true,"act":{act}}}"#)
+    };
     let named = Some(json!("x/long"));
     let lines = [
         (long(2_000), &named),

@@ -241,6 +241,7 @@ mod tests {
 
     /// The tolerance covers the growth of `Vec` and of indexmap.
     #[test]
+    #[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
     fn estimate_is_close_to_the_measured_memory() {
         for part in [
             r#"{"":0},"#,
