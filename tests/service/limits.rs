@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use grapevine::service::{ActError, Service, ServiceConfig};
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::common::{ms, secs, skip};
@@ -140,18 +141,24 @@ fn fill_buffers(client: &Client) {
     });
 }
 
+/// Offers an answer that takes no time to encode. A client may stall for only 10 s.
+fn offer_large(service: &Service, bytes: usize) {
+    let answer = RawValue::from_string(format!("[\"{}\"]", "x".repeat(bytes))).unwrap();
+    service.add("large:1", move |_: Value| Ok(answer.clone())).unwrap();
+}
+
 /// Handlers wait when the memory for answers is used up, while the client reads them.
 #[test]
 fn large_answers_wait_for_a_slow_client() {
     const CALLS: usize = 60;
     let _others = with_others();
     let service = first(server().line_bytes(1 << 20).buffered_bytes(4 << 20));
-    service.add("large:1", |_: Value| Ok(json!({"text": "x".repeat(900_000)}))).unwrap();
+    offer_large(&service, 900_000);
     let mut client = Client::of(&service);
     (0..CALLS).for_each(|n| client.send(&request(&format!("x/{n}"), &json!({"large": 1}))));
     fill_buffers(&client);
     for _ in 0..CALLS {
-        assert!(client.line().expect("an answer").get("res").is_some());
+        assert!(client.line_or_part() > Some(900_000));
     }
 }
 
@@ -160,14 +167,14 @@ fn large_answers_wait_for_a_slow_client() {
 fn large_answers_arrive_although_the_memory_for_them_is_used_up() {
     let _others = with_others();
     let service = first(server().buffered_bytes(32 << 20));
-    service.add("large:1", |_: Value| Ok(json!({"text": "x".repeat(8_000_000)}))).unwrap();
+    offer_large(&service, 8_000_000);
     let mut clients: Vec<Client> = (0..12).map(|_| Client::of(&service)).collect();
     for (n, client) in clients.iter_mut().enumerate() {
         client.send(&request(&format!("x/{n}"), &json!({"large": 1})));
         fill_buffers(client);
     }
     for client in &mut clients {
-        assert!(client.line().expect("an answer").get("res").is_some());
+        assert!(client.line_or_part() > Some(8_000_000));
     }
 }
 

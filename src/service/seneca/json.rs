@@ -62,7 +62,11 @@ pub(crate) fn problem(error: &serde_json::Error) -> String {
 /// it takes none.
 pub(crate) fn parsed_bytes<T: DeserializeOwned>(text: &str) -> usize {
     const ELEMENT: usize = 2 * size_of::<Value>();
-    const OBJECT: usize = 4 * (size_of::<Value>() + size_of::<String>() + 2 * size_of::<usize>());
+    const FIELD: usize = size_of::<String>() + size_of::<Value>() + 2 * size_of::<usize>();
+    // Without serde_json's feature `preserve_order` an object is a B-tree, whose nodes are larger.
+    const IS_TREE: bool =
+        size_of::<serde_json::Map<String, Value>>() == size_of::<BTreeMap<u8, u8>>();
+    const OBJECT: usize = if IS_TREE { 9 * FIELD } else { 4 * FIELD };
     const LIST: usize = 4 * size_of::<Value>();
     if type_name::<T>() == type_name::<Box<RawValue>>() {
         return 0;
