@@ -348,12 +348,15 @@ impl Attempt<'_> {
                 _ => Ok("null".to_owned()),
             };
         }
-        match self.context {
-            Some(_) => pool.run_first(task),
-            None => pool.run(task),
-        }
-        let timed_out = ActError::TimedOut { after: self.timeout };
-        self.wait(|| reply.wait_until(deadline)).unwrap_or(Err(timed_out))
+        // The caller counts as waiting before the task starts. Otherwise both would count as busy.
+        let result = self.wait(|| {
+            match self.context {
+                Some(_) => pool.run_first(task),
+                None => pool.run(task),
+            }
+            reply.wait_until(deadline)
+        });
+        result.unwrap_or(Err(ActError::TimedOut { after: self.timeout }))
     }
 }
 
