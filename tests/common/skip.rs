@@ -21,6 +21,11 @@ pub fn unless(is_there: bool, what: &str) -> bool {
     !is_there
 }
 
+/// A node with pre-shared keys publishes their ids, so its versions and counts of keys are higher.
+pub fn with_keys() -> bool {
+    unless(std::env::var_os("GRAPEVINE_TEST_KEYED").is_none(), "nodes without pre-shared keys")
+}
+
 pub fn without_ipv6() -> bool {
     unless(UdpSocket::bind("[::1]:0").is_ok(), "the IPv6 address ::1")
 }

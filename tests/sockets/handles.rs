@@ -63,6 +63,9 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
 
 #[test]
 fn events_arrive_in_order_and_match_the_filter() {
+    if crate::common::skip::with_keys() {
+        return;
+    }
     let _others = with_others();
     let node = quick().start().unwrap();
     let all = node.subscribe();
@@ -118,6 +121,9 @@ fn the_software_version_is_known_and_not_listed_as_a_key() {
 
 #[test]
 fn slow_subscribers_learn_how_many_events_they_missed() {
+    if crate::common::skip::with_keys() {
+        return;
+    }
     let _others = with_others();
     let mut limits = Limits::default();
     limits.events = 8;

@@ -154,6 +154,9 @@ fn interrupted_clients_leave_no_threads() {
 /// The last line needs no line end. The replies come before the end.
 #[test]
 fn requests_are_answered_after_the_end_of_input() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     talk.send(

@@ -96,6 +96,9 @@ fn failure_and_return_are_reported() {
 /// Checks the agent's own map and a peer's copy of it, with and without a TTL.
 #[test]
 fn updates_deletions_and_expiry_are_reported() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     let mut first = Agent::start(&[]);
     let mut second = Agent::join(&first, &[]);
     all_alive(&[&first, &second]);

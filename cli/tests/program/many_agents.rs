@@ -85,6 +85,9 @@ fn twenty_clients_receive_their_own_replies() {
 
 #[test]
 fn twenty_subscribers_receive_the_same_events() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     let agent = Agent::start(&[]);
     let mut subscribers: Vec<_> = (0..CLIENTS).map(|_| agent.connect()).collect();
     for subscriber in &mut subscribers {

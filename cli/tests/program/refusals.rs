@@ -79,6 +79,9 @@ fn unknown_command_lists_the_known_ones() {
 
 #[test]
 fn too_large_keys_and_values_change_nothing() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     talk.done(json!({"do": "set", "key": "a", "value": 1}));
@@ -104,6 +107,9 @@ fn too_large_keys_and_values_change_nothing() {
 
 #[test]
 fn full_map_refuses_keys() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     const MOST: usize = 65_536;
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();

@@ -36,6 +36,9 @@ fn requests_of_a_client_that_reads_no_reply_count() {
 
 #[test]
 fn own_keys_are_set_read_and_deleted() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     both(|agent, talk| {
         let exact = |talk: &mut Conversation, request: Value, reply: Value| {
             assert_eq!(talk.ask(request), reply)
@@ -191,6 +194,9 @@ fn replies_repeat_the_id() {
 
 #[test]
 fn members_and_counters_are_returned() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     both(|agent, talk| {
         let other = Agent::join(agent, &["--set", "a=1", "--set", "b=2"]);
         all_alive(&[agent, &other]);
@@ -295,6 +301,9 @@ fn agents_communicate_over_ipv6() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     both(|_, talk| {
         let requests: String = (0..500)
             .map(|n| format!("{{\"id\":{n},\"do\":\"set\",\"key\":\"k\",\"value\":{n}}}\n"))

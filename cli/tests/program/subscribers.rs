@@ -211,6 +211,9 @@ fn client_that_never_reads_does_not_delay_the_end() {
 /// A reader that continues later learns how many events it missed.
 #[test]
 fn unread_output_does_not_delay_clients() {
+    if crate::harness::skip::with_keys() {
+        return;
+    }
     const CHANGES: u64 = 3_000;
     let folder = TempDir::new().unwrap();
     let control = folder.path().join("control");
