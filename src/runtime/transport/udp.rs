@@ -105,11 +105,12 @@ impl Transport for UdpTransport {
             }
             other => other,
         };
-        match source {
-            Some(source) => send_from(&self.socket, source, to, datagram),
-            None => self.socket.send_to(datagram, to),
+        // The host may have lost that address. From another one, members still hear this node.
+        match source.map(|source| send_from(&self.socket, source, to, datagram)) {
+            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
+            Some(Ok(_)) => Ok(()),
+            Some(Err(_)) | None => self.socket.send_to(datagram, to).map(drop),
         }
-        .map(drop)
     }
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
