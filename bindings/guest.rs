@@ -1,12 +1,12 @@
-//! What every binding does once for its host process: signals and forks. The bindings share this
-//! file, because the library has no `unsafe` code.
+//! Prepares the host process for signals and forks. The bindings share this file, because the
+//! library has no `unsafe` code.
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 static FORKS: AtomicUsize = AtomicUsize::new(0);
 
-/// A number that is higher in a forked child. What was created under another one must be neither
+/// A number that is higher in a forked child. A value from another number must be neither
 /// used nor dropped: its threads are gone, and may have held locks.
 pub(crate) fn forks() -> usize {
     FORKS.load(Ordering::Relaxed)

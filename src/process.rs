@@ -19,7 +19,7 @@ static SPAWN_HOOK: OnceLock<SpawnHook> = OnceLock::new();
 ///
 /// A thread inherits the signal mask. So a hook that blocks all signals meanwhile keeps the signals
 /// of the program on its own threads.
-#[cfg_attr(not(feature = "service"), allow(dead_code))]
+#[cfg(feature = "service")]
 pub fn set_spawn_hook(hook: SpawnHook) {
     SPAWN_HOOK.get_or_init(|| hook);
 }
@@ -82,8 +82,7 @@ static SOCKET_WORDS: AtomicUsize = AtomicUsize::new(0);
 ///
 /// Call it only in the child, right after the fork, and never drop the nodes of the parent there.
 /// It neither locks nor allocates, so it is safe in a handler of `pthread_atfork`.
-#[cfg(unix)]
-#[cfg_attr(not(feature = "service"), allow(dead_code))]
+#[cfg(all(unix, feature = "service"))]
 pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
     for (word, first) in
         SOCKETS[..SOCKET_WORDS.load(Ordering::SeqCst)].iter().zip((0..).step_by(32))

@@ -214,7 +214,8 @@ pub struct Stats {
     /// Whether members write more than this node or its neighbours can pass on. Changes then arrive
     /// late, and overwritten values are skipped.
     pub overloaded: bool,
-    /// Whether this node is [isolated](crate::event::Event::Isolated), or all its peers have failed.
+    /// Whether this node is [isolated](crate::event::Event::Isolated), or all its peers have
+    /// failed.
     pub isolated: bool,
     /// The current number of peers.
     pub peers: usize,

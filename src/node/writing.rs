@@ -80,7 +80,8 @@ impl Node {
     /// of the changes.
     ///
     /// The keys and the encoded values may have 800 bytes together, with 12 added for each key, so
-    /// that they travel in one datagram. If one value changes, all keys get new versions and events.
+    /// that they travel in one datagram. If one value changes, all keys get new versions and
+    /// events.
     ///
     /// Always write these keys together. If one of them is written alone later, a member that
     /// catches up may see the others first, as with separate writes.

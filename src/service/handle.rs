@@ -397,8 +397,8 @@ impl Service {
         drained
     }
 
-    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. Calls under
-    /// way have `timeout` to finish, less a quarter of it or a second.
+    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. Calls
+    /// under way have `timeout` to finish, less a quarter of it or a second.
     ///
     /// # Errors
     /// Those of [`Node::leave`].

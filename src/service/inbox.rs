@@ -55,8 +55,8 @@ impl Service {
     /// unread messages. Further calls fail over, or fail as `overloaded`.
     ///
     /// Each call waits on a thread, but does not count as one of the
-    /// [`workers`](crate::service::ServiceConfig::workers), up to 64 calls for each of them. It does
-    /// not count for `capacity` while it waits for a call that was made [with its
+    /// [`workers`](crate::service::ServiceConfig::workers), up to 64 calls for each of them. It
+    /// does not count for `capacity` while it waits for a call that was made [with its
     /// context](crate::service::Call::context).
     pub fn inbox(&self, capacity: usize) -> Inbox {
         let (queue, mut inboxes) = (Queue::new(capacity), self.shared().inboxes.lock());
@@ -100,8 +100,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// Takes no further calls for a pattern, or for any if it is `None`. Those that have arrived can
-    /// still be read and answered.
+    /// Takes no further calls for a pattern, or for any if it is `None`. Those that have arrived
+    /// can still be read and answered.
     ///
     /// If no other inbox serves the pattern, it stays offered for `linger`, a minute at most. Calls
     /// then wait for the next inbox, so none fails while a server replaces its workers.

@@ -35,6 +35,11 @@ pub fn is_keyed() -> bool {
     std::env::var_os("GRAPEVINE_TEST_KEYED").is_some()
 }
 
+/// The number of reserved keys that a node has from its start: with pre-shared keys, their ids.
+pub fn reserved() -> u64 {
+    is_keyed().into()
+}
+
 /// The key of every cluster, if encryption is enabled.
 #[cfg(feature = "encryption")]
 pub fn keyring() -> Option<Keyring> {

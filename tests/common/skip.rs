@@ -1,5 +1,5 @@
-//! What some tests need of the system. `unless` and `without_…` report what is missing, and return
-//! `true`. The test then returns early, or leaves out the part that needs it.
+//! Skips tests that need something of the system. `unless` and `without_…` report what is missing,
+//! and return `true`. The test then returns early, or leaves out the part that needs it.
 #![allow(dead_code)] // Each test program uses only a part.
 
 use std::io::{self, Write};
@@ -19,11 +19,6 @@ pub fn unless(is_there: bool, what: &str) -> bool {
         let _ = io::stderr().write_all(line.as_bytes());
     }
     !is_there
-}
-
-/// A node with pre-shared keys publishes their ids, so its versions and counts of keys are higher.
-pub fn with_keys() -> bool {
-    unless(std::env::var_os("GRAPEVINE_TEST_KEYED").is_none(), "nodes without pre-shared keys")
 }
 
 pub fn without_ipv6() -> bool {

@@ -7,6 +7,7 @@ use grapevine::{Event, EventFilter, EventKind};
 use grapevine::{Limits, Node};
 
 use crate::common::ms;
+use crate::common::reserved;
 use crate::{LONG, all_alive, arrives, join, quick, until, with_others};
 
 #[test]
@@ -63,9 +64,6 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
 
 #[test]
 fn events_arrive_in_order_and_match_the_filter() {
-    if crate::common::skip::with_keys() {
-        return;
-    }
     let _others = with_others();
     let node = quick().start().unwrap();
     let all = node.subscribe();
@@ -77,9 +75,9 @@ fn events_arrive_in_order_and_match_the_filter() {
     assert!(node.delete("b").unwrap().is_some() && node.delete("a/x").unwrap().is_some());
     assert_eq!(node.delete("a/x").unwrap(), None);
     let versions: Vec<u64> = (0..202).map(|_| version(&all.recv_timeout(LONG).unwrap())).collect();
-    assert_eq!(versions, (2..204).collect::<Vec<_>>());
-    assert!(matches!(some.recv_timeout(LONG).ok(), Some(Event::Delete { key, version: 203, .. })
-            if &*key == "a/x"));
+    assert_eq!(versions, (2..204).map(|n| n + reserved()).collect::<Vec<_>>());
+    assert!(matches!(some.recv_timeout(LONG).ok(), Some(Event::Delete { key, version, .. })
+            if version == 203 + reserved() && &*key == "a/x"));
     assert_eq!(some.try_recv().ok(), None);
     assert_eq!(some.recv_timeout(ms(1)).ok(), None);
 }
@@ -121,9 +119,6 @@ fn the_software_version_is_known_and_not_listed_as_a_key() {
 
 #[test]
 fn slow_subscribers_learn_how_many_events_they_missed() {
-    if crate::common::skip::with_keys() {
-        return;
-    }
     let _others = with_others();
     let mut limits = Limits::default();
     limits.events = 8;
@@ -136,12 +131,12 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
     assert!(matches!(slow.recv(), Some(Event::Missed { count: 92, .. })));
     assert_eq!(
         (0..8).map(|_| version(&slow.recv().unwrap())).collect::<Vec<_>>(),
-        (94..102).collect::<Vec<_>>()
+        (94..102).map(|n| n + reserved()).collect::<Vec<_>>()
     );
     assert_eq!(node.stats().events_missed, 92, "dropped subscriptions are not counted");
     node.set("n", "last").unwrap();
     node.stop();
-    assert_eq!(version(&slow.recv().unwrap()), 102);
+    assert_eq!(version(&slow.recv().unwrap()), 102 + reserved());
     assert!(matches!(slow.recv(), Some(Event::Stopped { panicked: None, .. })));
     assert_eq!(
         (slow.recv(), slow.try_recv().ok(), slow.recv_timeout(LONG).ok()),

@@ -1,4 +1,4 @@
-//! What a node says about itself: the log, counters, health and metrics.
+//! The log, counters, health and metrics.
 
 use std::ffi::{c_char, c_int};
 use std::io::Write;

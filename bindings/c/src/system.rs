@@ -1,4 +1,4 @@
-//! What differs between systems: descriptors, cancellation and unloading.
+//! Descriptors, cancellation and unloading, for each system.
 
 pub(crate) use inner::*;
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::harness::agent::threads;
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, until};
+use crate::harness::{Agent, Conversation, reserved, until};
 
 /// The longest request, in bytes.
 const MAX_REQUEST: usize = 1 << 20;
@@ -154,9 +154,6 @@ fn interrupted_clients_leave_no_threads() {
 /// The last line needs no line end. The replies come before the end.
 #[test]
 fn requests_are_answered_after_the_end_of_input() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     talk.send(
@@ -164,10 +161,10 @@ fn requests_are_answered_after_the_end_of_input() {
                \"key\":\"a\"}",
     );
     talk.close();
-    assert_eq!(talk.reply(), json!({"id": 1, "ok": true, "version": 2}));
+    assert_eq!(talk.reply(), json!({"id": 1, "ok": true, "version": 2 + reserved()}));
     assert_eq!(
         talk.reply(),
-        json!({"id": 2, "ok": true, "peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2})
+        json!({"id": 2, "ok": true, "peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2 + reserved()})
     );
     assert_eq!(talk.next_event(), None, "the end");
 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Ended, Process, all_alive, has, run, until};
+use crate::harness::{Agent, Ended, Process, all_alive, has, reserved, run, until};
 
 /// The single line of JSON that a command printed.
 fn json_of(ended: Ended) -> Value {
@@ -14,15 +14,15 @@ fn json_of(ended: Ended) -> Value {
 
 #[test]
 fn keys_are_set_read_listed_and_deleted() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let agent = Agent::start(&[]);
-    assert_eq!(agent.run(&["set", "colour", "red"]).done(), "version 2\n");
+    assert_eq!(
+        agent.run(&["set", "colour", "red"]).done(),
+        format!("version {}\n", 2 + reserved())
+    );
     assert_eq!(agent.run(&["get", "colour"]).done(), "red\n");
-    assert_eq!(agent.run(&["set", "size", "5"]).done(), "version 3\n");
+    assert_eq!(agent.run(&["set", "size", "5"]).done(), format!("version {}\n", 3 + reserved()));
     assert_eq!(agent.run(&["keys"]).done(), "colour\nsize\n");
-    assert_eq!(agent.run(&["delete", "colour"]).done(), "version 4\n");
+    assert_eq!(agent.run(&["delete", "colour"]).done(), format!("version {}\n", 4 + reserved()));
     assert_eq!(agent.run(&["keys"]).done(), "size\n");
 }
 
@@ -59,22 +59,22 @@ fn found_value_cannot_imitate_another_entry() {
 
 #[test]
 fn replies_are_printed_as_json() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let agent = Agent::start(&[]);
     assert_eq!(
         agent.run(&["set", "colour", "red", "--json"]).done(),
-        "{\"ok\":true,\"version\":2}\n"
+        format!("{}\n", json!({"ok": true, "version": 2 + reserved()}))
     );
     assert_eq!(
         agent.run(&["get", "colour", "--json"]).done(),
-        json!({"ok": true, "peer": agent.peer, "name": agent.peer, "key": "colour", "value": "red", "version": 2})
+        json!({"ok": true, "peer": agent.peer, "name": agent.peer, "key": "colour", "value": "red", "version": 2 + reserved()})
             .to_string()
             + "\n"
     );
     assert_eq!(agent.run(&["keys", "--json"]).done(), "{\"ok\":true,\"keys\":[\"colour\"]}\n");
-    assert_eq!(agent.run(&["delete", "colour", "--json"]).done(), "{\"ok\":true,\"version\":3}\n");
+    assert_eq!(
+        agent.run(&["delete", "colour", "--json"]).done(),
+        format!("{}\n", json!({"ok": true, "version": 3 + reserved()}))
+    );
     assert_eq!(agent.run(&["keys", "--json"]).done(), "{\"ok\":true,\"keys\":[]}\n");
     let members = json_of(agent.run(&["members", "--json"]));
     assert_eq!(members["members"][0]["peer"], *agent.peer, "{members}");
@@ -140,9 +140,6 @@ fn keys_of_a_peer_are_read() {
 
 #[test]
 fn members_are_listed() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let first = Agent::start(&["--set", "a=1"]);
     let second = Agent::join(&first, &[]);
     all_alive(&[&first, &second]);
@@ -156,7 +153,7 @@ fn members_are_listed() {
     // The agent's own node comes first, with a mark. It has no traffic with itself.
     let version = run(&["--version"]).done();
     let version = version.trim().strip_prefix("grapevine ").unwrap();
-    let [peer, "*", "alive", _, "s" | "ms", "2", "1", software] = lines[1][..] else {
+    let [peer, "*", "alive", _, "s" | "ms", own_version, "1", software] = lines[1][..] else {
         panic!("{out}")
     };
     assert_eq!((peer, software), (&*first.peer, version));
@@ -166,7 +163,7 @@ fn members_are_listed() {
         since,
         "s" | "ms",
         phi,
-        "1",
+        other_version,
         "0",
         received,
         received_unit,
@@ -178,6 +175,7 @@ fn members_are_listed() {
         panic!("{out}");
     };
     assert_eq!((peer, software), (&*second.peer, version));
+    assert_eq!([own_version, other_version], [2, 1].map(|n| (n + reserved()).to_string()));
     assert!(phi.parse::<f64>().is_ok() && since.parse::<f64>().is_ok(), "{out}");
     for (count, unit) in [(received, received_unit), (sent, sent_unit)] {
         assert!(count.parse::<f64>().unwrap() > 0.0 && ["B", "kB", "MB"].contains(&unit), "{out}");
@@ -204,9 +202,6 @@ fn members_are_listed() {
 
 #[test]
 fn counters_are_listed() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let first = Agent::start(&[]);
     let second = Agent::join(&first, &["--set", "a=1"]);
     all_alive(&[&first, &second]);
@@ -216,7 +211,7 @@ fn counters_are_listed() {
         let line = line.unwrap_or_else(|| panic!("no {name} in\n{out}"));
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     };
-    assert_eq!((count("peers"), count("alive"), count("own_keys")), (1, 1, 1));
+    assert_eq!((count("peers"), count("alive"), count("own_keys")), (1, 1, 1 + reserved()));
     for name in ["datagrams_sent", "bytes_sent", "datagrams_received", "bytes_received"] {
         assert!(count(name) > 0, "{name}\n{out}");
     }

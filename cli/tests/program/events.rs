@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Conversation, all_alive, is_keyed, until};
+use crate::harness::{Agent, Conversation, all_alive, is_keyed, reserved, until};
 
 /// The names of the fields of a line, in their order.
 fn fields(line: &Value) -> Vec<&str> {
@@ -96,9 +96,6 @@ fn failure_and_return_are_reported() {
 /// Checks the agent's own map and a peer's copy of it, with and without a TTL.
 #[test]
 fn updates_deletions_and_expiry_are_reported() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let mut first = Agent::start(&[]);
     let mut second = Agent::join(&first, &[]);
     all_alive(&[&first, &second]);
@@ -111,7 +108,7 @@ fn updates_deletions_and_expiry_are_reported() {
     talk.done(json!({"do": "set", "key": "k", "value": value}));
     let update = json!({
         "event": "update", "peer": peer, "name": peer, "generation": generation, "key": "k", "value": value,
-        "version": 2
+        "version": 2 + reserved()
     });
     for reader in &mut readers {
         assert_eq!(reader.event(json!({"event": "update"})).to_string(), update.to_string());
@@ -122,7 +119,7 @@ fn updates_deletions_and_expiry_are_reported() {
         assert_eq!(
             event,
             json!({
-                "event": "delete", "peer": peer, "name": peer, "generation": generation, "key": "k", "version": 3
+                "event": "delete", "peer": peer, "name": peer, "generation": generation, "key": "k", "version": 3 + reserved()
             })
         );
     }
@@ -141,7 +138,7 @@ fn updates_deletions_and_expiry_are_reported() {
             event,
             json!({
                 "event": "expire", "peer": peer, "name": peer, "generation": generation, "key": "lock",
-                "value": 1, "version": 4
+                "value": 1, "version": 4 + reserved()
             })
         );
     }

@@ -4,7 +4,7 @@ use std::thread;
 
 use serde_json::json;
 
-use crate::harness::{Agent, all_alive, until};
+use crate::harness::{Agent, all_alive, reserved, until};
 
 const AGENTS: usize = 20;
 const CLIENTS: usize = 20;
@@ -85,9 +85,6 @@ fn twenty_clients_receive_their_own_replies() {
 
 #[test]
 fn twenty_subscribers_receive_the_same_events() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let agent = Agent::start(&[]);
     let mut subscribers: Vec<_> = (0..CLIENTS).map(|_| agent.connect()).collect();
     for subscriber in &mut subscribers {
@@ -102,7 +99,7 @@ fn twenty_subscribers_receive_the_same_events() {
             let event = subscriber.next_event().unwrap();
             assert_eq!(
                 (&event["event"], &event["value"], &event["version"]),
-                (&json!("update"), &json!(n), &json!(n + 2))
+                (&json!("update"), &json!(n), &json!(n + 2 + reserved()))
             );
         }
     }

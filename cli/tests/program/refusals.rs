@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, all_alive, skip, until};
+use crate::harness::{Agent, Conversation, all_alive, reserved, skip, until};
 
 /// The limit of concurrent clients.
 const MAX_CLIENTS: usize = 320;
@@ -79,9 +79,6 @@ fn unknown_command_lists_the_known_ones() {
 
 #[test]
 fn too_large_keys_and_values_change_nothing() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     talk.done(json!({"do": "set", "key": "a", "value": 1}));
@@ -101,23 +98,20 @@ fn too_large_keys_and_values_change_nothing() {
     );
     assert_eq!(
         talk.done(json!({"do": "state"})),
-        json!({"entries": {"a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2}}})
+        json!({"entries": {"a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2 + reserved()}}})
     );
 }
 
 #[test]
 fn full_map_refuses_keys() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
-    const MOST: usize = 65_536;
+    let most = 65_536 - reserved() as usize;
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    let requests: String = (0..=MOST)
+    let requests: String = (0..=most)
         .map(|n| format!("{{\"id\":{n},\"do\":\"set\",\"key\":\"{n:x}\",\"value\":0}}\n"))
         .collect();
     talk.send(requests);
-    for n in 0..MOST {
+    for n in 0..most {
         let reply = talk.reply();
         assert_eq!((&reply["id"], &reply["ok"]), (&json!(n), &json!(true)), "{reply}");
     }
@@ -128,7 +122,7 @@ fn full_map_refuses_keys() {
     talk.done(json!({"do": "delete", "key": "1"}));
     talk.done(json!({"do": "set", "key": "new", "value": 0}));
     talk.refused("map_full", json!({"do": "set", "key": "newer", "value": 0}));
-    assert_eq!(talk.done(json!({"do": "keys"}))["keys"].as_array().unwrap().len(), MOST);
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"].as_array().unwrap().len(), most);
 }
 
 /// The only peer is paused and cannot confirm that the agent leaves.

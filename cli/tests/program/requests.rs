@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use serde_json::{Value, json};
 
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, all_alive, has, skip, until};
+use crate::harness::{Agent, Conversation, all_alive, has, reserved, skip, until};
 
 /// Runs a check over both kinds of connection.
 fn both(mut check: impl FnMut(&Agent, &mut Conversation)) {
@@ -36,25 +36,22 @@ fn requests_of_a_client_that_reads_no_reply_count() {
 
 #[test]
 fn own_keys_are_set_read_and_deleted() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     both(|agent, talk| {
         let exact = |talk: &mut Conversation, request: Value, reply: Value| {
             assert_eq!(talk.ask(request), reply)
         };
         let set = json!({"id": 1, "do": "set", "key": "a", "value": {"x": [1, 2.5, null, "ü"]}});
-        exact(talk, set.clone(), json!({"id": 1, "ok": true, "version": 2}));
+        exact(talk, set.clone(), json!({"id": 1, "ok": true, "version": 2 + reserved()}));
         // Setting the same value again is not a change.
-        exact(talk, set, json!({"id": 1, "ok": true, "version": 2}));
+        exact(talk, set, json!({"id": 1, "ok": true, "version": 2 + reserved()}));
         exact(
             talk,
             json!({"id": 2, "do": "set", "key": "b", "value": null}),
-            json!({"id": 2, "ok": true, "version": 3}),
+            json!({"id": 2, "ok": true, "version": 3 + reserved()}),
         );
         let value = json!({
             "id": 3, "ok": true, "peer": agent.peer, "name": agent.peer, "key": "a",
-            "value": {"x": [1, 2.5, null, "ü"]}, "version": 2
+            "value": {"x": [1, 2.5, null, "ü"]}, "version": 2 + reserved()
         });
         exact(talk, json!({"id": 3, "do": "get", "key": "a"}), value.clone());
         exact(talk, json!({"id": 3, "do": "get", "key": "a", "peer": agent.peer}), value);
@@ -64,8 +61,8 @@ fn own_keys_are_set_read_and_deleted() {
             json!({"id": 4, "ok": true, "keys": ["a", "b"]}),
         );
         let entries = json!({
-            "a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": {"x": [1, 2.5, null, "ü"]}, "version": 2},
-            "b": {"peer": agent.peer, "name": agent.peer, "key": "b", "value": null, "version": 3}
+            "a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": {"x": [1, 2.5, null, "ü"]}, "version": 2 + reserved()},
+            "b": {"peer": agent.peer, "name": agent.peer, "key": "b", "value": null, "version": 3 + reserved()}
         });
         exact(
             talk,
@@ -75,7 +72,7 @@ fn own_keys_are_set_read_and_deleted() {
         exact(
             talk,
             json!({"id": 6, "do": "delete", "key": "a"}),
-            json!({"id": 6, "ok": true, "version": 4}),
+            json!({"id": 6, "ok": true, "version": 4 + reserved()}),
         );
         exact(
             talk,
@@ -85,7 +82,7 @@ fn own_keys_are_set_read_and_deleted() {
         exact(
             talk,
             json!({"id": 8, "do": "delete", "key": "b"}),
-            json!({"id": 8, "ok": true, "version": 5}),
+            json!({"id": 8, "ok": true, "version": 5 + reserved()}),
         );
         exact(
             talk,
@@ -194,9 +191,6 @@ fn replies_repeat_the_id() {
 
 #[test]
 fn members_and_counters_are_returned() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     both(|agent, talk| {
         let other = Agent::join(agent, &["--set", "a=1", "--set", "b=2"]);
         all_alive(&[agent, &other]);
@@ -204,12 +198,12 @@ fn members_and_counters_are_returned() {
         let members = talk.members();
         assert_eq!(members.len(), 2);
         let own = json!({
-            "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "state": "alive", "version": 1,
+            "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "state": "alive", "version": 1 + reserved(),
             "keys": 0, "self": true, "software": env!("CARGO_PKG_VERSION")
         });
         assert!(has(&members[0], &own), "{members:?}");
         let others = json!({
-            "peer": other.peer, "name": other.peer, "generation": other.generation(), "state": "alive", "version": 3,
+            "peer": other.peer, "name": other.peer, "generation": other.generation(), "state": "alive", "version": 3 + reserved(),
             "keys": 2, "self": false, "software": env!("CARGO_PKG_VERSION")
         });
         assert!(has(&members[1], &others), "{members:?}");
@@ -224,7 +218,7 @@ fn members_and_counters_are_returned() {
             has(
                 &stats,
                 &json!({
-                    "peers": 1, "alive": 1, "own_keys": 0, "send_errors": 0, "events_missed": 0
+                    "peers": 1, "alive": 1, "own_keys": reserved(), "send_errors": 0, "events_missed": 0
                 })
             ),
             "{stats}"
@@ -301,16 +295,13 @@ fn agents_communicate_over_ipv6() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     both(|_, talk| {
         let requests: String = (0..500)
             .map(|n| format!("{{\"id\":{n},\"do\":\"set\",\"key\":\"k\",\"value\":{n}}}\n"))
             .collect();
         talk.send(requests);
         for n in 0..500 {
-            assert_eq!(talk.reply(), json!({"id": n, "ok": true, "version": n + 2}));
+            assert_eq!(talk.reply(), json!({"id": n, "ok": true, "version": n + 2 + reserved()}));
         }
     });
 }

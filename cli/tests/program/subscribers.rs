@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::agent::{agent_command, threads};
-use crate::harness::{Agent, Conversation, LONG, Process, has, until};
+use crate::harness::{Agent, Conversation, LONG, Process, has, reserved, until};
 
 fn set(talk: &mut Conversation, key: &str, value: impl Into<Value>) {
     talk.done(json!({"do": "set", "key": key, "value": value.into()}));
@@ -211,9 +211,6 @@ fn client_that_never_reads_does_not_delay_the_end() {
 /// A reader that continues later learns how many events it missed.
 #[test]
 fn unread_output_does_not_delay_clients() {
-    if crate::harness::skip::with_keys() {
-        return;
-    }
     const CHANGES: u64 = 3_000;
     let folder = TempDir::new().unwrap();
     let control = folder.path().join("control");
@@ -237,7 +234,7 @@ fn unread_output_does_not_delay_clients() {
             "missed" => missed += event["count"].as_u64().unwrap(),
             _ => received += 1,
         }
-        if event["version"] == CHANGES + 1 {
+        if event["version"] == CHANGES + 1 + reserved() {
             break;
         }
     }

@@ -235,7 +235,8 @@ impl Observers {
         }
     }
 
-    /// Answers go to the address that a probe came from, and other heartbeats to the advertised one.
+    /// Answers go to the address that a probe came from, and other heartbeats to the advertised
+    /// one.
     fn check_reachability(&mut self, cx: &mut Context, is_answer: bool) {
         let since = self.only_answers_since.unwrap_or(cx.awake);
         self.only_answers_since = is_answer.then_some(since);

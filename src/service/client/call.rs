@@ -143,7 +143,8 @@ impl<'a> Call<'a> {
     }
 
     /// Sets the time that the call may take. If the message has a `timeout$` in milliseconds, the
-    /// shorter one counts. Default: [`ServiceConfig::timeout`](crate::service::ServiceConfig::timeout).
+    /// shorter one counts. Default:
+    /// [`ServiceConfig::timeout`](crate::service::ServiceConfig::timeout).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = Some(timeout);
         self
@@ -157,7 +158,8 @@ impl<'a> Call<'a> {
     }
 
     /// Selects the provider by a key. Calls with the same key go to the same provider, from every
-    /// node: the one that [`Node::owners`](crate::node::Node::owners) puts first among the providers.
+    /// node: the one that [`Node::owners`](crate::node::Node::owners) puts first among the
+    /// providers.
     ///
     /// When a provider joins or leaves, only its share of the keys moves. If the provider of a key
     /// cannot be reached, the call goes to the next one. Default: the `shard$` of the message.

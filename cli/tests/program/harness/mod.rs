@@ -26,6 +26,11 @@ pub fn is_keyed() -> bool {
     std::env::var_os("GRAPEVINE_TEST_KEYED").is_some()
 }
 
+/// The number of reserved keys that a node has from its start: with pre-shared keys, their ids.
+pub fn reserved() -> u64 {
+    is_keyed().into()
+}
+
 /// Longer than any step takes, even on a busy machine.
 pub const LONG: Duration = Duration::from_secs(60);
 
