@@ -105,12 +105,14 @@ impl Transport for UdpTransport {
             }
             other => other,
         };
-        // The host may have lost that address. From another one, members still hear this node.
-        match source.map(|source| send_from(&self.socket, source, to, datagram)) {
-            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => Err(error),
-            Some(Ok(_)) => Ok(()),
-            Some(Err(_)) | None => self.socket.send_to(datagram, to).map(drop),
-        }
+        let Some(source) = source else { return self.socket.send_to(datagram, to).map(drop) };
+        send_from(&self.socket, source, to, datagram).map(drop).inspect_err(|error| {
+            // The host may have lost that address. The error tells the operator, and from another
+            // address the members still hear this node.
+            if error.kind() != io::ErrorKind::WouldBlock {
+                let _ = self.socket.send_to(datagram, to);
+            }
+        })
     }
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
