@@ -91,22 +91,21 @@ pub(super) fn set_many(
 ) -> Result<(), Error> {
     expire(cx);
     let (map, limits) = (cx.members.own().map(), cx.config.limits);
-    let ((mut keys, mut bytes), mut writes) = (map.live_size(), Vec::new());
+    let ((mut keys, mut bytes), mut writes) = (map.live_size(), [Vec::new(), Vec::new()]);
     for (key, new) in changes {
         let size = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
         new.iter().try_for_each(|new| check_entry(&limits, key, new.as_bytes().len()))?;
         let old = map.get(key).and_then(|entry| entry.readable(cx.now)).map(size);
         keys = keys + usize::from(new.is_some()) - usize::from(old.is_some());
         bytes = bytes + new.as_ref().map_or(0, size) - old.unwrap_or(0);
-        writes.push((new.as_ref().map(size) > old, key, new));
+        // The entries that grow come last, so that no step exceeds a limit.
+        writes[usize::from(new.as_ref().map(size) > old)].push((key, new));
     }
     if keys > limits.keys || bytes > limits.map_bytes {
         let (keys, bytes) = map.live_size();
         return Err(Error::MapFull { keys, bytes });
     }
-    // The entries that grow come last, so that no step exceeds a limit.
-    writes.sort_by_key(|(grows, ..)| *grows);
-    for (_, key, new) in writes {
+    for (key, new) in writes.into_iter().flatten() {
         match new {
             Some(value) => _ = set(cx, key, value, None)?,
             None => _ = delete(cx, key),

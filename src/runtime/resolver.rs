@@ -11,20 +11,21 @@ use crate::sync::thread;
 impl Shared {
     /// Resolves the name of a seed on a new thread, because it may take long.
     pub(super) fn resolve(self: &Arc<Self>, name: &str) {
-        if !self.resolving.lock().insert(name.to_owned()) {
+        let mut resolving = self.resolving.lock();
+        if resolving.iter().any(|other| other == name) {
             return;
         }
         let (shared, owned) = (Arc::downgrade(self), name.to_owned());
         let resolve = move || {
             let resolved = owned.to_socket_addrs().map(Iterator::collect);
             if let Some(shared) = shared.upgrade().filter(|shared| !shared.is_stopped()) {
-                shared.resolving.lock().remove(&owned);
+                shared.resolving.lock().retain(|name| *name != owned);
                 shared.resolved(&owned, resolved.map_err(|error| error.to_string()));
             }
         };
         let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
-        if process::spawn(thread.stack_size(STACK_BYTES), resolve).is_err() {
-            self.resolving.lock().remove(name);
+        if process::spawn(thread.stack_size(STACK_BYTES), resolve).is_ok() {
+            resolving.push(name.to_owned());
         }
     }
 

@@ -1,6 +1,5 @@
 //! The state that the threads and the handles of a node share.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -24,7 +23,7 @@ pub(crate) struct Shared {
     pub(super) waiters: AtomicU64,
     pub(super) transport: Arc<dyn Transport>,
     /// The names of seeds that threads are resolving.
-    pub(super) resolving: Mutex<BTreeSet<String>>,
+    pub(super) resolving: Mutex<Vec<String>>,
     /// The uptime of the machine at the start of the node's clock.
     start: OnceLock<Duration>,
     /// The process that the threads of the node belong to.

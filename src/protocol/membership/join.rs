@@ -4,7 +4,7 @@
 //! have joined itself, or two newcomers would take each other for the cluster. The join ends when
 //! the maps of these members have arrived.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -52,10 +52,12 @@ impl Seed {
         let mut addrs = addrs.to_vec();
         cx.rng.shuffle(&mut addrs);
         addrs.truncate(MAX_ADDRESSES);
-        let mut new: BTreeSet<SocketAddr> = addrs.iter().copied().collect();
-        self.addrs.retain(|(addr, _)| new.remove(addr));
+        self.addrs.retain(|(addr, _)| addrs.contains(addr));
         let known = self.addrs.len();
-        for addr in addrs.into_iter().filter(|addr| new.remove(addr)) {
+        for addr in addrs {
+            if self.addrs.iter().any(|(other, _)| *other == addr) {
+                continue;
+            }
             let answer = match Peer::from(addr).unreachable_because() {
                 _ if Peer::from(addr) == cx.me() => Answer::Itself,
                 Some(reason) => Answer::NotSent(reason.to_owned()),
@@ -94,8 +96,9 @@ impl Seed {
     }
 
     fn report(&self, me: Peer) -> String {
-        let mut addrs: Vec<_> = self.addrs.iter().collect();
-        addrs.sort_by_key(|(addr, answer)| (*answer == Answer::Pending, *addr));
+        let (silent, mut addrs): (Vec<_>, Vec<_>) =
+            self.addrs.iter().partition(|(_, answer)| *answer == Answer::Pending);
+        addrs.extend(silent);
         let outcome = |(addr, answer): &&(SocketAddr, Answer)| {
             let loopbacks = (me.addr().ip().is_loopback(), addr.ip().is_loopback());
             let text = match (answer, loopbacks) {

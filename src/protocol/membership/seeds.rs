@@ -1,7 +1,6 @@
 //! Finding the cluster: through seeds at the start, and also through failed peers after a
 //! partition.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ const LOOKUP_INTERVALS: usize = 60;
 const ISOLATED_LOOKUP_INTERVALS: usize = 5;
 
 /// Identifies a join that a program has asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinId(u64);
 
 /// Decides which addresses to contact, and when.
@@ -35,7 +34,7 @@ pub(crate) struct Seeds {
     /// The join through the seeds of the settings.
     first: Join,
     /// The joins for which calls of the program wait.
-    later: BTreeMap<JoinId, Join>,
+    later: Vec<(JoinId, Join)>,
     last_id: u64,
     started: Instant,
     /// The number of intervals since the last lookup, and that between two lookups.
@@ -58,7 +57,7 @@ impl Seeds {
     }
 
     fn joins(&mut self) -> impl Iterator<Item = &mut Join> {
-        std::iter::once(&mut self.first).chain(self.later.values_mut())
+        std::iter::once(&mut self.first).chain(self.later.iter_mut().map(|(_, join)| join))
     }
 
     /// Begins a join through these seeds, which are `HOST:PORT`.
@@ -66,16 +65,17 @@ impl Seeds {
         self.last_id += 1;
         let mut join = Join::new(cx, seeds, false);
         join.handle_deadline(cx);
-        self.later.insert(JoinId(self.last_id), join);
+        self.later.push((JoinId(self.last_id), join));
         JoinId(self.last_id)
     }
 
     pub(crate) fn end(&mut self, id: JoinId) {
-        self.later.remove(&id);
+        self.later.retain(|(other, _)| *other != id);
     }
 
     fn get(&self, id: Option<JoinId>) -> &Join {
-        id.and_then(|id| self.later.get(&id)).unwrap_or(&self.first)
+        let later = self.later.iter().find(|(other, _)| Some(*other) == id);
+        later.map_or(&self.first, |(_, join)| join)
     }
 
     /// Whether a join has ended. `None` stands for the first one.
@@ -126,7 +126,7 @@ impl Seeds {
     }
 
     pub(crate) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
-        let joins = std::iter::once(&self.first).chain(self.later.values());
+        let joins = std::iter::once(&self.first).chain(self.later.iter().map(|(_, join)| join));
         joins.filter_map(|join| join.next_deadline(cx)).min()
     }
 
@@ -142,7 +142,8 @@ impl Seeds {
         let (alive, failed) = (cx.members.alive().len(), cx.members.in_state(PeerState::Failed));
         let chance = |peer: &Peer| {
             let age = cx.now - cx.members.get(*peer).map_or(cx.now, |member| member.since());
-            (*peer, cx.config.interval.div_duration_f64(age).clamp(1.0 / failed.len() as f64, 1.0))
+            let chance = cx.config.interval.div_duration_f64(age).min(1.0);
+            (*peer, chance.max(1.0 / failed.len() as f64))
         };
         let chances: Vec<(Peer, f64)> = failed.iter().map(chance).collect();
         let sum: f64 = chances.iter().map(|(_, chance)| chance).sum();

@@ -1,6 +1,6 @@
 //! All members that a node knows, itself included.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerState};
@@ -47,9 +47,9 @@ pub struct Members {
     lists: [Vec<Peer>; 4],
     /// The live peers whose maps have not arrived.
     joining: BTreeSet<Peer>,
-    /// The members that were given a name, this node included.
-    names: BTreeMap<Peer, Name>,
-    by_name: BTreeSet<(Name, Peer)>,
+    /// The members that were given a name, this node included. Both lists are sorted.
+    names: Vec<(Peer, Name)>,
+    by_name: Vec<(Name, Peer)>,
     fingerprint: u64,
     /// The next end of a TTL in the copy of each map that has one.
     deadlines: BTreeSet<(Instant, Peer)>,
@@ -105,8 +105,8 @@ impl Members {
             peers: Vec::new(),
             lists: Default::default(),
             joining: BTreeSet::new(),
-            names: BTreeMap::new(),
-            by_name: BTreeSet::new(),
+            names: Vec::new(),
+            by_name: Vec::new(),
             fingerprint: 0,
             deadlines: BTreeSet::new(),
             copied_bytes: 0,
@@ -235,24 +235,31 @@ impl Members {
 
     /// The name of a member.
     pub fn name(&self, peer: Peer) -> Name {
-        self.names.get(&peer).cloned().unwrap_or(peer.into())
+        let at = self.names.binary_search_by_key(&peer, |(peer, _)| *peer);
+        at.map_or(peer.into(), |at| self.names[at].1.clone())
     }
 
     /// Changes the name of a member.
     pub fn set_name(&mut self, peer: Peer, name: Name) {
-        if let Some(old) = self.names.remove(&peer) {
-            self.by_name.remove(&(old, peer));
+        let at = self.names.partition_point(|(other, _)| *other < peer);
+        if self.names.get(at).is_some_and(|(other, _)| *other == peer) {
+            self.names.remove(at);
+            self.by_name.retain(|(_, other)| *other != peer);
         }
         if name.as_peer().is_none() {
-            self.names.insert(peer, name.clone());
-            self.by_name.insert((name, peer));
+            self.names.insert(at, (peer, name.clone()));
+            let named = (name, peer);
+            self.by_name.insert(self.by_name.partition_point(|other| *other < named), named);
         }
     }
 
     /// The members that were given this name, this node and forgotten ones included.
     pub fn named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Peer> + 'a {
-        let from = self.by_name.range((name.clone(), Peer::LOWEST)..);
-        from.take_while(move |(other, _)| other == name).map(|(_, peer)| *peer)
+        let from = self.by_name.partition_point(|(other, _)| other < name);
+        self.by_name[from..]
+            .iter()
+            .take_while(move |(other, _)| other == name)
+            .map(|(_, peer)| *peer)
     }
 
     /// The member that a name selects. Of several with the same name, it is the live one that
