@@ -210,7 +210,7 @@ function connectAgent(control) {
   let problem = new GrapevineError('agent_ended', `the Grapevine agent at ${control} has closed the connection`)
   socket.on('error', ({ syscall, code, message }) => {
     if (syscall !== 'connect') return
-    problem = refused('agent_not_started', `cannot reach a Grapevine agent: ${message}`, { cause: code })
+    problem = refused('no_agent', `cannot reach a Grapevine agent: ${message}`, { cause: code })
   })
   const ended = new Promise((resolve) => socket.on('close', () => resolve(problem)))
   const close = () => {
@@ -247,7 +247,7 @@ function notStarted(program, error) {
       ? `cannot find the program ${program}; install it with \`cargo install --path cli\`, or set the option ` +
         '`program` or the variable GRAPEVINE to its path'
       : `cannot run ${program}: ${error.message}`
-  return refused('agent_not_started', text, { isTemporary: SHORTAGES.has(error.code) })
+  return refused('no_agent', text, { isTemporary: SHORTAGES.has(error.code) })
 }
 
 function endedWith(status, signal, log) {

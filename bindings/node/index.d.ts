@@ -64,7 +64,7 @@ declare namespace Gossip {
 
   class GrapevineError extends Error {
     private constructor()
-    /** A code of the line protocol or of a handler, `agent_not_started` or `agent_ended`. */
+    /** A code of the line protocol or of a handler, `no_agent` or `agent_ended`. */
     code: string
     details: unknown
     /** True if no action was run, so that the call can be repeated. */

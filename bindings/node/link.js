@@ -14,7 +14,7 @@ class Link {
   // The latest connection, and the same once `setUp` has finished.
   #opened
   #agent
-  #problem = refused('agent_not_started', 'the Grapevine agent does not answer')
+  #problem = refused('no_agent', 'the Grapevine agent does not answer')
   #isClosed = false
   #hasEnded = false
   #waiters = new Waiters()

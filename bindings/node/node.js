@@ -319,7 +319,7 @@ async function attach(options = {}) {
     // Once attached, stay with this agent: another one may belong to another cluster.
     if (!control && !node) path = await defaultControl()
     if (path) return connectAgent(path)
-    throw refused('agent_not_started', 'no Grapevine agent runs; start `grapevine agent`, or set GRAPEVINE_CONTROL')
+    throw refused('no_agent', 'no Grapevine agent runs; start `grapevine agent`, or set GRAPEVINE_CONTROL')
   }
   node = await Node.open({ open, connect: open, timeout: milliseconds('timeout', timeout), isAttached: true })
   return node

@@ -20,8 +20,8 @@ const CHANGES = new Set(
 // local action.
 const CODES = new Set(
   (
-    'act_not_found action_timeout agent_ended agent_not_started bad_request connection_lost invalid_message ' +
-    'message_too_large overloaded result_not_objarr stopped unreachable withdrawn'
+    'act_not_found action_timeout agent_ended bad_request connection_lost invalid_message ' +
+    'message_too_large no_agent overloaded result_not_objarr stopped unreachable withdrawn'
   ).split(' '),
 )
 // Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
@@ -172,7 +172,7 @@ class Member {
     // Do not retry after a missing program, invalid options (status 2), or Ctrl-C and `grapevine
     // leave` (status 0). An agent that was not started here may be restarted.
     const { status, isTemporary } = problem.details ?? {}
-    const isMissing = problem.code === 'agent_not_started' && !isTemporary
+    const isMissing = problem.code === 'no_agent' && !isTemporary
     if (!this.#control && (isMissing || status === 2 || status === 0)) {
       this.#seneca.log.error(problem.message)
       return

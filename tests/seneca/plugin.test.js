@@ -388,7 +388,7 @@ test('an agent that cannot be started for lack of descriptors is started later',
   ended.catch(() => {})
   const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]()
   const next = async () => JSON.parse((await Promise.race([lines.next(), ended])).value)
-  assert.equal((await next()).code, 'agent_not_started')
+  assert.equal((await next()).code, 'no_agent')
   assert.match((await next()).peer, /:/)
 })
 
@@ -398,7 +398,7 @@ test('a missing program and wrong options are reported', async () => {
     return [instance, Gossip(instance).start(options)]
   }
   for (const [options, code, text] of [
-    [{ program: '/nowhere/grapevine' }, 'agent_not_started', /GRAPEVINE/],
+    [{ program: '/nowhere/grapevine' }, 'no_agent', /GRAPEVINE/],
     [{ args: ['--nonsense'] }, 'agent_ended', /status 2: .*--/],
     [{ seeds: ['no:body'] }, 'agent_ended', /no:body/],
   ]) {
@@ -600,7 +600,7 @@ test('a running agent that is missing or cannot be called is reported', async ()
   const control = join(folder, 'missing')
   const actions = { 'role:api': () => ({}) }
   const instance = seneca(actions)
-  await fails(Gossip(instance).start({ control, pin: 'role:api' }), 'agent_not_started')
+  await fails(Gossip(instance).start({ control, pin: 'role:api' }), 'no_agent')
   await startAgent('--bind', '127.0.0.1:0', '--control', control)
   await assert.rejects(member({ control, pin: 'role:api' }, actions), /--listen/)
   assert.throws(() => Gossip(seneca()).start({ control, model: 'observe' }), /of its own/)

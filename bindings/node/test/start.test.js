@@ -35,7 +35,7 @@ test('settings take numbers, arrays and objects, and none comes from the environ
   for (const settings of [{ seeds: [] }, { help: 'x' }, { name: null }, { set: { 'a=b': 1 } }]) {
     await assert.rejects(start(t, settings), { code: 'config' })
   }
-  await assert.rejects(start(t, { program: '/nowhere' }), { code: 'agent_not_started' })
+  await assert.rejects(start(t, { program: '/nowhere' }), { code: 'no_agent' })
 })
 
 test('an own node whose agent is killed reports that, and leaves no files', async (t) => {
@@ -61,7 +61,7 @@ test('attach finds the agent as the program does', async (t) => {
   setVariables(t, { GRAPEVINE_LISTEN: '127.0.0.1:1' })
   assert.equal((await attach(t)).peer, other.peer)
   chmodSync(fallback, 0o777)
-  await assert.rejects(attach(t, { timeout: 200 }), { code: 'agent_not_started' })
+  await assert.rejects(attach(t, { timeout: 200 }), { code: 'no_agent' })
   // A relative path stays valid for later connections.
   setVariables(t, { GRAPEVINE_CONTROL: 'grapevine-9000.sock' })
   const before = process.cwd()
