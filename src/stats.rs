@@ -102,7 +102,7 @@ impl fmt::Display for Refusal {
             Refusal::UnknownKind => "unknown kind of message; upgrade the older node",
             Refusal::Malformed => "malformed message",
             Refusal::WrongCluster => {
-                "the sender belongs to another cluster; check `cluster` and `seeds` on both nodes"
+                "the sender belongs to another cluster; check `cluster` and `seed` on both nodes"
             }
             Refusal::WrongReceiver => "sent to another node, or to this one before a restart",
             Refusal::FormerGeneration => "its sender has restarted since",

@@ -62,12 +62,12 @@ fn seeded(name: &str) -> Config {
     Config { seeds: vec![name.to_owned()], ..config() }
 }
 
-/// Each half finds the addresses of its own subnet first, and there are many dead ones.
+/// The live addresses come after many dead ones.
 #[test]
 fn every_address_of_a_name_gets_its_turn() {
     let mut net = Net::new(15);
     let subnet = |net: u8| (1..=24).map(move |n| SocketAddr::from(([10, 1, net, n], 9_000)));
-    let halves = [1, 2].map(|net| subnet(net).map(Peer::from).collect::<Vec<_>>());
+    let halves = [5, 6].map(|net| subnet(net).map(Peer::from).collect::<Vec<_>>());
     net.name("members:9000", &(1..=6).flat_map(subnet).collect::<Vec<_>>());
     net.cut(&halves[0], &halves[1]);
     halves.iter().flatten().for_each(|peer| _ = net.start_at(*peer, seeded("members"), 0));

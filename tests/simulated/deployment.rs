@@ -144,6 +144,49 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
 }
 
 #[test]
+fn join_waits_for_the_whole_list_of_members() {
+    each_seed(0.0, |sim| {
+        let mut nodes = cluster(sim, "web", 10, |builder| builder.initial("role", "web"));
+        sim.set_faults(Faults { loss: 0.3, delay: ms(5)..ms(25), ..Faults::NONE });
+        for _ in 0..10 {
+            let node = sim.start(Node::builder().seed(nodes[0].peer())).unwrap();
+            node.join(MINUTE).unwrap();
+            assert_eq!(node.find("role").len(), 10);
+            nodes.push(node);
+        }
+    });
+}
+
+#[test]
+fn join_waits_for_entries_that_are_on_their_way() {
+    each_seed(0.0, |sim| {
+        let nodes = cluster(sim, "web", 2, |builder| builder);
+        sim.cut(&[nodes[0].peer()], &[nodes[1].peer()]);
+        (0..5_000).for_each(|n| _ = nodes[0].set(&format!("key/{n}"), &[n; 50][..]).unwrap());
+        sim.run_for(ms(500));
+        sim.heal();
+        assert!(nodes[1].wait_until(MINUTE, |node| node.get("web-0", "key/100").is_some()));
+        nodes[1].join_seeds([nodes[0].peer()], MINUTE).unwrap();
+        assert_eq!(nodes[1].find("key/").len(), 5_000);
+    });
+}
+
+#[test]
+fn join_does_not_wait_for_members_that_came_later() {
+    each_seed(0.0, |sim| {
+        let large = "x".repeat(50_000);
+        let with =
+            |keys| (0..keys).fold(Node::builder(), |it, n| it.initial(format!("{n}"), &large));
+        let seed = sim.start(with(50)).unwrap();
+        let node = sim.start(Node::builder().seed(seed.peer())).unwrap();
+        assert!(node.join(ms(400)).is_err());
+        let later = sim.start(with(70).seed(node.peer())).unwrap();
+        node.join(MINUTE).unwrap();
+        assert_eq!(node.peer_info(later.peer()).unwrap().state, PeerState::Joining);
+    });
+}
+
+#[test]
 fn newcomers_do_not_take_each_other_for_the_cluster() {
     each_seed(0.0, |sim| {
         let old = sim.start(Node::builder().initial("role", "old")).unwrap();

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -130,6 +131,23 @@ static void plug_in_stays_loaded(void) {
     CHECK(dlclose(loaded) == 0 && dlopen(plug_in, RTLD_NOW | RTLD_NOLOAD));
 }
 
+static void write_key(const char *path, const char *key) {
+    umask(077);
+    FILE *file = fopen(path, "w");
+    CHECK(file && fputs(key, file) >= 0 && fclose(file) == 0);
+}
+
+static void key_file_is_followed_after_chdir(void) {
+    char folder[] = "/tmp/grapevine-XXXXXX", path[100];
+    CHECK(mkdtemp(folder) && chdir(folder) == 0 && sprintf(path, "%s/keys", folder));
+    write_key(path, "5Hq0mXk2b1T7cYw9eRzA3uLd8sVn4JfPgKo6iBtCyWE=");
+    node = START("key_file", "keys");
+    CHECK(node && chdir("/") == 0);
+    write_key(path, "Zr8Qw1eN5aT3yU7iOp2sDf6gHj0kLx4cVb9mMn1BvCQ=");
+    CHECK(gv_join(START("key_file", path, "seed", gv_peer(node)), LONG) == 1);
+    CHECK(unlink(path) == 0 && rmdir(folder) == 0);
+}
+
 static void warnings_go_to_standard_error(void) {
     int ends[2], error = dup(2);
     char text[1000] = "";
@@ -195,6 +213,7 @@ int main(int argc, char **argv) {
     in_child(waiting_threads_are_cancelled);
     in_child(handles_are_freed_while_others_use_them);
     in_child(plug_in_stays_loaded);
+    in_child(key_file_is_followed_after_chdir);
     in_child(warnings_go_to_standard_error);
     in_child(leaving_answers_a_slow_call);
     in_child(more_calls_than_workers_call_each_other);
