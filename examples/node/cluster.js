@@ -2,7 +2,7 @@
 // An HTTP server whose four workers share one member: the agent of this host.
 //
 //     grapevine agent --listen 127.0.0.1:8999 &    # gossip has the next port, 9000
-//     node cluster.js 8080 &                       # needs the package grapevine-cluster
+//     node cluster.js 8080 &                       # in a project that has grapevine-cluster
 //     curl localhost:8080
 //     grapevine act role:web,cmd:hello
 //     kill -HUP $!                                 # replaces the workers; no request fails
