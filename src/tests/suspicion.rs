@@ -94,6 +94,16 @@ fn isolated_node_keeps_its_view_for_the_configured_time() {
     assert_eq!(net.listed(nodes[0], PeerState::Failed), nodes[1..]);
 }
 
+#[test]
+fn single_peer_has_time_to_answer_the_last_probe() {
+    let (mut net, nodes) = settled(2, config());
+    net.crash(nodes[1]);
+    assert!(net.run_until(secs(5), |net| net.node(nodes[0]).stats().isolated).is_some());
+    assert_eq!(net.listed(nodes[0], PeerState::Failed), []);
+    net.run_for(ms(200));
+    assert_eq!(net.listed(nodes[0], PeerState::Failed), [nodes[1]]);
+}
+
 /// The node is told of dropped datagrams before each of its decisions.
 #[test]
 fn dropped_datagrams_delay_a_failure_for_a_limited_time() {

@@ -7,6 +7,7 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::detector::suspicion::round;
 use crate::protocol::membership;
 
 /// The longest time for which dropped datagrams can delay a failure, in intervals. It is limited
@@ -62,10 +63,13 @@ impl Isolation {
         if std::mem::replace(&mut self.is_isolated, true) {
             return;
         }
-        // The failure of a single peer is as likely as that of the network.
-        let intervals =
-            if cx.members.alive().len() > 1 { cx.config.detector.isolation } else { 0.0 };
-        self.deadline = Some(cx.awake + cx.config.interval.mul_f64(intervals));
+        // The failure of a single peer is as likely as that of the network. But the answer to the
+        // last probe may be on its way.
+        let wait = match cx.members.alive().len() {
+            0 | 1 => round(cx),
+            _ => cx.config.interval.mul_f64(cx.config.detector.isolation),
+        };
+        self.deadline = Some(cx.awake + wait);
         cx.out.events.push(Event::Isolated);
         let text = "isolated: no datagram arrives from any member; a firewall may block UDP, the \
                     bound or advertised address may be wrong, or all others have stopped; will \

@@ -41,7 +41,8 @@ pub(super) fn shortest_suspicion(interval: Duration) -> Duration {
     (interval / 10).max(MIN_ROUND) * ROUNDS
 }
 
-fn round(cx: &Context) -> Duration {
+/// The time for one question and its answer.
+pub(super) fn round(cx: &Context) -> Duration {
     shortest_suspicion(cx.config.interval) / ROUNDS + cx.round_trip.mean()
 }
 
