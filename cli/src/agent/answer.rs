@@ -1,6 +1,7 @@
 //! Parses the requests of the line protocol, and carries them out.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use grapevine::service::{self, ActError, Service, ServiceInfo};
@@ -155,11 +156,14 @@ fn parse<'a>(request: Line<'a>) -> Result<Parsed<'a>, (Box<RawValue>, Problem)> 
             ));
         }
     };
+    let no_object =
+        |why: &dyn Display| (Box::default(), bad(format!("the line is not a JSON object: {why}")));
+    // For valid JSON of another type, the error would show the value. A string may be a key.
+    if bytes.trim_ascii_start().starts_with(b"\"") {
+        return Err(no_object(&"it is a string"));
+    }
     let mut fields: Fields<'a> = json::from_slice(bytes).map_err(|error| {
-        // For valid JSON of another type, the error would show the value.
-        let why =
-            if error.is_data() { "it has another type".to_owned() } else { error.to_string() };
-        (Box::default(), bad(format!("the line is not a JSON object: {why}")))
+        no_object(if error.is_data() { &"it has another type" } else { &error })
     })?;
     let id = fields.remove("id").map(RawValue::to_owned).unwrap_or_default();
     match fields.remove("do").map(|name| serde_json::from_str(name.get())) {

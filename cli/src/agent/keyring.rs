@@ -8,6 +8,7 @@ use grapevine::KeyFileWatch;
 use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, KeyId, Keyring, SecretKey};
 use grapevine::{Error, Node};
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
@@ -108,8 +109,8 @@ impl Keys {
 /// Carries out a request about keys.
 pub fn answer(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Reply, Problem> {
     let (node, keys) = (&agent.node, &agent.keys);
-    let force = fields.remove("force").map_or(Ok(false), |it| serde_json::from_str(it.get()));
-    let force = force.map_err(|_| bad(name, "`force` must be true or false"))?;
+    let force = fields.remove("force").map_or(Some(false), other_than_text);
+    let force = force.ok_or_else(|| bad(name, "`force` must be true or false"))?;
     let mut field = |field: &str| {
         let value = fields.remove(field);
         value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
@@ -162,13 +163,18 @@ fn text(value: &RawValue) -> Option<Zeroizing<String>> {
     serde_json::from_str(value.get()).ok()
 }
 
+/// Reads a value of another type. The parser would copy a string into its error, and not erase it.
+fn other_than_text<T: DeserializeOwned>(value: &RawValue) -> Option<T> {
+    serde_json::from_str(Some(value.get()).filter(|json| !json.starts_with('"'))?).ok()
+}
+
 fn key_id(name: &str, value: &RawValue) -> Result<KeyId, Problem> {
     let id = text(value).and_then(|id| id.parse().ok());
     id.ok_or_else(|| bad(name, "`key_id` must be eight hexadecimal digits, like 0a1b2c3d"))
 }
 
 fn secret_keys(name: &str, value: &RawValue) -> Result<Vec<SecretKey>, Problem> {
-    let texts: Option<Vec<Zeroizing<String>>> = serde_json::from_str(value.get()).ok();
+    let texts: Option<Vec<Zeroizing<String>>> = other_than_text(value);
     let texts = texts
         .filter(|texts| !texts.is_empty())
         .ok_or_else(|| bad(name, "`secret_keys` is not an array of keys in base64"))?;

@@ -74,6 +74,19 @@ fn removed_keys_are_erased_from_memory() {
     }
     cluster.settle();
     let agent = &cluster.agents[0];
+    // Each connection stays open, so that no later request overwrites what its thread has freed.
+    let key = text(by_request);
+    let _talks = [
+        json!({"do": "keyring_add", "secret_keys": key}),
+        json!({"do": "keyring_add", "force": key}),
+        json!(key),
+    ]
+    .map(|request| {
+        let mut talk = agent.connect();
+        talk.send(format!("{request}\n"));
+        assert_eq!(talk.reply()["error"]["code"], "bad_request");
+        talk
+    });
     let id = agent.process.id().to_string();
     let needles: Vec<Needle> = keys.iter().map(base64).collect();
     let (found, seen) = search(&id, &needles);
