@@ -6,6 +6,7 @@
 //     GRAPEVINE=target/debug/grapevine node --test tests/seneca/plugin.test.js
 
 const { spawn } = require('node:child_process')
+const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
 const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require('node:fs')
 const { createServer } = require('node:net')
@@ -125,19 +126,16 @@ function script(name, commands) {
   return path
 }
 
-/** Finds a free port, with a free one above it. */
+/** Finds a free TCP port, with a free UDP port above it. */
 async function freePort() {
-  const listen = async (port) => {
-    const server = createServer().listen(port, '127.0.0.1')
-    await once(server, 'listening')
-    return server
-  }
   for (;;) {
-    const first = await listen(0)
-    const { port } = first.address()
-    const second = await listen(port + 1).catch(() => undefined)
-    await Promise.all([first, second].map((server) => server && new Promise((done) => server.close(done))))
-    if (second) return port
+    const server = createServer().listen(0, '127.0.0.1')
+    await once(server, 'listening')
+    const { port } = server.address()
+    const socket = createSocket('udp4').bind(port + 1, '127.0.0.1')
+    const isFree = await once(socket, 'listening').catch(() => false)
+    await Promise.all([server, socket].map((open) => new Promise((done) => open.close(done))))
+    if (isFree) return port
   }
 }
 

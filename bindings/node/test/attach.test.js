@@ -67,7 +67,7 @@ describe('an attached node', { concurrency: 4 }, () => {
     const node = await attach(t, { control })
     await stop()
     await node.act('cmd:any', {}, { timeout: 100 }).catch(() => {})
-    await assert.rejects(node.act('cmd:any', {}, { timeout: 100 }), { code: /^agent_/, notRun: true })
+    await assert.rejects(node.act('cmd:any', {}, { timeout: 100 }), { code: /^(no_agent|agent_ended)$/, notRun: true })
     const requests = Array.from({ length: 10_001 }, () => node.get('k').catch(({ code }) => code))
     assert.equal(await requests.pop(), 'overloaded')
     await node.close()
