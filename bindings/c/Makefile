@@ -12,6 +12,7 @@ LIBDIR ?= $(PREFIX)/lib
 DESTDIR ?=
 PROFILE ?= release
 BUILD ?= build
+CARGO ?= cargo
 SYSTEM ?= $(shell uname -s)
 OBJCOPY ?= objcopy
 
@@ -43,7 +44,7 @@ fill := sed 's|@TO_PREFIX@|$(to_prefix)|; s|@VERSION@|$(version)|; s|@SONAME@|$(
 
 .PHONY: build install deb
 build:
-	$(options) cargo build --profile $(PROFILE) --target-dir $(target) -p grapevine-c -p grapevine-cli
+	$(options) $(CARGO) build --profile $(PROFILE) --target-dir $(target) -p grapevine-c -p grapevine-cli
 
 install: $(BUILD)
 	install -d $(root)/bin $(root)/include $(lib)/pkgconfig $(lib)/cmake/grapevine
