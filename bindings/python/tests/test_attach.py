@@ -33,6 +33,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         node.serve("cmd:echo", lambda call: ["echo"])
         watch, events = node.watch("k/"), node.events("none")
         assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
+        assert events.next(LONG).name == "peer_alive"
         agent.process.send_signal(end)
         agent.process.wait(LONG)
         other.update({"k/changed": 2, "k/new": 1}, delete=["k/gone"])
@@ -40,7 +41,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         changes = {(change, entry.key) for change, entry in [watch.next(LONG) for _ in range(3)]}
         assert changes == {("updated", "k/changed"), ("added", "k/new"), ("removed", "k/gone")}
         assert watch.next(0.1) is None and node["own"] == 1 and "deleted" not in node
-        assert [events.next(LONG).name for _ in range(2)] == ["peer_alive", "missed"]
+        assert events.next(LONG).name == "missed"
         assert node.wait_for("cmd:echo", LONG) and node.act("cmd:echo") == ["echo"]
 
 
