@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
 import logging
 import pickle
 import select
@@ -80,13 +81,17 @@ def test_options_of_a_call(node, other):
 
 
 def test_only_an_idempotent_call_runs_twice(node, other):
-    other.serve("cmd:once", lambda call: ["second"])
-    assert node.wait_for("cmd:once", LONG)
-    for idempotent in False, True:
-        with Node(listen=LOCAL, seed=other.peer) as third, third.offer("cmd:once,n:1") as calls:
-            until(lambda: node.get("grapevine/service", third.peer))
-            pending = node.act_soon("cmd:once,n:1", idempotent=idempotent)
+    def is_offered_by_other(pattern):
+        with contextlib.suppress(Error):
+            return node.act(pattern, to="other")
+
+    for idempotent, pattern in (False, "cmd:once"), (True, "cmd:twice"):
+        with Node(listen=LOCAL, seed=other.peer) as third, third.offer(pattern) as calls:
+            assert node.wait_for(pattern, LONG)
+            pending = node.act_soon(pattern, idempotent=idempotent)
             assert calls.next(LONG)
+            other.serve(pattern, lambda call: ["second"])
+            until(lambda: is_offered_by_other(pattern))
             third.close()
         if idempotent:
             assert pending.result(LONG) == ["second"]
