@@ -58,6 +58,21 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
     assert!(net.node(nodes[0]).stats().refused.get(Refusal::BadAddress) > 0);
 }
 
+#[test]
+fn halves_meet_through_their_seed_however_many_peers_have_failed() {
+    let mut net = Net::new(18);
+    let nodes = net.cluster(30, config());
+    nodes[4..].iter().for_each(|node| net.crash(*node));
+    for _ in 0..4 {
+        net.cut(&nodes[..2], &nodes[2..4]);
+        net.run_for(secs(100));
+        net.heal();
+        let has_met = |net: &Net| net.state(nodes[3], nodes[0]) == Some(PeerState::Alive);
+        assert!(net.run_until(secs(2), has_met).is_some());
+        net.run_for(secs(10));
+    }
+}
+
 fn seeded(name: &str) -> Config {
     Config { seeds: vec![name.to_owned()], ..config() }
 }

@@ -155,7 +155,7 @@ impl Seeds {
             }
         }
         if self.first.is_done && seeds > 0 {
-            if alive == 0 || cx.rng.usize(..peers) < seeds {
+            if alive == 0 || cx.rng.usize(..alive) < seeds {
                 let seed = &mut self.first.seeds[cx.rng.usize(..seeds)];
                 seed.contact(cx, usize::from(seed.is_addr));
             }
