@@ -62,13 +62,14 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
 fn halves_meet_through_their_seed_however_many_peers_have_failed() {
     let mut net = Net::new(18);
     let nodes = net.cluster(30, config());
+    net.run_for(secs(20));
     nodes[4..].iter().for_each(|node| net.crash(*node));
-    for _ in 0..4 {
+    for _ in 0..20 {
         net.cut(&nodes[..2], &nodes[2..4]);
         net.run_for(secs(100));
         net.heal();
         let has_met = |net: &Net| net.state(nodes[3], nodes[0]) == Some(PeerState::Alive);
-        assert!(net.run_until(secs(2), has_met).is_some());
+        assert!(!has_met(&net) && net.run_until(secs(2), has_met).is_some());
         net.run_for(secs(10));
     }
 }
