@@ -103,7 +103,7 @@ pub mod fuzzing;
 pub mod internals {
     pub use crate::instant::Instant;
     pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
-    pub use crate::sim::{Faults, Scope, internals::*};
+    pub use crate::sim::{DnsFaults, Faults, Scope, internals::*};
 }
 
 /// Compiles the program in the README.

@@ -19,6 +19,8 @@ pub(crate) enum Backend {
 /// A node in a simulation.
 #[cfg(feature = "sim")]
 pub(crate) trait Simulated: Send + Sync {
+    /// Reads the core, exactly once.
+    fn read(&self, read: &mut dyn FnMut(&Core, Instant));
     /// Calls a method of the core, exactly once.
     fn act(&self, call: &mut dyn FnMut(&mut Core, Instant, &mut Output));
     fn subscribe(&self, filter: EventFilter) -> Subscription;
@@ -42,7 +44,13 @@ impl Backend {
         match self {
             Backend::Threads(shared) => shared.read(read),
             #[cfg(feature = "sim")]
-            Backend::Simulated(_) => self.act(|core, now, _| read(core, now)),
+            Backend::Simulated(node) => {
+                let mut read = Some(read);
+                let mut result = None;
+                node.read(&mut |core, now| result = read.take().map(|it| it(core, now)));
+                #[expect(clippy::expect_used, reason = "a simulated node always has its core")]
+                result.expect("the call was made")
+            }
         }
     }
 

@@ -68,7 +68,6 @@ impl Engine {
     /// [`Error::Stopped`] if the node is not running.
     pub fn leave(&mut self, peer: Peer) -> Result<(), Error> {
         self.act(peer, |node, now, out| node.leave(now, out))?;
-        self.statistics.leaves += 1;
         self.trace.line(self.now, peer, "leave");
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::member::Peer;
 use crate::protocol::Core;
 use crate::sim::clock::EXACT;
+use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
 use crate::sim::network::{Faults, Scope};
@@ -85,7 +86,6 @@ impl Engine {
             return;
         };
         host.crash();
-        self.statistics.crashes += 1;
         self.trace.line(self.now, peer, "crash");
         self.schedule(peer);
     }
@@ -98,7 +98,6 @@ impl Engine {
         let end = self.now + Duration::from_millis(1);
         // Finish the steps that are due. If one breaks an invariant, the next step reports it.
         while self.step(end).unwrap_or(false) {}
-        self.statistics.restarts += 1;
         self.boot(peer)
     }
 
@@ -108,30 +107,9 @@ impl Engine {
     /// Those of [`Engine::restart`].
     pub fn restart_with_clock(&mut self, peer: Peer, wall_ms: i64) -> Result<(), Error> {
         if let Some(host) = self.hosts.get_mut(&peer) {
-            self.statistics.clocks_set_back += u64::from(wall_ms < host.wall_ms);
             host.wall_ms = wall_ms;
         }
         self.restart(peer)
-    }
-
-    /// Starts another program at the address of a node, with other settings.
-    ///
-    /// # Errors
-    /// Those of [`Engine::restart`].
-    pub fn replace(&mut self, peer: Peer, config: Config) -> Result<(), Error> {
-        if let Some(host) = self.hosts.get_mut(&peer) {
-            host.config = config;
-            self.statistics.replacements += 1;
-        }
-        self.restart(peer)
-    }
-
-    /// Changes the settings for the next start of a node.
-    #[cfg(any(feature = "lab", test))]
-    pub(crate) fn configure(&mut self, peer: Peer, config: Config) {
-        if let Some(host) = self.hosts.get_mut(&peer) {
-            host.config = config;
-        }
     }
 
     fn boot(&mut self, peer: Peer) -> Result<(), Error> {
@@ -165,9 +143,6 @@ impl Engine {
             return;
         };
         if host.paused.is_none() {
-            let count =
-                if asleep { &mut self.statistics.sleeps } else { &mut self.statistics.pauses };
-            *count += 1;
             self.trace.line(self.now, peer, if asleep { "sleep" } else { "pause" });
         }
         host.pause(self.now, asleep);
@@ -191,7 +166,6 @@ impl Engine {
     pub fn drift(&mut self, peer: Peer, ppm: i32) {
         let ppm = ppm.clamp(-500_000, 500_000);
         let Some(host) = self.hosts.get_mut(&peer) else { return };
-        self.statistics.drifts += u64::from(ppm != 0);
         host.rate = EXACT + ppm;
         if !host.asleep {
             host.clock.set_rate(self.now, host.rate);
@@ -221,9 +195,16 @@ impl Engine {
         }
     }
 
-    /// Sets the addresses of a host name that is a seed.
-    pub fn name(&mut self, name: &str, addrs: &[SocketAddr]) {
-        self.names.insert(name.to_owned(), addrs.to_vec());
+    /// Sets the addresses of a seed that is written as `HOST:PORT`. As in DNS, the port comes from
+    /// the seed.
+    pub fn name(&mut self, seed: &str, addrs: &[SocketAddr]) {
+        let hostname = seed.split_once(':').map_or(seed, |(hostname, _)| hostname);
+        self.dns.set(self.now, hostname, addrs.iter().map(SocketAddr::ip).collect());
+    }
+
+    /// Returns the faults of DNS, which can be changed.
+    pub fn dns_faults(&mut self) -> &mut DnsFaults {
+        &mut self.dns.faults
     }
 
     /// Cuts the network between two groups of nodes.
@@ -266,6 +247,7 @@ impl Engine {
     pub fn calm(&mut self) {
         self.network.faults = Faults::NONE;
         self.network.scoped.clear();
+        self.dns.faults = DnsFaults::NONE;
         self.heal();
         while let Some((peer, _)) = self.attackers.first_key_value() {
             self.expel(peer.addr());

@@ -27,8 +27,9 @@ pub(super) enum Purpose {
     #[cfg(any(feature = "lab", test))]
     Lie,
     Nonce = 11,
+    Lookup = 13,
     #[cfg(any(feature = "lab", test))]
-    Recording,
+    Recording = 12,
 }
 
 /// The random draws for one datagram, node or fault.

@@ -10,6 +10,7 @@ use crate::member::Peer;
 use crate::protocol::{Core, Output};
 
 use crate::sim::checker::{Cause, Checker, Rule, Violation};
+use crate::sim::dns::Dns;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
 use crate::sim::intruder::Attacker;
@@ -27,7 +28,7 @@ pub struct Engine {
     pub(super) attackers_added: u64,
     pub(super) wakes: Wakes,
     pub(super) network: Network,
-    pub(super) names: BTreeMap<String, Vec<SocketAddr>>,
+    pub(super) dns: Dns,
     pub(super) tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
     pub(super) checker: Option<Checker>,
     pub(super) violation: Option<Violation>,
@@ -37,6 +38,8 @@ pub struct Engine {
     pub(super) steps: u64,
     /// Whether [`Engine::events`] are recorded.
     pub(super) keeps_events: bool,
+    /// The nodes that have had events or finished a join since this set was last emptied.
+    pub(super) with_news: BTreeSet<Peer>,
     pub(super) standstill: (Instant, u32),
 }
 
@@ -81,7 +84,7 @@ impl Engine {
             attackers_added: 0,
             wakes: Wakes::default(),
             network: Network::new(seed),
-            names: BTreeMap::new(),
+            dns: Dns::default(),
             tap: None,
             checker: None,
             violation: None,
@@ -90,6 +93,7 @@ impl Engine {
             out: Output::new(),
             steps: 0,
             keeps_events: true,
+            with_news: BTreeSet::new(),
             standstill: (Instant::ZERO, 0),
         }
     }
@@ -221,7 +225,9 @@ impl Engine {
         let local = host.clock.at(now);
         let Some(node) = &host.node else { return };
         let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
-        if next_detect <= local {
+        if host.lookups.iter().any(|(due, _)| *due <= now) {
+            self.answer_lookups(peer);
+        } else if next_detect <= local {
             if self.call(peer, Cause::Timer, Core::suspects) == Some(true) {
                 self.drain(peer);
             }
@@ -303,21 +309,57 @@ impl Engine {
             self.send(at, to, bytes);
         }
         let Some(host) = self.hosts.get_mut(&at) else { return };
+        if out.has_joined || !out.events.is_empty() {
+            self.with_news.insert(at);
+        }
         for line in out.log.drain(..) {
             self.trace.line(now, at, &line.text);
         }
         for event in out.events.drain(..) {
-            self.trace.line(now, at, format_args!("{event:?}"));
+            self.trace.event(now, at, &event);
             host.subscribers.lock().publish(&event);
             host.events.extend(self.keeps_events.then_some((now, event)));
         }
-        for name in std::mem::take(&mut out.resolve) {
-            self.statistics.lookups += 1;
-            let addrs = self.names.get(&name).cloned();
-            let result = addrs.as_deref().ok_or("unknown name");
-            self.call(at, Cause::Call, |node, now, out| {
-                node.seed_resolved(now, &name, result, out)
+        for seed in out.resolve.drain(..) {
+            // A real node also waits for one lookup before it starts the next.
+            if host.lookups.iter().all(|(_, other)| *other != seed) {
+                host.lookups.push((now + self.dns.faults.delay, seed));
+            }
+        }
+        self.answer_lookups(at);
+    }
+
+    /// Hands a node the results of the lookups that have finished.
+    fn answer_lookups(&mut self, at: Peer) {
+        while let Some(host) = self.hosts.get_mut(&at)
+            && let Some(index) = host.lookups.iter().position(|(due, _)| *due <= self.now)
+        {
+            let (_, seed) = host.lookups.remove(index);
+            let draws = Draws::new(self.seed, [host.number, self.now.as_micros()]);
+            let mut rng = draws.rng(Purpose::Lookup);
+            let answer = self.dns.look_up(self.now, &seed, &mut rng);
+            self.count_lookup(&seed, answer.as_deref().unwrap_or_default());
+            self.trace.line(self.now, at, format_args!("lookup of {seed}: {answer:?}"));
+            let answer = answer.as_deref().map_err(|problem| *problem);
+            self.call(at, Cause::Call, |core, now, out| {
+                core.seed_resolved(now, &seed, answer, out)
             });
+        }
+    }
+
+    fn count_lookup(&mut self, seed: &str, answer: &[SocketAddr]) {
+        let current = self.dns.addresses(self.now, seed);
+        let statistics = &mut self.statistics;
+        statistics.lookups += 1;
+        if !self.dns.faults.delay.is_zero() {
+            statistics.slow_lookups += 1;
+        }
+        if answer.iter().any(|addr| !current.contains(addr)) {
+            statistics.stale_lookups += 1;
+        } else if answer.is_empty() && !current.is_empty() {
+            statistics.failed_lookups += 1;
+        } else if answer.len() < current.len() {
+            statistics.partial_lookups += 1;
         }
     }
 

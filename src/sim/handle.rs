@@ -1,6 +1,7 @@
 //! The simulator as programs use it: with ordinary nodes.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use crate::node::backend::{Backend, Simulated};
 use crate::node::{Builder, Node};
 use crate::protocol::{Core, Output};
 use crate::runtime::subscription::{Subscribers, Subscription};
-use crate::sim::{Cause, Engine, Faults, Scope};
+use crate::sim::{Cause, DnsFaults, Engine, Faults, Scope};
 use crate::sync::Mutex;
 
 /// A simulated network on virtual time. Clones are handles of the same one.
 #[derive(Clone)]
 pub struct Sim {
-    engine: Arc<Mutex<Engine>>,
+    pub(super) engine: Arc<Mutex<Engine>>,
     start: Instant,
 }
 
@@ -27,6 +28,10 @@ impl Sim {
     pub fn new(seed: u64) -> Sim {
         let mut engine = Engine::new(seed);
         engine.keeps_events = false;
+        Sim::from_engine(engine)
+    }
+
+    pub(super) fn from_engine(engine: Engine) -> Sim {
         Sim { start: engine.now(), engine: Arc::new(Mutex::new(engine)) }
     }
 
@@ -35,7 +40,13 @@ impl Sim {
     /// # Errors
     /// Those of [`Builder::start`].
     pub fn start(&self, builder: Builder) -> Result<Node, Error> {
-        let (config, mut engine) = (builder.into_config()?, self.engine.lock());
+        self.start_with_clock(builder, 0)
+    }
+
+    /// Starts a node whose wall clock is off by `wall_ms` milliseconds.
+    pub(super) fn start_with_clock(&self, builder: Builder, wall_ms: i64) -> Result<Node, Error> {
+        let config = builder.into_config()?;
+        let mut engine = self.engine.lock();
         let addr = config.advertise.unwrap_or(config.bind);
         let peer = if addr.port() == 0 {
             engine.start(config)?
@@ -44,7 +55,7 @@ impl Sim {
         } else {
             // A restart takes time, so that its generation is higher.
             let _ = engine.run_for(Duration::from_millis(1));
-            engine.start_at(addr, config, 0)?
+            engine.start_at(addr, config, wall_ms)?
         };
         drop(engine);
         let process = Process { sim: self.clone(), peer, ended: Mutex::default() };
@@ -85,6 +96,34 @@ impl Sim {
         engine.faults_in(engine.steps, scope, faults);
     }
 
+    /// Sets the addresses of a hostname, for nodes that use it as a seed. Without any addresses, it
+    /// no longer resolves.
+    ///
+    /// ```
+    /// use grapevine::Node;
+    /// use grapevine::sim::Sim;
+    /// use std::time::Duration;
+    ///
+    /// let sim = Sim::new(1);
+    /// let first = sim.start(Node::builder())?;
+    /// let second = sim.start(Node::builder().seed("gossip.example"))?;
+    /// assert!(second.join(Duration::from_secs(10)).is_err());
+    ///
+    /// sim.set_hostname("gossip.example", [first.peer().addr().ip()]);
+    /// second.join(Duration::from_secs(10))?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn set_hostname(&self, hostname: &str, ips: impl IntoIterator<Item = IpAddr>) {
+        let ips = ips.into_iter().collect();
+        let engine = &mut *self.engine.lock();
+        engine.dns.set(engine.now, hostname, ips);
+    }
+
+    /// Makes DNS slow, unreliable, stale or incomplete, until [`Sim::heal`].
+    pub fn set_dns_faults(&self, faults: DnsFaults) {
+        *self.engine.lock().dns_faults() = faults;
+    }
+
     /// Drops all datagrams between two groups of nodes.
     pub fn cut(&self, left: &[Peer], right: &[Peer]) {
         self.engine.lock().cut(left, right);
@@ -110,7 +149,7 @@ impl Sim {
         self.engine.lock().resume(peer);
     }
 
-    /// Ends all cuts, faults and pauses.
+    /// Ends all cuts, pauses, and faults of the network and of DNS.
     pub fn heal(&self) {
         self.engine.lock().calm();
     }
@@ -131,6 +170,14 @@ struct Process {
 }
 
 impl Simulated for Process {
+    fn read(&self, read: &mut dyn FnMut(&Core, Instant)) {
+        let engine = self.sim.engine.lock();
+        let ended = self.ended.lock();
+        if let Some(core) = ended.as_ref().or(engine.node(self.peer)) {
+            read(core, engine.local(self.peer).unwrap_or_default());
+        }
+    }
+
     fn act(&self, call: &mut dyn FnMut(&mut Core, Instant, &mut Output)) {
         let mut engine = self.sim.engine.lock();
         match &mut *self.ended.lock() {
@@ -170,6 +217,8 @@ impl Simulated for Process {
             *ended = host.node.take();
             host.crash();
             engine.schedule(self.peer);
+            let now = engine.now;
+            engine.trace.line(now, self.peer, "stop");
         }
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Host {
     pub(super) asleep: bool,
     /// Datagrams that wait in the socket of a paused process.
     socket: VecDeque<Datagram>,
+    /// The seeds that the process is looking up, each with the time of its answer.
+    pub(super) lookups: Vec<(Instant, String)>,
     /// The number of datagrams sent.
     pub(super) sent: u64,
     pub(super) events: Vec<(Instant, Event)>,
@@ -59,6 +61,7 @@ impl Host {
             paused: None,
             asleep: false,
             socket: VecDeque::new(),
+            lookups: Vec::new(),
             sent: 0,
             events: Vec::new(),
             subscribers: Arc::default(),
@@ -80,6 +83,7 @@ impl Host {
 
     pub(super) fn crash(&mut self) {
         self.node = None;
+        self.lookups.clear();
         self.socket.clear();
         self.subscribers.lock().end_all();
     }
@@ -125,6 +129,7 @@ impl Host {
         if !self.socket.is_empty() {
             return Some(Instant::ZERO);
         }
-        Some(self.clock.when(node.next_gossip().min(node.next_detect())))
+        let timer = self.clock.when(node.next_gossip().min(node.next_detect()));
+        self.lookups.iter().map(|(due, _)| *due).chain([timer]).min()
     }
 }

@@ -24,7 +24,7 @@
 //! ```
 //!
 //! A node crashes with [`Node::stop`], and restarts if another one is started with the same `bind`.
-//! Services and key files are not simulated.
+//! Seeds can be hostnames: see [`Sim::set_hostname`]. Services and key files are not simulated.
 
 #[cfg(feature = "sim")]
 mod handle;
@@ -34,6 +34,7 @@ mod agreement;
 mod checker;
 mod clock;
 mod control;
+mod dns;
 mod draws;
 mod engine;
 mod host;
@@ -44,14 +45,13 @@ mod trace;
 #[cfg(any(feature = "lab", test))]
 mod liar;
 #[cfg(any(feature = "lab", test))]
-mod plan;
-#[cfg(any(feature = "lab", test))]
 mod recorder;
-#[cfg(any(feature = "lab", test))]
+#[cfg(any(feature = "lab", all(test, feature = "sim")))]
 mod torture;
 
 #[cfg(doc)]
 use crate::node::Node;
+pub use dns::DnsFaults;
 #[cfg(feature = "sim")]
 pub use handle::Sim;
 pub use network::{Faults, Scope};
@@ -67,6 +67,8 @@ pub(crate) mod internals {
     pub use super::engine::Engine;
     pub use super::intruder::{Intruder, Outbox};
     pub use super::statistics::Statistics;
+    #[cfg(any(feature = "lab", all(test, feature = "sim")))]
+    pub use super::torture::*;
     #[cfg(any(feature = "lab", test))]
-    pub use super::{liar::*, plan::*, recorder::*, torture::*};
+    pub use super::{liar::*, recorder::*};
 }

@@ -26,8 +26,16 @@ macro_rules! counters {
 counters! {
     /// Datagrams sent by nodes and intruders.
     datagrams,
-    /// Host names that were resolved.
+    /// Lookups of hostnames.
     lookups,
+    /// Lookups that took time.
+    slow_lookups,
+    /// Lookups that failed although the hostname exists.
+    failed_lookups,
+    /// Lookups that returned an address which the hostname no longer has.
+    stale_lookups,
+    /// Lookups that left out an address.
+    partial_lookups,
     /// Datagrams lost at random.
     lost,
     /// Datagrams that arrived twice.
@@ -52,22 +60,6 @@ counters! {
     cut_one_way,
     /// Datagrams to an address without a node.
     unreachable,
-    /// Crashed processes.
-    crashes,
-    /// Processes that started again at the same address.
-    restarts,
-    /// Restarts with a wall clock that was set back.
-    clocks_set_back,
-    /// Restarts as another program: with another map or cluster.
-    replacements,
-    /// Nodes that left.
-    leaves,
-    /// Suspended processes.
-    pauses,
-    /// Suspended machines.
-    sleeps,
-    /// Changes of the rate of a clock.
-    drifts,
     /// Events that a slow subscriber lost.
     events_missed,
     /// Datagrams sent by intruders.

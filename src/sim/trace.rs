@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use siphasher::sip::SipHasher13;
 
+use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::wire::Message;
@@ -32,7 +33,18 @@ impl Trace {
         let _ = writeln!(text, "{} {at} <- {from} {what}, {} bytes", Time(now), bytes.len());
     }
 
-    /// Adds an event, a log line, an action on a machine or a change of the network.
+    /// Adds an event. Formatting its value would take most of the time of a run, so that is left to
+    /// recordings.
+    pub(super) fn event(&mut self, now: Instant, at: Peer, event: &Event) {
+        self.hash.write_u64(now.as_micros());
+        self.hash.write(&at.to_wire());
+        self.hash.write_u8(event.kind() as u8);
+        if let Some(text) = &mut self.text {
+            let _ = writeln!(text, "{} {at} {:.300}", Time(now), format!("{event:?}"));
+        }
+    }
+
+    /// Adds a log line, an action on a machine or a change of the network.
     pub(super) fn line(&mut self, now: Instant, at: impl Display, what: impl Display) {
         let line = format!("{} {at} {what}\n", Time(now));
         self.hash.write(line.as_bytes());

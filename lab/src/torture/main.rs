@@ -1,36 +1,47 @@
-//! Runs clusters of real nodes on virtual time, with faults that are drawn from a seed. The
-//! invariants are checked at every step.
+//! Runs whole deployments on virtual time, with faults that are drawn from a seed, and checks the
+//! guarantees.
 //!
 //! ```sh
-//! cargo run --release -p grapevine-lab --bin torture -- --seeds 64
+//! cargo run --release -p grapevine-lab --bin torture -- --seeds 500
 //! ```
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use grapevine::internals::{FaultKind, Outcome, Plan, Statistics, Torture, shrink, torture};
+use grapevine::internals::{Coverage, FaultKind, Outcome, Plan, Rule, Torture, shrink, torture};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
-/// After this number of failures, no further run starts.
-const MAX_FAILURES: usize = 8;
+/// How many failing runs are printed for each rule.
+const SHOWN: usize = 3;
+/// Fewer runs than this may miss something by chance, so their coverage isn't checked.
+const RUNS_FOR_COVERAGE: u64 = 100;
 
-/// Runs clusters on virtual time, with faults that are drawn from a seed.
+/// Runs whole deployments on virtual time, with faults that are drawn from a seed.
 #[derive(Clone, Parser)]
 struct Options {
-    /// Number of runs, with the seeds from 1
-    #[arg(long, default_value_t = 64)]
+    /// Number of runs
+    #[arg(long, default_value_t = 200)]
     seeds: u64,
+    /// The seed of the first run
+    #[arg(long, default_value_t = 1)]
+    first: u64,
     /// A single run with this seed
     #[arg(long)]
     seed: Option<u64>,
-    #[arg(long, default_value_t = 8)]
-    nodes: usize,
+    /// The number of members, or a range of them
+    #[arg(long, default_value = "1-5", value_parser = parse_range)]
+    nodes: RangeInclusive<usize>,
     /// Virtual time with faults
     #[arg(long, default_value_t = 300)]
     seconds: u64,
+    /// Whether clusters start with keys. By default, half of them do
+    #[arg(long)]
+    keys: Option<bool>,
     /// Add a member that lies
     #[arg(long)]
     lies: bool,
@@ -48,40 +59,146 @@ struct Options {
     record: Option<PathBuf>,
 }
 
-impl Options {
-    fn kinds(&self) -> impl Iterator<Item = FaultKind> {
-        let is_selected = |kind: &FaultKind| {
-            !self.without.contains(kind) && (self.lies || *kind != FaultKind::Lies)
-        };
-        FaultKind::ALL.into_iter().filter(is_selected)
-    }
+/// The totals of all runs.
+#[derive(Default)]
+struct Totals {
+    runs: u64,
+    failed_runs: u64,
+    steps: u64,
+    simulated: Duration,
+    /// The longest time until all nodes agreed, with its seed.
+    slowest: (Duration, u64),
+    coverage: Coverage,
+    /// The seeds that broke each rule.
+    broken: BTreeMap<Rule, Vec<u64>>,
+}
 
+fn main() -> ExitCode {
+    let options = Options::parse();
+    let seeds = match options.seed {
+        Some(seed) => seed..seed + 1,
+        None => options.first..options.first + options.seeds,
+    };
+    let start = Instant::now();
+    let totals = Mutex::new(Totals::default());
+    let result = seeds.into_par_iter().try_for_each(|seed| {
+        let outcome = torture(&options.torture(seed)).map_err(|error| error.to_string())?;
+        if let Some(file) = &options.record {
+            std::fs::write(file, &outcome.record).map_err(|error| error.to_string())?;
+        }
+        let mut totals = totals.lock();
+        totals.add(seed, &outcome);
+        // Print at once, because the other runs may take an hour.
+        for violation in &outcome.violations {
+            if totals.broken[&violation.rule].len() <= SHOWN {
+                println!("FAILED seed {seed}: {violation}");
+            }
+        }
+        if totals.runs.is_multiple_of((options.seeds / 10).max(10)) {
+            println!(
+                "{} runs, {} failed, {:.0?}",
+                totals.runs,
+                totals.failed_runs,
+                start.elapsed()
+            );
+        }
+        Ok::<_, String>(())
+    });
+    if let Err(error) = result {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
+    }
+    report(&options, &totals.into_inner())
+}
+
+fn report(options: &Options, totals: &Totals) -> ExitCode {
+    if options.seed.is_none() {
+        println!("\ncoverage:\n{}", totals.coverage);
+    }
+    let (slowest, seed) = totals.slowest;
+    println!("all nodes agreed at most {slowest:.1?} after the faults had ended (seed {seed})");
+    let hours = totals.simulated.as_secs_f64() / 3_600.0;
+    println!("{} runs, {hours:.1} h of virtual time, {} steps", totals.runs, totals.steps);
+    for (rule, seeds) in &totals.broken {
+        println!("\nFAILED: {rule:?} in {} runs: {}", seeds.len(), joined(seeds.iter().take(12)));
+        println!("  {}", options.command(seeds[0]));
+        if options.shrink {
+            print_needed_faults(options, seeds[0]);
+        }
+    }
+    if !totals.broken.is_empty() {
+        return ExitCode::FAILURE;
+    }
+    let kinds: Vec<FaultKind> = FaultKind::honest().collect();
+    let missing = totals.coverage.missing(&kinds);
+    let is_complete_run = options.without.is_empty() && options.faults.is_none() && !options.lies;
+    if is_complete_run && totals.runs >= RUNS_FOR_COVERAGE && !missing.is_empty() {
+        println!("\nFAILED: these never occurred: {}", missing.join(", "));
+        return ExitCode::FAILURE;
+    }
+    println!("all invariants hold");
+    ExitCode::SUCCESS
+}
+
+/// Prints the faults that a failing run needs, and the command to repeat it with these alone.
+fn print_needed_faults(options: &Options, seed: u64) {
+    let failing = Options { faults: None, ..options.clone() }.torture(seed);
+    let Ok(shrunk) = shrink(&options.torture(seed)) else { return };
+    let deployment = &failing.deployment;
+    println!(
+        "  {} members, {:?}, interval {:?}; it needs these faults:",
+        failing.plan.nodes, deployment.seeding, deployment.config.interval
+    );
+    let mut needed = Vec::new();
+    for (index, planned) in failing.plan.faults.iter().enumerate() {
+        if shrunk.plan.faults.contains(planned) {
+            println!(
+                "  {index:3} {:.2?} to {:.2?} {:?}",
+                planned.from, planned.until, planned.fault
+            );
+            needed.push(index);
+        }
+    }
+    println!("  {}", Options { faults: Some(needed), ..options.clone() }.command(seed));
+}
+
+impl Options {
     /// Returns the run with this seed.
     fn torture(&self, seed: u64) -> Torture {
         let duration = Duration::from_secs(self.seconds);
-        let mut plan = Plan::of_kinds(seed, self.nodes, duration, self.kinds());
+        let nodes = self.nodes.start() + seed as usize % self.nodes.clone().count();
+        let mut plan = Plan::random(seed, nodes, duration);
+        if self.lies {
+            plan.faults.extend(Plan::of_kinds(seed, nodes, duration, [FaultKind::Lies]).faults);
+        }
+        plan.faults.retain(|planned| !self.without.contains(&planned.kind));
         if let Some(faults) = &self.faults {
-            let mut index = 0..;
-            plan.faults.retain(|_| index.next().is_some_and(|index| faults.contains(&index)));
+            plan.faults = faults.iter().filter_map(|it| plan.faults.get(*it).cloned()).collect();
         }
         let mut torture = Torture::new(plan);
+        torture.deployment.has_keys = self.keys.unwrap_or(torture.deployment.has_keys);
         torture.record = self.record.is_some();
         torture
     }
 
     /// Returns the command that repeats the run with this seed.
-    fn replay(&self, seed: u64) -> String {
-        let Options { nodes, seconds, .. } = self;
+    fn command(&self, seed: u64) -> String {
         let mut command = format!(
-            "cargo run --release -p grapevine-lab --bin torture -- --seed {seed} --nodes {nodes} \
-             --seconds {seconds}"
+            "cargo run --release -p grapevine-lab --bin torture -- --seed {seed} --nodes {}-{} \
+             --seconds {}",
+            self.nodes.start(),
+            self.nodes.end(),
+            self.seconds
         );
+        if let Some(keys) = self.keys {
+            command += &format!(" --keys {keys}");
+        }
         if self.lies {
             command += " --lies";
         }
         if !self.without.is_empty() {
-            command +=
-                &format!(" --without {}", joined(self.without.iter().map(|kind| kind.as_str())));
+            let kinds = self.without.iter().map(|kind| kind.as_str());
+            command += &format!(" --without {}", joined(kinds));
         }
         if let Some(faults) = &self.faults {
             command += &format!(" --faults {}", joined(faults));
@@ -90,139 +207,31 @@ impl Options {
     }
 }
 
-fn joined(items: impl IntoIterator<Item: ToString>) -> String {
-    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
-}
-
-/// The totals of all runs.
-#[derive(Default)]
-struct Sum {
-    runs: u64,
-    steps: u64,
-    simulated: Duration,
-    slowest: (Duration, u64),
-    statistics: Statistics,
-    failed: Vec<u64>,
-}
-
-fn main() -> ExitCode {
-    let options = Options::parse();
-    let seeds = options.seed.map_or(1..=options.seeds, |seed| seed..=seed);
-    let (start, sum) = (Instant::now(), Mutex::new(Sum::default()));
-    let error = seeds.into_par_iter().try_for_each(|seed| {
-        if sum.lock().failed.len() >= MAX_FAILURES {
-            return Ok(());
-        }
-        let outcome = torture(&options.torture(seed)).map_err(|error| error.to_string())?;
-        if let Some(file) = &options.record {
-            std::fs::write(file, &outcome.record).map_err(|error| error.to_string())?;
-        }
-        let mut sum = sum.lock();
-        sum.add(seed, &outcome);
-        if let Some(violation) = &outcome.violation {
-            // Print it at once, because the other runs may take an hour.
-            println!("\nFAILED seed {seed}: {violation}\n  {}", options.replay(seed));
-        }
-        if sum.runs.is_multiple_of((options.seeds / 64).max(1)) {
-            println!("{} runs, {} failed, {:.0?}", sum.runs, sum.failed.len(), start.elapsed());
-        }
-        Ok::<_, String>(())
-    });
-    if let Err(error) = error {
-        eprintln!("error: {error}");
-        return ExitCode::FAILURE;
-    }
-    report(&options, &sum.into_inner())
-}
-
-impl Sum {
+impl Totals {
     fn add(&mut self, seed: u64, outcome: &Outcome) {
         self.runs += 1;
         self.steps += outcome.steps;
         self.simulated += outcome.simulated;
         self.slowest = self.slowest.max((outcome.settled, seed));
-        self.statistics.add(&outcome.statistics);
-        if outcome.violation.is_some() {
-            self.failed.push(seed);
+        self.coverage.add(&outcome.coverage);
+        if !outcome.violations.is_empty() {
+            self.failed_runs += 1;
+        }
+        for violation in &outcome.violations {
+            self.broken.entry(violation.rule).or_default().push(seed);
         }
     }
 }
 
-fn report(options: &Options, sum: &Sum) -> ExitCode {
-    println!("\nfaults:");
-    for (name, count) in sum.statistics.fields() {
-        println!("  {name:16} {count}");
-    }
-    let (slowest, seed) = sum.slowest;
-    println!("all nodes agreed at most {slowest:.1?} after the faults had ended (seed {seed})");
-    println!(
-        "{} runs of {} nodes, {:.1} h of virtual time, {} steps, each checked",
-        sum.runs,
-        options.nodes,
-        sum.simulated.as_secs_f64() / 3_600.0,
-        sum.steps
-    );
-    if !sum.failed.is_empty() {
-        println!("\nFAILED seeds: {:?}", sum.failed);
-        if options.shrink {
-            sum.failed.iter().for_each(|seed| print_needed_faults(options, *seed));
-        }
-        return ExitCode::FAILURE;
-    }
-    let idle: Vec<FaultKind> =
-        options.kinds().filter(|kind| count(*kind, &sum.statistics) == 0).collect();
-    // A few runs may miss a kind by chance.
-    if !idle.is_empty() && sum.runs >= 16 && options.faults.is_none() {
-        println!(
-            "\nFAILED: these faults never statistics: {}",
-            joined(idle.iter().map(|kind| kind.as_str()))
-        );
-        return ExitCode::FAILURE;
-    }
-    println!("all invariants hold");
-    ExitCode::SUCCESS
-}
-
-/// Returns how often this kind of fault has statistics.
-fn count(kind: FaultKind, statistics: &Statistics) -> u64 {
-    match kind {
-        FaultKind::Loss => statistics.lost,
-        FaultKind::Duplication => statistics.duplicated,
-        FaultKind::Delay => statistics.delayed,
-        FaultKind::Reordering => statistics.reordered,
-        FaultKind::Corruption => statistics.corrupted,
-        FaultKind::Truncation => statistics.truncated,
-        FaultKind::Replay => statistics.replayed,
-        FaultKind::SlowLink => statistics.slowed,
-        FaultKind::Cut => statistics.cut,
-        FaultKind::OneWayCut => statistics.cut_one_way,
-        FaultKind::Crash => statistics.crashes.min(statistics.restarts),
-        FaultKind::ClockSetBack => statistics.clocks_set_back,
-        FaultKind::Replacement => statistics.replacements,
-        FaultKind::Leave => statistics.leaves,
-        FaultKind::Pause => statistics.pauses,
-        FaultKind::Sleep => statistics.sleeps,
-        FaultKind::Drift => statistics.drifts,
-        FaultKind::StalledSubscriber => statistics.events_missed,
-        FaultKind::Recorder => statistics.recorded,
-        FaultKind::Lies => statistics.lies,
+/// Parses `5` or `1-5`.
+fn parse_range(text: &str) -> Result<RangeInclusive<usize>, String> {
+    let (fewest, most) = text.split_once('-').unwrap_or((text, text));
+    match (fewest.parse(), most.parse()) {
+        (Ok(fewest), Ok(most)) if fewest <= most => Ok(fewest..=most),
+        _ => Err("expected a number like 16, or a range like 1-5".to_owned()),
     }
 }
 
-/// Prints the faults that a failing run needs, and the command to repeat it with these alone.
-fn print_needed_faults(options: &Options, seed: u64) {
-    let failing = options.torture(seed);
-    let Ok(shrunk) = shrink(&failing, |_| ()) else { return };
-    println!("\nseed {seed} needs these faults:");
-    let mut needed = Vec::new();
-    for (index, planned) in failing.plan.faults.iter().enumerate() {
-        if shrunk.plan.faults.contains(planned) {
-            println!(
-                "  {index:3} {:.2?} to {:.2?}  {:?}",
-                planned.from, planned.until, planned.fault
-            );
-            needed.push(index);
-        }
-    }
-    println!("  {}", Options { faults: Some(needed), ..options.clone() }.replay(seed));
+fn joined(items: impl IntoIterator<Item: ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -16,6 +16,8 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use strum::VariantArray;
+
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::Output;
@@ -26,7 +28,7 @@ use members::MemberLog;
 use view::{Held, Outlines, View};
 
 /// The invariants that a [checked](crate::sim::Engine::checked) simulation checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 #[non_exhaustive]
 pub enum Rule {
     /// Each copy of a map contains only what its owner wrote.
@@ -50,9 +52,6 @@ pub enum Rule {
     NoNodeIsItsOwnPeer,
     /// A paused node does not report healthy peers as failed.
     PausesCauseNoFailures,
-    /// A healthy member reports no failure of a healthy member that it can reach. Only random
-    /// runs check this, because their plans say which members are healthy.
-    NoWrongFailure,
     /// The events of a node add up to its state.
     EventsMatchTheState,
     /// The number of peers, and the keys and bytes of each map, are within their limits.
@@ -61,8 +60,55 @@ pub enum Rule {
     DatagramsAreBounded,
     /// A node does not run for ever without time passing.
     TimePasses,
+
+    // The remaining rules depend on the faults and on what applications see, so they are checked
+    // by random runs rather than at every step.
+    /// A healthy member reports no failure of a healthy member that it can reach.
+    NoWrongFailure,
     /// All nodes agree soon after the last fault.
     Agreement,
+    /// A table of members by name that is kept from events equals `members`.
+    EventsMatchMembers,
+    /// A table of entries by name that is kept from events equals `find`.
+    EventsMatchFind,
+    /// A table of entries that is kept from a watch equals `find`, by name and by address.
+    WatchMatchesFind,
+    /// A member's name and initial keys can be read when it is reported alive.
+    MembersArriveWhole,
+    /// Nobody is reported alive long after its process has ended.
+    NoStaleHearsay,
+    /// A name keeps its entries and shards until it is reported gone, even across a restart.
+    RestartsKeepEntries,
+    /// Of two live members with one name, the one that had it first keeps it.
+    FirstKeepsTheName,
+    /// Conflicts are reported if there are any, and only then.
+    ConflictsAreReported,
+    /// A member that returns with its name leaves no old entry behind.
+    NamesReplaceOldEntries,
+    /// No member sees a part of an update.
+    UpdatesAreWhole,
+    /// A node that becomes ready has the state of its cluster.
+    ReadyMeansWhole,
+    /// Only a node that is among its own seeds starts a cluster.
+    OnlySeedsStartClusters,
+    /// `join_seeds` returns with the state of the other cluster.
+    JoinReturnsTheState,
+    /// A node that can reach its cluster becomes ready.
+    JoinsEnd,
+    /// A node stays ready until it leaves.
+    NodesStayReady,
+    /// Nodes that agree on the members agree on the owners of a key.
+    OwnersAgree,
+    /// Two clusters don't merge because one gets an address that the other had.
+    ClustersStayApart,
+    /// On a healthy network a leave is confirmed, and nobody reports it as a failure.
+    LeavingIsNotFailing,
+    /// The key check refuses a step that would cut off a member.
+    KeyStepsAreChecked,
+    /// On a network that has recovered, all members learn of a crash within three intervals.
+    CrashesAreDetectedInTime,
+    /// An idle cluster sends little besides heartbeats, and has no work left.
+    IdleClustersAreQuiet,
 }
 
 /// A broken invariant.

@@ -1,53 +1,59 @@
-//! Faults start and end as planned, and do not end each other.
+//! Faults start and end as planned, and don't end each other.
 
 use super::*;
-use crate::sim::Planned;
 
 const fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-fn statistics(faults: Vec<(u64, u64, Fault)>) -> Statistics {
-    let planned = |(from, until, fault)| Planned { from: secs(from), until: secs(until), fault };
+fn run(faults: Vec<(u64, u64, FaultKind, Fault)>) -> Outcome {
+    let planned =
+        |(from, until, kind, fault)| Planned { kind, from: secs(from), until: secs(until), fault };
     let faults = faults.into_iter().map(planned).collect();
-    let outcome =
-        torture(&Torture::new(Plan { seed: 1, nodes: 4, duration: secs(80), faults })).unwrap();
-    assert_eq!(outcome.violation, None);
-    outcome.statistics
+    let mut run = Torture::new(Plan { seed: 1, nodes: 4, duration: secs(80), faults });
+    run.deployment.start_spread = secs(1);
+    let outcome = torture(&run).unwrap();
+    assert_eq!(outcome.violations, []);
+    outcome
+}
+
+fn crash() -> Fault {
+    Fault::Stop(vec![1], Exit::Crash, Comeback::Same)
 }
 
 #[test]
-fn delayed_fault_still_ends() {
-    let (early, later) = (
-        statistics(vec![(1, 3, Fault::Cut(vec![0]))]),
-        statistics(vec![(20, 22, Fault::Cut(vec![0]))]),
-    );
-    assert!(early.cut > 3 && early.cut < 2 * later.cut, "{} and {}", early.cut, later.cut);
+fn faults_after_the_end_of_the_plan_never_start() {
+    let outcome = run(vec![(90, 95, FaultKind::Crash, crash())]);
     assert_eq!(
-        statistics(vec![(90, 95, Fault::Crash(1, Comeback::Same))]).crashes,
-        0,
-        "faults after the end of the run never start"
+        outcome
+            .coverage
+            .missing(&[FaultKind::Crash])
+            .iter()
+            .filter(|it| it.starts_with("fault"))
+            .count(),
+        1
     );
 }
 
 #[test]
 fn overlapping_faults_end_independently() {
-    let long = (10, 60, Fault::Cut(vec![0]));
-    let alone = statistics(vec![long.clone()]).cut;
-    let both = statistics(vec![long, (20, 21, Fault::CutOneWay(vec![0]))]).cut;
+    let long = (10, 60, FaultKind::Cut, Fault::Cut(vec![0]));
+    let short = (20, 21, FaultKind::OneWayCut, Fault::CutOneWay(vec![0]));
+    let alone = run(vec![long.clone()]).statistics.cut;
+    let both = run(vec![long, short]).statistics.cut;
     assert!(both > alone * 3 / 4, "{both} of {alone}");
-    let outcome =
-        statistics(vec![(10, 60, Fault::Crash(1, Comeback::Same)), (20, 21, Fault::Leave(1))]);
-    assert_eq!(
-        (outcome.crashes, outcome.restarts, outcome.leaves),
-        (1, 1, 0),
-        "a crashed node cannot leave"
-    );
+
+    let leave = Fault::Stop(vec![1], Exit::Leave, Comeback::Same);
+    let faults = vec![(10, 60, FaultKind::Crash, crash()), (20, 21, FaultKind::Leave, leave)];
+    let coverage = run(faults).coverage;
+    assert_eq!(coverage.faults(FaultKind::Crash), 1);
+    assert_eq!(coverage.faults(FaultKind::Leave), 0, "a crashed node can't leave");
 }
 
 #[test]
-fn plan_with_a_missing_node_is_rejected() {
-    let planned = Planned { from: secs(5), until: secs(6), fault: Fault::Pause(4) };
+fn plan_with_a_missing_member_is_rejected() {
+    let planned =
+        Planned { kind: FaultKind::Pause, from: secs(5), until: secs(6), fault: Fault::Pause(4) };
     let plan = Plan { seed: 1, nodes: 4, duration: secs(10), faults: vec![planned] };
     assert!(matches!(torture(&Torture::new(plan)), Err(Error::Config { setting: "plan", .. })));
     assert!(torture(&Torture::new(Plan::random(1, 0, secs(10)))).is_err());

@@ -1,0 +1,125 @@
+//! The simulated DNS: hostnames, and answers that are slow, missing, stale or incomplete.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::instant::Instant;
+
+/// Answers are never older than this, so the history of a hostname is bounded.
+const MAX_STALENESS: Duration = Duration::from_secs(3_600);
+
+/// The faults of DNS. The default is [`DnsFaults::NONE`].
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DnsFaults {
+    /// How long each lookup takes, whether it succeeds or fails.
+    pub delay: Duration,
+    /// The probability that a lookup fails, from 0 to 1. With 1, DNS is down.
+    pub failure: f64,
+    /// Lookups return the addresses that the hostname had this long ago, as a cache does. Anything
+    /// longer than an hour counts as an hour.
+    pub staleness: Duration,
+    /// Each lookup returns at most this many addresses, chosen at random. `None` returns them all.
+    pub max_addresses: Option<usize>,
+}
+
+impl DnsFaults {
+    /// Lookups succeed at once, and return all current addresses.
+    pub const NONE: DnsFaults = DnsFaults {
+        delay: Duration::ZERO,
+        failure: 0.0,
+        staleness: Duration::ZERO,
+        max_addresses: None,
+    };
+}
+
+#[derive(Default)]
+pub(super) struct Dns {
+    pub(super) faults: DnsFaults,
+    /// The changes of each hostname, oldest first.
+    history: BTreeMap<String, Vec<(Instant, Vec<IpAddr>)>>,
+}
+
+impl Dns {
+    /// Replaces the addresses of a hostname. Without any, it no longer resolves.
+    pub(super) fn set(&mut self, now: Instant, hostname: &str, ips: Vec<IpAddr>) {
+        let changes = self.history.entry(hostname.to_owned()).or_default();
+        let old = changes.partition_point(|(at, _)| now - *at > MAX_STALENESS);
+        changes.drain(..old.saturating_sub(1));
+        changes.push((now, ips));
+    }
+
+    /// The addresses that a seed, written as `HOST:PORT`, stood for at a given time.
+    pub(super) fn addresses(&self, time: Instant, seed: &str) -> Vec<SocketAddr> {
+        if let Ok(addr) = seed.parse() {
+            return vec![addr];
+        }
+        let (hostname, port) = seed.rsplit_once(':').unwrap_or_default();
+        let port = port.parse().unwrap_or_default();
+        let mut changes = self.history.get(hostname).into_iter().flatten();
+        let ips = changes.rfind(|(at, _)| *at <= time).into_iter().flat_map(|(_, ips)| ips);
+        ips.map(|ip| SocketAddr::new(*ip, port)).collect()
+    }
+
+    /// Answers a lookup, subject to the faults.
+    pub(super) fn look_up(
+        &self,
+        now: Instant,
+        seed: &str,
+        rng: &mut Rng,
+    ) -> Result<Vec<SocketAddr>, &'static str> {
+        if rng.f64() < self.faults.failure {
+            return Err("temporary failure in name resolution");
+        }
+        let mut addrs = self.addresses(now - self.faults.staleness.min(MAX_STALENESS), seed);
+        if let Some(most) = self.faults.max_addresses {
+            rng.shuffle(&mut addrs);
+            addrs.truncate(most);
+        }
+        if addrs.is_empty() { Err("unknown hostname") } else { Ok(addrs) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn ip(last: u8) -> IpAddr {
+        IpAddr::from([10, 0, 0, last])
+    }
+
+    #[test]
+    fn stale_answers_come_from_the_past() {
+        let mut dns = Dns::default();
+        dns.set(at(10), "db", vec![ip(1)]);
+        dns.set(at(9_000), "db", vec![ip(2)]);
+        dns.faults.staleness = Duration::from_secs(30);
+        let answer = |seconds| dns.look_up(at(seconds), "db:7", &mut Rng::with_seed(1));
+        assert_eq!(answer(20), Err("unknown hostname"));
+        assert_eq!(answer(9_029), Ok(vec![SocketAddr::new(ip(1), 7)]));
+        assert_eq!(answer(9_030), Ok(vec![SocketAddr::new(ip(2), 7)]));
+    }
+
+    #[test]
+    fn limited_answers_change_and_cover_all_addresses() {
+        let mut dns = Dns::default();
+        dns.set(at(0), "db", (1..=10).map(ip).collect());
+        dns.faults.max_addresses = Some(3);
+        let mut rng = Rng::with_seed(1);
+        let mut seen = BTreeSet::new();
+        for _ in 0..50 {
+            let answer = dns.look_up(at(1), "db:7", &mut rng).unwrap();
+            assert_eq!(answer.len(), 3);
+            seen.extend(answer);
+        }
+        assert_eq!(seen.len(), 10);
+    }
+}

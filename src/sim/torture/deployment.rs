@@ -1,0 +1,153 @@
+//! How the cluster of a run is set up: seeds, names, keys and settings.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use fastrand::Rng;
+use strum::VariantArray;
+
+use crate::config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
+#[cfg(feature = "encryption")]
+use crate::keyring::{Encryption, Keyring, SecretKey};
+use crate::member::Peer;
+use crate::sim::draws::{Draws, Purpose};
+use crate::sim::torture::plan::{Plan, pick};
+
+/// The hostname of the first member.
+pub(super) const FIRST: &str = "first.example";
+/// The hostname that stands for all members, like a headless service in Kubernetes.
+pub(super) const ALL: &str = "members.example";
+/// The steps from no keys to required encryption. Every later key takes three more.
+pub(super) const STEPS_TO_ENCRYPTION: u8 = 3;
+
+/// The setup of a cluster.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Deployment {
+    /// The settings that all members start from.
+    pub config: Config,
+    /// The seeds of the members.
+    pub seeding: Seeding,
+    /// Whether members have names.
+    pub has_names: bool,
+    /// Whether the cluster starts with encryption. Ignored without the feature `encryption`.
+    pub has_keys: bool,
+    /// Whether hostnames keep the addresses of members that have stopped.
+    pub dns_keeps_stopped: bool,
+    /// The members that have no seeds, and that the operator joins by hand.
+    pub joined_by_hand: Vec<usize>,
+    /// The time within which members start, in a random order.
+    pub start_spread: Duration,
+}
+
+/// The seeds that all members are given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+pub enum Seeding {
+    /// The address of the first member.
+    OneAddress,
+    /// The same, but the first member has no seeds.
+    FirstHasNone,
+    /// The addresses of the first two members.
+    TwoAddresses,
+    /// A hostname for the first member.
+    OneHostname,
+    /// A hostname for all members.
+    HostnameForAll,
+    /// A hostname for the first member, and the address of the second.
+    Mixed,
+}
+
+impl Deployment {
+    /// Draws a setup from the seed of a plan.
+    pub fn random(plan: &Plan) -> Deployment {
+        let mut rng = Draws::new(plan.seed, [u64::MAX, 1]).rng(Purpose::Plan);
+        let base = Config {
+            interval: Duration::from_millis(pick(&mut rng, [400, 1_000, 1_000, 1_000, 2_000])),
+            // Small limits, so that runs reach them.
+            limits: Limits { peers: 64.max(8 * plan.nodes), keys: 64, ..Limits::default() },
+            ..Config::default()
+        };
+        Deployment {
+            config: with_random_settings(base, &mut rng),
+            seeding: Seeding::VARIANTS[rng.usize(..Seeding::VARIANTS.len())],
+            has_names: rng.u8(..4) > 0,
+            has_keys: rng.bool(),
+            dns_keeps_stopped: rng.bool(),
+            joined_by_hand: (1..plan.nodes).filter(|_| rng.u8(..10) == 0).collect(),
+            start_spread: Duration::from_millis(pick(&mut rng, [10, 3_000, 20_000])),
+        }
+    }
+
+    /// The seeds of a member, as `HOST:PORT`.
+    pub(super) fn seeds(&self, member: usize) -> Vec<String> {
+        let hostname = |name: &str| format!("{name}:{DEFAULT_PORT}");
+        match self.seeding {
+            _ if self.joined_by_hand.contains(&member) => Vec::new(),
+            Seeding::FirstHasNone if member == 0 => Vec::new(),
+            Seeding::OneAddress | Seeding::FirstHasNone => vec![address(0).to_string()],
+            Seeding::TwoAddresses => vec![address(0).to_string(), address(1).to_string()],
+            Seeding::OneHostname => vec![hostname(FIRST)],
+            Seeding::HostnameForAll => vec![hostname(ALL)],
+            Seeding::Mixed => vec![hostname(FIRST), address(1).to_string()],
+        }
+    }
+}
+
+/// The address with this number. Each member starts at the address with its own number.
+pub(super) fn address(number: usize) -> Peer {
+    let [.., high, low] = number.to_be_bytes();
+    Peer::from(SocketAddr::from(([10, 0, high, low], DEFAULT_PORT)))
+}
+
+/// Draws the settings that may differ between the members of a cluster.
+pub(super) fn with_random_settings(config: Config, rng: &mut Rng) -> Config {
+    let max_datagram = pick(rng, [576, 1_400, 1_400, 8_192]);
+    let tolerance = pick(rng, [1.0, 1.0, 1.0, 2.0]);
+    Config {
+        fanout: rng.usize(1..=3),
+        max_datagram,
+        rumor_bytes: pick(rng, [3 * max_datagram, 262_144]),
+        grace: Duration::from_secs(pick(rng, [30, 3_600])),
+        detector: DetectorConfig { tolerance, ..config.detector },
+        limits: Limits {
+            events: pick(rng, [16, 64, 4_096]),
+            transfer_datagrams: pick(rng, [8, 256, 256]),
+            ..config.limits
+        },
+        ..config
+    }
+}
+
+/// The keyring after this many steps of the documented procedures: first turning encryption on, and
+/// then replacing the key again and again. Members at neighboring steps understand each other.
+#[cfg(feature = "encryption")]
+pub(super) fn keyring(step: u8) -> Option<Keyring> {
+    let key = |number: u8| SecretKey::from_bytes(&[number; 32]);
+    let Some(rotated) = step.checked_sub(STEPS_TO_ENCRYPTION) else {
+        let modes = [None, Some(Encryption::Accept), Some(Encryption::Send)];
+        return modes[usize::from(step)].map(|mode| Keyring::new(key(0)).with_encryption(mode));
+    };
+    let old = key(rotated / 3);
+    let new = key(rotated / 3 + 1);
+    let (primary, other) = match rotated % 3 {
+        0 => return Some(Keyring::new(old)),
+        1 => (old, new),
+        _ => (new, old),
+    };
+    let mut keyring = Keyring::new(primary);
+    keyring.add(other).ok()?;
+    Some(keyring)
+}
+
+/// Whether members with these two keyrings can exchange datagrams.
+#[cfg(feature = "encryption")]
+pub(super) fn understand_each_other(one: Option<&Keyring>, other: Option<&Keyring>) -> bool {
+    let reaches = |sender: Option<&Keyring>, receiver: Option<&Keyring>| {
+        let encrypting = sender.filter(|keyring| keyring.encryption() != Encryption::Accept);
+        match encrypting {
+            Some(sender) => receiver.is_some_and(|it| it.keys().any(|key| key == sender.primary())),
+            None => receiver.is_none_or(|keyring| keyring.encryption() != Encryption::Require),
+        }
+    };
+    reaches(one, other) && reaches(other, one)
+}
