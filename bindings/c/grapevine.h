@@ -291,7 +291,8 @@ gv_events *gv_subscribe(gv_node *node, const char *prefix);
 
 /*
  * A file descriptor that is readable while events wait, and after GV_STOPPED, for poll, select and
- * epoll. Call gv_next_event until it returns NULL, and never read from the descriptor.
+ * epoll, level-triggered or edge-triggered. After each wake-up, call gv_next_event with a timeout of
+ * 0 until it returns NULL. Never read from the descriptor.
  */
 gv_fd gv_events_fd(const gv_events *events);
 
@@ -348,7 +349,7 @@ int gv_wait_for(gv_node *node, const char *message, int timeout);
  */
 gv_calls *gv_offer(gv_node *node, const char *pattern);
 
-/* A file descriptor that is readable while calls wait. Never read from it. */
+/* A file descriptor like that of gv_events_fd, which is readable while calls wait. */
 gv_fd gv_calls_fd(const gv_calls *calls);
 
 /* The next call whose caller still waits. Returns NULL after the timeout, with the code "timed_out". */

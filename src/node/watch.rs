@@ -124,14 +124,23 @@ impl Watch {
             if let Some(change) = self.next_found() {
                 return Ok(change);
             }
-            let event = self.events.try_recv()?;
+            let event = match self.events.try_recv() {
+                Ok(event) => event,
+                // Another thread may have found changes just before the descriptor was cleared.
+                Err(error) => return self.next_found().ok_or(error),
+            };
             self.update(&event);
             if let Event::Missed { .. } = event {
                 // The queue may overflow again during each search of all entries.
                 break;
             }
         }
-        self.next_found().ok_or(TryRecvError::Empty)
+        self.next_found().ok_or_else(|| {
+            // The descriptor is still readable, so later events would not wake an edge-triggered
+            // loop.
+            self.events.wake_again();
+            TryRecvError::Empty
+        })
     }
 
     /// Waits for one change after the other, until the node has stopped.
@@ -150,7 +159,13 @@ impl Watch {
     }
 
     fn next_found(&self) -> Option<Change> {
-        self.view.lock().changes.pop_front()
+        let mut view = self.view.lock();
+        let change = view.changes.pop_front();
+        if !view.changes.is_empty() {
+            // The descriptor follows the queue of events, which may be empty by now.
+            self.events.wake();
+        }
+        change
     }
 
     /// Searches again for the entries that an event is about.
@@ -270,6 +285,25 @@ mod tests {
         let moved =
             [Change::Removed(a.clone()), Change::Removed(c.clone()), Change::Added(b.clone())];
         assert_eq!(changes(&[a, c], &[b]), moved, "removals come first");
+    }
+
+    #[cfg(all(unix, not(shuttle)))]
+    #[test]
+    fn descriptor_is_readable_for_changes_that_another_thread_has_found() {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+        let node = Node::builder().start().unwrap();
+        let watch = node.watch("k/").pollable().unwrap();
+        node.set("k/a", &1).unwrap();
+        node.set("k/b", &1).unwrap();
+        // One thread takes the events, and the event loop finds nothing before it has handled them.
+        while watch.events.try_recv().is_ok() {}
+        assert_eq!(watch.try_recv(), Err(TryRecvError::Empty));
+        watch.update(&Event::Missed { count: 2 });
+        assert!(watch.try_recv().is_ok());
+
+        let at_once = Timespec::default();
+        assert_eq!(poll(&mut [PollFd::new(&watch, PollFlags::IN)], Some(&at_once)), Ok(1));
     }
 
     #[test]

@@ -11,9 +11,13 @@ use crate::sync::{AtomicBool, Ordering};
 /// and the event loops that are built on them. On Windows it is a socket, for `WSAPoll`, `select`
 /// and `WSAEventSelect`.
 ///
-/// The descriptor is readable while something waits. Call `try_recv` until it returns an error.
-/// Do not read from the descriptor. After the node has stopped, it stays readable, and
-/// `try_recv` returns `Disconnected`.
+/// After each wake-up, call `try_recv` until it returns an error; `recv_timeout` with a timeout of
+/// zero works too. The loop is then woken again as soon as there is more to read, whether it is
+/// level-triggered or edge-triggered like those of tokio and mio. An occasional wake-up finds
+/// nothing. Never read from the descriptor itself.
+///
+/// After the node has stopped, `try_recv` returns `Disconnected` and the descriptor stays readable,
+/// so remove it from the loop.
 ///
 /// ```
 /// use grapevine::Node;
@@ -55,10 +59,24 @@ impl<S> std::os::fd::AsFd for Pollable<S> {
     }
 }
 
+#[cfg(unix)]
+impl<S> std::os::fd::AsRawFd for Pollable<S> {
+    fn as_raw_fd(&self) -> std::os::fd::RawFd {
+        self.readiness.reader.as_raw_fd()
+    }
+}
+
 #[cfg(windows)]
 impl<S> std::os::windows::io::AsSocket for Pollable<S> {
     fn as_socket(&self) -> std::os::windows::io::BorrowedSocket<'_> {
         self.readiness.reader.as_socket()
+    }
+}
+
+#[cfg(windows)]
+impl<S> std::os::windows::io::AsRawSocket for Pollable<S> {
+    fn as_raw_socket(&self) -> std::os::windows::io::RawSocket {
+        self.readiness.reader.as_raw_socket()
     }
 }
 
@@ -82,6 +100,9 @@ fn pair() -> io::Result<(Socket, Socket)> {
 }
 
 /// A pair of sockets. The first one is readable while the flag is set.
+///
+/// An edge-triggered loop is woken only when the flag goes from clear to set. A source must
+/// therefore call [`clear`](Readiness::clear) whenever it tells its reader that it is empty.
 #[derive(Debug)]
 pub(crate) struct Readiness {
     reader: Socket,
@@ -108,8 +129,8 @@ impl Readiness {
         }
     }
 
-    /// Call it only when the queue is empty, and then read the queue again: an event that
-    /// arrived in between did not set the flag.
+    /// Afterward, check the queue again or call `set`, because an event that arrived just before
+    /// found the flag still set and woke nobody.
     pub(crate) fn clear(&self) {
         while self.reader.recv(&mut [0]).is_ok() {}
         self.is_set.store(false, Ordering::SeqCst);

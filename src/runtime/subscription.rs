@@ -215,9 +215,28 @@ impl<E: Published> Subscription<E> {
         };
         if let Some(state) = &self.state {
             let following = (state.read)(&event);
-            state.events.lock().extend(following);
+            if !following.is_empty() {
+                state.events.lock().extend(following);
+                // Another thread may have found nothing and cleared the descriptor in the meantime.
+                self.wake();
+            }
         }
         Ok(event)
+    }
+
+    /// Makes the descriptor readable, if there is one.
+    pub(crate) fn wake(&self) {
+        if let Some(readiness) = self.readiness.get() {
+            readiness.set();
+        }
+    }
+
+    /// Wakes an edge-triggered loop even if the descriptor is already readable.
+    pub(crate) fn wake_again(&self) {
+        if let Some(readiness) = self.readiness.get() {
+            readiness.clear();
+            readiness.set();
+        }
     }
 
     /// Waits on virtual time until `poll` has a result. `None` for a real node.
@@ -377,6 +396,34 @@ mod tests {
         assert!(is_readable());
         assert_eq!(events.try_recv().ok(), None);
         assert!(is_readable(), "an event loop must notice the end");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn descriptor_is_readable_for_state_that_another_thread_has_queued() {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let mut events = Subscribers::subscribe(&subscribers, EventFilter::all(), 2);
+        let meeting = Arc::new(std::sync::Barrier::new(2));
+        let in_reader = meeting.clone();
+        let read = move |_: &Event| {
+            in_reader.wait();
+            in_reader.wait();
+            vec![event(2)]
+        };
+        events.state = Some(State { events: Mutex::default(), read: Box::new(read) });
+        let events = events.pollable().unwrap();
+        subscribers.lock().publish(&event(1));
+        std::thread::scope(|scope| {
+            scope.spawn(|| events.recv());
+            meeting.wait();
+            let found = events.try_recv();
+            meeting.wait();
+            assert_eq!(found, Err(TryRecvError::Empty));
+        });
+        let at_once = Timespec::default();
+        assert_eq!(poll(&mut [PollFd::new(&events, PollFlags::IN)], Some(&at_once)), Ok(1));
     }
 
     #[test]

@@ -8,6 +8,8 @@ mod common;
 
 mod addresses;
 mod ending;
+#[cfg(target_os = "linux")]
+mod event_loops;
 mod faults;
 mod handles;
 mod health;

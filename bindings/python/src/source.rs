@@ -1,6 +1,6 @@
 //! Everything that Python waits for: events, changes, calls, lines of the log, and results.
 
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
 use grapevine::host::{LogLine, Task};
@@ -45,11 +45,11 @@ impl Source {
 impl Source {
     fn fileno(&self) -> Result<RawFd> {
         Ok(match &*self.0.get()? {
-            Kind::Events(source) => source.as_fd().as_raw_fd(),
-            Kind::Changes(source) => source.as_fd().as_raw_fd(),
-            Kind::Calls(source) => source.as_fd().as_raw_fd(),
-            Kind::Log(source) => source.as_fd().as_raw_fd(),
-            Kind::Reply(source) => source.as_fd().as_raw_fd(),
+            Kind::Events(source) => source.as_raw_fd(),
+            Kind::Changes(source) => source.as_raw_fd(),
+            Kind::Calls(source) => source.as_raw_fd(),
+            Kind::Log(source) => source.as_raw_fd(),
+            Kind::Reply(source) => source.as_raw_fd(),
         })
     }
 

@@ -69,7 +69,10 @@ class Waitable:
         weakref.finalize(self, source.close).atexit = False
 
     def fileno(self) -> int:
-        """A descriptor for `select` and event loops. It is readable while something waits."""
+        """A descriptor for `select` and event loops. It is readable while something waits.
+
+        In an edge-triggered loop, read a stream until `next` returns None after each wake-up.
+        """
         return int(self._source.fileno())
 
     def close(self) -> None:
