@@ -270,6 +270,20 @@ impl Service {
         }
     }
 
+    /// Waits like [`Node::join`], and makes sure that the service knows the actions of the members.
+    ///
+    /// The service learns about actions in the background, so a call right after [`Node::join`] may
+    /// still fail with [`ActError::NotFound`].
+    ///
+    /// # Errors
+    /// Those of [`Node::join`].
+    pub fn join(&self, timeout: Duration) -> Result<(), Error> {
+        let shared = &self.inner.shared;
+        shared.node.join(timeout)?;
+        shared.directory.refresh_all(&shared.node);
+        Ok(())
+    }
+
     /// Waits until an action for this message is available, for at most `timeout`.
     ///
     /// # Errors
