@@ -351,6 +351,9 @@ pub struct StepArgs {
 pub struct KeyringArgs {
     #[command(subcommand)]
     pub change: Option<KeyringCommand>,
+    /// List the keys without waiting for the agent to join. The counts may then miss members.
+    #[arg(long)]
+    pub partial: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }

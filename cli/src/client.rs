@@ -13,7 +13,8 @@ use crate::lines::{Line, Lines};
 use crate::place;
 use grapevine::json;
 
-/// How long to wait for a reply. An agent usually replies within milliseconds.
+/// How long to wait for a reply. An agent usually replies within milliseconds, but while it is
+/// joining, it holds a request for up to 10 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The longest reply that is accepted. The keys of a full map take 17 MB. A `find` in a large

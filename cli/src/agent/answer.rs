@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use grapevine::service::{self, ActError, Service, ServiceInfo};
+use grapevine::service::{self, ActError, ServiceInfo};
 use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Value, Watch, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::calls::Act;
+use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::{Agent, keyring};
 use crate::lines::{Line, MAX_REQUEST_BYTES};
@@ -64,7 +65,7 @@ struct WaitFor {
 }
 
 /// A request that takes time.
-pub type Wait = Box<dyn FnOnce(&Service) -> Result<Reply, Problem> + Send>;
+pub type Wait = Box<dyn FnOnce(&Agent) -> Result<Reply, Problem> + Send>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -108,6 +109,19 @@ struct Subscribe {
 #[serde(deny_unknown_fields)]
 struct Nothing {}
 
+/// A request whose answer may depend on other members.
+enum Query {
+    Get(Get),
+    Keys(Whose),
+    State(Whose),
+    Find(Find),
+    Members(Members),
+    Owners(Owners),
+    Services(Nothing),
+    Forget(Forget),
+    Keyring(keyring::Request),
+}
+
 /// The names of all requests.
 const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, join, services, \
                      stats, health, metrics, subscribe, watch, act, wait_for, serve, withdraw, \
@@ -121,6 +135,8 @@ const MAX_WAIT: Duration = Duration::from_secs(3_600);
 pub enum Asked {
     /// The request was carried out.
     Done(Reply),
+    /// The request was carried out with what a joining agent knows so far.
+    Partial(Reply),
     /// The client subscribes to these events.
     Events(EventFilter),
     /// The client follows the live view.
@@ -179,18 +195,9 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "set" => set(node, fields_of(name, fields)?)?,
         "update" => update(node, fields_of(name, fields)?)?,
         "delete" => delete(node, fields_of(name, fields)?)?,
-        "get" => get(node, fields_of(name, fields)?)?,
-        "keys" => {
-            let entries = node.entries(whose(node, fields_of::<Whose>(name, fields)?.peer)?);
-            Reply::Keys { keys: entries.into_iter().map(|entry| entry.key).collect() }
+        "get" | "keys" | "state" | "find" | "members" | "owners" | "services" | "forget" => {
+            return query(agent, name, fields);
         }
-        "find" => Reply::Found { found: node.find(&fields_of::<Find>(name, fields)?.prefix) },
-        "state" => {
-            let entries = node.entries(whose(node, fields_of::<Whose>(name, fields)?.peer)?);
-            Reply::Entries { entries: entries.into_iter().map(|it| (it.key.clone(), it)).collect() }
-        }
-        "members" => members(node, fields_of(name, fields)?)?,
-        "owners" => owners(node, &fields_of(name, fields)?),
         "join" => return fields_of(name, fields).map(join),
         "wait_for" => return fields_of(name, fields).map(wait_for),
         "withdraw" => return fields_of(name, fields).map(Asked::Withdraw),
@@ -206,12 +213,6 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "metrics" => {
             fields_of::<Nothing>(name, fields)?;
             Reply::Metrics { metrics: node.metrics() + &agent.service.metrics() }
-        }
-        "services" => {
-            fields_of::<Nothing>(name, fields)?;
-            let line =
-                |info: ServiceInfo| ServiceLine { is_self: info.peer == Some(node.peer()), info };
-            Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
         }
         "act" => return Act::new(fields).map(Asked::Act),
         "serve" => return fields_of(name, fields).map(Asked::Serve),
@@ -230,12 +231,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
                 None => filter,
             }));
         }
-        "forget" => {
-            let Forget { peer } = fields_of(name, fields)?;
-            node.forget(peer)?;
-            Reply::Done {}
-        }
-        name if keyring::NAMES.contains(&name) => keyring::answer(agent, name, fields)?,
+        name if keyring::NAMES.contains(&name) => return query(agent, name, fields),
         "leave" => {
             fields_of::<Nothing>(name, fields)?;
             return Ok(Asked::Leave);
@@ -248,6 +244,99 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         }
     };
     Ok(Asked::Done(reply))
+}
+
+/// Answers a query, or defers it if the agent is joining and the answer would be misleading.
+fn query(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Asked, Problem> {
+    let options = WaitOptions::take(name, &mut fields)?;
+    let query = Query::parse(name, fields)?;
+    if agent.has_joined() {
+        return query.answer(agent).map(Asked::Done);
+    }
+    match query.while_joining(&agent.node) {
+        WhileJoining::Answer => query.answer(agent).map(Asked::Done),
+        WhileJoining::Wait if !options.partial => {
+            let timeout = options.timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT);
+            Ok(Asked::Wait(Box::new(move |agent| {
+                agent.wait_for_join(timeout)?;
+                query.answer(agent)
+            })))
+        }
+        WhileJoining::Wait | WhileJoining::AnswerInPart => query.answer(agent).map(Asked::Partial),
+    }
+}
+
+impl Query {
+    fn parse(name: &str, fields: Fields<'_>) -> Result<Query, Problem> {
+        Ok(match name {
+            "get" => Query::Get(fields_of(name, fields)?),
+            "keys" => Query::Keys(fields_of(name, fields)?),
+            "state" => Query::State(fields_of(name, fields)?),
+            "find" => Query::Find(fields_of(name, fields)?),
+            "members" => Query::Members(Members::parse(fields)?),
+            "owners" => Query::Owners(fields_of(name, fields)?),
+            "services" => Query::Services(fields_of(name, fields)?),
+            "forget" => Query::Forget(fields_of(name, fields)?),
+            _ => Query::Keyring(keyring::Request::parse(name, fields)?),
+        })
+    }
+
+    fn while_joining(&self, node: &Node) -> WhileJoining {
+        let is_own =
+            |name: &Option<Name>| whose(node, name.clone()).is_ok_and(|peer| peer == node.peer());
+        match self {
+            Query::Get(Get { peer, .. })
+            | Query::Keys(Whose { peer })
+            | Query::State(Whose { peer })
+                if is_own(peer) =>
+            {
+                WhileJoining::Answer
+            }
+            // Only the absence of a key says something about the rest of the state.
+            Query::Get(Get { key, peer: Some(peer) }) if node.entry(peer, key).is_some() => {
+                WhileJoining::Answer
+            }
+            // Operators list the members to find out why an agent doesn't join.
+            Query::Members(members) if members.having.is_empty() => WhileJoining::AnswerInPart,
+            Query::Keyring(request) => request.while_joining(),
+            _ => WhileJoining::Wait,
+        }
+    }
+
+    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+        let node = &agent.node;
+        Ok(match self {
+            Query::Get(request) => get(node, request)?,
+            Query::Keys(Whose { peer }) => {
+                let entries = node.entries(whose(node, peer)?).into_iter();
+                Reply::Keys { keys: entries.map(|entry| entry.key).collect() }
+            }
+            Query::State(Whose { peer }) => {
+                let entries = node.entries(whose(node, peer)?).into_iter();
+                Reply::Entries { entries: entries.map(|it| (it.key.clone(), it)).collect() }
+            }
+            Query::Find(Find { prefix }) => Reply::Found { found: node.find(&prefix) },
+            Query::Members(request) => members(node, request),
+            Query::Owners(request) => owners(node, &request),
+            Query::Services(Nothing {}) => services(agent),
+            Query::Forget(Forget { peer }) => {
+                node.forget(peer)?;
+                Reply::Done {}
+            }
+            Query::Keyring(request) => request.answer(agent)?,
+        })
+    }
+}
+
+impl Members {
+    fn parse(fields: Fields<'_>) -> Result<Members, Problem> {
+        let members: Members = fields_of("members", fields)?;
+        if !members.states.iter().all(|state| STATES.contains(&&**state)) {
+            let text = format!("the states are {}", STATES.join(", "));
+            return Err(Problem::new("bad_request", text));
+        }
+        Ok(members)
+    }
 }
 
 fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
@@ -267,29 +356,32 @@ fn wait_time(timeout_ms: Option<u64>) -> Duration {
 }
 
 fn join(Join { seeds, timeout_ms }: Join) -> Asked {
-    Asked::Wait(Box::new(move |service| {
-        service.node().join_seeds(seeds, wait_time(timeout_ms))?;
-        Ok(Reply::Joined { alive: service.node().live_peers().len() + 1 })
+    Asked::Wait(Box::new(move |agent| {
+        agent.node.join_seeds(seeds, wait_time(timeout_ms))?;
+        Ok(Reply::Joined { alive: agent.node.live_peers().len() + 1 })
     }))
 }
 
 fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
-    Asked::Wait(Box::new(move |service| {
-        match service.wait_for(service::message(&message, None)?, wait_time(timeout_ms)) {
+    Asked::Wait(Box::new(move |agent| {
+        match agent.service.wait_for(service::message(&message, None)?, wait_time(timeout_ms)) {
             Err(ActError::NotFound { .. }) => Ok(Reply::Offered { found: false }),
             found => Ok(found.map(|()| Reply::Offered { found: true })?),
         }
     }))
 }
 
-fn members(node: &Node, Members { having, states, keys }: Members) -> Result<Reply, Problem> {
-    if !states.iter().all(|state| STATES.contains(&&**state)) {
-        return Err(Problem::new("bad_request", format!("the states are {}", STATES.join(", "))));
-    }
+fn members(node: &Node, Members { having, states, keys }: Members) -> Reply {
     let is_listed =
         |info: &PeerInfo| states.is_empty() || states.iter().any(|it| it == info.state.as_str());
     let members = node.members_having(&having).into_iter().filter(is_listed);
-    Ok(Reply::Members { members: members.map(|info| MemberLine::new(node, info, &keys)).collect() })
+    Reply::Members { members: members.map(|info| MemberLine::new(node, info, &keys)).collect() }
+}
+
+fn services(agent: &Agent) -> Reply {
+    let own = Some(agent.node.peer());
+    let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
+    Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
 }
 
 fn owners(node: &Node, Owners { key, count, having }: &Owners) -> Reply {

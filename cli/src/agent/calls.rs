@@ -3,14 +3,16 @@
 use std::io;
 use std::sync::Arc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use grapevine::service::{self, ActError, CallOptions, Message};
+use grapevine::service::{self, CallOptions, Context, Message};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::Agent;
 use crate::agent::handled::{Handling, InFlight};
+use crate::agent::joining::JOIN_WAIT;
 use crate::lines::Writer;
 use crate::protocol::{Fields, Problem, Reply, fields_of, reply_line};
 
@@ -79,7 +81,7 @@ pub fn start(
         // others.
         drop(in_all);
         // The client may have closed the connection.
-        let _ = writer.write(&reply_line(&id, reply.map_err(Problem::from)));
+        let _ = writer.write(&reply_line(&id, reply));
         drop(of_connection);
     };
     let started = thread::Builder::new().name("call".to_owned()).spawn(call);
@@ -105,19 +107,51 @@ impl Act {
         Ok(Act { message, for_call, options })
     }
 
-    fn call(self, agent: &Agent, handling: Option<Handling>) -> Result<Reply, ActError> {
+    fn call(self, agent: &Agent, handling: Option<Handling>) -> Result<Reply, Problem> {
+        match &handling {
+            Some(handling) => handling.wait(|| self.send(agent, Some(&handling.context))),
+            None => self.send(agent, None),
+        }
+    }
+
+    fn send(mut self, agent: &Agent, context: Option<&Context>) -> Result<Reply, Problem> {
+        if !agent.has_joined() && self.needs_cluster(agent) {
+            self.wait_for_join(agent)?;
+        }
         let to_all = self.options.all;
         let mut call = agent.service.call(self.message).options(self.options);
-        if let Some(handling) = &handling {
-            call = call.context(&handling.context);
+        if let Some(context) = context {
+            call = call.context(context);
         }
-        let send = || match to_all {
-            true => call.send().map(|sent| Reply::Sent { sent }),
-            false => call.send().map(|result| Reply::Result { result }),
-        };
-        match &handling {
-            Some(handling) => handling.wait(send),
-            None => send(),
+        if to_all {
+            Ok(Reply::Sent { sent: call.send()? })
+        } else {
+            Ok(Reply::Result { result: call.send()? })
         }
+    }
+
+    /// Whether the outcome depends on members that a joining agent may not know yet. A call that
+    /// any provider can answer goes ahead if one is known, so that the workers of an agent can call
+    /// each other while its seeds are down.
+    fn needs_cluster(&self, agent: &Agent) -> bool {
+        let options = &self.options;
+        let is_sharded = options.shard.is_some() || self.message.contains_key("shard$");
+        let is_for_peer = options.to.as_ref().is_some_and(|name| {
+            agent.node.peer_info(name).is_none_or(|info| info.peer != agent.node.peer())
+        });
+        let selects_providers = options.all || options.prior || is_sharded || is_for_peer;
+        selects_providers || agent.service.wait_for(self.message.clone(), Duration::ZERO).is_err()
+    }
+
+    /// Waits for the join, and subtracts the wait from the timeout of the call.
+    fn wait_for_join(&mut self, agent: &Agent) -> Result<(), Problem> {
+        let in_message = self.message.get("timeout$").and_then(serde_json::Value::as_f64);
+        let in_message = in_message.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+        let timeout = self.options.timeout.into_iter().chain(in_message).min();
+        let timeout = timeout.unwrap_or(agent.call_timeout);
+        let start = Instant::now();
+        let joined = agent.wait_for_join(timeout.min(JOIN_WAIT));
+        self.options.timeout = Some(timeout.saturating_sub(start.elapsed()));
+        joined.map_err(|error| Problem { not_run: true, ..error.into() })
     }
 }

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
 use crate::agent::Agent;
+use crate::agent::joining::WhileJoining;
 use crate::failure::Failure;
 use crate::protocol::Fields;
 use crate::protocol::{Problem, Reply};
@@ -30,7 +31,13 @@ pub const NAMES: [&str; 6] = [
 const EVERY: Duration = Duration::from_secs(1);
 
 /// A change to the keys of a node, which may have none.
-type Change = Box<dyn FnOnce(&mut Option<Keyring>) -> Result<(), Error>>;
+type Change = Box<dyn FnOnce(&mut Option<Keyring>) -> Result<(), Error> + Send>;
+
+/// A request about keys.
+pub enum Request {
+    List,
+    Change { change: Change, is_forced: bool },
+}
 
 /// The key file of an agent, if it has one.
 pub struct Keys {
@@ -106,48 +113,66 @@ impl Keys {
     }
 }
 
-/// Carries out a request about keys.
-pub fn answer(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Reply, Problem> {
-    let (node, keys) = (&agent.node, &agent.keys);
-    let force = fields.remove("force").map_or(Some(false), other_than_text);
-    let force = force.ok_or_else(|| bad(name, "`force` must be true or false"))?;
-    let mut field = |field: &str| {
-        let value = fields.remove(field);
-        value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
-    };
-    let change: Change = match name {
-        "keyring_add" => {
-            let added = secret_keys(name, field("secret_keys")?)?;
-            Box::new(|held| add(held, added))
+impl Request {
+    pub fn parse(name: &str, mut fields: Fields<'_>) -> Result<Request, Problem> {
+        let force = fields.remove("force").map_or(Some(false), other_than_text);
+        let force = force.ok_or_else(|| bad(name, "`force` must be true or false"))?;
+        let mut field = |field: &str| {
+            let value = fields.remove(field);
+            value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
+        };
+        let change: Change = match name {
+            "keyring_add" => {
+                let added = secret_keys(name, field("secret_keys")?)?;
+                Box::new(|held| add(held, added))
+            }
+            "keyring_use" => {
+                let id = key_id(name, field("key_id")?)?;
+                Box::new(move |held| of_node(held)?.use_key(id).map(drop))
+            }
+            "keyring_remove" => {
+                let id = key_id(name, field("key_id")?)?;
+                Box::new(move |held| of_node(held)?.remove(id))
+            }
+            "keyring_encryption" => {
+                let step: Option<Encryption> =
+                    text(field("encryption")?).and_then(|step| step.parse().ok());
+                let step =
+                    step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
+                Box::new(move |held| {
+                    let keyring = of_node(held)?;
+                    *keyring = keyring.clone().with_encryption(step);
+                    Ok(())
+                })
+            }
+            "keyring_off" => Box::new(off),
+            _ => {
+                nothing_else(name, &fields)?;
+                return Ok(Request::List);
+            }
+        };
+        nothing_else(name, &fields)?;
+        // A further key cuts nobody off.
+        Ok(Request::Change { change, is_forced: force || name == "keyring_add" })
+    }
+
+    /// The usage counts and the check of a step cover all members. Other changes can't wait, because
+    /// the agent may need them in order to join.
+    pub fn while_joining(&self) -> WhileJoining {
+        match self {
+            Request::Change { is_forced: true, .. } => WhileJoining::AnswerInPart,
+            Request::Change { .. } | Request::List => WhileJoining::Wait,
         }
-        "keyring_use" => {
-            let id = key_id(name, field("key_id")?)?;
-            Box::new(move |held| of_node(held)?.use_key(id).map(drop))
+    }
+
+    pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+        match self {
+            Request::List => Ok(Reply::keyring(&agent.node, agent.keys.file(), None)),
+            Request::Change { change, is_forced } => {
+                agent.keys.change(&agent.node, change, is_forced)
+            }
         }
-        "keyring_remove" => {
-            let id = key_id(name, field("key_id")?)?;
-            Box::new(move |held| of_node(held)?.remove(id))
-        }
-        "keyring_encryption" => {
-            let step: Option<Encryption> =
-                text(field("encryption")?).and_then(|step| step.parse().ok());
-            let step =
-                step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
-            Box::new(move |held| {
-                let keyring = of_node(held)?;
-                *keyring = keyring.clone().with_encryption(step);
-                Ok(())
-            })
-        }
-        "keyring_off" => Box::new(off),
-        _ => {
-            nothing_else(name, &fields)?;
-            return Ok(Reply::keyring(node, keys.file(), None));
-        }
-    };
-    nothing_else(name, &fields)?;
-    // A further key cuts nobody off.
-    keys.change(node, change, force || name == "keyring_add")
+    }
 }
 
 fn bad(name: &str, problem: &str) -> Problem {

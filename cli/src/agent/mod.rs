@@ -5,6 +5,7 @@ mod calls;
 mod control;
 mod handled;
 mod hook;
+mod joining;
 mod keyring;
 mod offers;
 mod output;
@@ -20,6 +21,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -67,6 +69,10 @@ pub struct Agent {
     leave_time: Duration,
     /// The time in which calls under way can finish at the end.
     finish_time: Duration,
+    /// The timeout of calls that don't specify one.
+    call_timeout: Duration,
+    /// Set once a request has found that the node has joined.
+    joined: AtomicBool,
     end: Sender<End>,
     /// Threads with output to write hold a clone. At the end, `run` drops this one and waits for
     /// them.
@@ -114,6 +120,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, args)).transpose()?;
     let leave_time = leave_time(args, config.interval)?;
     services::check_addresses(&service_config)?;
+    let call_timeout = service_config.timeout;
     config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
@@ -152,6 +159,8 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         control: path,
         leave_time,
         finish_time: args.leave_time.unwrap_or_default().max(FINISH_TIME),
+        call_timeout,
+        joined: AtomicBool::new(false),
         end,
         writing: Mutex::new(Some(writing)),
         calls: InFlight::default(),

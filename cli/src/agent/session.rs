@@ -19,13 +19,13 @@ use crate::agent::offers::Offers;
 use crate::agent::{Agent, End};
 use crate::events::Events;
 use crate::lines::{Line, Lines, MAX_REQUEST_BYTES, Writer, has_hung_up, wait_for_hang_up};
-use crate::protocol::{Problem, Reply, line, reply_line};
+use crate::protocol::{Problem, Reply, line, partial_reply_line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
 /// The time between two checks whether a client that closed its side still waits for replies.
 const LOOK: Duration = Duration::from_millis(100);
-/// The most requests `join` and `wait_for` at once, of all clients.
+/// How many requests of all clients may wait at once, for a join or in `wait_for`.
 const WAITS: usize = 256;
 /// Why an agent with `--stdio` ends when its output was closed.
 const NOBODY_READS: &str = "the output was closed";
@@ -126,8 +126,8 @@ impl Session {
         Session { agent, writer, following: None, calls, replying, replied, offers }
     }
 
-    /// Answers requests in their order until the input ends. The replies to calls come when they
-    /// are done.
+    /// Answers requests in their order until the input ends. Calls and requests that wait are
+    /// answered when they are done.
     fn run(&mut self, input: impl Read) -> io::Result<()> {
         let mut lines = Lines::new(input, MAX_REQUEST_BYTES);
         let mut end = lines.next();
@@ -155,6 +155,7 @@ impl Session {
         let (id, asked) = answer::answer(&self.agent, request);
         match asked {
             Ok(Asked::Done(reply)) => self.reply(id, Ok(reply)),
+            Ok(Asked::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
             Ok(Asked::Events(filter)) => {
                 // Subscribe before the earlier subscription ends. A few events may then be written
                 // twice, but none is lost.
@@ -207,7 +208,7 @@ impl Session {
             (self.agent.clone(), self.writer.clone(), self.replying.clone());
         let work = move || {
             let _held = (agent.writing(), replying);
-            let reply = wait(&agent.service);
+            let reply = wait(&agent);
             drop(counted);
             let _ = writer.write(&reply_line(&id, reply));
         };

@@ -37,7 +37,7 @@ pub fn generate(output: Option<&Path>) -> Result<(), Failure> {
 
 pub fn run(args: &KeyringArgs) -> Result<(), Failure> {
     let Some(change) = &args.change else {
-        return show(&args.client, "keyring", &[], list);
+        return show(&args.client, "keyring", &[("partial", args.partial.into())], list);
     };
     match change {
         KeyringCommand::Add { file, client } => add(file, client),

@@ -22,6 +22,9 @@ use grapevine::whole_milliseconds;
 /// Wider than any terminal, so nothing is cut.
 const ANY_WIDTH: usize = usize::MAX;
 
+const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
+                             `grapevine join` to wait for it or to see what holds it up";
+
 /// Runs a command.
 pub fn run(command: Command) -> Result<(), Failure> {
     match command {
@@ -75,6 +78,9 @@ fn print(
     failure: impl FnOnce(&Value) -> Failure,
     lines: impl FnOnce(&Map<String, Value>) -> Vec<String>,
 ) -> Result<(), Failure> {
+    if reply.get("joining") == Some(&Value::Bool(true)) {
+        let _ = writeln!(io::stderr(), "grapevine: {STILL_JOINING}");
+    }
     let failure = reply.get("error").map(failure);
     let lines = match (args.json, &failure) {
         (true, _) => vec![json(Value::Object(reply))],

@@ -168,7 +168,11 @@ impl Pages {
 
     fn member(&self, name: Name) -> Response {
         let node = self.service.node();
+        let joined = node.join(Duration::ZERO);
         let Some(info) = node.peer_info(name) else {
+            if let Err(error) = joined {
+                return Response::error("503 Service Unavailable", &error.to_string());
+            }
             let text = "this node knows no such member; use /member?peer=NAME or ADDRESS:PORT";
             return Response::error("404 Not Found", text);
         };

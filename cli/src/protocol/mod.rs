@@ -152,6 +152,19 @@ pub fn reply_line(id: &RawValue, carried_out: Result<Reply, Problem>) -> String 
     })
 }
 
+/// Formats a reply that covers only the members that a joining agent knows so far.
+pub fn partial_reply_line(id: &RawValue, reply: Reply) -> String {
+    #[derive(Serialize)]
+    struct Line<'a> {
+        id: &'a RawValue,
+        ok: bool,
+        joining: bool,
+        #[serde(flatten)]
+        reply: Reply,
+    }
+    line(&Line { id, ok: true, joining: true, reply })
+}
+
 /// An event. The field `event` has its name.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]

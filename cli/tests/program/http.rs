@@ -41,6 +41,14 @@ fn health_is_in_the_status_and_the_body() {
 }
 
 #[test]
+fn joining_agent_does_not_claim_that_a_member_is_unknown() {
+    let (agent, addr) = start(&["--seed", "127.0.0.1:1"]);
+    let (status, body) = get(addr, "/member?peer=web", "");
+    assert!(status == 503 && body.contains("127.0.0.1:1"), "{status} {body}");
+    assert_eq!(json_of(addr, &format!("/member?peer={}", agent.peer))["self"], true);
+}
+
+#[test]
 fn page_shows_members_with_their_keys_and_events() {
     let (first, addr) = start(&[]);
     let hostile = "</script><script>alert(1)</script>";

@@ -11,6 +11,7 @@ mod front_ends;
 mod harness;
 mod hooks;
 mod http;
+mod joining;
 mod keys;
 mod many_agents;
 mod outputs;

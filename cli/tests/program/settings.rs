@@ -186,7 +186,7 @@ fn seeds_can_be_host_names() {
     agent.sees(&seed.peer, json!({"state": "alive"}));
     let agent = Agent::start(&["--seed", "nobody.invalid:9000"]);
     agent.logs("nobody.invalid:9000");
-    agent.run(&["members"]).done();
+    assert_eq!(agent.run(&["members"]).status, Some(0));
 }
 
 #[test]
