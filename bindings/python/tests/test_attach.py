@@ -12,7 +12,7 @@ import threading
 import urllib.request
 
 import pytest
-from conftest import LONG, ROOT, until
+from conftest import LONG, ROOT, free_address, until
 
 from grapevine import Error, attach
 
@@ -43,6 +43,45 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         assert watch.next(0.1) is None and node["own"] == 1 and "deleted" not in node
         assert events.next(LONG).name == "missed"
         assert node.wait_for("cmd:echo", LONG) and node.act("cmd:echo") == ["echo"]
+
+
+def test_answers_about_the_cluster_fail_while_the_agent_is_joining(agent):
+    agent.crash()
+    agent.seed = "127.0.0.1:1"
+    agent.start()
+    attach(agent.control, LONG).close()
+    with attach(agent.control, 0.2) as node:
+        node["own"] = 1
+        assert node["own"] == 1 and node.name == "subject" and len(node.members()) == 1
+        for ask in [
+            node.find,
+            lambda: node.owners("a"),
+            lambda: node.members("role"),
+            lambda: node.get("role", "other"),
+            lambda: node.act("cmd:any", timeout=0.2),
+        ]:
+            with pytest.raises(Error, match="127.0.0.1:1") as raised:
+                ask()
+            assert raised.value.code == "not_joined"
+
+
+def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent, other, caplog):
+    other["k/same"] = 1
+    with attach(agent.control, LONG) as node:
+        assert node.join(LONG)
+        watch, events = node.watch("k/"), node.events("none")
+        assert watch.next(LONG)[0] == "added" and events.next(LONG).name == "peer_alive"
+        agent.crash()
+        # At a new address, so that the other member cannot find the agent either.
+        agent.bind, agent.seed = free_address(), "127.0.0.1:1"
+        agent.start()
+        until(lambda: "cannot join the cluster" in caplog.text)
+        assert watch.next(0.1) is None and events.next(0.1) is None
+        assert node.join(LONG, [other.peer])
+        other["k/new"] = 1
+        change, entry = watch.next(LONG)
+        assert (change, entry.key) == ("added", "k/new")
+        assert events.next(LONG).name == "missed"
 
 
 def test_key_returns_while_the_program_is_idle(agent):

@@ -23,6 +23,10 @@ IDLE_CONNECTIONS = 8
 WAITING = 1024
 # How long a pattern stays offered after its last worker, for the next one.
 LINGER_MS = 5000
+# The time between two warnings while a stream waits for a restarted agent to join.
+JOIN_WAIT = 10
+# The time that the agent has to report that a wait for its join has timed out.
+REPLY_TIME = 1
 
 # Connections and mailboxes. A child that kept them would keep its parent's offers alive.
 _not_for_children: weakref.WeakSet[Connection | Mailbox] = weakref.WeakSet()
@@ -177,6 +181,8 @@ class EventFeed(Feed):
             self.put(line)
 
     def _reconnect(self) -> None:
+        # "missed" tells the reader to replace what it knows with the state that follows.
+        self._agent.check_joined()
         super()._reconnect()
         self.put({"event": "missed"})
 
@@ -204,11 +210,14 @@ class ChangeFeed(Feed):
 
     def _reconnect(self) -> None:
         # Until the agent has joined, it would report all entries of others as gone.
-        with contextlib.suppress(Error):
-            self._agent.ask(request("join"), 10)
+        self._agent.check_joined()
         self._agent.restore()
         super()._reconnect()
-        self._repeated = {(entry.peer, entry.key) for entry in self._agent.find(self._prefix)}
+        try:
+            self._repeated = {(entry.peer, entry.key) for entry in self._agent.find(self._prefix)}
+        except Error:
+            self._connection.close()
+            raise
         for place in self._view.keys() - self._repeated:
             self.put({**self._view.pop(place), "change": "removed"})
 
@@ -333,9 +342,17 @@ class Agent:
         start(work)
         return mailbox
 
-    def _unless_missing(self, line: bytes) -> Any:
+    def _query(self, do: str, **fields: Any) -> Any:
+        """Sends a request that the agent may hold back until it has joined."""
+        return self.ask(request(do, timeout_ms=milliseconds(self._timeout), **fields), REPLY_TIME)
+
+    def check_joined(self) -> None:
+        """Waits for the agent to join, and fails with "not_joined" if that takes too long."""
+        self.ask(request("join", timeout_ms=milliseconds(JOIN_WAIT)), JOIN_WAIT)
+
+    def _unless_missing(self, ask: Callable[[], Any]) -> Any:
         try:
-            return self.ask(line)
+            return ask()
         except Error as error:
             if error.code not in ("not_found", "unknown_peer"):
                 raise
@@ -379,20 +396,20 @@ class Agent:
     def delete(self, key: str) -> bool:
         with self._writing:
             self._remember(key, None)
-            return bool(self._unless_missing(request("delete", key=key)))
+            return bool(self._unless_missing(lambda: self.ask(request("delete", key=key))))
 
     def get(self, key: str, peer: str | None) -> Entry | None:
-        form = self._unless_missing(request("get", key=key, peer=peer))
+        form = self._unless_missing(lambda: self._query("get", key=key, peer=peer))
         return entry_of(form) if form else None
 
     def find(self, prefix: str) -> list[Entry]:
-        return [entry_of(form) for form in self.ask(request("find", prefix=prefix))["found"]]
+        return [entry_of(form) for form in self._query("find", prefix=prefix)["found"]]
 
     def members(self, having: Sequence[str]) -> Any:
-        return self.ask(request("members", having=having))["members"]
+        return self._query("members", having=having)["members"]
 
     def owners(self, key: str, count: int, having: Sequence[str]) -> Any:
-        return self.ask(request("owners", key=key, count=count, having=having))["members"]
+        return self._query("owners", key=key, count=count, having=having)["members"]
 
     def stats(self) -> Any:
         return self.ask(request("stats"))["stats"]

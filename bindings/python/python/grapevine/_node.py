@@ -277,8 +277,13 @@ def attach(control: str | os.PathLike[str] | None = None, timeout: float = 10) -
     program would use. Each method waits up to `timeout` for an agent that starts or restarts, and
     then fails with "no_agent".
 
-    After a restart of the agent, streams and offers go on. Keys that this process has set are set
-    again if the agent lacks them. A forked child can use the node, but not its parent's streams.
+    While the agent is joining, `find`, `owners`, `members` with a filter and `get` of another
+    member wait up to `timeout` as well, and then fail with "not_joined". A call that needs other
+    members waits up to 10 seconds of its own timeout.
+
+    After a restart of the agent, offers go on at once, and streams as soon as it has joined. Keys
+    that this process has set are set again if the agent lacks them. A forked child can use the
+    node, but not its parent's streams.
     """
     node = Node.__new__(Node)
     node._start(_agent.Agent(control, timeout))
