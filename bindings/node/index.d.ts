@@ -13,6 +13,10 @@ declare namespace Gossip {
   /** Attaches to the agent of this host. The node reconnects when the agent restarts. */
   function attach(options?: AttachOptions): Promise<Node>
 
+  /**
+   * Until the agent has joined, `find`, `owners`, `members` with `having`, `get` of a peer and calls
+   * that need other members wait for up to 10 s, and then reject with `not_joined`.
+   */
   class Node {
     private constructor()
     /** The gossip address of the member, as a seed for others. */

@@ -129,13 +129,13 @@ class Node {
     const joined = async (agent) => {
       // The keys of this node are set again before its own link is ready.
       await this.#link.connected(this.#timeout).catch(() => {})
-      await untilJoined(agent, this.#timeout)
+      await untilJoined(agent, Infinity)
     }
     return this.#stream(prefix, new View(prefix, joined))
   }
 
   events(prefix = '') {
-    return this.#stream(prefix, new EventQueue(prefix))
+    return this.#stream(prefix, new EventQueue(prefix, (agent) => untilJoined(agent, Infinity)))
   }
 
   // Calls

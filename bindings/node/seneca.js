@@ -21,7 +21,7 @@ const CHANGES = new Set(
 const CODES = new Set(
   (
     'act_not_found action_timeout agent_ended bad_request connection_lost invalid_message ' +
-    'message_too_large no_agent overloaded result_not_objarr stopped unreachable withdrawn'
+    'message_too_large no_agent not_joined overloaded result_not_objarr stopped unreachable withdrawn'
   ).split(' '),
 )
 // Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
@@ -47,6 +47,8 @@ class Member {
   // Patterns of other members, as the agent writes them. Those in #remote have an action in the
   // router.
   #others = new Set()
+  // Whether #others came from an agent that was still joining, and so may lack patterns.
+  #isPartial = false
   #remote = new Map()
   #observed = new Set()
   #elsewhere
@@ -234,7 +236,7 @@ class Member {
     }
     await Promise.all(requests)
     if (!this.#control || requests.length === 0) return
-    const { services } = await agent.request('services')
+    const { services } = await agent.request('services', { partial: true })
     if (services.some((service) => service.self)) return
     throw new Error(`other members cannot call the agent at ${this.#control}; start it with the option --listen`)
   }
@@ -283,8 +285,10 @@ class Member {
     try {
       while (this.#isStale && !this.#isClosed) {
         this.#isStale = false
-        const { services } = await this.#agent.request('services')
-        const { found } = await this.#agent.request('find', { prefix: OBSERVED })
+        // `start` must not wait for the seeds, and events report the actions that arrive later.
+        const { services, joining = false } = await this.#agent.request('services', { partial: true })
+        const { found } = await this.#agent.request('find', { prefix: OBSERVED, partial: true })
+        this.#isPartial = joining
         this.#others = new Set(services.flatMap((service) => service.patterns))
         this.#observed = new Set(found.map(({ key }) => key.slice(OBSERVED.length)))
         this.#route()
@@ -305,7 +309,7 @@ class Member {
         this.#seneca.log.warn(`ignoring the pattern ${text} of another member: ${error.message}`)
       }
     }
-    if (!this.#isJoining) {
+    if (!this.#isJoining && !this.#isPartial) {
       for (const text of this.#remote.keys()) if (!this.#others.has(text)) this.#removeRemote(text)
     }
     this.#releaseHeld()

@@ -132,14 +132,19 @@ function idOf({ peer, key }) {
 /** The current state as events, and all events from then on. */
 class EventQueue {
   #prefix
+  #joined
   #agent
   #events = []
 
-  constructor(prefix) {
+  /** `joined(agent)` resolves once a restarted agent knows the cluster. */
+  constructor(prefix, joined) {
     this.#prefix = prefix
+    this.#joined = joined
   }
 
   async follow(agent) {
+    // `missed` tells the reader to replace what it knows with the state that follows.
+    if (this.#agent) await this.#joined(agent)
     await agent.request('subscribe', { prefix: this.#prefix })
     this.#use(agent)
   }

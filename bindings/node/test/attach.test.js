@@ -62,6 +62,31 @@ describe('an attached node', { concurrency: 4 }, () => {
     assert(events.some(({ event }) => event === 'missed'))
   })
 
+  test('takes no snapshot of a restarted agent until it has joined', async (t) => {
+    const other = await start(t, { set: { 'k/same': 1 }, leave_time: 100 })
+    const { control, stop } = await startAgent(t, { args: [`--seed=${other.peer}`] })
+    const node = await attach(t, { control, timeout: 1000 })
+    const changes = collect(node.watch('k/'))
+    const events = collect(node.events('k/'))
+    await until('the view is complete', () => changes.length === 1 && events.some(({ key }) => key === 'k/same'))
+    await stop()
+    await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-time=100ms'] })
+    await until('the node has reconnected', () => node.health().catch(() => false))
+    // The agent holds this request for longer than the node's own timeout.
+    await assert.rejects(node.find('k/'), { code: 'not_joined', message: /127\.0\.0\.1:1/ })
+    assert.equal(changes.length, 1)
+    assert(!events.some(({ event }) => event === 'missed'))
+
+    const found = node.find('k/')
+    await node.set('own', 1)
+    await node.join(other.peer, TIMEOUT_MS)
+    assert.equal((await found).length, 1)
+    await other.set('k/end', 1)
+    await until('the end is reported', () => [changes, events].every((all) => all.some(({ key }) => key === 'k/end')))
+    const seen = changes.map(({ change, key }) => `${change} ${key}`)
+    assert.deepEqual(seen, ['added k/same', 'added k/end'])
+  })
+
   test('waits for its agent only up to its time-out, and for a bounded number of requests', async (t) => {
     const { control, stop } = await startAgent(t)
     const node = await attach(t, { control })
