@@ -74,6 +74,8 @@ pub(crate) struct Context {
     pub(crate) awake: Instant,
     /// Whether this node has had the state of its cluster, or has started one.
     pub(crate) has_joined: bool,
+    /// Whether the address of this node is only a placeholder, which no peer may learn.
+    pub(crate) is_provisional: bool,
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
     /// The round trip to any member.
@@ -95,6 +97,7 @@ impl Context {
             now,
             awake: now,
             has_joined: false,
+            is_provisional: false,
             stats: Stats::default(),
             round_trip: RoundTrip::UNKNOWN,
             tokens: Tokens::new(&mut rng),

@@ -120,6 +120,29 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
     write(cx, |own, now| own.delete(now, key)).then(|| cx.members.own().progress().max_version)
 }
 
+/// Reports every entry of this node as deleted, without changing the map.
+pub(super) fn report_own_as_deleted(cx: &mut Context) {
+    report_own(cx, |key, entry, _| Change::Delete { key: key.clone(), version: entry.version });
+}
+
+/// Reports every entry of this node as set, without changing the map.
+pub(super) fn report_own_as_set(cx: &mut Context) {
+    report_own(cx, |key, entry, value| Change::Update {
+        key: key.clone(),
+        value: value.clone(),
+        version: entry.version,
+        deadline: entry.deadline,
+    });
+}
+
+fn report_own(cx: &mut Context, change_of: fn(&Key, &Entry, &Value) -> Change) {
+    let name = cx.members.name(cx.me());
+    for (key, entry, value) in cx.members.own().map().readable("", cx.now) {
+        let event = event_of(cx.me(), &name, cx.generation(), cx.now, change_of(key, entry, value));
+        cx.out.events.push(event);
+    }
+}
+
 /// Returns whether the map of this node has changed.
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;

@@ -11,6 +11,7 @@
 //! The calls of the program, such as [`Core::set`], are in `calls`. All of them fill an [`Output`]:
 //! its events are published in their order, and then its datagrams are sent.
 
+mod address;
 mod calls;
 
 use std::net::SocketAddr;
@@ -217,6 +218,9 @@ impl Core {
         self.step(now, out, |core| {
             core.cx.stats.datagrams_received += 1;
             core.cx.stats.bytes_received += datagram.len() as u64;
+            if core.cx.is_provisional {
+                return;
+            }
             let mut buffer = std::mem::take(&mut core.opened);
             let opened = Message::open(datagram, &core.cx.seal, &mut buffer);
             if let Err(reason) = opened.and_then(|opened| core.admit(from, &opened, datagram.len()))
@@ -396,7 +400,9 @@ impl Core {
         self.route_notices();
         self.transfers.flush(&mut self.cx);
         self.route_notices();
-        self.seeds.finish(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+        if !self.cx.is_provisional {
+            self.seeds.finish(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+        }
         let is_behind = self.transfers.is_behind(self.cx.now);
         self.broadcast.flush(&mut self.cx, is_behind);
         std::mem::swap(&mut self.cx.out, out);

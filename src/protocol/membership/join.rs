@@ -95,12 +95,13 @@ impl Seed {
         !self.addrs.is_empty() && self.addrs.iter().all(|(_, answer)| *answer == Answer::Itself)
     }
 
-    fn report(&self, me: Peer) -> String {
+    fn report(&self, cx: &Context) -> String {
         let (silent, mut addrs): (Vec<_>, Vec<_>) =
             self.addrs.iter().partition(|(_, answer)| *answer == Answer::Pending);
         addrs.extend(silent);
         let outcome = |(addr, answer): &&(SocketAddr, Answer)| {
-            let loopbacks = (me.addr().ip().is_loopback(), addr.ip().is_loopback());
+            let is_loopback = cx.me().addr().ip().is_loopback() && !cx.is_provisional;
+            let loopbacks = (is_loopback, addr.ip().is_loopback());
             let text = match (answer, loopbacks) {
                 (Answer::Itself, _) => "is this node itself",
                 (Answer::Member(_), _) => "has answered",
@@ -198,6 +199,18 @@ impl Join {
         }
     }
 
+    /// Starts the wait for the seeds again, because they could not answer the earlier address.
+    pub(super) fn address_changed(&mut self, cx: &Context) {
+        self.patient_until = cx.now + patience(cx);
+        for (addr, answer) in self.seeds.iter_mut().flat_map(|seed| &mut seed.addrs) {
+            if Peer::from(*addr) == cx.me() {
+                *answer = Answer::Itself;
+            } else if *answer == Answer::Itself {
+                *answer = Answer::NotAsked;
+            }
+        }
+    }
+
     pub(super) fn answered(&mut self, to: Peer, new: &Answer) {
         let addrs = self.seeds.iter_mut().flat_map(|seed| &mut seed.addrs);
         addrs.filter(|(addr, _)| Peer::from(*addr) == to).for_each(|(_, old)| *old = new.clone());
@@ -270,8 +283,11 @@ impl Join {
 
     /// Says what has happened at each seed, and what is still missing.
     pub(super) fn report(&self, cx: &Context) -> String {
-        let mut parts: Vec<String> = self.seeds.iter().map(|seed| seed.report(cx.me())).collect();
-        if self.agreed.is_some() {
+        let mut parts: Vec<String> = self.seeds.iter().map(|seed| seed.report(cx)).collect();
+        if cx.is_provisional {
+            let advice = "wait for the network and DNS, or set `interface` or `advertise`";
+            parts.push(format!("this node only has a provisional address ({advice})"));
+        } else if self.agreed.is_some() {
             let maps = cx.members.joining().len().max(1);
             parts.push(format!("the keys of {maps} members are still on their way"));
         } else if self.members().any(|peer| cx.members.is_alive(peer)) {

@@ -104,6 +104,12 @@ impl Seeds {
         self.joins().for_each(|join| join.resolved(cx, name, result));
     }
 
+    pub(crate) fn address_changed(&mut self, cx: &Context) {
+        for join in self.joins() {
+            join.address_changed(cx);
+        }
+    }
+
     pub(crate) fn answered(&mut self, to: Peer, answer: &Answer) {
         self.joins().for_each(|join| join.answered(to, answer));
     }

@@ -1,0 +1,62 @@
+//! Changes of this node's own address, which are possible until it has met a peer.
+
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::broadcast::Broadcast;
+use crate::protocol::core::Core;
+use crate::protocol::detector::Observers;
+use crate::protocol::maps;
+use crate::protocol::output::Output;
+use crate::protocol::state::{Members, OwnMap};
+
+impl Core {
+    /// Whether [`Core::change_address`] is still possible: this node has neither joined nor left,
+    /// and knows no peers.
+    pub fn can_change_address(&self) -> bool {
+        !self.has_joined(None) && !self.has_left() && self.members().is_empty()
+    }
+
+    /// Gives this node another identity, and gives its seeds the full time to answer again. Does
+    /// nothing unless [`Core::can_change_address`].
+    ///
+    /// Each own entry is reported as deleted at the old address, and then as set at the new one.
+    /// There are no events if the address is the same.
+    pub fn change_address(&mut self, now: Instant, new: Peer, out: &mut Output) {
+        if !self.can_change_address() {
+            return;
+        }
+        self.step(now, out, |core| {
+            if new != core.me() {
+                core.move_to(new);
+            }
+            core.seeds.address_changed(&core.cx);
+        });
+    }
+
+    /// Marks the address of this node as a placeholder, or as usable again. Does nothing unless
+    /// [`Core::can_change_address`].
+    ///
+    /// A node with a provisional address keeps resolving its seeds. But it ignores all datagrams
+    /// and doesn't start a cluster, because either would make that address final.
+    pub fn set_provisional(&mut self, is_provisional: bool) {
+        if self.can_change_address() {
+            self.cx.is_provisional = is_provisional;
+        }
+    }
+
+    fn move_to(&mut self, new: Peer) {
+        let cx = &mut self.cx;
+        maps::expire(cx);
+        maps::report_own_as_deleted(cx);
+        // Without peers, the map and the name are all that the table holds.
+        let own = cx.members.change_own(|own| std::mem::replace(own, OwnMap::new(0)));
+        cx.members = Members::new(new, own);
+        if let Some(name) = cx.config.name.as_deref() {
+            cx.members.set_name(new, name.into());
+        }
+        maps::report_own_as_set(cx);
+        // Their rings are centered on this node.
+        self.observers = Observers::new(cx);
+        self.broadcast = Broadcast::new(cx);
+    }
+}
