@@ -46,6 +46,11 @@ pub struct Config {
     /// Default: the bound address. With a bind to all addresses, it is that of
     /// [`interface`](Config::interface), or else the one that leads to the seeds, or else the only
     /// one of this host. IPv4 is preferred. On Linux, the node also sends from that address.
+    ///
+    /// A node with seeds repeats that choice until it has joined or met a peer, so it can start
+    /// before the network or DNS is up. While there is no clear choice, it uses a provisional
+    /// address and neither joins nor starts a cluster. When the address changes, the node's own
+    /// entries are reported as deleted at the old address and set at the new one.
     pub advertise: Option<SocketAddr>,
     /// The network interface, like `eth0`, or the subnet, like `10.0.0.0/8`, whose address the node
     /// advertises if it binds to all addresses. Default: any.

@@ -90,7 +90,8 @@ impl Setting {
              and 0 selects a free one. If only `listen` is set, it is the port above that.";
         "advertise", node.advertise: Option<SocketAddr>,
             "The address at which others reach this node. Needed behind NAT. With a bind to all \
-             addresses, the default is the one that leads to the seeds.";
+             addresses, the default is the one that leads to the seeds, and it can change until \
+             the node has joined.";
         "interface", node.interface: Option<String>,
             "With a bind to all addresses, advertise that of this interface or subnet, such as \
              eth0 or 10.0.0.0/8.";

@@ -14,7 +14,6 @@ use crate::error::Error;
 use crate::keyring::Keyring;
 use crate::node::Node;
 use crate::process;
-use crate::runtime::advertise;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::value::Value;
 
@@ -190,8 +189,11 @@ impl Builder {
     }
 
     /// Starts the node. Returns as soon as the socket is bound; the node joins the cluster in the
-    /// background, and [`Node::join`] waits for that. With a bind to all addresses, the call
-    /// resolves the seeds first.
+    /// background, and [`Node::join`] waits for that.
+    ///
+    /// The call waits for DNS only if the node binds to all addresses, the host has several, and
+    /// only the hostnames of the seeds can tell which one to advertise. After one second, the node
+    /// starts anyway and chooses later; see [`Config::advertise`].
     ///
     /// # Errors
     /// [`Error::Config`] for an invalid setting, [`Error::Bind`] if the address is in use, and
@@ -220,7 +222,7 @@ impl Builder {
     ///
     /// # Errors
     /// Those of [`Builder::start`]. [`Error::Stopped`] if `prepare` stopped the node.
-    pub fn start_with<R>(mut self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
+    pub fn start_with<R>(self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
         if let Some(error) = self.error {
             return Err(error);
         }
@@ -232,12 +234,7 @@ impl Builder {
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
-                let mut udp =
-                    UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?;
-                let advertised = advertise::address(&self.config, udp.local_addr())?;
-                (self.config.advertise, self.config.interface) = (Some(advertised), None);
-                udp.send_from(advertised.ip());
-                Arc::new(udp)
+                Arc::new(UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?)
             }
         };
         Node::start(self.config, transport, prepare)

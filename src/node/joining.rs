@@ -56,6 +56,10 @@ impl Node {
         if seeds.is_empty() {
             return self.join(timeout);
         }
+        self.check()?;
+        if let Some(threads) = self.threads() {
+            threads.review_address_with(&seeds);
+        }
         let id = self.write(|node, now, out| node.begin_join(now, &seeds, out))?;
         let result = self.wait_for_join(Some(id), timeout);
         self.inner.backend.act(|node, _, _| node.end_join(id));

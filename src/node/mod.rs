@@ -37,8 +37,9 @@ use crate::instant::Instant;
 use crate::member::{Name, Peer};
 use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
+use crate::runtime::advertise::{self, Chooser};
 use crate::runtime::transport::Transport;
-use crate::runtime::{self, Shared, advertise};
+use crate::runtime::{self, Shared};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
@@ -85,7 +86,6 @@ impl WeakNode {
 
 struct Inner {
     backend: Arc<Backend>,
-    peer: Peer,
     bound: SocketAddr,
     events: usize,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -106,7 +106,8 @@ impl Node {
         prepare: impl FnOnce(&Node) -> R,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
-        let advertise = advertise::address(&config, bound)?;
+        let (advertise, chooser) = advertise::address(&config, bound)?;
+        transport.set_source(advertise.ip());
         if !transport.can_reach(advertise) {
             log::warn!(
                 "the advertised address {advertise} and the bound address {bound} are of different \
@@ -115,9 +116,10 @@ impl Node {
             );
         }
         let peer = Peer::from(advertise);
-        let core =
+        let mut core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
-        let shared = Shared::new(core, transport);
+        core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
+        let shared = Shared::new(core, transport, chooser);
         let node = Node::new(Backend::Threads(shared.clone()), bound);
         let prepared = prepare(&node);
         node.check()?;
@@ -127,7 +129,7 @@ impl Node {
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
-        log::info!("node {} started, bound to {bound}", node.name().at(peer));
+        log::info!("node {} started, bound to {bound}", node.name().at(node.peer()));
         Ok((node, prepared))
     }
 
@@ -135,7 +137,6 @@ impl Node {
         #[cfg(feature = "encryption")]
         backend.act(keyring::publish);
         let inner = Inner {
-            peer: backend.read(|core, _| core.me()),
             bound,
             events: backend.read(|core, _| core.config().limits.events),
             threads: Mutex::default(),
@@ -155,8 +156,11 @@ impl Node {
     }
 
     /// Returns the identity of this node: the address that it advertises.
+    ///
+    /// If the node binds to all addresses and has seeds, this can change until the node has
+    /// [joined](Node::join); see [`Config::advertise`].
     pub fn peer(&self) -> Peer {
-        self.inner.peer
+        self.with_core(|node, _| node.me())
     }
 
     /// Returns the name of this node: the one that it was given, or its address.
@@ -310,7 +314,7 @@ impl Node {
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("peer", &self.inner.peer).finish_non_exhaustive()
+        f.debug_struct("Node").field("peer", &self.peer()).finish_non_exhaustive()
     }
 }
 

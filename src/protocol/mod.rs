@@ -26,6 +26,4 @@ mod core;
 
 pub use core::Core;
 pub(crate) use membership::JoinId;
-#[cfg(feature = "sim")]
-pub use output::LogLine;
-pub use output::Output;
+pub use output::{LogLine, Output};

@@ -1,30 +1,298 @@
-//! Finds the address that a node advertises if it binds to all addresses.
+//! Chooses the address that a node advertises if it binds to all addresses.
+//!
+//! The network and DNS often come up after the process does, so a node with seeds chooses again
+//! until it has joined or met a peer.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use log::Level;
 
 use crate::config::{Config, seed_with_port};
 use crate::error::Error;
 use crate::member::Peer;
+use crate::protocol::{LogLine, Output};
+use crate::runtime::Shared;
+use crate::runtime::resolver::Lookups;
+use crate::sync::{self, MutexGuard};
+
+/// The longest time that the start waits for hostnames, if only they can decide the choice.
+const LOOKUP_WAIT: Duration = Duration::from_secs(1);
+/// The choice is repeated at most this often, so that a flood of datagrams stays cheap.
+const MIN_CHOICE_GAP: Duration = Duration::from_millis(20);
+/// The number of addresses of one hostname whose routes are checked.
+const MAX_ROUTES_PER_SEED: usize = 16;
 
 /// An address of this host, with the name of its interface.
 type Candidate = (IpAddr, String);
 
-/// Returns the address at which peers reach a socket that is bound to `bound`.
-pub(crate) fn address(config: &Config, bound: SocketAddr) -> Result<SocketAddr, Error> {
+/// Returns the address at which peers reach a socket that is bound to `bound`. The chooser is
+/// returned too if that address may change later.
+pub(crate) fn address(
+    config: &Config,
+    bound: SocketAddr,
+) -> Result<(SocketAddr, Option<Chooser>), Error> {
     let mut addr = config.advertise.unwrap_or(bound);
     if addr.port() == 0 {
         addr.set_port(bound.port());
     }
     if addr.ip().is_unspecified() && bound.ip().is_unspecified() {
-        let (ip, reason) = choose(config, &addresses_of_host(bound)?, || routes(config, bound))?;
-        addr.set_ip(ip);
-        log::info!("advertising {addr}, {reason}");
-    } else if config.interface.is_some() {
+        let chooser = Chooser::start(config, bound, addr.port())?;
+        let has_seeds = !config.seeds.is_empty();
+        return Ok((chooser.addr, has_seeds.then_some(chooser)));
+    }
+    if config.interface.is_some() {
         let problem = "it chooses among all addresses; set `bind` to 0.0.0.0 or [::], and leave \
                        `advertise` out";
         return Err(Error::Config { setting: "interface", problem: problem.to_owned() });
     }
-    Ok(addr)
+    Ok((addr, None))
+}
+
+impl Shared {
+    /// Chooses the address again, unless it is final or was chosen a moment ago. Call this before
+    /// anything that may introduce the node to a peer.
+    pub(super) fn review_address(self: &Arc<Self>) {
+        let Some(chooser) = &self.chooser else { return };
+        let chooser = chooser.lock();
+        if sync::now() - chooser.chosen_at >= MIN_CHOICE_GAP {
+            self.choose_address(chooser);
+        }
+    }
+
+    /// Chooses the address again, now that the hostname of a seed has resolved.
+    pub(super) fn review_address_for(self: &Arc<Self>, name: &str, addrs: &[SocketAddr]) {
+        let Some(chooser) = &self.chooser else { return };
+        let mut chooser = chooser.lock();
+        chooser.resolved(name, addrs);
+        self.choose_address(chooser);
+    }
+
+    /// Chooses the address again, with the seeds that the application is about to join.
+    pub(crate) fn review_address_with(self: &Arc<Self>, seeds: &[String]) {
+        let Some(chooser) = &self.chooser else { return };
+        let mut chooser = chooser.lock();
+        chooser.extra_seeds = Seed::all(seeds);
+        self.choose_address(chooser);
+    }
+
+    fn choose_address(self: &Arc<Self>, mut chooser: MutexGuard<'_, Chooser>) {
+        chooser.chosen_at = sync::now();
+        if !self.read(|core, _| core.can_change_address()) {
+            return;
+        }
+        let Some(revision) = chooser.refresh() else { return };
+        self.act(&mut Output::new(), |core, now, out| {
+            // Held until the core is locked, so that choices take effect in their order, but
+            // released before the logger runs.
+            drop(chooser);
+            if !core.can_change_address() {
+                return;
+            }
+            out.log.push(revision.message);
+            self.transport.set_source(revision.addr.ip());
+            if revision.is_new {
+                core.change_address(now, revision.addr.into(), out);
+                core.set_provisional(revision.is_provisional);
+            }
+        });
+    }
+}
+
+/// Follows the addresses of this host and its routes to the seeds.
+pub(crate) struct Chooser {
+    bound: SocketAddr,
+    interface: Option<String>,
+    seeds: Vec<Seed>,
+    /// The seeds of the latest call of `join_seeds`. They count if no other seed has a route.
+    extra_seeds: Vec<Seed>,
+    /// The usable addresses of this host at the time of the last choice.
+    candidates: Vec<Candidate>,
+    choice: Choice,
+    chosen_at: Instant,
+    /// The advertised address. It is provisional if `choice` has none.
+    addr: SocketAddr,
+}
+
+impl Chooser {
+    fn start(config: &Config, bound: SocketAddr, port: u16) -> Result<Chooser, Error> {
+        let mut chooser = Chooser {
+            bound,
+            interface: config.interface.clone(),
+            seeds: Seed::all(&config.seeds),
+            extra_seeds: Vec::new(),
+            candidates: addresses_of_host(bound)?,
+            choice: Choice::Open,
+            chosen_at: sync::now(),
+            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+        };
+        chooser.choose();
+        if selected(&chooser.candidates, config.interface.as_deref()).len() > 1 {
+            chooser.wait_for_hostnames();
+        }
+        let waiting_may_help =
+            !config.seeds.is_empty() && config.interface.as_deref().is_none_or(may_get_an_address);
+        let is_hopeless = match chooser.choice {
+            Choice::Routed(_) | Choice::Only(_) => false,
+            Choice::Open => !waiting_may_help,
+            Choice::Ambiguous => true,
+        };
+        if is_hopeless {
+            return Err(no_choice(&chooser.candidates, config.interface.as_deref()));
+        }
+        let message = chooser.describe();
+        log::log!(message.level, "{}", message.text);
+        Ok(chooser)
+    }
+
+    /// Whether the advertised address is only a placeholder.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.choice.ip().is_none()
+    }
+
+    fn resolved(&mut self, name: &str, addrs: &[SocketAddr]) {
+        for seed in self.seeds.iter_mut().chain(&mut self.extra_seeds) {
+            if seed.is_hostname && seed.name == name {
+                // Many systems resolve their own hostname to a loopback address, but others don't.
+                let usable = addrs
+                    .iter()
+                    .filter(|addr| !addr.ip().is_loopback() && can_send(self.bound, addr.ip()));
+                seed.addrs = usable.copied().take(MAX_ROUTES_PER_SEED).collect();
+            }
+        }
+    }
+
+    /// Looks at the host again, and returns what has changed.
+    fn refresh(&mut self) -> Option<Revision> {
+        let previous = self.choice;
+        self.candidates = addresses_of_host(self.bound).ok()?;
+        self.choose();
+        (self.choice != previous).then(|| Revision {
+            addr: self.addr,
+            is_provisional: self.is_provisional(),
+            is_new: self.choice.ip() != previous.ip(),
+            message: self.describe(),
+        })
+    }
+
+    fn choose(&mut self) {
+        let routes = self.routes();
+        self.choice = choose(&self.candidates, self.interface.as_deref(), routes, self.choice.ip());
+        if let Some(ip) = self.choice.ip() {
+            self.addr.set_ip(ip);
+        }
+    }
+
+    /// Resolves all hostnames in parallel, until a route to a seed is known or the time is up.
+    fn wait_for_hostnames(&mut self) {
+        if self.choice.has_routes() {
+            return;
+        }
+        let deadline = sync::now() + LOOKUP_WAIT;
+        let mut lookups = Lookups::default();
+        for seed in self.seeds.iter().filter(|seed| seed.is_hostname) {
+            lookups.start(&seed.name);
+        }
+        while !self.choice.has_routes()
+            && let Some((name, addrs)) = lookups.next(deadline)
+        {
+            self.resolved(&name, &addrs);
+            self.choose();
+        }
+    }
+
+    /// The addresses from which this host would send to the seeds.
+    fn routes(&self) -> Vec<IpAddr> {
+        let routes = routes_to(&self.seeds, self.bound);
+        if routes.is_empty() { routes_to(&self.extra_seeds, self.bound) } else { routes }
+    }
+
+    /// The log message for the current choice.
+    fn describe(&self) -> LogLine {
+        let addr = self.addr;
+        let interface = self.interface.as_deref();
+        let text = match self.choice {
+            Choice::Routed(_) => format!("advertising {addr}, which leads to the seeds"),
+            Choice::Only(_) => {
+                let owner = interface.unwrap_or("this host");
+                format!("advertising {addr}, the address of {owner}")
+            }
+            Choice::Open => format!(
+                "{addr} is a provisional address, because no route to a seed is known yet; \
+                     this host has {}; will choose again when the network and DNS are up",
+                list(&self.candidates)
+            ),
+            Choice::Ambiguous => {
+                let error = no_choice(&self.candidates, interface);
+                format!("{addr} is a provisional address: {error}")
+            }
+        };
+        let level = if self.is_provisional() { Level::Warn } else { Level::Info };
+        LogLine { level, text }
+    }
+}
+
+/// A choice that differs from the previous one.
+struct Revision {
+    addr: SocketAddr,
+    is_provisional: bool,
+    /// `false` if only the reason for the choice has changed.
+    is_new: bool,
+    message: LogLine,
+}
+
+/// What the addresses and routes of this host say about the address to advertise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Choice {
+    /// This address leads to the seeds.
+    Routed(IpAddr),
+    /// No route to a seed is known, but there is only one address to choose from.
+    Only(IpAddr),
+    /// No route to a seed is known, and there are several addresses or none.
+    Open,
+    /// Several addresses lead to seeds.
+    Ambiguous,
+}
+
+impl Choice {
+    fn ip(self) -> Option<IpAddr> {
+        match self {
+            Choice::Routed(ip) | Choice::Only(ip) => Some(ip),
+            Choice::Open | Choice::Ambiguous => None,
+        }
+    }
+
+    fn has_routes(self) -> bool {
+        matches!(self, Choice::Routed(_) | Choice::Ambiguous)
+    }
+}
+
+/// A seed with the addresses that it was last known to have.
+struct Seed {
+    /// `HOST:PORT`.
+    name: String,
+    /// Whether the addresses have to be looked up.
+    is_hostname: bool,
+    addrs: Vec<SocketAddr>,
+}
+
+impl Seed {
+    fn all(seeds: &[String]) -> Vec<Seed> {
+        seeds.iter().flat_map(|seed| seed_with_port(seed)).map(Seed::new).collect()
+    }
+
+    fn new(name: String) -> Seed {
+        let addr = match name.strip_prefix("localhost:") {
+            Some(port) => format!("127.0.0.1:{port}").parse().ok(),
+            None => name.parse().ok(),
+        };
+        Seed { name, is_hostname: addr.is_none(), addrs: addr.into_iter().collect() }
+    }
+
+    fn is_loopback(&self) -> bool {
+        self.addrs.first().is_some_and(|addr| addr.ip().is_loopback())
+    }
 }
 
 fn addresses_of_host(bound: SocketAddr) -> Result<Vec<Candidate>, Error> {
@@ -32,70 +300,110 @@ fn addresses_of_host(bound: SocketAddr) -> Result<Vec<Candidate>, Error> {
         setting: "advertise",
         problem: format!("cannot list the addresses of this host ({error}); set it to one of them"),
     })?;
-    let is_usable = |ip: IpAddr| {
-        (bound.is_ipv6() || ip.is_ipv4())
-            && Peer::from(SocketAddr::new(ip, 1)).unreachable_because().is_none()
-    };
+    let is_usable = |ip: IpAddr| can_send(bound, ip) && can_be_advertised(ip);
     let usable = interfaces.into_iter().filter(|interface| is_usable(interface.ip()));
     Ok(usable.map(|interface| (interface.ip(), interface.name)).collect())
 }
 
-/// The addresses from which this host would send to the seeds.
-fn routes(config: &Config, bound: SocketAddr) -> Vec<IpAddr> {
-    let route = |to: SocketAddr| {
-        let any: IpAddr =
-            if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        // Connecting sends nothing.
-        let socket = UdpSocket::bind((any, 0)).ok()?;
-        socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|local| local.ip())
-    };
-    let of_seed = |seed: String| {
-        // Many systems resolve their own host name to a loopback address, which others do not.
-        let is_local = seed.starts_with("localhost:") || seed.parse::<SocketAddr>().is_ok();
-        let addrs = seed.to_socket_addrs().into_iter().flatten();
-        addrs.filter(move |addr| is_local || !addr.ip().is_loopback())
-    };
-    let seeds = config.seeds.iter().flat_map(|seed| seed_with_port(seed)).flat_map(of_seed);
-    seeds.filter(|addr| bound.is_ipv6() || addr.is_ipv4()).filter_map(route).collect()
+fn can_send(bound: SocketAddr, ip: IpAddr) -> bool {
+    bound.is_ipv6() || ip.is_ipv4()
 }
 
-/// Returns the address with the reason for it.
+fn can_be_advertised(ip: IpAddr) -> bool {
+    Peer::from(SocketAddr::new(ip, 1)).unreachable_because().is_none()
+}
+
+/// The addresses from which this host would send to these seeds.
+fn routes_to(seeds: &[Seed], bound: SocketAddr) -> Vec<IpAddr> {
+    // The loopback interface is up long before the network. A node that settled for it could never
+    // reach its other seeds.
+    let is_local_cluster = seeds.iter().all(Seed::is_loopback);
+    let mut routes = Vec::new();
+    for seed in seeds.iter().filter(|seed| is_local_cluster || !seed.is_loopback()) {
+        for addr in seed.addrs.iter().filter(|addr| can_send(bound, addr.ip())) {
+            routes.extend(route_to(*addr));
+        }
+    }
+    routes
+}
+
+fn route_to(to: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    // Connecting sends nothing.
+    socket.connect(to).ok()?;
+    let source = socket.local_addr().ok()?.ip();
+    can_be_advertised(source).then_some(source)
+}
+
+/// Chooses among the addresses of this host. The `current` address stays for as long as it leads to
+/// any seed.
 fn choose(
-    config: &Config,
-    all: &[Candidate],
-    routes: impl FnOnce() -> Vec<IpAddr>,
-) -> Result<(IpAddr, String), Error> {
-    let is_public = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        IpAddr::V6(ip) => !ip.is_loopback(),
-    };
-    let is_selected = |(ip, name): &&Candidate| match &config.interface {
+    candidates: &[Candidate],
+    interface: Option<&str>,
+    mut routes: Vec<IpAddr>,
+    current: Option<IpAddr>,
+) -> Choice {
+    let selected = selected(candidates, interface);
+    if interface.is_some() || routes.iter().any(is_public) {
+        routes.retain(|ip| selected.contains(ip));
+    }
+    if routes.is_empty() {
+        return only(selected).map_or(Choice::Open, Choice::Only);
+    }
+    let current = current.filter(|ip| routes.contains(ip));
+    only(routes).or(current).map_or(Choice::Ambiguous, Choice::Routed)
+}
+
+/// The addresses that match the setting `interface`, or all public ones without it.
+fn selected(candidates: &[Candidate], interface: Option<&str>) -> Vec<IpAddr> {
+    let is_selected = |(ip, name): &&Candidate| match interface {
         Some(wanted) => wanted == name || is_in_subnet(*ip, wanted),
         None => is_public(ip),
     };
-    let selected: Vec<IpAddr> = all.iter().filter(is_selected).map(|(ip, _)| *ip).collect();
-    let mut routes = routes();
-    if config.interface.is_some() || routes.iter().any(is_public) {
-        routes.retain(|ip| selected.contains(ip));
+    candidates.iter().filter(is_selected).map(|(ip, _)| *ip).collect()
+}
+
+fn is_public(ip: &IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback(),
     }
-    let chosen = match (&routes[..], &config.interface) {
-        ([_, ..], _) => only(routes).map(|ip| (ip, "which leads to the seeds".to_owned())),
-        ([], Some(name)) => only(selected).map(|ip| (ip, format!("the address of {name}"))),
-        ([], None) => only(selected).map(|ip| (ip, "the address of this host".to_owned())),
+}
+
+/// Whether the setting `interface` is a valid subnet or an existing interface, rather than a typo.
+fn may_get_an_address(interface: &str) -> bool {
+    if let Some((network, _)) = interface.split_once('/') {
+        return network.parse().is_ok_and(|network| is_in_subnet(network, interface));
+    }
+    // Only this table of Linux also lists the interfaces that have no address.
+    let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
+    let mut rows = table.lines().filter_map(|line| line.split_once(':'));
+    let listed = if_addrs::get_if_addrs().unwrap_or_default();
+    rows.any(|(name, _)| name.trim() == interface) || listed.iter().any(|it| it.name == interface)
+}
+
+/// The error for a host whose address the user has to choose.
+fn no_choice(candidates: &[Candidate], interface: Option<&str>) -> Error {
+    let (setting, problem) = match interface {
+        Some(name) => ("interface", format!("{name} does not select one address")),
+        None => ("advertise", "it is not clear at which address peers reach this node".into()),
     };
-    chosen.ok_or_else(|| {
-        let list: Vec<String> = all.iter().map(|(ip, name)| format!("{ip} ({name})")).collect();
-        let (setting, problem) = match &config.interface {
-            Some(name) => ("interface", format!("{name} does not select one address")),
-            None => ("advertise", "it is not clear at which address peers reach this node".into()),
-        };
-        let problem = format!(
-            "{problem}; this host has {}; set `advertise` to one of them, or `interface` to its \
-             interface or subnet",
-            list.join(", ")
-        );
-        Error::Config { setting, problem }
-    })
+    let problem = format!(
+        "{problem}; this host has {}; set `advertise` to one of them, or `interface` to its \
+         interface or subnet",
+        list(candidates)
+    );
+    Error::Config { setting, problem }
+}
+
+fn list(candidates: &[Candidate]) -> String {
+    if candidates.is_empty() {
+        return "no address".to_owned();
+    }
+    let texts: Vec<String> = candidates.iter().map(|(ip, name)| format!("{ip} ({name})")).collect();
+    texts.join(", ")
 }
 
 /// The only address of IPv4, or else the only one of IPv6.
@@ -121,47 +429,99 @@ fn is_in_subnet(ip: IpAddr, subnet: &str) -> bool {
     length.parse().is_ok_and(|length: u32| length <= common)
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
 
-    fn chosen(host: &[&str], interface: Option<&str>, routes: &[&str]) -> String {
-        let candidate = |text: &&str| {
-            let (name, ip) = text.split_once(' ').unwrap();
-            (ip.parse().unwrap(), name.to_owned())
-        };
-        let all: Vec<Candidate> = ["lo 127.0.0.1"].iter().chain(host).map(candidate).collect();
-        let config = Config { interface: interface.map(str::to_owned), ..Config::default() };
-        let routes = || routes.iter().map(|ip| ip.parse().unwrap()).collect();
-        choose(&config, &all, routes).map_or_else(|error| error.to_string(), |it| it.0.to_string())
+    const TWO: &[&str] = &["docker0 172.17.0.1", "eth0 10.0.0.7", "eth0 fd00::7"];
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
     }
 
-    const TWO: &[&str] = &["docker0 172.17.0.1", "eth0 10.0.0.7", "eth0 fd00::7"];
+    fn candidates(host: &[&str]) -> Vec<Candidate> {
+        let candidate = |text: &&str| {
+            let (name, address) = text.split_once(' ').unwrap();
+            (ip(address), name.to_owned())
+        };
+        ["lo 127.0.0.1"].iter().chain(host).map(candidate).collect()
+    }
+
+    fn chosen(host: &[&str], interface: Option<&str>, routes: &[&str]) -> Choice {
+        choose(&candidates(host), interface, routes.iter().copied().map(ip).collect(), None)
+    }
+
+    fn routed(text: &str) -> Choice {
+        Choice::Routed(ip(text))
+    }
+
+    fn start(seeds: &[&str], interface: Option<&str>) -> Result<Chooser, Error> {
+        let config = Config {
+            seeds: seeds.iter().map(ToString::to_string).collect(),
+            interface: interface.map(str::to_owned),
+            ..Config::default()
+        };
+        Chooser::start(&config, "0.0.0.0:9000".parse().unwrap(), 9_000)
+    }
 
     #[test]
     fn address_is_the_only_one_or_leads_to_the_seeds() {
-        assert_eq!(chosen(&TWO[1..], None, &[]), "10.0.0.7");
-        assert_eq!(chosen(&TWO[1..], None, &["fd00::7"]), "fd00::7");
-        assert_eq!(chosen(TWO, None, &["fd00::7", "10.0.0.7", "127.0.0.1"]), "10.0.0.7");
-        assert_eq!(chosen(TWO, None, &["127.0.0.1"]), "127.0.0.1");
+        assert_eq!(chosen(&TWO[1..], None, &[]), Choice::Only(ip("10.0.0.7")));
+        assert_eq!(chosen(&TWO[1..], None, &["fd00::7"]), routed("fd00::7"));
+        assert_eq!(chosen(TWO, None, &["fd00::7", "10.0.0.7", "127.0.0.1"]), routed("10.0.0.7"));
+        assert_eq!(chosen(TWO, None, &["127.0.0.1"]), routed("127.0.0.1"));
     }
 
     #[test]
     fn interface_or_subnet_selects_the_address() {
-        assert_eq!(chosen(TWO, Some("eth0"), &["172.17.0.1"]), "10.0.0.7");
-        assert_eq!(chosen(TWO, Some("172.16.0.0/12"), &[]), "172.17.0.1");
-        assert_eq!(chosen(TWO, Some("fd00::/8"), &[]), "fd00::7");
+        assert_eq!(chosen(TWO, Some("eth0"), &["172.17.0.1"]), Choice::Only(ip("10.0.0.7")));
+        assert_eq!(chosen(TWO, Some("172.16.0.0/12"), &[]), Choice::Only(ip("172.17.0.1")));
+        assert_eq!(chosen(TWO, Some("fd00::/8"), &[]), Choice::Only(ip("fd00::7")));
+    }
+
+    #[test]
+    fn choice_stays_open_without_a_route() {
+        assert_eq!(chosen(&[], None, &[]), Choice::Open);
+        assert_eq!(chosen(TWO, None, &[]), Choice::Open);
+        assert_eq!(chosen(TWO, Some("eth1"), &["10.0.0.7"]), Choice::Open);
+        assert_eq!(chosen(TWO, Some("172.16.0.0/16"), &[]), Choice::Open);
+    }
+
+    #[test]
+    fn different_routes_are_ambiguous_unless_one_was_chosen_before() {
+        let routes = vec![ip("172.17.0.1"), ip("10.0.0.7")];
+        let after = |current| choose(&candidates(TWO), None, routes.clone(), current);
+        assert_eq!(after(None), Choice::Ambiguous);
+        assert_eq!(after(Some(ip("10.0.0.8"))), Choice::Ambiguous);
+        assert_eq!(after(Some(ip("10.0.0.7"))), routed("10.0.0.7"));
+    }
+
+    #[test]
+    fn loopback_counts_only_if_all_seeds_are_there() {
+        let local = start(&["localhost", "127.0.0.1:9001"], None).unwrap();
+        assert_eq!(local.choice, routed("127.0.0.1"));
+        let seeds = Seed::all(&["localhost".to_owned(), "seed.example.org".to_owned()]);
+        assert!(routes_to(&seeds, local.bound).is_empty());
+    }
+
+    #[test]
+    fn node_with_seeds_waits_for_an_address_in_its_subnet() {
+        let chooser = start(&["127.0.0.1"], Some("203.0.113.0/24")).unwrap();
+        assert!(chooser.is_provisional() && chooser.addr.ip().is_loopback());
+    }
+
+    #[test]
+    fn start_fails_if_waiting_cannot_help() {
+        assert!(start(&[], Some("203.0.113.0/24")).is_err());
+        for typo in ["none0", "203.0.113/24", "203.0.113.0/33"] {
+            assert!(start(&["127.0.0.1"], Some(typo)).is_err(), "{typo}");
+        }
     }
 
     #[test]
     fn error_lists_the_candidates() {
-        let errors = [
-            chosen(TWO, None, &[]),
-            chosen(TWO, None, &["172.17.0.1", "10.0.0.7"]),
-            chosen(TWO, Some("eth1"), &["10.0.0.7"]),
-            chosen(TWO, Some("172.16.0.0/16"), &[]),
-        ];
-        for error in errors {
+        for interface in [None, Some("eth1")] {
+            let error = no_choice(&candidates(TWO), interface).to_string();
             assert!(error.contains("172.17.0.1 (docker0), 10.0.0.7 (eth0)"), "{error}");
         }
     }

@@ -89,6 +89,7 @@ fn receive(shared: &Arc<Shared>) {
         }
         match received {
             Ok(Some((len, from))) => {
+                shared.review_address();
                 shared.act(&mut out, |node, now, out| {
                     node.handle_datagram(now, from, &buffer[..len], out)
                 });
@@ -155,6 +156,9 @@ fn run_at_deadlines(
             if shared.has_lost_datagrams() {
                 shared.act(&mut out, |node, _, _| node.probe_again());
             }
+        }
+        if !is_detector {
+            shared.review_address();
         }
         shared.act(&mut out, &mut work);
     }

@@ -1,12 +1,56 @@
-//! Resolves the host names of seeds.
+//! Resolves the hostnames of seeds. Each lookup runs on its own thread, which nobody joins, so one
+//! that hangs delays neither the other seeds nor the end of the node.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::process;
 use crate::protocol::Output;
 use crate::runtime::{STACK_BYTES, Shared};
-use crate::sync::thread;
+use crate::sync::{Condvar, Mutex, thread};
+
+/// A hostname with its addresses. There are none if the lookup failed.
+type Answer = (String, Vec<SocketAddr>);
+
+/// Lookups that run in parallel, before there is a node to take their results.
+#[derive(Default)]
+pub(super) struct Lookups {
+    answers: Arc<Answers>,
+    pending: usize,
+}
+
+#[derive(Default)]
+struct Answers {
+    waiting: Mutex<Vec<Answer>>,
+    arrived: Condvar,
+}
+
+impl Lookups {
+    pub(super) fn start(&mut self, name: &str) {
+        let answers = self.answers.clone();
+        let started = look_up(name, move |name, result| {
+            answers.waiting.lock().push((name, result.unwrap_or_default()));
+            answers.arrived.notify_one();
+        });
+        if started.is_ok() {
+            self.pending += 1;
+        }
+    }
+
+    /// Waits for the next answer. Returns `None` after the last one, and at the deadline.
+    pub(super) fn next(&mut self, deadline: Instant) -> Option<Answer> {
+        self.pending = self.pending.checked_sub(1)?;
+        let mut waiting = self.answers.waiting.lock();
+        while waiting.is_empty() {
+            if self.answers.arrived.wait_until(&mut waiting, deadline).timed_out() {
+                break;
+            }
+        }
+        waiting.pop()
+    }
+}
 
 impl Shared {
     /// Resolves the name of a seed on a new thread, because it may take long.
@@ -15,16 +59,14 @@ impl Shared {
         if resolving.iter().any(|other| other == name) {
             return;
         }
-        let (shared, owned) = (Arc::downgrade(self), name.to_owned());
-        let resolve = move || {
-            let resolved = owned.to_socket_addrs().map(Iterator::collect);
+        let shared = Arc::downgrade(self);
+        let started = look_up(name, move |name, result| {
             if let Some(shared) = shared.upgrade().filter(|shared| !shared.is_stopped()) {
-                shared.resolving.lock().retain(|name| *name != owned);
-                shared.resolved(&owned, resolved.map_err(|error| error.to_string()));
+                shared.resolving.lock().retain(|other| *other != name);
+                shared.resolved(&name, result.map_err(|error| error.to_string()));
             }
-        };
-        let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
-        if process::spawn(thread.stack_size(STACK_BYTES), resolve).is_ok() {
+        });
+        if started.is_ok() {
             resolving.push(name.to_owned());
         }
     }
@@ -36,7 +78,24 @@ impl Shared {
         {
             addrs.retain(|addr| self.transport.can_reach(*addr));
         }
+        if let Ok(addrs) = &result {
+            self.review_address_for(name, addrs);
+        }
         let result = result.as_deref().map_err(String::as_str);
         self.act(&mut Output::new(), |node, now, out| node.seed_resolved(now, name, result, out));
     }
+}
+
+/// Resolves `HOST:PORT` on a new thread, and calls `done` there with the name and the result.
+fn look_up(
+    name: &str,
+    done: impl FnOnce(String, io::Result<Vec<SocketAddr>>) + Send + 'static,
+) -> io::Result<()> {
+    let name = name.to_owned();
+    let resolve = move || {
+        let result = name.to_socket_addrs().map(Iterator::collect);
+        done(name, result);
+    };
+    let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
+    process::spawn(thread.stack_size(STACK_BYTES), resolve).map(drop)
 }

@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::protocol::{Core, Output};
+use crate::runtime::advertise::Chooser;
 use crate::runtime::send_errors::{self, SendErrors};
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::transport::Transport;
@@ -24,6 +25,8 @@ pub(crate) struct Shared {
     pub(super) transport: Arc<dyn Transport>,
     /// The names of seeds that threads are resolving.
     pub(super) resolving: Mutex<Vec<String>>,
+    /// `None` if the address of the node can never change. Locked before `node`.
+    pub(super) chooser: Option<Mutex<Chooser>>,
     /// The uptime of the machine at the start of the node's clock.
     start: OnceLock<Duration>,
     /// The process that the threads of the node belong to.
@@ -127,9 +130,14 @@ impl Drop for Waiter<'_> {
 }
 
 impl Shared {
-    pub(crate) fn new(node: Core, transport: Arc<dyn Transport>) -> Arc<Shared> {
+    pub(crate) fn new(
+        node: Core,
+        transport: Arc<dyn Transport>,
+        chooser: Option<Chooser>,
+    ) -> Arc<Shared> {
         Arc::new(Shared {
             resolving: Mutex::default(),
+            chooser: chooser.map(Mutex::new),
             node: Mutex::new(node),
             subscribers: Arc::default(),
             changes: Mutex::new(0),

@@ -15,7 +15,7 @@ use crate::value::Value;
 
 /// Publishes the patterns that other nodes can call now.
 pub(super) fn publish(shared: &Shared) -> Result<(), Error> {
-    let Some(addr) = shared.addr.filter(|_| !shared.is_withdrawn()) else { return Ok(()) };
+    let Some(addr) = shared.advertised().filter(|_| !shared.is_withdrawn()) else { return Ok(()) };
     let patterns: Vec<String> = shared.offered().iter().map(Pattern::to_string).collect();
     if patterns.len() > PATTERNS {
         let problem = format!(
@@ -39,20 +39,13 @@ pub(super) fn take_place(node: &Node) -> Result<(), Error> {
     Err(config("node", problem.to_owned()))
 }
 
-/// Returns the address at which other nodes call the service.
-pub(super) fn advertised(
-    settings: &ServiceConfig,
-    bound: SocketAddr,
-    node: &Node,
-) -> Result<SocketAddr, Error> {
+/// Returns the address for calls as far as the settings determine it; see [`Shared::advertised`].
+pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketAddr {
     let mut addr = settings.advertise.unwrap_or(bound);
     if addr.port() == 0 {
         addr.set_port(bound.port());
     }
-    if addr.ip().is_unspecified() {
-        addr.set_ip(node.peer().addr().ip());
-    }
-    Ok(addr)
+    addr
 }
 
 pub(super) fn membership() -> EventFilter {
@@ -72,7 +65,7 @@ pub(super) fn membership() -> EventFilter {
 /// Follows the actions of the other nodes, until the node stops or the service is closed.
 pub(super) fn watch(events: &Subscription, shared: &Shared) {
     let node = &shared.node;
-    let me = node.peer();
+    let mut published_as = None;
     shared.directory.refresh_all(node);
     loop {
         let event = select! {
@@ -82,6 +75,11 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
         if events.take_missed() > 0 {
             events.skip_waiting();
             shared.directory.refresh_all(node);
+        }
+        // A new address of the node arrives as an update of its own entry.
+        let me = node.peer();
+        if published_as.replace(me) != Some(me) {
+            publish_again(shared);
         }
         match event {
             Ok(Event::Stopped { .. }) | Err(_) => break,
@@ -94,4 +92,10 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
     }
     // A stopped node receives no updates, so the directory would be out of date.
     shared.directory.close();
+}
+
+fn publish_again(shared: &Shared) {
+    let _publishing = shared.publishing.lock();
+    // The same patterns were published before, so this fails only if the node has stopped.
+    let _ = publish(shared);
 }

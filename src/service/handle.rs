@@ -91,8 +91,7 @@ impl Service {
         node: &Node,
     ) -> Result<Service, Error> {
         let listens = bound.servers.iter().find(|server| !server.is_plain);
-        let addr =
-            listens.map(|server| cluster::advertised(&config, server.bound, node)).transpose()?;
+        let addr = listens.map(|server| cluster::configured(&config, server.bound));
         if addr.is_some() {
             cluster::take_place(node)?;
         }
@@ -108,7 +107,7 @@ impl Service {
             close(&shared, &servers, &connections);
             return Err(Error::Thread(error));
         }
-        if let Some(addr) = addr {
+        if let Some(addr) = shared.advertised() {
             let peer = node.peer();
             log::info!("node {peer} accepts calls at {addr}");
             if addr.ip().is_loopback() && !peer.addr().ip().is_loopback() {
@@ -309,7 +308,7 @@ impl Service {
         let shared = &self.inner.shared;
         let mut services = shared.directory.services();
         let patterns = shared.offered();
-        if let Some(addr) = shared.addr.filter(|_| !patterns.is_empty()) {
+        if let Some(addr) = shared.advertised().filter(|_| !patterns.is_empty()) {
             services.push(ServiceInfo {
                 peer: Some(shared.node.peer()),
                 name: Some(shared.node.name()),
@@ -441,7 +440,7 @@ impl std::fmt::Debug for Service {
         let shared = &self.inner.shared;
         f.debug_struct("Service")
             .field("node", &shared.node)
-            .field("addr", &shared.addr)
+            .field("addr", &shared.advertised())
             .finish_non_exhaustive()
     }
 }

@@ -25,7 +25,8 @@ use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bound
 
 pub(crate) struct Shared {
     pub(super) node: Node,
-    /// The address for calls from other nodes. `None` if the service does not listen.
+    /// The address for calls from other nodes. `None` if the service does not listen. An
+    /// unspecified IP address stands for the address of the node, which may still change.
     pub(super) addr: Option<SocketAddr>,
     pub(super) config: ServiceConfig,
     /// The name of this service in messages, in Seneca's format: id, start time, process id and
@@ -106,6 +107,15 @@ impl Shared {
             ended,
             began,
         }
+    }
+
+    /// Returns the address at which other nodes call this service.
+    pub(super) fn advertised(&self) -> Option<SocketAddr> {
+        let mut addr = self.addr?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(self.node.peer().addr().ip());
+        }
+        Some(addr)
     }
 
     pub(super) fn is_closed(&self) -> bool {

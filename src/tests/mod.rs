@@ -1,5 +1,6 @@
 //! Tests of whole nodes, most of them on virtual time.
 
+mod addresses;
 pub(crate) mod common;
 #[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
 mod costs;

@@ -20,7 +20,7 @@ fn shared() -> Arc<Shared> {
     let node =
         Core::new(config, Peer::from(transport.local_addr()), Instant::ZERO, 1_700_000_000_000, 1)
             .unwrap();
-    Shared::new(node, Arc::new(transport))
+    Shared::new(node, Arc::new(transport), None)
 }
 
 #[test]

@@ -6,7 +6,7 @@
 mod udp;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 pub use udp::UdpTransport;
 
@@ -28,6 +28,13 @@ pub trait Transport: Send + Sync + 'static {
     /// # Errors
     /// The node counts errors in [`Stats::send_errors`](crate::stats::Stats), and continues.
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()>;
+
+    /// Tells the transport which address the node advertises, so that it can send from there. The
+    /// default does nothing.
+    ///
+    /// The node calls this at its start, and again if it chooses another address before it has
+    /// joined. This call must neither block nor call the node.
+    fn set_source(&self, _ip: IpAddr) {}
 
     /// Waits for a datagram, writes it to `buffer`, and returns its length and sender. A datagram
     /// that is longer than `buffer` is truncated.

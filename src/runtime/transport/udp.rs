@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::process::Unshared;
@@ -33,7 +34,7 @@ pub struct UdpTransport {
     /// Identifies the socket in the statistics of the kernel.
     inode: Option<u64>,
     /// The address that datagrams are sent from, if the socket is bound to all.
-    source: Option<IpAddr>,
+    source: Mutex<Option<IpAddr>>,
 }
 
 impl UdpTransport {
@@ -74,15 +75,8 @@ impl UdpTransport {
             loopback: SocketAddr::new(loopback, local.port()),
             dual_stack,
             inode,
-            source: None,
+            source: Mutex::new(None),
         })
-    }
-
-    /// Sends from `ip` if this host has it. Otherwise the system chooses among the addresses of the
-    /// host, and firewalls may admit only the advertised one.
-    pub(crate) fn send_from(&mut self, ip: IpAddr) {
-        let is_own = || UdpSocket::bind((ip, 0)).is_ok();
-        self.source = (self.local.ip().is_unspecified() && is_own()).then_some(ip);
     }
 }
 
@@ -98,7 +92,7 @@ impl Transport for UdpTransport {
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         let is_alike =
             |ip: &IpAddr| (ip.is_ipv4(), ip.is_loopback()) == (to.is_ipv4(), to.ip().is_loopback());
-        let source = self.source.filter(|ip| is_alike(ip) && to != self.loopback);
+        let source = self.source.lock().filter(|ip| is_alike(ip) && to != self.loopback);
         let to = match to {
             SocketAddr::V4(v4) if self.dual_stack => {
                 SocketAddr::new(v4.ip().to_ipv6_mapped().into(), v4.port())
@@ -113,6 +107,13 @@ impl Transport for UdpTransport {
                 let _ = self.socket.send_to(datagram, to);
             }
         })
+    }
+
+    /// Sends from `ip` if this host has it. Otherwise the system chooses among the addresses of the
+    /// host, and firewalls may admit only the advertised one.
+    fn set_source(&self, ip: IpAddr) {
+        let is_usable = self.local.ip().is_unspecified() && UdpSocket::bind((ip, 0)).is_ok();
+        *self.source.lock() = is_usable.then_some(ip);
     }
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
@@ -293,8 +294,8 @@ mod tests {
             if addr == "[::]:0" && skip::without_ipv6_sockets() {
                 return;
             }
-            let mut socket = bound(addr);
-            socket.send_from(source);
+            let socket = bound(addr);
+            socket.set_source(source);
             socket.send(receiver.local_addr(), b"x").unwrap();
             assert_eq!(receiver.receive(&mut [0; 16]).unwrap().unwrap().1.ip(), source);
         }

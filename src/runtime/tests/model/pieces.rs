@@ -23,7 +23,7 @@ fn shared() -> (Arc<Shared>, Arc<Socket>) {
     let socket = Net::default().bind(1);
     let addr = SocketAddr::from(([127, 0, 0, 1], 1));
     let node = Core::new(settings(), Peer::from(addr), Instant::ZERO, wall_clock(), 1).unwrap();
-    let shared = Shared::new(node, socket.clone());
+    let shared = Shared::new(node, socket.clone(), None);
     shared.start_clock();
     (shared, socket)
 }
