@@ -142,7 +142,10 @@ void gv_free(void *result);
  */
 gv_node *gv_start(const char *const *settings);
 
-/* The address that the node advertises. It is valid until gv_close. */
+/*
+ * The address that the node advertises. The string is valid until gv_close. A node that binds to
+ * all addresses may choose another one until it has joined, so ask again after gv_join.
+ */
 const char *gv_peer(const gv_node *node);
 
 /* The setting `name`, or else the address. It is valid until gv_close. */

@@ -27,6 +27,8 @@ const DRAIN_MS = 30_000
 const DRAIN_CHECK_MS = 20
 // The time for pending replies when a connection to a control socket is closed.
 const DETACH_MS = 1000
+// The time between two checks of the address of an agent that is still joining.
+const ADDRESS_CHECK_MS = 250
 
 class Agent {
   #transport
@@ -81,6 +83,30 @@ class Agent {
       this.#replies.set(id, { resolve, reject })
       this.#transport.output.write(line)
     })
+  }
+
+  /** Resolves to the current `peer` and `name` of the agent. */
+  async identity() {
+    const { members } = await this.request('members')
+    const { peer, name } = members.find((member) => member.self)
+    return { peer, name }
+  }
+
+  /**
+   * Keeps passing the identity to `update` until the agent has joined, because an agent that binds
+   * to all addresses may choose another one until then. Never rejects.
+   */
+  async followIdentity(update) {
+    try {
+      for (;;) {
+        const { health } = await this.request('health')
+        update(await this.identity())
+        if (health !== 'joining') return
+        await sleep(ADDRESS_CHECK_MS, undefined, { ref: false })
+      }
+    } catch {
+      // The connection has ended. The next one asks again.
+    }
   }
 
   /** Offers a pattern, given as an object. Its calls arrive as events. */

@@ -19,7 +19,7 @@ declare namespace Gossip {
    */
   class Node {
     private constructor()
-    /** The gossip address of the member, as a seed for others. */
+    /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
     readonly peer: string
     /** The name of the member, or its address if it has none. */
     readonly name: string

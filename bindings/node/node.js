@@ -34,7 +34,7 @@ const folders = new Set()
 process.on('exit', () => folders.forEach(removeFolder))
 
 class Node {
-  /** The gossip address of the member, as a seed for others. */
+  /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
   peer
   /** The name of the member, or its address if it has none. */
   name
@@ -80,7 +80,10 @@ class Node {
 
   async join(seeds = [], timeout = WAIT_MS) {
     const fields = { seeds: [].concat(seeds), timeout_ms: milliseconds('timeout', timeout) }
-    return (await this.#request('join', fields)).alive
+    const { alive } = await this.#request('join', fields)
+    // The address is final now. If the agent has just ended, the next connection asks for it.
+    Object.assign(this, await this.#link.agent?.identity().catch(() => {}))
+    return alive
   }
 
   async members(options = {}) {
@@ -240,10 +243,10 @@ class Node {
   async #setUp(agent) {
     // An own agent writes all events to its output. A prefix without keys leaves out most of them.
     if (!this.#isAttached) await agent.request('subscribe', { prefix: 'grapevine/none' })
-    const { members } = await agent.request('members')
+    const identity = await agent.identity()
     if (this.peer !== undefined) await this.#restore(agent)
-    const { peer, name } = members.find((member) => member.self)
-    Object.assign(this, { peer, name })
+    Object.assign(this, identity)
+    agent.followIdentity((current) => Object.assign(this, current))
   }
 
   async #restore(agent) {

@@ -129,8 +129,9 @@ class Member {
     this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
     // Offer the actions that were added meanwhile again, so that `start` rejects if that fails.
     this.#offered.clear()
-    const [{ members }] = await Promise.all([agent.request('members'), this.#offer(), this.#refresh()])
-    this.peer = members.find((member) => member.self).peer
+    const [{ peer }] = await Promise.all([agent.identity(), this.#offer(), this.#refresh()])
+    this.peer = peer
+    agent.followIdentity((current) => (this.peer = current.peer))
     if (this.#control) this.#warnOfOptions()
     return this
   }

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::ffi::{CString, c_char, c_int};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use grapevine::host::Task;
@@ -18,8 +19,9 @@ const LEAVING_TIME: Duration = Duration::from_secs(60);
 
 pub struct Started {
     pub(crate) service: Service,
-    peer: CString,
-    name: CString,
+    /// Every address and name that was handed out. They can change until the node has joined, but
+    /// the pointers stay valid until the node is closed.
+    texts: Mutex<Vec<CString>>,
     _keys: Option<KeyFileWatch>,
 }
 
@@ -28,6 +30,17 @@ pub type gv_node = Handle<Started>;
 impl Started {
     pub(crate) fn node(&self) -> &Node {
         self.service.node()
+    }
+
+    /// Returns a pointer to `text` that lives as long as the node.
+    fn lend(&self, text: String) -> *mut c_char {
+        let text = CString::new(text).unwrap_or_default();
+        let mut texts = self.texts.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = texts.iter().position(|lent| *lent == text).unwrap_or(texts.len());
+        if index == texts.len() {
+            texts.push(text);
+        }
+        texts[index].as_ptr().cast_mut()
     }
 }
 
@@ -47,20 +60,18 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
         }
         prepare_with_log()?;
         let (service, keys) = chosen.start()?;
-        let peer = CString::new(service.node().peer().to_string()).unwrap_or_default();
-        let name = CString::new(service.node().name().to_string()).unwrap_or_default();
-        Ok(give(Started { service, peer, name, _keys: keys }))
+        Ok(give(Started { service, texts: Mutex::default(), _keys: keys }))
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
-    run(|| Ok(borrow(node)?.peer.as_ptr().cast_mut()))
+    run(|| borrow(node).map(|started| started.lend(started.node().peer().to_string())))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
-    run(|| Ok(borrow(node)?.name.as_ptr().cast_mut()))
+    run(|| borrow(node).map(|started| started.lend(started.node().name().to_string())))
 }
 
 #[unsafe(no_mangle)]

@@ -56,7 +56,7 @@ class Node:
 
     @property
     def peer(self) -> str:
-        """The address that this member advertises."""
+        """The address that this member advertises. It can change until the member has joined."""
         return self._member.identity()[0]
 
     @property
