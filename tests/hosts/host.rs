@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use crate::commands::{self, ip, nft};
 use crate::node::{Dump, Figures, Order, Setup};
 use crate::process::{Process, Seen};
+use crate::resolver::Resolver;
 
 /// The port of every node. Each host has its own address, so the ports do not collide.
 pub const PORT: u16 = 9_000;
@@ -28,6 +29,8 @@ pub struct Host {
     pub namespace: String,
     pub ip: IpAddr,
     node: Option<Process>,
+    /// `None` if the scenario uses no hostnames.
+    resolver: Option<Resolver>,
     /// The events of every process that ran here.
     events: Arc<Mutex<Vec<Seen>>>,
     /// The entries that the node has set.
@@ -42,6 +45,7 @@ impl Host {
             namespace,
             ip: ip_address,
             node: None,
+            resolver: None,
             events: Arc::default(),
             written: BTreeMap::new(),
         };
@@ -74,6 +78,31 @@ impl Host {
         ip(&format!("-n {} addr del {address}/{length} dev eth0", self.namespace)).unwrap();
     }
 
+    /// Adds an interface with an address that no other host can reach, as Docker does.
+    pub fn add_container_bridge(&self) {
+        let name = &self.namespace;
+        ip(&format!("-n {name} link add docker0 type bridge")).unwrap();
+        ip(&format!("-n {name} addr add 172.17.0.1/16 dev docker0")).unwrap();
+        ip(&format!("-n {name} link set docker0 up")).unwrap();
+    }
+
+    /// Gives the nodes that start from now on a DNS server that never answers.
+    pub fn silence_dns(&mut self) {
+        let script = "table inet dns {
+            chain incoming {
+                type filter hook input priority 0;
+                udp dport 53 drop
+            }
+        }";
+        nft(&self.namespace, script).unwrap();
+        self.resolver = Some(Resolver::new());
+    }
+
+    /// Lets a hostname resolve after [`Host::silence_dns`].
+    pub fn add_hostname(&self, hostname: &str, address: IpAddr) {
+        self.resolver.as_ref().expect("the host has its own resolver").add(hostname, address);
+    }
+
     pub fn set_interface(&self, state: &str) {
         ip(&format!("-n {} link set eth0 {state}", self.namespace)).unwrap();
     }
@@ -87,12 +116,18 @@ impl Host {
         // The previous process has to end first, because it uses the address.
         self.kill();
         let setup = Setup { initial: self.written.clone(), ..setup.clone() };
-        self.node = Some(Process::start(&self.namespace, &setup, self.events.clone()));
+        let resolver = self.resolver.as_ref();
+        self.node = Some(Process::start(&self.namespace, resolver, &setup, self.events.clone()));
     }
 
     /// Kills the node, as in a crash.
     pub fn kill(&mut self) {
         self.node = None;
+    }
+
+    /// Lets the process stop its node and exit, and waits for that.
+    pub fn end(&mut self) {
+        self.node.take().expect("a node runs on this host").end();
     }
 
     pub fn signal(&self, signal: &str) {
@@ -118,6 +153,10 @@ impl Host {
 
     pub fn dump(&mut self) -> Dump {
         self.node().order(&Order::Dump)
+    }
+
+    pub fn health(&mut self) -> String {
+        self.node().order(&Order::Health)
     }
 
     pub fn figures(&mut self) -> Figures {

@@ -15,6 +15,7 @@ mod host;
 mod network;
 mod node;
 mod process;
+mod resolver;
 mod scenarios;
 
 use std::env;

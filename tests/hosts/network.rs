@@ -51,7 +51,7 @@ impl Network {
         let setup = Setup {
             bind: SocketAddr::new(address(family, 1), PORT),
             advertise: None,
-            seeds: vec![SocketAddr::new(address(family, 1), PORT)],
+            seeds: vec![SocketAddr::new(address(family, 1), PORT).to_string()],
             interval: Duration::from_millis(500),
             grace: Duration::from_secs(3600),
             pause: 0.1,

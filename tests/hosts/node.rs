@@ -22,7 +22,7 @@ pub const ANSWER: &str = "answer ";
 pub struct Setup {
     pub bind: SocketAddr,
     pub advertise: Option<SocketAddr>,
-    pub seeds: Vec<SocketAddr>,
+    pub seeds: Vec<String>,
     pub interval: Duration,
     pub grace: Duration,
     pub pause: f64,
@@ -40,6 +40,8 @@ pub enum Order {
     Dump,
     /// Answered with [`Figures`].
     Figures,
+    /// Answered with a word like `joining`.
+    Health,
     /// Leaves, and starts again in the same process, with the same keys and socket address, but
     /// with this advertised address.
     Advertise(SocketAddr),
@@ -84,6 +86,7 @@ pub fn run(args: &[String]) {
             Order::Delete(key) => answer(&node.delete(&key).unwrap()),
             Order::Dump => answer(&dump(&node)),
             Order::Figures => answer(&figures(&node)),
+            Order::Health => answer(&node.health()),
             Order::Advertise(addr) => {
                 let initial =
                     dump(&node).remove(&node.peer().to_string()).expect("its own map").entries;
@@ -104,7 +107,7 @@ fn start(setup: &Setup) -> Node {
         config
     })
     .bind(setup.bind)
-    .seeds(setup.seeds.iter().map(SocketAddr::to_string))
+    .seeds(&setup.seeds)
     .interval(setup.interval)
     .grace(setup.grace)
     .detector({

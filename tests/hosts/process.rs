@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::commands;
 use crate::node::{ANSWER, ARGUMENT, EVENT, Order, ReportedEvent, Setup};
+use crate::resolver::Resolver;
 
 /// The time-out of an order.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,10 +33,16 @@ pub struct Process {
 
 impl Process {
     /// Starts a node in a namespace. Its events are added to `events`.
-    pub fn start(namespace: &str, setup: &Setup, events: Arc<Mutex<Vec<Seen>>>) -> Process {
+    pub fn start(
+        namespace: &str,
+        resolver: Option<&Resolver>,
+        setup: &Setup,
+        events: Arc<Mutex<Vec<Seen>>>,
+    ) -> Process {
         let this_program = env::current_exe().unwrap();
         let mut child = Command::new("ip")
             .args(["netns", "exec", namespace])
+            .args(resolver.map(Resolver::wrapper).unwrap_or_default())
             .arg(this_program)
             .args([ARGUMENT, &serde_json::to_string(setup).unwrap()])
             .stdin(Stdio::piped())
@@ -57,6 +64,12 @@ impl Process {
             panic!("no answer to {order:?}; ended: {:?}", self.child.try_wait())
         });
         serde_json::from_str(&answer).unwrap()
+    }
+
+    /// Closes the input of the process, and waits until it has ended.
+    pub fn end(mut self) {
+        drop(self.child.stdin.take());
+        assert_eq!(self.answers.recv_timeout(TIMEOUT), Err(RecvTimeoutError::Disconnected));
     }
 
     pub fn signal(&self, signal: &str) {

@@ -89,7 +89,7 @@ pub fn partition_beyond_grace(name: &str) {
     network.setup.interval = Duration::from_millis(300);
     network.setup.grace = Duration::from_secs(5);
     network.setup.seeds =
-        network.ips(&[0, 1]).into_iter().map(|ip| SocketAddr::new(ip, PORT)).collect();
+        network.ips(&[0, 1]).into_iter().map(|ip| SocketAddr::new(ip, PORT).to_string()).collect();
     network.start_all();
     let all = network.all();
     network.agree(&all, LONG);

@@ -9,7 +9,7 @@ pub fn join(name: &str, family: Family) {
     let mut network = Network::new(name, family);
     // Each of the two seeds knows only the other.
     network.setup.seeds =
-        network.ips(&[0, 1]).into_iter().map(|ip| SocketAddr::new(ip, PORT)).collect();
+        network.ips(&[0, 1]).into_iter().map(|ip| SocketAddr::new(ip, PORT).to_string()).collect();
     network.start_all();
     let all = network.all();
     let joined = network.agree(&all, LONG);

@@ -2,6 +2,7 @@
 //! partition of 60 s. Otherwise they wait for conditions.
 
 mod addresses;
+mod booting;
 mod cuts;
 mod interfaces;
 mod join;
@@ -33,6 +34,10 @@ pub const SCENARIOS: &[Scenario] = &[
     ("interfaces-ipv6", |name| interfaces::interfaces(name, Family::V6)),
     ("switch", interfaces::switch),
     ("translated", addresses::translated),
+    ("boot-late-dns", booting::late_dns),
+    ("boot-no-address", booting::no_address_at_first),
+    ("boot-wrong-address", booting::wrong_address_at_first),
+    ("boot-silent-dns", booting::silent_dns),
     ("join-ipv4", |name| join::join(name, Family::V4)),
     ("join-ipv6", |name| join::join(name, Family::V6)),
 ];
