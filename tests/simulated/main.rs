@@ -13,6 +13,7 @@ mod maps;
 mod networks;
 mod partitions;
 mod reader;
+mod round_trips;
 mod sick_members;
 mod world;
 

@@ -150,8 +150,8 @@ impl Link {
             let index = self.sent.iter().position(|sent| sent.id == id);
             let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { continue };
             let sample = (cx.now - sent.at).saturating_sub(delay);
-            self.round_trip.sample(sample);
-            cx.round_trip.sample(sample);
+            self.round_trip.sample(cx.now, sample);
+            cx.round_trip.sample(cx.now, sample);
             (self.timeouts, self.window, self.last_outcome) = (0, WINDOW, cx.now);
         }
     }

@@ -28,7 +28,7 @@ use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};
 use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Answer, Context, Notice};
-use crate::protocol::detector::{Isolation, Observers, Suspicions};
+use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
 use crate::protocol::maps;
 use crate::protocol::membership::{self, NameConflicts, Refutation, Seeds};
 use crate::protocol::output::Output;
@@ -55,6 +55,7 @@ pub struct Core {
     observers: Observers,
     suspicions: Suspicions,
     isolation: Isolation,
+    round_trip_check: RoundTripCheck,
     broadcast: Broadcast,
     anti_entropy: AntiEntropy,
     transfers: Transfers,
@@ -96,6 +97,7 @@ impl Core {
             observers: Observers::new(&mut cx),
             suspicions: Suspicions::default(),
             isolation: Isolation::default(),
+            round_trip_check: RoundTripCheck::default(),
             broadcast: Broadcast::new(&mut cx),
             anti_entropy: AntiEntropy::default(),
             transfers: Transfers::default(),
@@ -137,6 +139,7 @@ impl Core {
             }
             if now >= core.observers.next_heartbeat() && !core.broadcast.has_left() {
                 core.observers.beat(cx);
+                core.round_trip_check.handle_interval(cx);
                 core.seeds.handle_interval(cx);
                 NameConflicts::handle_interval(cx);
                 let substitute =
@@ -262,6 +265,7 @@ impl Core {
             Message::Heartbeat(heartbeat) => {
                 if membership::heartbeat(cx, sender, heartbeat.status) {
                     self.observers.handle_heartbeat(cx, peer, heartbeat);
+                    self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
                     self.name_conflicts.handle_heartbeat(cx, peer);
                     self.seeds.handle_heartbeat(cx, peer, heartbeat);
                     let is_busy = self.broadcast.is_busy(cx.now);

@@ -8,10 +8,12 @@
 mod gauss;
 mod isolation;
 mod phi;
+mod round_trip_check;
 mod suspicion;
 mod tuning;
 mod observers;
 
+pub(super) use round_trip_check::RoundTripCheck;
 pub(super) use {isolation::Isolation, observers::Observers, suspicion::Suspicions};
 #[cfg(feature = "sim")]
 pub use {phi::Detector, phi::Parameters, tuning::Tuning};

@@ -259,9 +259,9 @@ impl Observers {
             |observed: &&mut Observed| observed.peer == peer && observed.probes.count > 0;
         let Some(observed) = self.observed.iter_mut().find(is_probed) else { return };
         observed.probes.is_confirmed |= counter > 0;
-        // The length of a suspicion depends on it, and a quiet cluster has no other samples.
+        // The length of a suspicion depends on it, and a quiet cluster has few other samples.
         if let Some(asked) = observed.probes.asked_others.take() {
-            cx.round_trip.sample(cx.awake - asked);
+            cx.round_trip.sample(cx.now, cx.awake - asked);
         }
         // A heartbeat from before `since` belongs to an earlier generation.
         if at > observed.since {

@@ -2,27 +2,42 @@
 
 use std::time::Duration;
 
+use crate::instant::Instant;
+
 /// An answer counts as lost when it is late by this time or more, however steady round trips are.
 const MIN_LATENESS: Duration = Duration::from_millis(20);
 /// The longest sample. The answer may have waited in the socket while this machine was paused.
 const MAX_SAMPLE: Duration = Duration::from_secs(1);
+/// Answers that arrive within this time count as one sample. When a pause ends, at either end of
+/// the path, all the answers that it held up arrive together.
+const MIN_SAMPLE_GAP: Duration = Duration::from_millis(20);
 
 /// The time from a message to its answer, smoothed, and its mean deviation (RFC 6298, section 2).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoundTrip {
     mean: Duration,
     deviation: Duration,
+    next_sample: Instant,
 }
 
 impl RoundTrip {
     /// Before the first sample.
-    pub(crate) const UNKNOWN: RoundTrip =
-        RoundTrip { mean: Duration::ZERO, deviation: Duration::from_millis(50) };
+    pub(crate) const UNKNOWN: RoundTrip = RoundTrip {
+        mean: Duration::ZERO,
+        deviation: Duration::from_millis(50),
+        next_sample: Instant::ZERO,
+    };
 
-    pub(crate) fn sample(&mut self, sample: Duration) {
+    /// Adds the round trip of an answer that arrived `now`.
+    pub(crate) fn sample(&mut self, now: Instant, sample: Duration) {
+        if now < self.next_sample {
+            return;
+        }
+        self.next_sample = now + MIN_SAMPLE_GAP;
         let sample = sample.min(MAX_SAMPLE);
         if self.mean.is_zero() {
-            *self = RoundTrip { mean: sample, deviation: sample / 2 };
+            self.mean = sample;
+            self.deviation = sample / 2;
             return;
         }
         self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
@@ -46,8 +61,11 @@ mod tests {
     #[test]
     fn pause_does_not_count_as_a_round_trip() {
         let mut round_trip = RoundTrip::UNKNOWN;
-        round_trip.sample(Duration::from_secs(3_600));
-        (0..40).for_each(|_| round_trip.sample(Duration::from_millis(100)));
+        round_trip.sample(Instant::ZERO, Duration::from_secs(3_600));
+        for second in 1..=40 {
+            let now = Instant::ZERO + Duration::from_secs(second);
+            round_trip.sample(now, Duration::from_millis(100));
+        }
         assert!((120..150).contains(&round_trip.timeout().as_millis()), "{round_trip:?}");
     }
 }

@@ -126,7 +126,7 @@ impl Window {
     pub(super) fn answered(&mut self, cx: &mut Context, id: u32) -> bool {
         let request = self.requests.iter_mut().find(|(other, _)| *other == id);
         if let Some(sent) = request.and_then(|(_, sent)| sent.take()) {
-            cx.round_trip.sample(cx.now - sent);
+            cx.round_trip.sample(cx.now, cx.now - sent);
         }
         self.requests.front().is_some_and(|(last, _)| *last == id)
     }
