@@ -3,6 +3,7 @@
 //! The receiver sets the pace, with a bounded number of datagrams in flight. Beyond that, owners
 //! take turns, and a transfer that has begun finishes.
 
+mod assembly;
 mod entries;
 mod server;
 mod value;

@@ -1,8 +1,6 @@
 //! The transfer of one large value. Its pieces arrive in any order.
 
-use std::iter;
 use std::net::SocketAddr;
-use std::ops::Range;
 
 use crate::instant::Instant;
 use crate::member::Peer;
@@ -10,11 +8,10 @@ use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
 use crate::protocol::state::{Awaited, Content, Entry, ValueId};
+use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece, put_range};
 use crate::value::{Key, Value};
 
-/// The most gaps in a value.
-const MAX_GAPS: usize = 256;
 /// The size of a range of bytes in a request, at most.
 const RANGE_BYTES: usize = 10;
 
@@ -35,27 +32,24 @@ pub(super) struct ValueTransfer {
     /// The version of the value. Before the first piece, the version that it has to exceed.
     version: u64,
     deadline: Option<Instant>,
-    /// Empty before the first piece.
-    bytes: Vec<u8>,
-    missing: Vec<Range<usize>>,
+    assembly: Assembly,
 }
 
 impl ValueTransfer {
     pub(super) fn new(name: Name, value: ValueId, version: u64) -> Self {
-        let missing = iter::once(0..value.size).collect();
-        ValueTransfer { name, value, version, deadline: None, bytes: Vec::new(), missing }
+        ValueTransfer { name, value, version, deadline: None, assembly: Assembly::new(value.size) }
     }
 
     /// The number of datagrams that the rest takes.
     pub(super) fn needed(&self, cx: &Context) -> usize {
-        self.missing.iter().map(|range| range.len().div_ceil(cx.room())).sum()
+        self.assembly.missing().iter().map(|range| range.len().div_ceil(cx.room())).sum()
     }
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
         let Name { owner, generation, ref key } = self.name;
         let mut ranges = Vec::new();
         let most = cx.room().saturating_sub(key.len()) / RANGE_BYTES;
-        self.missing.iter().take(most).for_each(|range| put_range(&mut ranges, range));
+        self.assembly.missing().iter().take(most).for_each(|range| put_range(&mut ranges, range));
         let (value, after, ranges) = (self.value, self.version, &ranges[..]);
         let fetch = Fetch { id, limit, owner, generation, key, value, after, ranges };
         cx.send(path, &Message::Fetch(fetch));
@@ -63,31 +57,21 @@ impl ValueTransfer {
 
     /// Adds a piece. Returns whether any of its bytes was missing.
     pub(super) fn put(&mut self, cx: &Context, piece: &Piece<'_>) -> bool {
-        let (start, end) = (piece.offset, piece.offset.saturating_add(piece.bytes.len()));
+        let end = piece.offset.saturating_add(piece.bytes.len());
         let is_usable = piece.value == self.value || piece.version > self.version;
         if !is_usable || end > piece.value.size || piece.value.size > cx.config.limits.value_bytes {
             return false;
         }
-        if piece.value != self.value || self.bytes.is_empty() {
+        if piece.value != self.value || !self.assembly.has_begun() {
             *self = ValueTransfer::new(self.name.clone(), piece.value, piece.version);
             self.deadline = piece.ttl.map(|ttl| cx.now + ttl);
-            self.bytes = vec![0; piece.value.size];
         }
-        let around =
-            |gap: &Range<usize>| [gap.start..gap.end.min(start), gap.start.max(end)..gap.end];
-        let gaps: Vec<_> =
-            self.missing.iter().flat_map(around).filter(|gap| !gap.is_empty()).collect();
-        if gaps == self.missing || gaps.len() > MAX_GAPS {
-            return false;
-        }
-        self.bytes[start..end].copy_from_slice(piece.bytes);
-        self.missing = gaps;
-        true
+        self.assembly.put(piece.offset, piece.bytes)
     }
 
     /// The version of the value, once all of it has arrived.
     pub(super) fn complete_version(&self) -> Option<u64> {
-        self.missing.is_empty().then_some(self.version)
+        self.assembly.is_complete().then_some(self.version)
     }
 
     /// Stores the value if possible, and returns whether the transfer has ended. A value that is
@@ -97,10 +81,10 @@ impl ValueTransfer {
         let awaited = member.and_then(|member| member.map().awaits(&self.name.key));
         let Some(Awaited { entry, .. }) = awaited else { return true };
         let is_due = self.value == entry.value_id() || self.version <= entry.version;
-        if !is_due || !self.missing.is_empty() {
+        if !is_due || !self.assembly.is_complete() {
             return false;
         }
-        let value = Content::Value(Value::from_bytes(std::mem::take(&mut self.bytes)));
+        let value = Content::Value(Value::from_bytes(self.assembly.take_bytes()));
         let entry = Entry::new(self.version, value, self.deadline);
         maps::store_value(cx, from, self.name.owner, &self.name.key, entry);
         true

@@ -1,0 +1,56 @@
+//! Bytes that arrive in pieces, in any order.
+
+use std::iter;
+use std::ops::Range;
+
+/// The most gaps that are tracked. A piece that would leave more is dropped.
+const MAX_GAPS: usize = 256;
+
+/// Puts pieces together, and knows which ranges are still missing.
+#[derive(Debug)]
+pub(super) struct Assembly {
+    size: usize,
+    /// Empty before the first piece.
+    bytes: Vec<u8>,
+    missing: Vec<Range<usize>>,
+}
+
+impl Assembly {
+    pub(super) fn new(size: usize) -> Self {
+        Assembly { size, bytes: Vec::new(), missing: iter::once(0..size).collect() }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        !self.bytes.is_empty()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    pub(super) fn missing(&self) -> &[Range<usize>] {
+        &self.missing
+    }
+
+    /// Adds a piece. Returns whether any of its bytes was missing.
+    pub(super) fn put(&mut self, start: usize, piece: &[u8]) -> bool {
+        let end = start.saturating_add(piece.len());
+        let around =
+            |gap: &Range<usize>| [gap.start..gap.end.min(start), gap.start.max(end)..gap.end];
+        let gaps: Vec<_> =
+            self.missing.iter().flat_map(around).filter(|gap| !gap.is_empty()).collect();
+        if end > self.size || gaps == self.missing || gaps.len() > MAX_GAPS {
+            return false;
+        }
+        if !self.has_begun() {
+            self.bytes = vec![0; self.size];
+        }
+        self.bytes[start..end].copy_from_slice(piece);
+        self.missing = gaps;
+        true
+    }
+
+    pub(super) fn take_bytes(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.bytes)
+    }
+}
