@@ -113,8 +113,8 @@ pub enum Error {
         /// The size of the map in bytes, counted as for the limit.
         bytes: usize,
     },
-    /// The changes of [`Node::update`](crate::node::Node::update) do not fit into one datagram.
-    /// The map is unchanged.
+    /// The changes of [`Node::update`](crate::node::Node::update) are too large. The map is
+    /// unchanged.
     #[error(
         "the keys and values of the update count as {len} bytes, but the limit is {limit}; put \
          what belongs together into one value"

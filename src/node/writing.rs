@@ -79,9 +79,8 @@ impl Node {
     /// Sets several small keys at once, and deletes those without a value. No member sees only some
     /// of the changes.
     ///
-    /// The keys and the encoded values may have 800 bytes together, with 12 added for each key, so
-    /// that they travel in one datagram. If one value changes, all keys get new versions and
-    /// events.
+    /// The keys and the encoded values may take up to 800 bytes together, with 12 added for each
+    /// key. If one value changes, all keys get new versions and events.
     ///
     /// Always write these keys together. If one of them is written alone later, a member that
     /// catches up may see the others first, as with separate writes.
@@ -96,8 +95,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set_value`], and [`Error::UpdateTooLarge`]. The limit is lower with a
-    /// [`max_datagram`](crate::config::Config::max_datagram) below 1,070. Nothing has changed then.
+    /// Those of [`Node::set_value`], and [`Error::UpdateTooLarge`]. Nothing has changed then.
     pub fn update<'a>(
         &self,
         changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,

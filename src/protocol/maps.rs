@@ -12,13 +12,8 @@ use crate::member::{Name, Peer};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::Path;
 use crate::protocol::state::{Applied, Change, Entry, Member, OwnMap, Replica};
-use crate::protocol::wire::{DELTA_HEAD_BYTES, OwnerDelta};
+use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
 use crate::value::{Key, NAME_KEY, Value};
-
-/// The largest size of an update. It fits into a datagram that passes any path.
-const UPDATE_BYTES: usize = 800;
-/// The size of an entry in an update, beside its key and value.
-const UPDATE_ENTRY_BYTES: usize = 12;
 
 /// Sets a key of this node, and returns its version.
 pub(super) fn set(
@@ -68,9 +63,8 @@ pub(super) fn update(
         key.len() + value.as_ref().map_or(0, |value| value.as_bytes().len()) + UPDATE_ENTRY_BYTES
     };
     let len: usize = changes.iter().map(size).sum();
-    let limit = UPDATE_BYTES.min(cx.room() - DELTA_HEAD_BYTES - UPDATE_ENTRY_BYTES);
-    if len > limit && changes.len() > 1 {
-        return Err(Error::UpdateTooLarge { len, limit });
+    if len > UPDATE_BYTES && changes.len() > 1 {
+        return Err(Error::UpdateTooLarge { len, limit: UPDATE_BYTES });
     }
     expire(cx);
     let keys: Vec<&str> = changes.keys().copied().collect();

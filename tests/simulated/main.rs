@@ -15,6 +15,7 @@ mod partitions;
 mod reader;
 mod round_trips;
 mod sick_members;
+mod updates;
 mod world;
 
 use std::{env, thread};

@@ -17,6 +17,13 @@ pub struct ValueId {
     pub hash: u64,
 }
 
+impl ValueId {
+    /// The id of these bytes.
+    pub fn of(bytes: &[u8]) -> ValueId {
+        ValueId { size: bytes.len(), hash: SipHasher13::new().hash(bytes) }
+    }
+}
+
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
@@ -70,7 +77,7 @@ impl Entry {
     /// An entry that is confirmed.
     pub fn new(version: u64, content: Content, deadline: Option<Instant>) -> Self {
         let value_hash = match &content {
-            Content::Value(value) => SipHasher13::new().hash(value.as_bytes()),
+            Content::Value(value) => ValueId::of(value.as_bytes()).hash,
             Content::Awaited(id) => id.hash,
             Content::Deleted | Content::Expired => 0,
         };

@@ -1,17 +1,20 @@
 //! The transfer of the entries that are missing in some maps: the digests and deltas of Scuttlebutt
 //! (van Renesse et al. 2008, section 3).
 
-use std::time::Duration;
+use std::collections::VecDeque;
 
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Delta, Progress};
+use crate::protocol::state::{Applied, Delta, Progress, ValueId};
+use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{
-    AnswerLimit, DIGEST_BYTES, Digest, DigestMessage, Entries, Message, OwnerDelta, put_digest,
+    AnswerLimit, DIGEST_BYTES, Deltas, Digest, DigestMessage, Entries, Message, OwnerDelta, Piece,
+    UPDATE_ROOM, put_digest,
 };
+use crate::stats::Refusal;
 
 /// A delta in the reorder buffer: it arrived before those that it builds on.
 #[derive(Debug)]
@@ -19,6 +22,15 @@ struct Buffered {
     owner: Peer,
     delta: Delta,
     entries: Vec<u8>,
+    /// The TTLs of the entries count from here.
+    arrived: Instant,
+}
+
+/// A delta that arrives in pieces, because it contains an update that exceeds one datagram.
+#[derive(Debug)]
+struct Partial {
+    id: ValueId,
+    assembly: Assembly,
     /// The TTLs of the entries count from here.
     arrived: Instant,
 }
@@ -31,11 +43,13 @@ pub(super) struct EntriesTransfer {
     /// Whether other members may lack the entries too.
     is_recent: bool,
     buffer: Vec<Buffered>,
+    /// The oldest first. A repeated answer usually has the same bytes, and fills their gaps.
+    partials: VecDeque<Partial>,
 }
 
 impl EntriesTransfer {
     pub(super) fn new(owners: Vec<(Peer, u64)>, is_recent: bool) -> Self {
-        EntriesTransfer { owners, is_recent, buffer: Vec::new() }
+        EntriesTransfer { owners, is_recent, buffer: Vec::new(), partials: VecDeque::new() }
     }
 
     pub(super) fn owners(&self) -> impl Iterator<Item = Peer> + '_ {
@@ -86,15 +100,71 @@ impl EntriesTransfer {
         digests
     }
 
-    /// Applies or buffers a delta. Returns whether it had anything that was missing.
-    pub(super) fn put(&mut self, cx: &mut Context, source: &Path, part: &OwnerDelta<'_>) -> bool {
+    /// Adds a piece of a delta, and takes the delta once it is whole. `base` is the generation in
+    /// the header. Returns whether the delta had anything that was missing.
+    pub(super) fn put_piece(
+        &mut self,
+        cx: &mut Context,
+        source: &Path,
+        piece: &Piece<'_>,
+        base: u64,
+    ) -> Result<bool, Refusal> {
+        let id = piece.value;
+        if id.size > UPDATE_ROOM || piece.offset.saturating_add(piece.bytes.len()) > id.size {
+            return Err(Refusal::Malformed);
+        }
+        let index = self.partials.iter().position(|partial| partial.id == id);
+        let begun = index.and_then(|index| self.partials.remove(index));
+        let mut partial = begun.unwrap_or_else(|| Partial {
+            id,
+            assembly: Assembly::new(id.size),
+            arrived: cx.now,
+        });
+        partial.assembly.put(piece.offset, piece.bytes);
+        if !partial.assembly.is_complete() {
+            if self.partials.len() >= cx.config.limits.transfer_datagrams {
+                self.partials.pop_front();
+            }
+            self.partials.push_back(partial);
+            return Ok(false);
+        }
+        let bytes = partial.assembly.take_bytes();
+        let deltas = Deltas::new(&bytes, base);
+        if ValueId::of(&bytes) != id || !deltas.are_well_formed() {
+            return Err(Refusal::Malformed);
+        }
+        Ok(self.put_all(cx, source, deltas, partial.arrived))
+    }
+
+    /// Applies or buffers deltas. Returns whether they had anything that was missing.
+    pub(super) fn put_all(
+        &mut self,
+        cx: &mut Context,
+        source: &Path,
+        deltas: Deltas<'_>,
+        arrived: Instant,
+    ) -> bool {
+        let mut is_useful = false;
+        for part in deltas.flatten() {
+            is_useful |= self.put(cx, source, &part, arrived);
+        }
+        is_useful
+    }
+
+    fn put(
+        &mut self,
+        cx: &mut Context,
+        source: &Path,
+        part: &OwnerDelta<'_>,
+        arrived: Instant,
+    ) -> bool {
         let (owner, delta) = (part.owner, part.delta);
-        let applied = maps::apply(cx, source, part, Duration::ZERO, self.is_recent);
+        let applied = maps::apply(cx, source, part, cx.now - arrived, self.is_recent);
         for (_, version) in self.owners.iter_mut().filter(|(other, _)| *other == owner) {
             *version = delta.owner_version;
         }
         if applied == Applied::Gap {
-            return self.keep(cx, part);
+            return self.keep(cx, part, arrived);
         }
         while let Some(Buffered { delta, entries, arrived, .. }) = self.next_buffered(cx, owner) {
             let part = OwnerDelta { owner, delta, entries: Entries::new(&entries, delta.from) };
@@ -106,14 +176,14 @@ impl EntriesTransfer {
         applied == Applied::Forward
     }
 
-    fn keep(&mut self, cx: &Context, part: &OwnerDelta<'_>) -> bool {
+    fn keep(&mut self, cx: &Context, part: &OwnerDelta<'_>, arrived: Instant) -> bool {
         let (owner, delta, entries) = (part.owner, part.delta, part.entries.as_bytes());
         let is_new =
             self.buffer.iter().all(|old| (old.owner, old.delta.from) != (owner, delta.from));
         let fits = self.buffer.len() < cx.config.limits.transfer_datagrams
-            && entries.len() <= cx.config.max_datagram;
+            && entries.len() <= cx.config.max_datagram.max(UPDATE_ROOM);
         if is_new && fits {
-            self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived: cx.now });
+            self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived });
         }
         is_new && fits
     }
@@ -134,7 +204,28 @@ fn progress(cx: &Context, owner: Peer) -> Progress {
 #[cfg(not(shuttle))]
 mod tests {
     use super::*;
-    use crate::protocol::wire::SAFE_DATAGRAM;
+    use crate::protocol::wire::{End, Fragment, SAFE_DATAGRAM};
+
+    #[test]
+    fn forged_pieces_are_refused_or_take_bounded_memory() {
+        let cx = &mut Context::with_peers(1);
+        let owner = cx.members.alive()[0];
+        let path = cx.path_to(owner);
+        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], true);
+        let mut put = |value, offset| {
+            let fragment = Fragment { id: 1, sequence: 0, end: End::No };
+            let piece = Piece { fragment, value, version: 0, ttl: None, offset, bytes: b"junk" };
+            transfer.put_piece(cx, &path, &piece, 1)
+        };
+        assert_eq!(put(ValueId { size: usize::MAX, hash: 0 }, 0), Err(Refusal::Malformed));
+        assert_eq!(put(ValueId { size: 800, hash: 0 }, usize::MAX), Err(Refusal::Malformed));
+        assert_eq!(put(ValueId { size: 4, hash: 0 }, 0), Err(Refusal::Malformed));
+        assert_eq!(put(ValueId::of(b"junk"), 0), Err(Refusal::Malformed));
+        for hash in 0..1_000 {
+            assert_eq!(put(ValueId { size: 800, hash }, 0), Ok(false));
+        }
+        assert_eq!(transfer.partials.len(), cx.config.limits.transfer_datagrams);
+    }
 
     #[test]
     fn request_for_many_gaps_fits_into_a_small_datagram() {
@@ -145,7 +236,8 @@ mod tests {
         for from in (10..9_000).step_by(10) {
             let delta =
                 Delta { generation: 1, from, to: from + 1, gc_version: 0, owner_version: 9_000 };
-            transfer.put(cx, &path, &OwnerDelta { owner, delta, entries: Entries::new(&[], from) });
+            let part = OwnerDelta { owner, delta, entries: Entries::new(&[], from) };
+            transfer.put(cx, &path, &part, cx.now);
         }
         assert_eq!(transfer.buffer.len(), cx.config.limits.transfer_datagrams);
         transfer.request(cx, &path, 1, AnswerLimit::default());

@@ -17,7 +17,7 @@ use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::Progress;
-use crate::protocol::wire::{DIGEST_BYTES, DeltaMessage, Piece};
+use crate::protocol::wire::{DIGEST_BYTES, DeltaMessage, Piece, UPDATE_DATAGRAMS};
 use crate::stats::Refusal;
 use crate::value::Key;
 
@@ -166,9 +166,8 @@ impl Transfers {
     ) -> Result<(), Refusal> {
         let Transfer { target, server, window, .. } = self.answered(cx, message.fragment.id)?;
         let Target::Entries(entries) = target else { return Err(Refusal::Unsolicited) };
-        let deltas = message.deltas(sender.generation).flatten();
-        let useful = deltas.filter(|part| entries.put(cx, server, part)).count();
-        window.arrived(cx, &message.fragment, sender.size, useful > 0);
+        let is_useful = entries.put_all(cx, server, message.deltas(sender.generation), cx.now);
+        window.arrived(cx, &message.fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -183,9 +182,11 @@ impl Transfers {
             self.running[index].window.refused(cx, &piece.fragment);
             return Ok(());
         }
-        let Transfer { target, window, .. } = self.answered(cx, piece.fragment.id)?;
-        let Target::Value(value) = target else { return Err(Refusal::Unsolicited) };
-        let is_useful = value.put(cx, piece);
+        let Transfer { target, server, window, .. } = self.answered(cx, piece.fragment.id)?;
+        let is_useful = match target {
+            Target::Entries(entries) => entries.put_piece(cx, server, piece, sender.generation)?,
+            Target::Value(value) => value.put(cx, piece),
+        };
         window.arrived(cx, &piece.fragment, sender.size, is_useful);
         Ok(())
     }
@@ -284,7 +285,9 @@ impl Transfers {
         let Transfer { target, server, window, .. } = &mut transfer;
         match target {
             Target::Entries(entries) => {
-                let (id, limit) = window.request(cx, entries.needed(cx).min(free));
+                // The server's datagrams may be small, and it sends an update whole or not at all.
+                let most = entries.needed(cx).min(free).max(UPDATE_DATAGRAMS);
+                let (id, limit) = window.request(cx, most);
                 entries.request(cx, server, id, limit);
             }
             Target::Value(value) => match value.complete_version() {

@@ -13,7 +13,7 @@ use crate::protocol::transfer::Transfers;
 use crate::protocol::transfer::value::Name;
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
-    Packer, Piece, deepest_first, waiting_entries,
+    Packer, Piece, UPDATE_ROOM, deepest_first, waiting_entries,
 };
 
 /// The most values that are kept for running transfers, and the most requests that wait.
@@ -54,22 +54,29 @@ impl Server {
         let mut digests: Vec<_> =
             digests.flat_map(|digest| Some((depth(&digest)?, digest))).collect();
         deepest_first(&mut digests, &mut cx.rng);
-        let (datagrams, room) = answer_room(cx, message.limit);
-        let (mut packer, mut digests) = (Packer::new(room, false), &mut digests[..]);
-        for sequence in 0..datagrams {
+        let (left, room) = answer_room(cx, message.limit);
+        let mut answer = Answer { path: sender.path, id: message.id, sequence: 0, left, room };
+        let mut packer = Packer::new(room, false);
+        let mut digests = &mut digests[..];
+        while answer.left > 0 {
+            packer.clear();
             while let Some((_, digest)) = digests.first_mut()
                 && packer.put(&cx.members, cx.now, digest, 0) == Packed::All
             {
                 digests = &mut digests[1..];
             }
-            let deltas = packer.deltas();
-            let end = end_of(digests.is_empty(), deltas.is_empty() || sequence + 1 == datagrams);
-            let fragment = Fragment { id: message.id, sequence, end };
-            cx.send(&sender.path, &Message::Delta(DeltaMessage { fragment, deltas }));
-            if end != End::No {
-                break;
+            if packer.deltas().is_empty()
+                && let Some((_, digest)) = digests.first_mut()
+            {
+                // The next update doesn't fit into an empty datagram.
+                let mut larger = Packer::new(UPDATE_ROOM, false);
+                if larger.put(&cx.members, cx.now, digest, 0) == Packed::All {
+                    digests = &mut digests[1..];
+                }
+                answer.send_in_pieces(cx, larger.deltas(), digests.is_empty());
+            } else {
+                answer.send(cx, packer.deltas(), digests.is_empty());
             }
-            packer.clear();
         }
     }
 
@@ -153,6 +160,50 @@ impl Server {
         let mut entries = present.into_iter().chain(served.map(|(.., entry)| entry));
         let requested = entries.find(|entry| entry.value_id() == *value);
         requested.or(present.filter(|entry| entry.version > *after)).cloned()
+    }
+}
+
+/// The answer to a request for entries, while it is being sent.
+struct Answer {
+    path: Path,
+    id: u32,
+    sequence: u16,
+    /// The number of datagrams that may still follow.
+    left: u16,
+    /// The room in each datagram.
+    room: usize,
+}
+
+impl Answer {
+    /// Sends deltas in one datagram. `is_complete` if nothing that was requested remains.
+    fn send(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
+        let fragment = self.next_fragment(is_complete);
+        cx.send(&self.path, &Message::Delta(DeltaMessage { fragment, deltas }));
+    }
+
+    /// Sends deltas in several datagrams. If too few are left, it ends the answer instead, and the
+    /// receiver asks again.
+    fn send_in_pieces(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
+        let pieces = deltas.chunks(self.room);
+        if deltas.is_empty() || pieces.len() > self.left.into() {
+            self.left = 1;
+            return self.send(cx, &[], false);
+        }
+        let value = ValueId::of(deltas);
+        for (offset, bytes) in (0..).step_by(self.room).zip(pieces) {
+            let is_last = offset + bytes.len() == deltas.len();
+            let fragment = self.next_fragment(is_complete && is_last);
+            let piece = Piece { fragment, value, version: 0, ttl: None, offset, bytes };
+            cx.send(&self.path, &Message::Piece(piece));
+        }
+    }
+
+    fn next_fragment(&mut self, is_complete: bool) -> Fragment {
+        let end = end_of(is_complete, self.left == 1);
+        let fragment = Fragment { id: self.id, sequence: self.sequence, end };
+        self.sequence += 1;
+        self.left = if is_complete { 0 } else { self.left - 1 };
+        fragment
     }
 }
 

@@ -146,7 +146,8 @@ pub struct Fetch<'a> {
     pub ranges: &'a [u8],
 }
 
-/// A part of the answer to a [`Fetch`].
+/// A part of the answer to a [`Fetch`]. In the answer to a [`DigestMessage`], it is a part of an
+/// encoded delta with an update that is too large for one datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
     /// The answer that it belongs to.

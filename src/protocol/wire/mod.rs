@@ -25,6 +25,9 @@ pub use message::{
     AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
     Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor,
 };
-pub use pack::{Packed, Packer, deepest_first, waiting_entries};
+pub use pack::{
+    Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM, deepest_first,
+    waiting_entries,
+};
 pub use records::*;
 pub use seal::Seal;

@@ -10,6 +10,16 @@ use crate::protocol::state::{Map, Members, Offer};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;
 
+/// The largest size of an update. It fits into a datagram that passes any path.
+pub const UPDATE_BYTES: usize = 800;
+/// The size of an entry in an update, besides its key and value.
+pub const UPDATE_ENTRY_BYTES: usize = 12;
+/// The room in which a delta with any one update fits. The version of its first entry may take
+/// more bytes than the others.
+pub const UPDATE_ROOM: usize = DELTA_HEAD_BYTES + UPDATE_BYTES + UPDATE_ENTRY_BYTES;
+/// The number of the smallest datagrams that together offer `UPDATE_ROOM`.
+pub const UPDATE_DATAGRAMS: usize = 3;
+
 /// A renewed value up to this size is sent again, because its id would save little.
 const SMALL_VALUE: usize = 32;
 /// Owners are ranked by their waiting entries, counted up to this number: a datagram holds no more
@@ -53,6 +63,9 @@ impl Packer {
     ///
     /// A rumor also has only the id of a renewed value. It has a part of a delta only if the whole
     /// would not fit into any datagram.
+    ///
+    /// A delta never contains a part of an update. With less than [`UPDATE_ROOM`], the packer may
+    /// therefore be unable to get past one.
     pub fn new(room: usize, is_rumor: bool) -> Self {
         Packer { deltas: Vec::new(), entries: Vec::new(), previous: None, room, is_rumor }
     }
@@ -90,39 +103,51 @@ impl Packer {
         let has_values = self.is_rumor && previous > 1;
         let until = if digest.until == 0 { u64::MAX } else { digest.until };
         self.entries.clear();
-        // The last place at which the delta may end: the size of the entries, and the version.
-        let (mut boundary, mut continues) = ((0, previous), false);
+        // The last place at which the delta may end, and the size of the entries before it.
+        let mut boundary = previous;
+        let mut boundary_bytes = 0;
+        let mut continues = false;
+        let mut is_cut = false;
         let offer = progress.offer(map, last, &digest.progress, |key, entry| {
-            let (before, size) = (self.entries.len(), entry.content.size());
-            let follows =
-                std::mem::replace(&mut continues, entry.continues) && entry.version == previous + 1;
+            let before = self.entries.len();
+            let follows = continues && entry.version == previous + 1;
+            continues = entry.continues;
             if !follows {
-                boundary = (before, previous);
+                boundary = previous;
+                boundary_bytes = before;
+                if entry.version > until {
+                    return false;
+                }
             }
-            let is_renewal = entry.is_renewal && !follows && !continues;
-            let is_whole = size == 0
-                || DELTA_HEAD_BYTES + ENTRY_HEAD_BYTES + key.len() + size <= self.room
-                    && !(has_values && is_renewal && size > SMALL_VALUE);
-            put_entry(&mut self.entries, key, entry, previous, now, is_whole);
+            let size = entry.content.size();
+            let needed = DELTA_HEAD_BYTES + ENTRY_HEAD_BYTES + key.len() + size;
+            let is_whole = if follows || continues {
+                // Sent as an id, the value would arrive later than the rest of its update.
+                needed <= self.room.max(UPDATE_ROOM)
+            } else {
+                let is_known = has_values && entry.is_renewal && size > SMALL_VALUE;
+                needed <= self.room && !is_known
+            };
+            put_entry(&mut self.entries, key, entry, previous, now, is_whole || size == 0);
             previous = entry.version;
-            let fits = entry.version <= until && self.entries.len() <= space;
-            if !fits {
+            is_cut = self.entries.len() > space;
+            if is_cut {
                 self.entries.truncate(before);
             }
-            fits
+            !is_cut
         });
         let Some(Offer { mut delta, cut }) = offer else { return Packed::All };
-        let is_cut = cut.is_some_and(|version| version <= until);
-        // An update is split only if it does not fit into an empty datagram.
-        if is_cut && used + boundary.0 > 0 {
-            self.entries.truncate(boundary.0);
-            delta.to = boundary.1;
+        // No owner writes an update this large. It is split, or it would block all later entries.
+        let is_forged = used + boundary_bytes == 0 && self.room >= UPDATE_ROOM;
+        if is_cut && !is_forged {
+            self.entries.truncate(boundary_bytes);
+            delta.to = boundary;
         }
         if is_cut && if self.is_rumor { used > 0 } else { delta.to == delta.from } {
             return Packed::Cut;
         }
         if cut.is_some() && !is_cut {
-            delta.to = until.max(delta.from);
+            delta.to = until.max(delta.to);
         }
         let owners = (self.previous.replace(digest.owner), digest.owner);
         let base = members.own().progress().generation;
