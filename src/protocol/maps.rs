@@ -32,11 +32,9 @@ pub(super) fn set(
     }
     // Tombstones may take as much space as the keys. The oldest are dropped early if there are
     // more. Members that have not received them then fetch the whole map.
-    let is_full = |own: &OwnMap| {
-        let (keys, bytes) = own.map().size_with(key, own.map().get(key), len);
-        keys > 2 * limits.keys || bytes > 2 * limits.map_bytes
-    };
-    while is_full(cx.members.own()) && cx.members.change_own(OwnMap::collect_half) {}
+    while cx.members.own().is_full_with(key, len, &limits)
+        && cx.members.change_own(OwnMap::collect_half)
+    {}
     write(cx, |own, _| own.set(&key.into(), value, deadline));
     let version = cx.members.own().map().get(key).map_or(0, |entry| entry.version);
     // The deadline may have passed already.
@@ -73,7 +71,8 @@ pub(super) fn update(
     if cx.members.own().progress().max_version > from {
         let (me, name, generation) = (cx.me(), cx.members.name(cx.me()), cx.generation());
         let changed = |change| cx.out.events.push(event_of(me, &name, generation, cx.now, change));
-        cx.members.change_own(|own| own.bind_together(cx.now, from, &keys, changed));
+        cx.members
+            .change_own(|own| own.bind_together(cx.now, from, &keys, &cx.config.limits, changed));
     }
     Ok(())
 }
@@ -85,25 +84,33 @@ pub(super) fn set_many(
 ) -> Result<(), Error> {
     expire(cx);
     let (map, limits) = (cx.members.own().map(), cx.config.limits);
-    let ((mut keys, mut bytes), mut writes) = (map.live_size(), [Vec::new(), Vec::new()]);
+    let (mut keys, mut bytes) = map.live_size();
+    let mut deletions = Vec::new();
+    let mut shrinking = Vec::new();
+    let mut growing = Vec::new();
     for (key, new) in changes {
         let size = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
         new.iter().try_for_each(|new| check_entry(&limits, key, new.as_bytes().len()))?;
         let old = map.get(key).and_then(|entry| entry.readable(cx.now)).map(size);
         keys = keys + usize::from(new.is_some()) - usize::from(old.is_some());
         bytes = bytes + new.as_ref().map_or(0, size) - old.unwrap_or(0);
-        // The entries that grow come last, so that no step exceeds a limit.
-        writes[usize::from(new.as_ref().map(size) > old)].push((key, new));
+        match new {
+            None => deletions.push(key),
+            Some(value) if Some(size(&value)) > old => growing.push((key, value)),
+            Some(value) => shrinking.push((key, value)),
+        }
     }
     if keys > limits.keys || bytes > limits.map_bytes {
         let (keys, bytes) = map.live_size();
         return Err(Error::MapFull { keys, bytes });
     }
-    for (key, new) in writes.into_iter().flatten() {
-        match new {
-            Some(value) => _ = set(cx, key, value, None)?,
-            None => _ = delete(cx, key),
-        }
+    // In this order no step exceeds a limit. It also keeps tombstones from separating the values of
+    // an update, which have to stay consecutive when the tombstones are collected.
+    for key in deletions {
+        delete(cx, key);
+    }
+    for (key, value) in shrinking.into_iter().chain(growing) {
+        set(cx, key, value, None)?;
     }
     Ok(())
 }

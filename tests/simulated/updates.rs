@@ -62,6 +62,70 @@ fn many_updates_stay_whole_while_a_member_catches_up() {
     assert!(has_arrived);
 }
 
+#[test]
+fn member_with_lower_limits_skips_a_whole_update_and_passes_on_no_part_of_it() {
+    let sim = Sim::new(1);
+    let mut strict = config(1_400);
+    strict.limits.value_bytes = 200;
+    let [owner, relay, reader] =
+        [(0, config(1_400)), (1, strict), (2, config(1_400))].map(|(n, it)| join(&sim, n, it));
+    sim.cut(&[owner.peer()], &[reader.peer()]);
+    write(&owner, 1, &[10, 10, 10]);
+    assert!(sim.run_until(secs(10.0), || round_at(&reader, 3) == Some(1)));
+
+    write(&owner, 2, &[20, 300, 20]);
+    sim.run_for(secs(10.0));
+    assert_eq!(round_at(&relay, 3), None);
+    assert_eq!(round_at(&reader, 3), Some(1));
+    sim.heal();
+    assert!(sim.run_until(secs(10.0), || round_at(&reader, 3) == Some(2)));
+}
+
+#[test]
+fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
+    let sim = Sim::new(1);
+    let mut forgetful = config(1_400);
+    forgetful.grace = secs(10.0);
+    let owner = join(&sim, 0, forgetful);
+    let reader = join(&sim, 1, config(576));
+    // The deleted key lies between two values that shrink.
+    owner.set("u/00-old", &0).unwrap();
+    owner.update([("u/00", text(1, 320)), ("u/01", text(1, 320))]).unwrap();
+    sim.run_for(secs(1.0));
+    sim.pause(reader.peer());
+    sim.isolate(reader.peer());
+    owner.update([("u/00", text(2, 250)), ("u/00-old", None), ("u/01", text(2, 250))]).unwrap();
+    sim.run_for(secs(30.0));
+    sim.heal();
+    // Without jitter the deltas arrive in order, so none of them waits for another.
+    sim.set_faults(Faults { delay: secs(0.05)..secs(0.05), ..Faults::NONE });
+    let has_arrived = sim.run_until(secs(60.0), || {
+        let rounds = ["u/00", "u/01"].map(|key| stored_round(&reader, &owner, key));
+        assert_eq!(rounds[0], rounds[1]);
+        rounds[0] == Some(2)
+    });
+    assert!(has_arrived);
+}
+
+#[test]
+fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() {
+    let sim = Sim::new(1);
+    let reader = join(&sim, 0, config(1_400));
+    let owner = join(&sim, 1, config(1_400));
+    owner.update([("u/error", text(1, 10)), ("u/state", text(1, 10))]).unwrap();
+    sim.run_for(secs(1.0));
+    owner.stop();
+
+    sim.set_faults(distant(0.1, 0.0));
+    let owner = sim.start(member(1, config(1_400))).unwrap();
+    owner.update([("u/error", None), ("u/state", text(2, 10))]).unwrap();
+    for n in 0..500 {
+        owner.set(&format!("later/{n}"), &"x".repeat(500)).unwrap();
+    }
+    assert!(sim.run_until(secs(10.0), || stored_round(&reader, &owner, "u/state") == Some(2)));
+    assert_eq!(stored_round(&reader, &owner, "u/error"), None);
+}
+
 /// Runs an owner, a relay and a reader with these values of `max_datagram`. The reader gets the
 /// updates through the relay.
 fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builder) -> Builder) {
@@ -137,4 +201,9 @@ fn round_at(node: &Node, keys: usize) -> Option<usize> {
     let first = *rounds.first()?;
     assert_eq!(rounds, vec![first; keys], "{} sees a part of an update", node.peer());
     Some(first)
+}
+
+/// Unlike `find`, this also reads the map of a member that is joining or has failed.
+fn stored_round(reader: &Node, owner: &Node, key: &str) -> Option<usize> {
+    reader.get(owner.peer(), key).as_ref().map(round_of)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::map::Map;
@@ -130,17 +131,26 @@ impl OwnMap {
         now: Instant,
         from: u64,
         keys: &[&str],
+        limits: &Limits,
         mut changed: impl FnMut(Change),
     ) {
+        let mut deleted = Vec::new();
         for key in keys.iter().map(|key| Key::from(*key)) {
-            let unchanged = self.map.get(&key).filter(|entry| entry.version <= from);
-            match unchanged.map(|entry| entry.content.clone()) {
-                Some(Content::Value(value)) => {
+            match self.map.get(&key).map(|entry| (entry.version, entry.content.clone())) {
+                Some((version, _)) if version > from => {}
+                Some((_, Content::Value(value))) => {
                     let version = self.write(&key, Content::Value(value.clone()), None);
                     changed(Change::Update { key, value, version, deadline: None });
                 }
-                Some(tombstone) => _ = self.bury(now, &key, tombstone),
-                None => {}
+                Some((_, tombstone)) => deleted.push((key, tombstone)),
+                // A copy may still hold the key, for example from before a restart.
+                None => deleted.push((key, Content::Deleted)),
+            }
+        }
+        // These come last, so that the values stay consecutive when tombstones are collected.
+        for (key, tombstone) in deleted {
+            if self.has_room_for_tombstone(&key, limits) {
+                self.bury(now, &key, tombstone);
             }
         }
         self.map.bind_together(from, self.version);
@@ -180,9 +190,20 @@ impl OwnMap {
         middle.inspect(|made| self.collect(*made)).is_some()
     }
 
+    /// Whether one more entry would exceed the space for keys and tombstones. Tombstones may take
+    /// as much space as the keys.
+    pub fn is_full_with(&self, key: &str, value_bytes: usize, limits: &Limits) -> bool {
+        let (keys, bytes) = self.map.size_with(key, self.map.get(key), value_bytes);
+        keys > 2 * limits.keys || bytes > 2 * limits.map_bytes
+    }
+
     /// When the oldest tombstone was made.
     pub fn oldest_tombstone(&self) -> Option<Instant> {
         self.tombstones.front().map(|(made, _)| *made)
+    }
+
+    fn has_room_for_tombstone(&self, key: &str, limits: &Limits) -> bool {
+        key.len() <= limits.key_bytes && !self.is_full_with(key, 0, limits)
     }
 
     fn bury(&mut self, now: Instant, key: &Key, content: Content) -> u64 {

@@ -154,10 +154,28 @@ impl Replica {
             Applied::Forward => {}
             other => return other,
         }
-        for entry in entries {
-            if entry.version > self.progress.max_version && entry.version <= delta.to {
-                self.progress.max_version = entry.version;
-                self.take(now, entry, limits, &mut changed, &mut refused);
+        let mut entries = entries.peekable();
+        let mut update = Vec::new();
+        let mut over_limit = None;
+        while let Some(entry) = entries.next() {
+            if entry.version <= self.progress.max_version || entry.version > delta.to {
+                continue;
+            }
+            self.progress.max_version = entry.version;
+            let is_followed = |next: &DeltaEntry| next.version == entry.version.saturating_add(1);
+            let continues = entry.continues && entries.peek().is_some_and(is_followed);
+            if continues || !update.is_empty() {
+                update.push(entry.clone());
+            }
+            self.take(now, entry, limits, &mut changed, &mut |reason| {
+                over_limit = Some(reason);
+                refused(reason);
+            });
+            if !continues {
+                if let Some(reason) = over_limit.take() {
+                    self.skip(&update, reason, &mut changed);
+                }
+                update.clear();
             }
         }
         self.progress.max_version = self.progress.max_version.max(delta.to);
@@ -339,7 +357,8 @@ impl Replica {
             over = full(&self.map);
         }
         if let Some(reason) = over {
-            self.refuse(&entry, reason, changed, refused);
+            refused(reason);
+            self.skip(&[entry], reason, changed);
             return;
         }
         let DeltaEntry { key, version, mut content, ttl, continues } = entry;
@@ -386,27 +405,27 @@ impl Replica {
         }
     }
 
-    /// Skips an entry that is over a limit. Removes the older value of its key, which the owner has
-    /// overwritten.
-    fn refuse(
-        &mut self,
-        entry: &DeltaEntry,
-        reason: Refusal,
-        changed: &mut impl FnMut(Change),
-        refused: &mut impl FnMut(Refusal),
-    ) {
+    /// Skips an entry that is over a limit, or all entries of its update, so that neither readers
+    /// nor other members get a part of that. Removes the values of their keys, because the owner
+    /// has overwritten the older ones.
+    fn skip(&mut self, entries: &[DeltaEntry], reason: Refusal, changed: &mut impl FnMut(Change)) {
+        let Some(first) = entries.first() else { return };
+        let bytes = |entry: &DeltaEntry| {
+            entry.content.size().saturating_add(entry.key.len() + Entry::OVERHEAD)
+        };
         let lacking = match reason {
-            Refusal::MemoryFull => entry.key.len() + entry.content.size() + Entry::OVERHEAD,
+            Refusal::MemoryFull => entries.iter().map(bytes).fold(0, usize::saturating_add),
             _ => 0,
         };
-        let before = self.skipped.unwrap_or(Skipped { lowest: entry.version, lacking });
+        let before = self.skipped.unwrap_or(Skipped { lowest: first.version, lacking });
         self.skipped = Some(Skipped {
-            lowest: before.lowest.min(entry.version),
+            lowest: before.lowest.min(first.version),
             lacking: before.lacking.max(lacking),
         });
-        refused(reason);
-        if let Some(Entry { content: Content::Value(_), .. }) = self.map.remove(&entry.key) {
-            changed(Change::Delete { key: entry.key.clone(), version: entry.version });
+        for entry in entries {
+            if let Some(Entry { content: Content::Value(_), .. }) = self.map.remove(&entry.key) {
+                changed(Change::Delete { key: entry.key.clone(), version: entry.version });
+            }
         }
     }
 }
