@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::Error;
@@ -32,7 +33,7 @@ pub struct Config {
     /// The name of this node: 1 to 253 bytes of letters, digits and ASCII punctuation. Default:
     /// none, and its address serves as the name.
     ///
-    /// Each member needs its own. A node that returns with its name at another address replaces
+    /// Each member needs its own; if two claim the same, the first one keeps it. A node that returns with its name at another address replaces
     /// its failed entry, and [owns](crate::node::Node::owners) the same keys as before.
     pub name: Option<String>,
     /// The address of the socket. Default `127.0.0.1:0`: reachable on this host only, at a free
@@ -59,9 +60,17 @@ pub struct Config {
     /// none, for the first node.
     ///
     /// A host name may stand for many addresses, which are contacted in turn. It is resolved again
-    /// at each attempt to join, and later about once a minute. All nodes can have the same list: a
+    /// at each attempt to join, and later about once a minute, or once an interval while it leads to
+    /// no live member. All nodes can have the same list: a
     /// node that finds itself in it starts the cluster if no member answers for three intervals.
     pub seeds: Vec<String>,
+    /// A file in which the node keeps up to 64 of its peers from one start to the next. Default:
+    /// none.
+    ///
+    /// The node contacts them whenever no seed leads to the cluster. The file is replaced as a
+    /// whole, at most once a second. If it is damaged or belongs to another cluster, the node logs
+    /// a warning and starts without it. Each node needs its own file.
+    pub remember: Option<PathBuf>,
     /// The name of the cluster, 1 to 64 bytes. Default `grapevine`.
     ///
     /// Nodes of different clusters ignore each other.
@@ -121,6 +130,7 @@ impl Default for Config {
             advertise: None,
             interface: None,
             seeds: Vec::new(),
+            remember: None,
             cluster: "grapevine".to_owned(),
             #[cfg(feature = "encryption")]
             keyring: None,

@@ -26,13 +26,13 @@ use crate::value::{Key, Value, is_listed};
 )]
 #[non_exhaustive]
 pub enum Event {
-    /// A peer is new or has restarted, and is [joining](crate::member::PeerState::Joining). Its
-    /// name is not known yet. An [`Event::Update`] follows for each of its keys, even if the value
+    /// A peer is new or has restarted. Its name is not known yet. An [`Event::Update`] follows for each of its keys, even if the value
     /// is the same as before a restart, and an [`Event::Delete`] for each key that it no longer
     /// has. Then [`Event::PeerAlive`] follows, unless the peer fails or leaves first.
     ///
-    /// If a peer returns before its failure was detected, there is no [`Event::PeerFailed`] before
-    /// this one.
+    /// If a peer returns with its name before its failure was detected, there is no
+    /// [`Event::PeerFailed`], and it counts as alive throughout. If the new process has another
+    /// name, the old name is reported as failed and forgotten, and this event follows once more.
     #[non_exhaustive]
     NewPeer {
         /// The peer.
@@ -75,7 +75,11 @@ pub enum Event {
         generation: u64,
     },
     /// A peer and its map were removed, after the grace period, by
-    /// [`Node::forget`](crate::node::Node::forget), or because a member with its name is alive.
+    /// [`Node::forget`](crate::node::Node::forget), or because its name or its address has passed to
+    /// another member. This event also ends an [`Event::NewPeer`] that never showed a sign of life.
+    ///
+    /// `peer` is this node itself if it turns out that another member had its name first. Its
+    /// entries are reported again when the name passes to it.
     #[non_exhaustive]
     PeerForgotten {
         /// The peer.
@@ -186,7 +190,8 @@ pub enum Event {
         panicked: Option<&'static str>,
     },
     /// A live peer has the name of this node. Both get this event, at most once a minute, and both
-    /// stay members. Give one of them another [`name`](crate::config::Config::name).
+    /// stay members, but the one that had the name first keeps it, and the other one is a
+    /// [duplicate](crate::member::PeerInfo::duplicate). Give one of them another [`name`](crate::config::Config::name).
     #[non_exhaustive]
     NameConflict {
         /// The peer.
@@ -289,6 +294,12 @@ impl EventFilter {
     #[must_use]
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(prefix.into());
+        self
+    }
+
+    /// Also selects the events of this kind.
+    pub(crate) fn and(mut self, kind: EventKind) -> Self {
+        self.kinds.iter_mut().for_each(|kinds| kinds.push(kind));
         self
     }
 

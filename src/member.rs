@@ -211,6 +211,11 @@ impl Name {
         if let Form::Address(peer) = self.0 { Some(peer) } else { None }
     }
 
+    /// Returns the text of a given name, and `None` for an address.
+    pub(crate) fn as_given(&self) -> Option<&str> {
+        if let Form::Given(text) = &self.0 { Some(text) } else { None }
+    }
+
     /// The weight of this member for a key, in rendezvous hashing (Thaler, Ravishankar, "Using
     /// name-based mappings to increase hit rates", 1998). It is the same in all releases.
     pub(crate) fn weight(&self, key: &[u8]) -> u64 {
@@ -299,8 +304,8 @@ pub enum PeerState {
     /// The peer was removed together with its map. [`Node::peers`](crate::node::Node::peers) does
     /// not list it.
     Forgotten,
-    /// The peer is new or has restarted, and its keys are on their way to this node. That usually
-    /// takes a few round trips.
+    /// The peer is new or has returned, and this node is waiting for its keys or for a sign of life.
+    /// That usually takes a few round trips.
     Joining,
 }
 
@@ -338,6 +343,11 @@ pub struct PeerInfo {
     /// Whether the member is alive, but may have failed: an observer has reported it and it may
     /// still refute that, or this node is [isolated](crate::event::Event::Isolated).
     pub suspected: bool,
+    /// Whether another member holds the name of this one, because it had the name first. A
+    /// duplicate is left out of [`find`](crate::node::Node::find), watches, events and
+    /// [`owners`](crate::node::Node::owners) until the name passes to it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub duplicate: bool,
     /// The time since the last change of the state, or since a restart.
     #[serde(rename = "since_ms", serialize_with = "milliseconds")]
     pub since: Duration,

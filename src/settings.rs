@@ -16,6 +16,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::de::{self, DeserializeSeed};
@@ -97,6 +98,8 @@ impl Setting {
              eth0 or 10.0.0.0/8.";
         "seed", node.seeds: Vec<String>,
             "Any member, or a host name for many. The default port is 9000.";
+        "remember", node.remember: Option<PathBuf>,
+            "A file in which the node keeps up to 64 peers, to contact them when no seed answers.";
         "cluster", node.cluster: String,
             "The name of the cluster, 1 to 64 bytes. Nodes of different clusters ignore each other.";
         "key_file", key_file: Option<KeyFile>,
@@ -339,6 +342,9 @@ single!(SocketAddr, "ADDR", |text| resolve(text), shown);
 single!(Option<SocketAddr>, "ADDR", |text| resolve(text).map(Some), |addr| shown(addr.as_ref()?));
 single!(Option<KeyFile>, "FILE", |path| Ok(Some(KeyFile::new(path))), |file| {
     shown(&file.as_ref()?.path().display())
+});
+single!(Option<PathBuf>, "FILE", |path| Ok(Some(path.into())), |file| {
+    shown(&file.as_ref()?.display())
 });
 single!(Duration, "DURATION", duration, |time| shown(&humantime::format_duration(*time)));
 list!(String, "HOST:PORT", |text| Ok(text.trim().to_owned()));

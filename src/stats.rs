@@ -207,6 +207,15 @@ pub struct Stats {
     pub retries: u64,
     /// The number of times that this node was paused, for example by a suspended process.
     pub pauses: u64,
+    /// The number of times that a peer was reported as failed.
+    pub failures: u64,
+    /// The number of times that a peer restarted, at the same address or with its name at another.
+    /// A name that passes to a duplicate counts too. A member whose address is taken by another
+    /// name first counts under `failures` instead.
+    pub restarts: u64,
+    /// The number of [`Event::NameConflict`](crate::event::Event::NameConflict)s. It rises once a
+    /// minute for as long as another live member has the name of this node.
+    pub name_conflicts: u64,
     /// The number of events that slow subscribers lost.
     pub events_missed: u64,
     /// The current number of members whose changes wait here, to be sent or fetched.

@@ -74,6 +74,7 @@ typedef struct gv_member {
     uint64_t generation; /* when the member started, in milliseconds since 1970 */
     uint64_t since;      /* the time since the last change of its state */
     int suspected;       /* 1 if the member is alive, but may have failed, otherwise 0 */
+    int duplicate;       /* 1 if another member had its name first, otherwise 0 */
     const char *name;    /* the name of the member; its address if it has none */
 } gv_member;
 

@@ -136,6 +136,7 @@ declare namespace Gossip {
     seed?: List<string>
     cluster?: string
     key_file?: string
+    remember?: string
     set?: Record<string, unknown> | List<string>
     interval?: Duration
     fanout?: number
@@ -184,6 +185,8 @@ declare namespace Gossip {
     self: boolean
     state: State
     suspected: boolean
+    /** Another member had its name first. Only `members` shows a duplicate. */
+    duplicate?: true
     generation: number
     since_ms: number
     phi?: number

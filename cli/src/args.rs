@@ -185,7 +185,7 @@ pub enum Command {
     ///
     /// NAME      the name of the member, if any member has one
     /// PEER      the address of the member; * marks the agent's own node
-    /// STATE     joining, alive, suspected, failed or left
+    /// STATE     joining, alive, suspected, duplicate, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
     /// PHI       the suspicion that the member has failed, if the agent observes it
     /// VERSION   the version of its map, which rises with every change
@@ -465,9 +465,6 @@ pub struct AgentArgs {
     /// ends.
     #[arg(long)]
     pub stdio: bool,
-    /// Keep the last known peers in this file, and contact them when no seed answers.
-    #[arg(long, env = "GRAPEVINE_REMEMBER", value_name = "FILE", value_hint = ValueHint::FilePath)]
-    pub remember: Option<PathBuf>,
     /// Serve metrics, health and a page about the cluster over HTTP, for example at 127.0.0.1:9100.
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
     pub http: Option<String>,

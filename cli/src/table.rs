@@ -35,7 +35,7 @@ impl Cell {
 pub fn state_style(state: &str) -> Style {
     match state {
         "alive" => AnsiColor::Green.on_default(),
-        "joining" | "suspected" => AnsiColor::Yellow.on_default(),
+        "joining" | "suspected" | "duplicate" => AnsiColor::Yellow.on_default(),
         "failed" => AnsiColor::Red.on_default().bold(),
         _ => Style::new().dimmed(),
     }

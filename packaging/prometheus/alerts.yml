@@ -11,6 +11,26 @@ groups:
         annotations:
           summary: "{{ $value }} members of the Grapevine cluster have failed"
           description: "`grapevine members` lists them. Restart them, or drop them with `grapevine forget`."
+      - alert: GrapevineMemberFlapping
+        # Such a member is never down for long enough to raise GrapevineMemberFailed.
+        expr: max by (job, peer) (increase(grapevine_member_failures_total[30m])) > 2.5
+        labels: {severity: warning}
+        annotations:
+          summary: "The Grapevine member {{ $labels.peer }} keeps failing"
+          description: "Check its log, its CPU and its network."
+      - alert: GrapevineMemberCrashLooping
+        # A member that is back within a second or two is never reported as failed.
+        expr: max by (job, peer) (increase(grapevine_member_restarts_total[30m])) > 2.5
+        labels: {severity: warning}
+        annotations:
+          summary: "The Grapevine member {{ $labels.peer }} keeps restarting"
+          description: "Check its log, and the supervisor that restarts it."
+      - alert: GrapevineNameConflict
+        expr: increase(grapevine_name_conflicts_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Another member has the name of {{ $labels.instance }}"
+          description: "`grapevine members` shows the duplicate. Give it another `name`."
       - alert: GrapevineMembersDisagree
         # Ranges, because members are scraped at different moments, while others join and leave.
         expr: >

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +106,13 @@ impl Builder {
     #[must_use]
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.config.seeds.extend(seeds.into_iter().map(|seed| seed.to_string()));
+        self
+    }
+
+    /// Sets the file in which the node remembers its peers: [`Config::remember`].
+    #[must_use]
+    pub fn remember(mut self, file: impl Into<PathBuf>) -> Self {
+        self.config.remember = Some(file.into());
         self
     }
 

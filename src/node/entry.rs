@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Name, Peer, PeerState, milliseconds_if_any};
+use crate::member::{Name, Peer, milliseconds_if_any};
 use crate::protocol::Core;
 use crate::protocol::state::Entry;
 use crate::value::{Key, Value, is_listed};
@@ -79,25 +79,16 @@ impl PeerEntry {
     }
 
     /// The entries with this key prefix of one member, in the order of their keys. There are none
-    /// unless the member is alive.
-    ///
-    /// Entries from before a restart of the member are left out until it confirms them: they name
-    /// addresses and ports of a process that has ended.
+    /// unless the member is alive and holds its name.
     pub(crate) fn live_of<'a>(
         node: &'a Core,
         now: Instant,
         peer: Peer,
         prefix: &'a str,
     ) -> impl Iterator<Item = PeerEntry> + use<'a> {
-        let state = node.members().get(peer).map(|member| member.listed_state());
-        let is_alive = peer == node.me() || state == Some(PeerState::Alive);
-        let entries = node
-            .map(peer)
-            .filter(|_| is_alive)
-            .into_iter()
-            .flat_map(move |map| map.readable(prefix, now));
-        let confirmed = entries.filter(|(_, entry, _)| !entry.stale || entry.version > 0);
-        let confirmed = confirmed.filter(|(key, ..)| is_listed(key, prefix));
-        confirmed.map(move |entry| PeerEntry::new(node, peer, now, entry))
+        let map = node.map(peer).filter(|_| node.members().is_listed_alive(peer));
+        let entries = map.into_iter().flat_map(move |map| map.readable(prefix, now));
+        let listed = entries.filter(|(key, ..)| is_listed(key, prefix));
+        listed.map(move |entry| PeerEntry::new(node, peer, now, entry))
     }
 }

@@ -9,9 +9,10 @@ use crate::protocol::JoinId;
 impl Node {
     /// Waits until this node has joined the cluster of its seeds, for at most `timeout`.
     ///
-    /// It then has all live members with their maps, large values included. Members that fail or
-    /// write meanwhile do not hold it up. A node without seeds has joined from the start. One that
-    /// is among its own seeds starts the cluster if no member answers for three intervals.
+    /// It then has all live members with their maps, large values included. Members that write
+    /// meanwhile don't hold it up, and one that has just crashed does so only until that is
+    /// detected. A node without seeds or remembered peers has joined from the start. One that is
+    /// among its own seeds starts the cluster if no member answers for three intervals.
     ///
     /// ```
     /// # use grapevine::Node;

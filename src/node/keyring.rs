@@ -77,14 +77,20 @@ pub(super) fn publish(core: &mut Core, now: Instant, out: &mut Output) {
 }
 
 /// Says which live peers could no longer exchange datagrams with this node, if it had `keyring`.
+/// Peers whose keys this node doesn't know yet might be among them, so they count too.
 fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<String> {
-    let (mine, members) = (KeyIds::of(keyring), core.members());
-    let is_cut_off = |peer: &Peer| {
-        let theirs = KeyIds::of_member(core, now, *peer);
-        *peer != core.me() && !(mine.accepts(&theirs) && theirs.accepts(&mine))
+    if !core.has_joined(None) {
+        return Some("the members that this node has not joined yet".to_owned());
+    }
+    let members = core.members();
+    let mine = KeyIds::of(keyring);
+    let is_cut_off = |peer: &&Peer| {
+        let theirs = KeyIds::of_member(core, now, **peer);
+        let is_unknown = members.get(**peer).is_some_and(|member| member.is_arriving());
+        is_unknown || !mine.accepts(&theirs) || !theirs.accepts(&mine)
     };
     let mut names: Vec<Name> =
-        members.listed_alive().filter(is_cut_off).map(|peer| members.name(peer)).collect();
+        members.alive().iter().filter(is_cut_off).map(|peer| members.name(*peer)).collect();
     names.sort_unstable();
     let shown: Vec<String> = names.iter().take(NAMED).map(Name::to_string).collect();
     match names.len() {
@@ -179,6 +185,8 @@ impl Node {
     /// Checks that this node and all live peers could still exchange datagrams if it had `keyring`.
     /// Before it fails, it waits for a second, because they may have just changed their keys.
     ///
+    /// The check fails while this node or a peer is still joining, because their keys are unknown.
+    ///
     /// # Errors
     /// [`Error::CutOff`], which names the peers.
     pub fn check_keyring(&self, keyring: Option<&Keyring>) -> Result<(), Error> {
@@ -190,7 +198,8 @@ impl Node {
     /// Returns the ids of the keys of all live members, with the numbers of those that have them.
     pub fn key_usage(&self) -> BTreeMap<KeyId, KeyUsage> {
         let all: Vec<KeyIds> = self.with_core(|core, now| {
-            core.members().listed_alive().map(|peer| KeyIds::of_member(core, now, peer)).collect()
+            let alive = core.members().alive().iter().copied().chain([core.me()]);
+            alive.map(|peer| KeyIds::of_member(core, now, peer)).collect()
         });
         let mut usage = BTreeMap::<KeyId, KeyUsage>::new();
         for ids in &all {

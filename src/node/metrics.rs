@@ -59,11 +59,30 @@ fn write(node: &Node) -> String {
         ("delta_gaps", "The deltas that arrived before an earlier one.", stats.gaps),
         ("retries", "The rumors and requests that were repeated.", stats.retries),
         ("pauses", "The pauses in which this node did not run.", stats.pauses),
+        ("failures", "The times that a peer was reported as failed.", stats.failures),
+        ("restarts", "The times that a peer restarted.", stats.restarts),
+        (
+            "name_conflicts",
+            "The minutes in which a peer had this node's name.",
+            stats.name_conflicts,
+        ),
         ("missed_events", "The events that slow subscribers lost.", stats.events_missed),
     ];
     for (name, help, value) in counters {
         text.single(&format!("{name}_total"), "counter", help, value);
     }
+    let mut failures = Vec::new();
+    let mut restarts = Vec::new();
+    node.with_core(|core, now| {
+        for history in core.incidents(now) {
+            failures.push((label("peer", &history.name), history.failures));
+            restarts.push((label("peer", &history.name), history.restarts));
+        }
+    });
+    let help = "The failures of each member that has failed or restarted in the last hour.";
+    text.family("member_failures_total", "counter", help, failures);
+    let help = "The restarts of each member that has failed or restarted in the last hour.";
+    text.family("member_restarts_total", "counter", help, restarts);
     if let Some(dropped) = stats.dropped_by_kernel {
         let help = "The datagrams that the kernel dropped because the receive buffer was full.";
         text.single("dropped_datagrams_total", "counter", help, dropped);

@@ -38,6 +38,7 @@ use crate::member::{Name, Peer};
 use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
+use crate::runtime::remember::Recalled;
 use crate::runtime::transport::Transport;
 use crate::runtime::{self, Shared};
 use crate::stats::Stats;
@@ -101,12 +102,13 @@ impl Node {
     /// Starts a node. `prepare` is called before the node sends or receives anything. If it stops
     /// the node, this returns [`Error::Stopped`].
     pub(crate) fn start<R>(
-        config: Config,
+        mut config: Config,
         transport: Arc<dyn Transport>,
         prepare: impl FnOnce(&Node) -> R,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
-        let (advertise, chooser) = advertise::address(&config, bound)?;
+        let recalled = Recalled::load(&config);
+        let (advertise, chooser) = advertise::address(&config, bound, &recalled.addresses())?;
         transport.set_source(advertise.ip());
         if !transport.can_reach(advertise) {
             log::warn!(
@@ -116,8 +118,12 @@ impl Node {
             );
         }
         let peer = Peer::from(advertise);
+        config.bind = bound;
+        // The application may change its working directory later.
+        config.remember = config.remember.map(|file| std::path::absolute(&file).unwrap_or(file));
         let mut core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
+        recalled.hand_to(&mut core);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
         let shared = Shared::new(core, transport, chooser);
         let node = Node::new(Backend::Threads(shared.clone()), bound);

@@ -39,9 +39,7 @@ impl Node {
         let named: Vec<_> = self.with_core(|node, now| {
             let members = node.members();
             let live = members.listed_alive().filter(|peer| has(node, now, *peer, entries));
-            // A member that has moved may be listed twice, until its failure is detected.
-            let is_selected = |(name, peer): &(Name, Peer)| members.select(name) == Some(*peer);
-            live.map(|peer| (members.name(peer), peer)).filter(is_selected).collect()
+            live.map(|peer| (members.name(peer), peer)).collect()
         });
         let weigh = |(name, peer): (Name, Peer)| (Reverse(name.weight(key.as_ref())), peer);
         let mut weighed: Vec<_> = named.into_iter().map(weigh).collect();

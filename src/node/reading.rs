@@ -59,7 +59,8 @@ impl Node {
     }
 
     /// Returns the entries with this key prefix of all members that are alive, this node included,
-    /// in the order of members and keys. Entries from before a restart are left out.
+    /// in the order of members and keys. A member that has just restarted keeps its old entries
+    /// until the new ones have arrived. [Duplicates](PeerInfo::duplicate) are left out.
     ///
     /// Use this call for service discovery: it leaves out the entries of members that have failed.
     /// [`Node::watch`] reports the changes.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::event::{Event, EventFilter};
+use crate::event::{Event, EventFilter, EventKind};
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::node::{Node, PeerEntry};
@@ -42,17 +42,18 @@ impl Node {
     /// [`Node::watch`] is simpler if you need only entries.
     pub fn subscribe_with_state(&self, filter: EventFilter) -> Subscription {
         // Subscribe first. A change in between is then reported twice instead of being lost.
-        let mut events = self.subscribe_to(filter.clone());
+        let mut events = self.subscribe_to(filter.clone().and(EventKind::PeerAlive));
         let first = self.with_core(|core, now| whole_state(core, now, &filter));
         let backend = Arc::downgrade(&self.inner.backend);
         let read = move |event: &Event| match (event, backend.upgrade()) {
             (Event::Missed { .. }, Some(backend)) => {
-                backend.read(|core, now| whole_state(core, now, &filter))
+                (true, backend.read(|core, now| whole_state(core, now, &filter)))
             }
-            (Event::PeerAlive { peer, .. }, Some(backend)) => {
-                backend.read(|core, now| entries_of(core, now, *peer, &filter))
-            }
-            _ => Vec::new(),
+            (Event::PeerAlive { peer, .. }, Some(backend)) => (
+                filter.selects(event),
+                backend.read(|core, now| entries_of(core, now, *peer, &filter)),
+            ),
+            _ => (true, Vec::new()),
         };
         events.state = Some(State { events: Mutex::new(first.into()), read: Box::new(read) });
         events

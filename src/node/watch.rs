@@ -12,7 +12,7 @@ use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 use serde::Serialize;
 
 use crate::event::{Event, EventFilter};
-use crate::member::Peer;
+use crate::member::{Name, Peer};
 use crate::node::Node;
 use crate::node::backend::Backend;
 use crate::node::entry::PeerEntry;
@@ -31,8 +31,9 @@ pub enum Change {
     Added(PeerEntry),
     /// The key has a new value.
     Updated(PeerEntry),
-    /// The entry no longer exists: the key was deleted or expired, or its member failed, left or
-    /// restarted. This is the entry as it was last reported.
+    /// The entry no longer exists: the key was deleted or expired, or its member failed, left,
+    /// moved to another address or restarted without the key. This is the entry as it was last
+    /// reported.
     Removed(PeerEntry),
 }
 
@@ -208,6 +209,8 @@ impl fmt::Debug for Watch {
 #[derive(Default)]
 struct View {
     reported: BTreeMap<(Peer, Key), PeerEntry>,
+    /// The address under which the entries of each name were reported.
+    holders: BTreeMap<Name, Peer>,
     changes: VecDeque<Change>,
 }
 
@@ -225,7 +228,10 @@ impl View {
         let found: BTreeMap<(Peer, Key), PeerEntry> =
             found.into_iter().map(|entry| ((entry.peer, entry.key.clone()), entry)).collect();
         for id in reported.iter().filter(|id| !found.contains_key(id)) {
-            self.changes.extend(self.reported.remove(id).map(Change::Removed));
+            self.remove(id);
+        }
+        for entry in found.values() {
+            self.make_room_for(entry);
         }
         for (id, entry) in found {
             let change = match self.reported.get(&id) {
@@ -233,9 +239,36 @@ impl View {
                 Some(_) => Change::Updated(entry.clone()),
                 None => Change::Added(entry.clone()),
             };
+            self.holders.insert(entry.name.clone(), entry.peer);
             self.reported.insert(id, entry);
             self.changes.push_back(change);
         }
+    }
+
+    /// Removes the entries of a member that had the name or the address of this entry before. The
+    /// event about that may still be waiting, but a table by name or by address needs to hear of
+    /// the old member's end first.
+    fn make_room_for(&mut self, entry: &PeerEntry) {
+        let moved = self.holders.get(&entry.name).copied().filter(|peer| *peer != entry.peer);
+        let is_renamed = self.first_of(entry.peer).is_some_and(|old| old.name != entry.name);
+        for peer in moved.into_iter().chain(is_renamed.then_some(entry.peer)) {
+            for id in self.reported_of(peer) {
+                self.remove(&id);
+            }
+        }
+    }
+
+    fn first_of(&self, peer: Peer) -> Option<&PeerEntry> {
+        let (_, first) = self.reported.range((peer, Key::from(""))..).next()?;
+        (first.peer == peer).then_some(first)
+    }
+
+    fn remove(&mut self, id: &(Peer, Key)) {
+        let Some(old) = self.reported.remove(id) else { return };
+        if self.first_of(old.peer).is_none() {
+            self.holders.remove(&old.name);
+        }
+        self.changes.push_back(Change::Removed(old));
     }
 }
 
@@ -247,7 +280,7 @@ mod tests {
     fn entry(peer: u16, key: &str, value: u32) -> PeerEntry {
         PeerEntry {
             peer: Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
-            name: "web".into(),
+            name: format!("web-{peer}").as_str().into(),
             key: key.into(),
             value: Value::encode(&value).unwrap(),
             version: 1,

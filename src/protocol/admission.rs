@@ -9,10 +9,20 @@ use crate::instant::Instant;
 use crate::keyring::{KeyId, Keyring, SecretKeyInfo};
 use crate::member::Peer;
 use crate::protocol::clock::Limiter;
-use crate::protocol::context::{Answer, Context, Notice};
+use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash};
+use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash, name_hash};
 use crate::stats::Refusal;
+
+/// What to do with a datagram that wasn't refused.
+pub(super) enum Admitted {
+    /// Process its message.
+    Message(Sender),
+    /// Nothing: it was a first contact, and a retry has answered it.
+    FirstContact,
+    /// It is this node's own contact with this id, which has come back.
+    Echo(u32),
+}
 
 /// Admits or refuses datagrams.
 #[derive(Debug, Default)]
@@ -24,16 +34,16 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Checks a datagram of `size` bytes. Returns `None` for a first contact, which was answered
-    /// with a retry. `is_open` if this node has no cluster, and joins any that contacts it.
+    /// Checks a datagram of `size` bytes. `is_open` tells whether this node answers strangers that
+    /// are looking for an earlier node at its address.
     pub(super) fn admit(
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
         Opened { header, message, key }: &Opened<'_>,
         size: usize,
-        is_open: bool,
-    ) -> Result<Option<Sender>, Refusal> {
+        is_open: impl FnOnce(&Context) -> bool,
+    ) -> Result<Admitted, Refusal> {
         cx.stats.encrypted_received += u64::from(key.is_some());
         #[cfg(feature = "encryption")]
         if let Some((_, count)) = key.and_then(|key| self.decrypted.get_mut(key)) {
@@ -56,9 +66,7 @@ impl Admission {
         }
         if (peer, generation) == (cx.me(), cx.generation()) {
             let Message::Compare(compare) = message else { return Err(Refusal::OwnMessage) };
-            // A seed has led to this node itself.
-            cx.notify(Notice::Answered(compare.id, Answer::Itself));
-            return Ok(None);
+            return Ok(Admitted::Echo(compare.id));
         }
         if !cx.can_reach(peer) {
             return Err(Refusal::BadAddress);
@@ -69,12 +77,16 @@ impl Admission {
             let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
             // A stranger that looks for an earlier node at this address may belong to another
             // cluster. Without the present generation, it cannot merge the two.
-            let is_welcome = header.receiver == 0 || !is_stranger || is_open;
+            let own_name = cx.config.name.as_deref().map(name_hash);
+            let is_first_contact = header.receiver == 0 || Some(header.receiver) == own_name;
+            let is_welcome = is_first_contact || !is_stranger || is_open(cx);
             let id = message.request_id().or(is_watching.then_some(0));
             if let Some(id) = id.filter(|_| is_welcome) {
                 cx.send(&path, &Message::Retry(Retry { id }));
             }
-            return if header.receiver == 0 { Ok(None) } else { Err(Refusal::WrongReceiver) };
+            return is_first_contact
+                .then_some(Admitted::FirstContact)
+                .ok_or(Refusal::WrongReceiver);
         }
         if known > Some(generation) && !matches!(message, Message::Records(_)) {
             // The clock of the sender may have been set back. The record of its earlier start
@@ -87,7 +99,11 @@ impl Admission {
             note_contact(cx, &mut sender, validated);
         }
         check_address(cx, &sender, message)?;
-        if message.is_well_formed() { Ok(Some(sender)) } else { Err(Refusal::Malformed) }
+        if message.is_well_formed() {
+            Ok(Admitted::Message(sender))
+        } else {
+            Err(Refusal::Malformed)
+        }
     }
 
     /// Reports a node of another cluster, and answers it, so that it reports this node too.
@@ -101,9 +117,6 @@ impl Admission {
         let is_due = self.other_cluster_events.allows_once_a_minute(cx.now);
         if is_due {
             cx.out.events.push(Event::WrongCluster { addr: path.to, cluster: cluster.to_owned() });
-        }
-        if let Message::Retry(Retry { id }) = message {
-            cx.notify(Notice::Answered(*id, Answer::OtherCluster(cluster.to_owned())));
         }
         if let Some(id) = message.request_id().or(is_due.then_some(0)) {
             cx.send(path, &Message::Retry(Retry { id }));

@@ -23,6 +23,8 @@ pub(super) struct AwakeClock {
 impl AwakeClock {
     /// The shortest pause that matters to a program.
     pub(super) const LONG_PAUSE: Duration = Duration::from_secs(1);
+    /// The time that it takes to read the datagrams that have waited during a long pause.
+    pub(super) const RESUMING: Duration = Duration::from_millis(250);
 
     pub(super) fn new(now: Instant) -> Self {
         AwakeClock { last_entry: now, paused: Duration::ZERO, resumed: None }
@@ -43,7 +45,7 @@ impl AwakeClock {
 
     /// Whether the datagrams that arrive now may have waited in the socket during a long pause.
     pub(super) fn is_resuming(&self) -> bool {
-        self.resumed.is_some_and(|at| self.at(self.last_entry) - at < AwakeClock::LONG_PAUSE / 4)
+        self.resumed.is_some_and(|at| self.at(self.last_entry) - at < AwakeClock::RESUMING)
     }
 
     /// The time on this clock.

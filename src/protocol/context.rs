@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::clock::Limiter;
+use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
 use crate::protocol::state::{Members, Progress, Record};
@@ -45,23 +46,8 @@ pub(crate) enum Notice {
     MapArriving(Peer),
     /// This node should compare its members with those of a peer.
     Compare(Peer),
-    /// A seed may run at this address.
-    Contact(SocketAddr),
-    /// The request with this id was answered. It may have gone to a seed.
-    Answered(u32, Answer),
-}
-
-/// The result of contacting an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
-    NotAsked,
-    /// The system refused to send the datagram, for this reason.
-    NotSent(String),
-    Pending,
-    Member(Peer),
-    /// The address leads to this node.
-    Itself,
-    OtherCluster(String),
+    /// A datagram of a doubted peer has arrived, here or at a member that was asked about it.
+    SignOfLife(Peer),
 }
 
 /// The surroundings of a component.
@@ -72,12 +58,15 @@ pub(crate) struct Context {
     pub(crate) now: Instant,
     /// The time on the clock that stands still in pauses.
     pub(crate) awake: Instant,
+    /// The wall clock at [`Instant::ZERO`], in milliseconds since 1970.
+    pub(crate) epoch_ms: u64,
     /// Whether this node has had the state of its cluster, or has started one.
     pub(crate) has_joined: bool,
     /// Whether the address of this node is only a placeholder, which no peer may learn.
     pub(crate) is_provisional: bool,
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
+    pub(crate) incidents: Incidents,
     /// The round trip to any member.
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,
@@ -96,9 +85,11 @@ impl Context {
             members,
             now,
             awake: now,
+            epoch_ms: 0,
             has_joined: false,
             is_provisional: false,
             stats: Stats::default(),
+            incidents: Incidents::default(),
             round_trip: RoundTrip::UNKNOWN,
             tokens: Tokens::new(&mut rng),
             seal: Arc::default(),
@@ -116,6 +107,11 @@ impl Context {
 
     pub(crate) fn generation(&self) -> u64 {
         self.members.own().progress().generation
+    }
+
+    /// The wall clock in milliseconds since 1970, if nobody has set it since the start.
+    pub(crate) fn wall_clock(&self) -> u64 {
+        self.epoch_ms.saturating_add(self.now.as_micros() / 1_000)
     }
 
     pub(crate) fn notify(&mut self, notice: Notice) {
@@ -253,6 +249,8 @@ mod tests {
             let mut members = Members::new(peer(9_000), OwnMap::new(1));
             for port in 1..=count {
                 members.insert(Instant::ZERO, &Record { peer: peer(port), ..members.own_record() });
+                members.set_doubted(peer(port), false);
+                members.change(peer(port), |member| member.was_confirmed = true);
             }
             Context::new(Config::default(), members, Instant::ZERO, Rng::with_seed(7))
         }

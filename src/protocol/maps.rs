@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::error::Error;
-use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::{Name, Peer};
+use crate::member::Peer;
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::listing;
 use crate::protocol::path::Path;
 use crate::protocol::state::{Applied, Change, Entry, Member, OwnMap, Replica};
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
@@ -69,10 +69,13 @@ pub(super) fn update(
     let from = cx.members.own().progress().max_version;
     set_many(cx, changes)?;
     if cx.members.own().progress().max_version > from {
-        let (me, name, generation) = (cx.me(), cx.members.name(cx.me()), cx.generation());
-        let changed = |change| cx.out.events.push(event_of(me, &name, generation, cx.now, change));
-        cx.members
-            .change_own(|own| own.bind_together(cx.now, from, &keys, &cx.config.limits, changed));
+        let mut rewritten = Vec::new();
+        let changed = |change| rewritten.push(change);
+        let limits = &cx.config.limits;
+        cx.members.change_own(|own| own.bind_together(cx.now, from, &keys, limits, changed));
+        for change in rewritten {
+            listing::own_map_changed(cx, change);
+        }
     }
     Ok(())
 }
@@ -121,35 +124,11 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
     write(cx, |own, now| own.delete(now, key)).then(|| cx.members.own().progress().max_version)
 }
 
-/// Reports every entry of this node as deleted, without changing the map.
-pub(super) fn report_own_as_deleted(cx: &mut Context) {
-    report_own(cx, |key, entry, _| Change::Delete { key: key.clone(), version: entry.version });
-}
-
-/// Reports every entry of this node as set, without changing the map.
-pub(super) fn report_own_as_set(cx: &mut Context) {
-    report_own(cx, |key, entry, value| Change::Update {
-        key: key.clone(),
-        value: value.clone(),
-        version: entry.version,
-        deadline: entry.deadline,
-    });
-}
-
-fn report_own(cx: &mut Context, change_of: fn(&Key, &Entry, &Value) -> Change) {
-    let name = cx.members.name(cx.me());
-    for (key, entry, value) in cx.members.own().map().readable("", cx.now) {
-        let event = event_of(cx.me(), &name, cx.generation(), cx.now, change_of(key, entry, value));
-        cx.out.events.push(event);
-    }
-}
-
 /// Returns whether the map of this node has changed.
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
-    let name = cx.members.name(cx.me());
-    cx.out.events.push(event_of(cx.me(), &name, cx.generation(), cx.now, change));
+    listing::own_map_changed(cx, change);
     cx.notify(Notice::MapChanged(cx.me(), from));
     true
 }
@@ -222,28 +201,21 @@ pub(super) fn change_member(
     generation: Option<u64>,
     change: impl FnOnce(&mut Member, &mut dyn FnMut(Change)),
 ) {
-    let (mut name, mut is_renamed) = (cx.members.name(owner), false);
+    let name = cx.members.name(owner);
+    let first_event = cx.out.events.len();
+    let mut is_name_affected = false;
     let is_arriving = cx.members.change(owner, |member| {
         let generation = generation.unwrap_or(member.generation());
         change(member, &mut |change| {
-            if &**change.key() == NAME_KEY {
-                (name, is_renamed) = (name_after(&change).unwrap_or(owner.into()), true);
-            }
-            cx.out.events.push(event_of(owner, &name, generation, cx.now, change));
+            is_name_affected |= &**change.key() == NAME_KEY;
+            cx.out.events.push(listing::event_of(owner, &name, generation, cx.now, change));
         });
         member.is_arriving()
     });
-    if is_renamed {
-        cx.members.set_name(owner, name);
-    }
+    listing::review_changes(cx, owner, first_event, is_name_affected);
     if is_arriving == Some(true) {
         cx.notify(Notice::MapArriving(owner));
     }
-}
-
-fn name_after(change: &Change) -> Option<Name> {
-    let Change::Update { value, .. } = change else { return None };
-    Name::given(value.as_str()?).ok()
 }
 
 /// The limits of a copy. `total_bytes` is the part of the memory for all maps that it may use.
@@ -284,19 +256,4 @@ pub(super) fn expire(cx: &mut Context) {
 /// all tombstones older than the grace period are dropped together, once in a grace period.
 fn next_collection(cx: &Context) -> Option<Instant> {
     cx.members.own().oldest_tombstone().map(|made| made + cx.config.grace * 2)
-}
-
-/// The event that reports a change in the map of a member.
-fn event_of(peer: Peer, name: &Name, generation: u64, now: Instant, change: Change) -> Event {
-    let name = name.clone();
-    match change {
-        Change::Update { key, value, version, deadline } => {
-            let ttl = deadline.map(|deadline| deadline - now);
-            Event::Update { peer, name, generation, key, value, version, ttl }
-        }
-        Change::Delete { key, version } => Event::Delete { peer, name, generation, key, version },
-        Change::Expire { key, value, version } => {
-            Event::Expire { peer, name, generation, key, value, version }
-        }
-    }
 }

@@ -11,19 +11,22 @@ pub(crate) mod wire;
 mod clock;
 mod output;
 mod path;
+mod incidents;
 mod context;
 mod ring;
 // Components.
 mod admission;
+mod listing;
 mod maps;
 mod membership;
 pub(crate) mod detector;
 mod broadcast;
 mod anti_entropy;
+mod join;
 mod transfer;
 // The whole.
 mod core;
 
 pub use core::Core;
-pub(crate) use membership::JoinId;
+pub(crate) use join::JoinId;
 pub use output::{LogLine, Output};

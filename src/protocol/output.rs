@@ -23,7 +23,7 @@ pub struct Output {
     /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
     pub resolve: Vec<String>,
     /// Whether a join has ended. No event reports that.
-    pub has_joined: bool,
+    pub join_has_ended: bool,
     /// Lines for the log. Write them when no lock is held, because a logger may run any code.
     pub log: Vec<LogLine>,
 }
@@ -103,7 +103,7 @@ impl Output {
         self.datagrams.clear();
         self.events.clear();
         self.resolve.clear();
-        self.has_joined = false;
+        self.join_has_ended = false;
         self.log.clear();
     }
 

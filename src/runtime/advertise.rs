@@ -23,24 +23,26 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(1);
 const MIN_CHOICE_GAP: Duration = Duration::from_millis(20);
 /// The number of addresses of one hostname whose routes are checked.
 const MAX_ROUTES_PER_SEED: usize = 16;
+/// Addresses that only a default route leads to (RFC 5737 and RFC 3849). Nothing is sent there.
+const ANYWHERE: [&str; 2] = ["203.0.113.1:9", "[2001:db8::1]:9"];
 
 /// An address of this host, with the name of its interface.
 type Candidate = (IpAddr, String);
 
 /// Returns the address at which peers reach a socket that is bound to `bound`. The chooser is
-/// returned too if that address may change later.
+/// returned too if that address may change later. `remembered` are the addresses of earlier peers.
 pub(crate) fn address(
     config: &Config,
     bound: SocketAddr,
+    remembered: &[String],
 ) -> Result<(SocketAddr, Option<Chooser>), Error> {
     let mut addr = config.advertise.unwrap_or(bound);
     if addr.port() == 0 {
         addr.set_port(bound.port());
     }
     if addr.ip().is_unspecified() && bound.ip().is_unspecified() {
-        let chooser = Chooser::start(config, bound, addr.port())?;
-        let has_seeds = !config.seeds.is_empty();
-        return Ok((chooser.addr, has_seeds.then_some(chooser)));
+        let chooser = Chooser::start(config, bound, addr.port(), remembered)?;
+        return Ok((chooser.addr, chooser.has_seeds().then_some(chooser)));
     }
     if config.interface.is_some() {
         let problem = "it chooses among all addresses; set `bind` to 0.0.0.0 or [::], and leave \
@@ -105,7 +107,8 @@ pub(crate) struct Chooser {
     bound: SocketAddr,
     interface: Option<String>,
     seeds: Vec<Seed>,
-    /// The seeds of the latest call of `join_seeds`. They count if no other seed has a route.
+    /// The remembered peers, or the seeds of the latest call of `join_seeds`. They count if no
+    /// other seed has a route.
     extra_seeds: Vec<Seed>,
     /// The usable addresses of this host at the time of the last choice.
     candidates: Vec<Candidate>,
@@ -116,12 +119,17 @@ pub(crate) struct Chooser {
 }
 
 impl Chooser {
-    fn start(config: &Config, bound: SocketAddr, port: u16) -> Result<Chooser, Error> {
+    fn start(
+        config: &Config,
+        bound: SocketAddr,
+        port: u16,
+        remembered: &[String],
+    ) -> Result<Chooser, Error> {
         let mut chooser = Chooser {
             bound,
             interface: config.interface.clone(),
             seeds: Seed::all(&config.seeds),
-            extra_seeds: Vec::new(),
+            extra_seeds: Seed::all(remembered),
             candidates: addresses_of_host(bound)?,
             choice: Choice::Open,
             chosen_at: sync::now(),
@@ -132,7 +140,7 @@ impl Chooser {
             chooser.wait_for_hostnames();
         }
         let waiting_may_help =
-            !config.seeds.is_empty() && config.interface.as_deref().is_none_or(may_get_an_address);
+            chooser.has_seeds() && config.interface.as_deref().is_none_or(may_get_an_address);
         let is_hopeless = match chooser.choice {
             Choice::Routed(_) | Choice::Only(_) => false,
             Choice::Open => !waiting_may_help,
@@ -144,6 +152,10 @@ impl Chooser {
         let message = chooser.describe();
         log::log!(message.level, "{}", message.text);
         Ok(chooser)
+    }
+
+    fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty() || !self.extra_seeds.is_empty()
     }
 
     /// Whether the advertised address is only a placeholder.
@@ -158,6 +170,7 @@ impl Chooser {
                 let usable = addrs
                     .iter()
                     .filter(|addr| !addr.ip().is_loopback() && can_send(self.bound, addr.ip()));
+                seed.is_this_host = addrs.iter().all(|addr| addr.ip().is_loopback());
                 seed.addrs = usable.copied().take(MAX_ROUTES_PER_SEED).collect();
             }
         }
@@ -182,6 +195,17 @@ impl Chooser {
         if let Some(ip) = self.choice.ip() {
             self.addr.set_ip(ip);
         }
+        if matches!(self.choice, Choice::Only(_)) && self.interface.is_none() && self.is_offline() {
+            self.choice = Choice::Open;
+        }
+    }
+
+    /// Whether there are seeds on other hosts, but not even a default route. The only address may
+    /// then be that of a container bridge, which was up before the real network.
+    fn is_offline(&self) -> bool {
+        let anywhere = ANYWHERE.map(|addr| Seed::new(addr.to_owned()));
+        self.seeds.iter().chain(&self.extra_seeds).any(|seed| !seed.is_this_host)
+            && routes_to(&anywhere, self.bound).is_empty()
     }
 
     /// Resolves all hostnames in parallel, until a route to a seed is known or the time is up.
@@ -249,7 +273,7 @@ enum Choice {
     Routed(IpAddr),
     /// No route to a seed is known, but there is only one address to choose from.
     Only(IpAddr),
-    /// No route to a seed is known, and there are several addresses or none.
+    /// No route to a seed is known, and there are several addresses, or none, or no network.
     Open,
     /// Several addresses lead to seeds.
     Ambiguous,
@@ -274,6 +298,8 @@ struct Seed {
     name: String,
     /// Whether the addresses have to be looked up.
     is_hostname: bool,
+    /// Whether it is known to have only loopback addresses.
+    is_this_host: bool,
     addrs: Vec<SocketAddr>,
 }
 
@@ -283,11 +309,12 @@ impl Seed {
     }
 
     fn new(name: String) -> Seed {
-        let addr = match name.strip_prefix("localhost:") {
+        let addr: Option<SocketAddr> = match name.strip_prefix("localhost:") {
             Some(port) => format!("127.0.0.1:{port}").parse().ok(),
             None => name.parse().ok(),
         };
-        Seed { name, is_hostname: addr.is_none(), addrs: addr.into_iter().collect() }
+        let is_this_host = addr.is_some_and(|addr| addr.ip().is_loopback());
+        Seed { name, is_hostname: addr.is_none(), is_this_host, addrs: addr.into_iter().collect() }
     }
 
     fn is_loopback(&self) -> bool {
@@ -461,7 +488,7 @@ mod tests {
             interface: interface.map(str::to_owned),
             ..Config::default()
         };
-        Chooser::start(&config, "0.0.0.0:9000".parse().unwrap(), 9_000)
+        Chooser::start(&config, "0.0.0.0:9000".parse().unwrap(), 9_000, &[])
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 pub(crate) mod advertise;
 pub(crate) mod pollable;
+pub(crate) mod remember;
 mod resolver;
 mod send_errors;
 mod shared;
@@ -40,13 +41,16 @@ const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 type ThreadBody = fn(&Arc<Shared>);
 
-/// Starts the three threads.
+/// Starts the three threads, and a fourth one if the node remembers its peers in a file.
 pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> {
-    let threads: [(&'static str, ThreadBody); 3] = [
+    let mut threads: Vec<(&'static str, ThreadBody)> = vec![
         ("grapevine-receiver", receive),
         ("grapevine-gossip", gossip),
         ("grapevine-detector", detect),
     ];
+    if shared.read(|core, _| core.config().remember.is_some()) {
+        threads.push(("grapevine-remember", remember::keep));
+    }
     let mut handles = Vec::with_capacity(threads.len());
     for (name, run) in threads {
         let thread_shared = shared.clone();

@@ -209,7 +209,7 @@ impl Shared {
         let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
         let leaving = node.has_left();
         drop(node);
-        if leaving || out.has_joined {
+        if leaving || out.join_has_ended {
             // `Node::leave` and `Node::join` wait for changes that are not events.
             self.notify();
         }

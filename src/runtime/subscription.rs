@@ -168,8 +168,8 @@ pub(crate) struct State<E> {
     pub(crate) read: ReadState<E>,
 }
 
-/// Returns the part of the state that has to follow an event.
-type ReadState<E> = Box<dyn Fn(&E) -> Vec<E> + Send + Sync>;
+/// Returns whether the reader wants an event, and the part of the state that has to follow it.
+type ReadState<E> = Box<dyn Fn(&E) -> (bool, Vec<E>) + Send + Sync>;
 
 impl<E: Published> Subscription<E> {
     /// Waits for the next event. Returns `None` after the last event.
@@ -184,7 +184,11 @@ impl<E: Published> Subscription<E> {
     pub fn recv_timeout(&self, timeout: Duration) -> Result<E, RecvTimeoutError> {
         self.simulate(timeout, || self.try_recv()).unwrap_or_else(|| {
             // `try_recv` also resets the descriptor.
-            self.try_recv().or_else(|_| self.next(|| self.receiver.recv_timeout(timeout)))
+            self.try_recv().or_else(|_| {
+                let began = crate::sync::now();
+                let left = || timeout.saturating_sub(crate::sync::now() - began);
+                self.next(|| self.receiver.recv_timeout(left()))
+            })
         })
     }
 
@@ -204,24 +208,28 @@ impl<E: Published> Subscription<E> {
         found
     }
 
-    fn next<Failed>(&self, receive: impl FnOnce() -> Result<E, Failed>) -> Result<E, Failed> {
-        if let Some(event) = self.state.as_ref().and_then(|state| state.events.lock().pop_front()) {
-            return Ok(event);
-        }
-        let event = match self.take_missed() {
-            0 => receive()?,
-            count if self.state.is_some() => E::missed(count + self.skip_waiting()),
-            count => E::missed(count),
-        };
-        if let Some(state) = &self.state {
-            let following = (state.read)(&event);
+    fn next<Failed>(&self, receive: impl Fn() -> Result<E, Failed>) -> Result<E, Failed> {
+        loop {
+            let waiting = self.state.as_ref().and_then(|state| state.events.lock().pop_front());
+            if let Some(event) = waiting {
+                return Ok(event);
+            }
+            let event = match self.take_missed() {
+                0 => receive()?,
+                count if self.state.is_some() => E::missed(count + self.skip_waiting()),
+                count => E::missed(count),
+            };
+            let Some(state) = &self.state else { return Ok(event) };
+            let (is_wanted, following) = (state.read)(&event);
             if !following.is_empty() {
                 state.events.lock().extend(following);
                 // Another thread may have found nothing and cleared the descriptor in the meantime.
                 self.wake();
             }
+            if is_wanted {
+                return Ok(event);
+            }
         }
-        Ok(event)
     }
 
     /// Makes the descriptor readable, if there is one.
@@ -410,7 +418,7 @@ mod tests {
         let read = move |_: &Event| {
             in_reader.wait();
             in_reader.wait();
-            vec![event(2)]
+            (true, vec![event(2)])
         };
         events.state = Some(State { events: Mutex::default(), read: Box::new(read) });
         let events = events.pollable().unwrap();

@@ -82,12 +82,18 @@ impl Engine {
 
     /// Ends the process of a node. Its peers receive no message.
     pub fn crash(&mut self, peer: Peer) {
-        let Some(host) = self.hosts.get_mut(&peer).filter(|host| host.node.is_some()) else {
-            return;
-        };
-        host.crash();
-        self.trace.line(self.now, peer, "crash");
+        self.end_process(peer);
+    }
+
+    /// Ends the process of a node, and returns its last state.
+    pub(super) fn end_process(&mut self, peer: Peer) -> Option<Core> {
+        let mut core = self.hosts.get_mut(&peer)?.crash()?;
+        if let (Some(file), Some(text)) = (core.config().remember.clone(), core.remembered()) {
+            self.files.insert(file, text);
+        }
+        self.trace.line(self.now, peer, "stop");
         self.schedule(peer);
+        Some(core)
     }
 
     /// Starts a node again at the same address, with an empty map.
@@ -121,6 +127,9 @@ impl Engine {
         let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
         let mut rng = Draws::new(seed, [host.number, host.runs]).rng(Purpose::Boot);
         host.boot(now, rng.u64(..))?;
+        if let (Some(file), Some(core)) = (&host.config.remember, &mut host.node) {
+            let _ = core.recall(self.files.get(file).map_or("", String::as_str));
+        }
         self.trace.line(now, peer, "start");
         self.call(peer, Cause::Start, Core::gossip);
         self.schedule(peer);

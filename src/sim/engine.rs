@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::instant::Instant;
@@ -29,6 +30,8 @@ pub struct Engine {
     pub(super) wakes: Wakes,
     pub(super) network: Network,
     pub(super) dns: Dns,
+    /// The files in which nodes remember their peers.
+    pub(super) files: BTreeMap<PathBuf, String>,
     pub(super) tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
     pub(super) checker: Option<Checker>,
     pub(super) violation: Option<Violation>,
@@ -85,6 +88,7 @@ impl Engine {
             wakes: Wakes::default(),
             network: Network::new(seed),
             dns: Dns::default(),
+            files: BTreeMap::new(),
             tap: None,
             checker: None,
             violation: None,
@@ -309,7 +313,7 @@ impl Engine {
             self.send(at, to, bytes);
         }
         let Some(host) = self.hosts.get_mut(&at) else { return };
-        if out.has_joined || !out.events.is_empty() {
+        if out.join_has_ended || !out.events.is_empty() {
             self.with_news.insert(at);
         }
         for line in out.log.drain(..) {

@@ -214,11 +214,7 @@ impl Simulated for Process {
         let (mut engine, mut ended) = (self.sim.engine.lock(), self.ended.lock());
         if let Some(host) = engine.hosts.get_mut(&self.peer).filter(|_| ended.is_none()) {
             host.subscribers.lock().publish(&Event::Stopped { panicked: None });
-            *ended = host.node.take();
-            host.crash();
-            engine.schedule(self.peer);
-            let now = engine.now;
-            engine.trace.line(now, self.peer, "stop");
+            *ended = engine.end_process(self.peer);
         }
     }
 }

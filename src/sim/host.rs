@@ -81,11 +81,12 @@ impl Host {
         Ok(())
     }
 
-    pub(super) fn crash(&mut self) {
-        self.node = None;
+    /// Ends the process, and returns its last state.
+    pub(super) fn crash(&mut self) -> Option<Core> {
         self.lookups.clear();
         self.socket.clear();
         self.subscribers.lock().end_all();
+        self.node.take()
     }
 
     /// Suspends the process, or with `asleep` the whole machine and its monotonic clock.

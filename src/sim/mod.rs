@@ -24,7 +24,9 @@
 //! ```
 //!
 //! A node crashes with [`Node::stop`], and restarts if another one is started with the same `bind`.
-//! Seeds can be hostnames: see [`Sim::set_hostname`]. Services and key files are not simulated.
+//! Seeds can be hostnames: see [`Sim::set_hostname`]. The files in which nodes
+//! [remember](crate::Builder::remember) their peers are kept in memory. Services and key files are
+//! not simulated.
 
 #[cfg(feature = "sim")]
 mod handle;

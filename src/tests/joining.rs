@@ -8,9 +8,10 @@ use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::{Core, Output};
+use crate::sim::Engine;
 use crate::stats::Refusal;
 use crate::tests::common::net::START_MS;
-use crate::tests::common::{Net, config, secs};
+use crate::tests::common::{Net, config, ms, secs};
 
 /// The warnings of a node in its first minute, with their times. Its seed never answers.
 fn warnings(seed: &str) -> Vec<(Instant, String)> {
@@ -118,4 +119,91 @@ fn former_address_of_a_seed_is_not_contacted_as_one() {
     net.start_at(nodes[2], seeded(&other.to_string()), 0);
     net.run_for(secs(200));
     assert_eq!(net.listed(nodes[0], PeerState::Alive), [nodes[1]]);
+}
+
+/// Runs a node whose seed is down. For the first `count` of its contacts, whoever is at the seed's
+/// address sends them straight back.
+fn reflect(net: &mut Net, seed: &str, count: usize) -> Peer {
+    net.tap();
+    let node = net.start(seeded(seed));
+    let mut reflected = 0;
+    while reflected < count {
+        let sent = Engine::tapped(net);
+        net.tap();
+        for (_, to, datagram) in sent {
+            Engine::inject(net, node, to, &datagram).unwrap();
+            reflected += 1;
+        }
+        net.run_for(ms(1));
+    }
+    node
+}
+
+#[test]
+fn replayed_contact_neither_disables_a_seed_nor_starts_a_cluster() {
+    for (seed, count) in [("10.0.0.9:9000", 3), ("10.0.0.9:9001", 10)] {
+        let mut net = Net::new(19);
+        let node = reflect(&mut net, seed, count);
+        net.run_for(secs(30));
+        assert!(!net.node(node).has_joined(None));
+        net.start_at(seed.parse().unwrap(), config(), 0);
+        assert!(net.run_until(secs(2), |net| net.node(node).has_joined(None)).is_some());
+    }
+}
+
+/// The seed is another address of the same host, for example its public one behind NAT.
+#[test]
+fn address_that_always_leads_back_makes_a_node_its_own_seed_but_not_for_good() {
+    let mut net = Net::new(20);
+    let node = reflect(&mut net, "10.0.0.9:9000", 10);
+    assert!(net.node(node).has_joined(None));
+    let other = net.start_at("10.0.0.9:9000".parse().unwrap(), config(), 0);
+    let has_met = |net: &Net| net.state(node, other) == Some(PeerState::Alive);
+    assert!(net.run_until(secs(100), has_met).is_some());
+}
+
+#[test]
+fn clone_whose_clock_is_behind_does_not_take_the_name() {
+    // A member that has just crashed makes the join slow.
+    for (has_seed, is_slow) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut net = Net::new(21);
+        let mut patient = config();
+        patient.detector.tolerance = 5.0;
+        let reader = net.start(patient.clone());
+        let named = Config { name: Some("web".into()), ..patient.clone() };
+        let original = net.join(named.clone(), &[reader]);
+        let third = net.join(patient, &[reader]);
+        net.run_for(secs(10));
+        if is_slow {
+            net.isolate(third);
+        }
+        let seeds = Vec::from_iter(has_seed.then(|| reader.to_string()));
+        let clone =
+            net.start_at("10.0.0.9:9000".parse().unwrap(), Config { seeds, ..named }, -3_600_000);
+        if !has_seed {
+            net.act(clone, |node, now, out| node.begin_join(now, &[reader.to_string()], out))
+                .unwrap();
+        }
+        let holder = |net: &Net, at: Peer| net.node(at).members().select(&"web".into());
+        let is_taken =
+            |net: &Net| [reader, original].iter().any(|at| holder(net, *at) != Some(original));
+        assert_eq!(net.run_until(secs(30), is_taken), None, "{has_seed} {is_slow}");
+        assert_eq!(holder(&net, clone), Some(original));
+    }
+}
+
+#[test]
+fn member_that_keeps_failing_is_named_in_a_warning() {
+    let mut net = Net::new(22);
+    net.record();
+    let nodes = net.cluster(4, config());
+    let warning = format!("{} {} is unstable", nodes[0], nodes[3]);
+    for round in 0..5 {
+        net.run_for(secs(30));
+        assert!(!net.recorded().contains(&warning), "after {round} failures");
+        net.isolate(nodes[3]);
+        net.run_for(secs(15));
+        net.heal();
+    }
+    assert!(net.recorded().contains(&warning));
 }

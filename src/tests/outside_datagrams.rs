@@ -164,9 +164,9 @@ fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
         node.wait_until(LONG, |_| entry().is_some_and(|entry| entry.stale && entry.version == 0))
     );
     assert_eq!(entry().unwrap().value.to_string(), "\"old\"");
-    // The peer is joining, because its new map has not arrived. Discovery does not return the old
-    // address.
-    assert_eq!((node.live_peers(), node.find("")), (vec![], vec![]));
+    // The peer stays alive with its old entries until its new map has arrived.
+    assert_eq!(node.live_peers(), [sender]);
+    assert_eq!(node.find(""), [entry().unwrap()]);
 
     answer(&later, wanted, "new");
     assert!(

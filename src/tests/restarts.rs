@@ -23,7 +23,7 @@ fn last_large_values_of_a_member_delay_nobody() {
     let (ending, living) = (nodes[1], nodes[8]);
     net.crash(ending);
     let restarted = Config { seeds: vec![nodes[0].to_string()], ..with_initial(50, 3_000) };
-    net.replace(ending, restarted).unwrap();
+    net.start_at(ending, restarted, 1);
     net.run_for(ms(3));
     net.crash(ending);
     net.run_for(secs(10));

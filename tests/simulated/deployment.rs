@@ -1,18 +1,12 @@
 //! Names, joins, owners and updates, through the API that programs use.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use grapevine::sim::{Faults, Sim};
 use grapevine::{Builder, Error, Event, EventKind, Health, Node, Peer, PeerState, Value};
 
+use crate::helpers::{MINUTE, ms};
 use crate::sized;
-
-const MINUTE: Duration = Duration::from_secs(60);
-
-const fn ms(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
 
 /// Runs a scenario with several seeds, on a network with this loss and a delay of 5 to 25 ms.
 fn each_seed(loss: f64, scenario: impl Fn(&Sim)) {

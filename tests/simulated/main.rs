@@ -8,8 +8,11 @@
 
 mod crashes;
 mod deployment;
+mod helpers;
+mod joining;
 mod load;
 mod maps;
+mod names;
 mod networks;
 mod partitions;
 mod reader;

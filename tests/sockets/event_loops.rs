@@ -5,13 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+#[cfg(feature = "service")]
+use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
-use grapevine::host::Task;
-use grapevine::{Change, Event, EventFilter, Limits, Node, RecvTimeoutError, TryRecvError};
+use grapevine::{Change, Event, EventFilter, Limits, Node, TryRecvError};
+#[cfg(feature = "service")]
+use grapevine::{RecvTimeoutError, host::Task};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
 use crate::{LONG, quick, with_others};
@@ -212,6 +215,7 @@ fn subscription_delivers_the_latest_event_and_its_end() {
     });
 }
 
+#[cfg(feature = "service")]
 #[test]
 fn task_delivers_its_result() {
     for_each_seed(|rng, trigger, what| {
@@ -299,6 +303,7 @@ fn service_events_deliver_every_offer_and_their_end() {
     }
 }
 
+#[cfg(feature = "service")]
 #[test]
 fn log_delivers_the_latest_line_and_its_end() {
     use grapevine::host::take_log;

@@ -40,6 +40,7 @@ pub struct gv_member {
     generation: u64,
     since: u64,
     suspected: c_int,
+    duplicate: c_int,
     name: *const c_char,
 }
 
@@ -178,6 +179,7 @@ fn member_of(info: &PeerInfo, texts: &mut Texts) -> gv_member {
         generation: info.generation,
         since: whole_milliseconds(info.since),
         suspected: c_int::from(info.suspected),
+        duplicate: c_int::from(info.duplicate),
         name: texts.put(&info.name.to_string()),
     }
 }

@@ -69,7 +69,8 @@ describe('an attached node', { concurrency: 4 }, () => {
     const changes = collect(node.watch('k/'))
     const events = collect(node.events('k/'))
     await until('the view is complete', () => changes.length === 1 && events.some(({ key }) => key === 'k/same'))
-    await stop()
+    // After a crash, the next join would wait for the detection, which is slow in these tests.
+    await stop('SIGTERM')
     await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-time=100ms'] })
     await until('the node has reconnected', () => node.health().catch(() => false))
     // The agent holds this request for longer than the node's own timeout.

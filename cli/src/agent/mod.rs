@@ -9,7 +9,6 @@ mod joining;
 mod keyring;
 mod offers;
 mod output;
-mod remember;
 mod serve;
 mod services;
 mod session;
@@ -126,8 +125,6 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let path = control.as_ref().map(|control| control.path.clone());
     let handled = Arc::default();
     let commands = Commands::new(args, path.clone(), &handled, for_calls)?;
-    let remembered =
-        args.remember.clone().map(|file| remember::Remembered::load(file, &config.cluster));
     // Subscribe before the node starts: a seed on the same network answers within a millisecond.
     let mut refused = None;
     let prepare = |node: &Node| {
@@ -175,9 +172,6 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         }
         None => None,
     };
-    if let Some(remembered) = remembered {
-        remembered.start(&agent).map_err(thread_failed)?;
-    }
     let control =
         control.map(|control| control.serve(&agent)).transpose().map_err(thread_failed)?;
     let output = if args.stdio {

@@ -231,7 +231,8 @@ fn member(member: &Value) -> Vec<Cell> {
     let text = |field: &str| member[field].as_str().unwrap_or_default();
     let number = |field: &str| member[field].as_u64().unwrap_or_default();
     let is_self = member["self"] == true;
-    let state = if member["suspected"] == true { "suspected" } else { text("state") };
+    let flag = ["suspected", "duplicate"].into_iter().find(|flag| member[flag] == true);
+    let state = flag.unwrap_or(text("state"));
     let mark = if is_self { " *" } else { "" };
     let bytes =
         |field| if is_self { Cell::right("") } else { Cell::right(plain::bytes(number(field))) };

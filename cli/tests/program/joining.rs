@@ -1,11 +1,12 @@
 //! What an agent answers before it has joined its cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, run};
+use crate::harness::agent::free_address;
+use crate::harness::{Agent, all_alive, run};
 
 const NOBODY: &str = "127.0.0.1:1";
 
@@ -158,4 +159,25 @@ fn joining_through_another_seed_ends_the_wait() {
     let mut talk = agent.connect();
     talk.done(json!({"do": "join", "seeds": [other.peer], "timeout_ms": 60_000}));
     assert_eq!(talk.done(json!({"do": "find", "prefix": "role"}))["found"][0]["value"], "web");
+}
+
+/// The procedure in docs/DEPLOYMENT.md: restart one member at a time, and go on when it is ready.
+#[test]
+fn upgrade_with_a_hostname_as_the_only_seed_never_yields_a_member_that_lacks_the_others() {
+    let addresses = [(); 3].map(|()| free_address());
+    let seed = addresses[0].replace("127.0.0.1", "localhost");
+    let start = |number: usize| {
+        // The seed waits for three intervals, which must be enough on a busy machine.
+        Agent::start(&["--bind", &addresses[number], "--seed", &seed, "--interval", "1s"])
+    };
+    let mut agents: VecDeque<Agent> = (0..3).map(start).collect();
+    all_alive(&agents.iter().collect::<Vec<_>>());
+    for number in [0, 1, 2, 0] {
+        agents.pop_front().unwrap().terminate();
+        let agent = start(number);
+        let mut talk = agent.connect();
+        let joined = talk.ask(json!({"do": "join", "timeout_ms": 60_000}));
+        assert_eq!(joined["alive"], 3, "member {number}: {joined}");
+        agents.push_back(agent);
+    }
 }

@@ -5,24 +5,20 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::{Agent, all_alive, make_pipe, until};
+
+const HEADING: &str = "cluster \"grapevine\"";
 
 /// The peers in a file.
 fn peers_in(file: &Path) -> Vec<String> {
     let Ok(text) = fs::read_to_string(file) else { return Vec::new() };
     // It is replaced as a whole, so it is always valid.
-    let contents: Value =
-        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
-    assert_eq!(contents["cluster"], "grapevine", "{text}");
-    contents["peers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|peer| peer.as_str().unwrap().to_owned())
-        .collect()
+    let mut lines = text.lines().map(str::to_owned);
+    assert_eq!(lines.next().as_deref(), Some(HEADING), "{text}");
+    lines.collect()
 }
 
 /// Waits until the file begins with these agents, which are alive.
@@ -55,7 +51,7 @@ fn restart_without_seeds_finds_the_cluster() {
     let mut text = String::new();
     old.read_to_string(&mut text).unwrap();
     assert_eq!(text.len() as u64, before.len());
-    assert_eq!(serde_json::from_str::<Value>(&text).unwrap()["peers"], json!([first.peer]));
+    assert_eq!(text, format!("{HEADING}\n{}\n", first.peer));
     assert_ne!(fs::metadata(&file).unwrap().ino(), before.ino());
     assert_eq!(folder.path().read_dir().unwrap().count(), 1, "nothing is left beside it");
 
@@ -66,7 +62,6 @@ fn restart_without_seeds_finds_the_cluster() {
     first.sees(&peer, json!({"state": "failed"}));
     let second = Agent::start(&remember);
     all_alive(&[&first, &second]);
-    second.logs("no other member is alive; contacting 2 of 2 remembered peers");
     remembers(&file, &[&first]);
     let first_peer = first.peer.clone();
     first.terminate();
@@ -79,20 +74,13 @@ fn restart_without_seeds_finds_the_cluster() {
 fn invalid_files_are_warnings() {
     let seed = Agent::start(&[]);
     let folder = TempDir::new().unwrap();
-    let other_cluster = json!({"cluster": "other\u{1b}", "peers": [seed.peer]}).to_string();
-    let contents: [(&[u8], &str); 9] = [
-        (b"", "cannot be read and is ignored: "),
-        (b"{", "cannot be read and is ignored: "),
-        (b"[]", "cannot be read and is ignored: "),
-        (b"{\"cluster\": \"grapevine\"}", "cannot be read and is ignored: "),
-        (
-            b"{\"cluster\": \"grapevine\", \"peers\": [\"nobody\"]}",
-            "cannot be read and is ignored: ",
-        ),
-        (b"\xff\x00\xfe", "cannot be read and is ignored: "),
-        (&[b' '; 2 << 20], "cannot be read and is ignored: "),
-        (&[b'['; 1 << 20], "cannot be read and is ignored: "),
-        (other_cluster.as_bytes(), "belongs to another cluster, \"other\\u{1b}\"; it is ignored"),
+    let other_cluster = format!("cluster \"other\"\n{}\n", seed.peer);
+    let contents: [(&[u8], &str); 5] = [
+        (b"{", "it is not a list of peers"),
+        (b"cluster \"grapevine\"\nnobody\n", "nobody is not an address"),
+        (b"\xff\x00\xfe", "stream did not contain valid UTF-8"),
+        (&[b' '; 2 << 20], "it is not a list of peers"),
+        (other_cluster.as_bytes(), "it belongs to another cluster \"other\""),
     ];
     let started: Vec<_> = contents
         .into_iter()
@@ -101,7 +89,7 @@ fn invalid_files_are_warnings() {
             let file = folder.path().join(n.to_string());
             fs::write(&file, contents).unwrap();
             let agent = Agent::join(&seed, &["--remember", file.to_str().unwrap()]);
-            agent.logs(&format!("{} {warning}", file.display()));
+            agent.logs(&format!("ignoring the remembered peers in {}: {warning}", file.display()));
             (file, agent)
         })
         .collect();
@@ -123,16 +111,13 @@ fn inaccessible_file_is_a_warning() {
     fs::create_dir(&taken).unwrap();
     fs::write(taken.join("precious"), "").unwrap();
     let first = Agent::join(&seed, &["--remember", taken.to_str().unwrap()]);
-    first.logs(&format!(
-        "{} cannot be read and is ignored: it is not a regular file",
-        taken.display()
-    ));
-    first.logs(&format!("{} cannot be written: ", taken.display()));
+    first.logs(&format!("remembered peers in {}: it is not a file", taken.display()));
+    first.logs(&format!("cannot write the peers to {}: ", taken.display()));
     let nowhere = folder.path().join("none/peers");
     let second = Agent::join(&seed, &["--remember", nowhere.to_str().unwrap()]);
-    second.logs(&format!("{} cannot be written: No such file or directory", nowhere.display()));
+    second.logs(&format!("cannot write the peers to {}: No such file", nowhere.display()));
     // A missing file is not a warning.
-    assert!(!second.process.errors().contains("cannot be read"));
+    assert!(!second.process.errors().contains("ignoring"));
     second.sees(&seed.peer, json!({"state": "alive"}));
     // The agent tries again.
     fs::create_dir(nowhere.parent().unwrap()).unwrap();
@@ -152,7 +137,7 @@ fn unreachable_peers_are_skipped() {
         stranger.local_addr().unwrap().to_string(),
     ];
     peers.push(first.peer.clone());
-    fs::write(&file, json!({"cluster": "grapevine", "peers": peers}).to_string()).unwrap();
+    fs::write(&file, format!("{HEADING}\n{}\n", peers.join("\n"))).unwrap();
     let second = Agent::start(&["--remember", file.to_str().unwrap()]);
     all_alive(&[&first, &second]);
     remembers(&file, &[&first]);
@@ -167,10 +152,7 @@ fn links_and_pipes_are_replaced() {
         (folder.path().join("pipe"), folder.path().join("precious"), folder.path().join("link"));
     make_pipe(&pipe);
     let agent = Agent::join(&seed, &["--remember", pipe.to_str().unwrap()]);
-    agent.logs(&format!(
-        "{} cannot be read and is ignored: it is not a regular file",
-        pipe.display()
-    ));
+    agent.logs(&format!("remembered peers in {}: it is not a file", pipe.display()));
     fs::write(&precious, "precious").unwrap();
     std::os::unix::fs::symlink(&precious, &link).unwrap();
     let _agent = Agent::join(&seed, &["--remember", link.to_str().unwrap()]);

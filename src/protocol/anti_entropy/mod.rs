@@ -5,7 +5,6 @@ mod checksums;
 mod ranges;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
@@ -22,9 +21,8 @@ use ranges::describe;
 /// The most datagrams of each kind that answer one comparison. The rest follows when the other side
 /// compares again.
 const MAX_ANSWERS: usize = 8;
-/// The most comparisons that wait for a retry. A program may contact all members that it remembers
-/// at once.
-const MAX_PENDING: usize = 16_384;
+/// The most comparisons that wait for a retry.
+const MAX_PENDING: usize = 1_024;
 /// The time between two comparisons of maps in a busy cluster, in intervals. Fingerprints always
 /// differ there, because rumors are on their way.
 const BUSY_INTERVALS: u32 = 20;
@@ -36,8 +34,8 @@ const CATCH_UP_INTERVALS: u32 = 3;
 /// Decides when to compare, and answers the comparisons of others.
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
-    /// The ids and the receivers of comparisons that may be answered with a retry.
-    pending: VecDeque<(u32, Peer)>,
+    /// The ids of comparisons that may be answered with a retry.
+    pending: VecDeque<u32>,
     is_introduced: bool,
     comparisons: Limiter,
     /// The time of the next comparison if the cluster stays busy.
@@ -73,15 +71,10 @@ impl AntiEntropy {
         }
     }
 
-    /// Contacts a seed. The datagram names no generation, so any node there answers with a retry.
-    pub(super) fn contact(&mut self, cx: &mut Context, to: SocketAddr) {
-        let token = Some(cx.tokens.give(cx.now, to));
-        self.compare(cx, &Path { to, receiver: 0, echo: None, token, is_validated: false });
-    }
-
-    /// The receiver of a comparison that is not answered yet.
-    pub(super) fn receiver_of(&self, id: u32) -> Option<Peer> {
-        self.pending.iter().rfind(|(other, _)| *other == id).map(|(_, to)| *to)
+    /// Compares with a node that has answered a first contact.
+    pub(super) fn introduce(&mut self, cx: &mut Context, path: &Path) {
+        self.is_introduced = true;
+        self.compare(cx, path);
     }
 
     pub(super) fn handle_heartbeat(
@@ -122,10 +115,9 @@ impl AntiEntropy {
         sender: &Sender,
         id: u32,
     ) -> Result<(), Refusal> {
-        if let Some(index) = self.pending.iter().rposition(|(other, _)| *other == id) {
+        if let Some(index) = self.pending.iter().rposition(|other| *other == id) {
             self.pending.remove(index);
-            self.is_introduced = true;
-            self.compare(cx, &sender.path);
+            self.introduce(cx, &sender.path);
             return Ok(());
         }
         // The retry may answer a heartbeat, a probe or a rumor. The member has then restarted, or
@@ -158,20 +150,29 @@ impl AntiEntropy {
         self.next_when_busy = cx.now + cx.config.interval * intervals;
     }
 
-    /// An address that is not validated gets only the fingerprint.
     fn compare(&mut self, cx: &mut Context, path: &Path) {
-        let (id, mut parts) = (cx.next_request(), Vec::with_capacity(cx.room()));
-        if path.is_validated {
-            describe(&cx.members, Span::ALL, cx.room(), cx.generation(), &mut parts);
-        } else {
-            put_sum(&mut parts, None, Some(cx.members.fingerprint()));
+        let id = send_comparison(cx, path);
+        if !path.is_validated {
             if self.pending.len() == MAX_PENDING {
                 self.pending.pop_front();
             }
-            self.pending.push_back((id, path.to.into()));
+            self.pending.push_back(id);
         }
-        cx.send(path, &Message::Compare(Compare { id, from: None, parts: &parts }));
     }
+}
+
+/// Sends a comparison of all members, and returns its id. An address that is not validated gets
+/// only the fingerprint.
+pub(super) fn send_comparison(cx: &mut Context, path: &Path) -> u32 {
+    let id = cx.next_request();
+    let mut parts = Vec::with_capacity(cx.room());
+    if path.is_validated {
+        describe(&cx.members, Span::ALL, cx.room(), cx.generation(), &mut parts);
+    } else {
+        put_sum(&mut parts, None, Some(cx.members.fingerprint()));
+    }
+    cx.send(path, &Message::Compare(Compare { id, from: None, parts: &parts }));
+    id
 }
 
 /// Sends records of members that have ended to a random member, which answers the outdated ones.

@@ -5,9 +5,9 @@ use crate::member::Peer;
 use crate::protocol::broadcast::Broadcast;
 use crate::protocol::core::Core;
 use crate::protocol::detector::Observers;
-use crate::protocol::maps;
 use crate::protocol::output::Output;
 use crate::protocol::state::{Members, OwnMap};
+use crate::protocol::{listing, maps};
 
 impl Core {
     /// Whether [`Core::change_address`] is still possible: this node has neither joined nor left,
@@ -29,7 +29,7 @@ impl Core {
             if new != core.me() {
                 core.move_to(new);
             }
-            core.seeds.address_changed(&core.cx);
+            core.joiner.wait_again(now);
         });
     }
 
@@ -47,14 +47,14 @@ impl Core {
     fn move_to(&mut self, new: Peer) {
         let cx = &mut self.cx;
         maps::expire(cx);
-        maps::report_own_as_deleted(cx);
+        listing::report_own_entries_as_deleted(cx);
         // Without peers, the map and the name are all that the table holds.
         let own = cx.members.change_own(|own| std::mem::replace(own, OwnMap::new(0)));
         cx.members = Members::new(new, own);
         if let Some(name) = cx.config.name.as_deref() {
             cx.members.set_name(new, name.into());
         }
-        maps::report_own_as_set(cx);
+        listing::report_entries(cx, new);
         // Their rings are centered on this node.
         self.observers = Observers::new(cx);
         self.broadcast = Broadcast::new(cx);

@@ -10,9 +10,10 @@ use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
 use crate::member::{Peer, PeerInfo, PeerState};
-use crate::protocol::context::{Answer, Context};
+use crate::protocol::context::Context;
 use crate::protocol::core::Core;
-use crate::protocol::membership::JoinId;
+use crate::protocol::incidents::History;
+use crate::protocol::join::{Answer, JoinId};
 use crate::protocol::output::Output;
 use crate::protocol::state::{Map, Members, Record};
 #[cfg(feature = "encryption")]
@@ -53,7 +54,7 @@ impl Core {
         let (members, now) = (self.members(), self.cx.now);
         Stats {
             peers: members.len() - members.in_state(PeerState::Forgotten).len(),
-            alive: members.alive().len() - members.joining().len(),
+            alive: self.peers().filter(|(_, state)| *state == PeerState::Alive).count(),
             own_keys: members.own().map().len(),
             backlog: self.broadcast.backlog().max(self.transfers.backlog()),
             overloaded: self.broadcast.retry_after(now).is_some() || self.transfers.is_behind(now),
@@ -80,13 +81,32 @@ impl Core {
         out: &mut Output,
     ) {
         let _ = self.unless_left_core(now, out, |core| {
-            core.seeds.resolved(&mut core.cx, name, result);
+            core.joiner.resolved(&mut core.cx, name, result);
         });
+    }
+
+    /// Takes the [peers](Core::remembered) that the last run has remembered. Call it before
+    /// anything else.
+    ///
+    /// # Errors
+    /// What is wrong with the text. The node then starts without remembered peers.
+    pub(crate) fn recall(&mut self, text: &str) -> Result<(), String> {
+        self.joiner.recall(&mut self.cx, text)
+    }
+
+    /// The peers for the next run to contact, as text. `None` without [`Core::recall`].
+    pub(crate) fn remembered(&mut self) -> Option<String> {
+        self.joiner.remembered(&self.cx)
+    }
+
+    /// The members that have failed or restarted in the last hour, with their counts.
+    pub(crate) fn incidents(&self, now: Instant) -> impl Iterator<Item = &History> {
+        self.cx.incidents.recent(now)
     }
 
     /// Notes that a datagram could not be sent, in case it went to a seed.
     pub(crate) fn send_failed(&mut self, to: SocketAddr, problem: String) {
-        self.seeds.answered(to.into(), &Answer::NotSent(problem));
+        self.joiner.note_answer(to, &Answer::NotSent(problem));
     }
 
     /// Begins to join the cluster of these seeds. Call [`Core::end_join`] afterwards.
@@ -100,7 +120,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<JoinId, Error> {
         let seeds = seeds.iter().map(|seed| seed_with_port(seed)).collect::<Result<_, _>>()?;
-        self.unless_left_core(now, out, |core| core.seeds.begin(&mut core.cx, seeds))
+        self.unless_left_core(now, out, |core| core.joiner.begin(&mut core.cx, seeds))
     }
 
     /// Contacts an address once, like a seed.
@@ -113,18 +133,18 @@ impl Core {
     }
 
     pub(crate) fn end_join(&mut self, id: JoinId) {
-        self.seeds.end(id);
+        self.joiner.end(id);
     }
 
     /// Whether this node has the state of a cluster that it joins. `None` stands for the join
     /// through the seeds of the settings.
     pub(crate) fn has_joined(&self, id: Option<JoinId>) -> bool {
-        self.seeds.is_done(id)
+        self.joiner.is_done(id)
     }
 
     /// The error of a join that has not ended.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
-        Error::NotJoined(self.seeds.report(&self.cx, id))
+        Error::NotJoined(self.joiner.report(&self.cx, id))
     }
 
     /// Sets a key of this node, until `deadline` if there is one. Returns its version, which stays
@@ -289,7 +309,8 @@ impl Core {
             suspected: state == PeerState::Alive
                 && member
                     .is_some_and(|member| member.is_suspected() || self.isolation.is_isolated()),
-            since: now - member.map_or(self.seeds.started(), |member| member.since()),
+            duplicate: self.members().is_duplicate(peer),
+            since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
             phi: self.observers.phi(awake, peer),
             version: progress.max_version,

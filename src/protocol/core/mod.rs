@@ -23,19 +23,20 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, Peer};
-use crate::protocol::admission::Admission;
+use crate::protocol::admission::{Admission, Admitted};
 use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};
 use crate::protocol::clock::AwakeClock;
-use crate::protocol::context::{Answer, Context, Notice};
+use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
-use crate::protocol::maps;
-use crate::protocol::membership::{self, NameConflicts, Refutation, Seeds};
+use crate::protocol::join::{Answer, Joiner};
+use crate::protocol::membership::{self, NameConflicts, Refutation, hearsay};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
+use crate::protocol::{listing, maps};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, Value};
 
@@ -49,7 +50,7 @@ pub struct Core {
     cx: Context,
     clock: AwakeClock,
     admission: Admission,
-    seeds: Seeds,
+    joiner: Joiner,
     refutation: Refutation,
     name_conflicts: NameConflicts,
     observers: Observers,
@@ -88,10 +89,11 @@ impl Core {
         let mut rng = Rng::with_seed(seed);
         let own = OwnMap::new(membership::first_generation(unix_ms, &mut rng));
         let mut cx = Context::new(config, Members::new(me, own), now, rng);
+        cx.epoch_ms = unix_ms.saturating_sub(now.as_micros() / 1_000);
         let mut core = Core {
             clock: AwakeClock::new(now),
             admission: Admission::default(),
-            seeds: Seeds::new(&mut cx),
+            joiner: Joiner::new(&mut cx),
             name_conflicts: NameConflicts::default(),
             refutation: Refutation::default(),
             observers: Observers::new(&mut cx),
@@ -122,7 +124,7 @@ impl Core {
         let heartbeat = (!self.has_left()).then(|| self.observers.next_heartbeat());
         let deadlines = [
             heartbeat,
-            self.seeds.next_deadline(&self.cx).filter(|_| !self.has_left()),
+            self.joiner.next_deadline(&self.cx).filter(|_| !self.has_left()),
             self.broadcast.next_deadline(self.cx.now),
             self.transfers.next_deadline(),
         ];
@@ -135,12 +137,13 @@ impl Core {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
             if !core.broadcast.has_left() {
-                core.seeds.handle_deadline(cx);
+                core.joiner.handle_deadline(cx);
             }
             if now >= core.observers.next_heartbeat() && !core.broadcast.has_left() {
                 core.observers.beat(cx);
                 core.round_trip_check.handle_interval(cx);
-                core.seeds.handle_interval(cx);
+                core.joiner.handle_interval(cx, core.observers.silent());
+                listing::settle_names(cx);
                 NameConflicts::handle_interval(cx);
                 let substitute =
                     core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
@@ -229,15 +232,30 @@ impl Core {
             if let Err(reason) = opened.and_then(|opened| core.admit(from, &opened, datagram.len()))
             {
                 core.cx.refuse(reason, from);
+                core.joiner.refused(&core.cx, from, reason);
             }
             core.opened = buffer;
         });
     }
 
     fn admit(&mut self, from: SocketAddr, opened: &Opened<'_>, size: usize) -> Result<(), Refusal> {
-        let (is_open, cx) = (self.seeds.is_open(&self.cx), &mut self.cx);
-        let admitted = self.admission.admit(cx, from, opened, size, is_open)?;
-        let Some(sender) = admitted else { return Ok(()) };
+        let cx = &mut self.cx;
+        let admitted = self.admission.admit(cx, from, opened, size, |cx| self.joiner.is_open(cx));
+        if let (Err(Refusal::WrongCluster), Message::Retry(retry)) = (&admitted, &opened.message) {
+            let cluster = opened.header.cluster.to_owned();
+            self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
+        }
+        let sender = match admitted? {
+            Admitted::Message(sender) => sender,
+            Admitted::FirstContact => {
+                self.joiner.contacted();
+                return Ok(());
+            }
+            Admitted::Echo(id) => {
+                self.joiner.answered(cx, id, &Answer::Echo);
+                return Ok(());
+            }
+        };
         if sender.peer == cx.me() {
             // Another node has the same address.
             let claim = Progress { generation: sender.generation, ..Progress::default() };
@@ -250,6 +268,12 @@ impl Core {
         }
         membership::free_memory(cx);
         let result = self.route_message(&sender, &opened.message);
+        let members = &self.cx.members;
+        if members.is_doubted(sender.peer)
+            && members.of_generation(sender.peer, sender.generation).is_some()
+        {
+            self.cx.notify(Notice::SignOfLife(sender.peer));
+        }
         if sender.is_stranger
             && let Some(contact) = self.cx.members.contact_mut(sender.peer)
         {
@@ -267,7 +291,7 @@ impl Core {
                     self.observers.handle_heartbeat(cx, peer, heartbeat);
                     self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
                     self.name_conflicts.handle_heartbeat(cx, peer);
-                    self.seeds.handle_heartbeat(cx, peer, heartbeat);
+                    self.joiner.handle_heartbeat(cx, peer, heartbeat);
                     let is_busy = self.broadcast.is_busy(cx.now);
                     self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
                 }
@@ -298,10 +322,12 @@ impl Core {
             }
             Message::Fetch(fetch) => self.server.handle_fetch(cx, sender, fetch, &self.transfers),
             Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
+            Message::Retry(Retry { id })
+                if self.joiner.answered(cx, *id, &Answer::Member(peer)) =>
+            {
+                self.anti_entropy.introduce(cx, &sender.path);
+            }
             Message::Retry(Retry { id }) => {
-                if let Some(to) = self.anti_entropy.receiver_of(*id) {
-                    self.seeds.answered(to, &Answer::Member(peer));
-                }
                 let repeated = self.transfers.handle_retry(cx, sender, *id);
                 repeated.or_else(|_| self.anti_entropy.handle_retry(cx, sender, *id))?;
             }
@@ -341,6 +367,10 @@ impl Core {
                 Ok(_) => {}
                 Err(reason) => cx.refuse(reason, sender.from),
             }
+            // After a pause, even first-hand news may have waited in the socket for hours.
+            if !self.clock.is_resuming() {
+                hearsay::weigh(cx, sender.peer, record, is_rumor);
+            }
             self.anti_entropy.check_map(cx, sender, record, are_recent);
         }
     }
@@ -349,6 +379,7 @@ impl Core {
         let cx = &mut self.cx;
         while let Some(notice) = cx.next_notice() {
             match notice {
+                Notice::RecordChanged(peer) if hearsay::is_all_there_is(&cx.members, peer) => {}
                 Notice::RecordChanged(peer) => self.broadcast.add(cx, Item::Record(peer)),
                 Notice::MapChanged(owner, from) => self.broadcast.add(cx, Item::Map(owner, from)),
                 Notice::StateChanged(peer) => {
@@ -370,12 +401,8 @@ impl Core {
                 Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
                 Notice::MapArriving(peer) => membership::check_arrival(cx, peer),
                 Notice::Compare(peer) => self.anti_entropy.reconnect(cx, peer),
-                Notice::Contact(addr) => self.anti_entropy.contact(cx, addr),
-                Notice::Answered(id, answer) => {
-                    if let Some(to) = self.anti_entropy.receiver_of(id) {
-                        self.seeds.answered(to, &answer);
-                    }
-                }
+                Notice::SignOfLife(_) if self.clock.is_resuming() => {}
+                Notice::SignOfLife(peer) => hearsay::confirm(cx, peer),
             }
         }
     }
@@ -397,6 +424,9 @@ impl Core {
             self.cx.out.paused(pause);
             self.transfers.resume();
             self.anti_entropy.catch_up();
+            self.joiner.wait_again(now);
+            self.observers.resume(self.cx.awake + AwakeClock::RESUMING);
+            hearsay::doubt_unreported(&mut self.cx.members);
         }
     }
 
@@ -404,8 +434,10 @@ impl Core {
         self.route_notices();
         self.transfers.flush(&mut self.cx);
         self.route_notices();
-        if !self.cx.is_provisional {
-            self.seeds.finish(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+        self.joiner.advance(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+        self.route_notices();
+        if !self.clock.is_resuming() {
+            self.observers.probe_doubted(&self.cx);
         }
         let is_behind = self.transfers.is_behind(self.cx.now);
         self.broadcast.flush(&mut self.cx, is_behind);

@@ -85,7 +85,10 @@ impl Isolation {
     /// next sign of life of each peer.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context) {
         if self.deadline.take_if(|due| *due <= cx.awake).is_some() {
-            for peer in cx.members.alive().to_vec() {
+            // Duplicates go first, so that no name passes to one that is about to fail as well.
+            let mut peers = cx.members.alive().to_vec();
+            peers.sort_by_key(|peer| !cx.members.is_duplicate(*peer));
+            for peer in peers {
                 membership::report(cx, peer, PeerState::Failed, None);
             }
         }

@@ -9,7 +9,7 @@ use log::Level;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
-use crate::protocol::context::Context;
+use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::isolation::Isolation;
 use crate::protocol::detector::phi::{Detector, Parameters};
 use crate::protocol::detector::suspicion::shortest_suspicion;
@@ -38,6 +38,8 @@ const RELAYS: usize = 2;
 const SWEPT_PER_FAILURE: usize = 4;
 /// The most members that are probed at once, for this node and for others.
 const MAX_PROBED: usize = 256;
+/// The most doubted peers that are probed at once. Their answers must fit into the socket buffer.
+const MAX_DOUBTED: usize = 64;
 /// The time for which a refuted report makes its observer more patient, in intervals.
 const REPORT_MEMORY: u32 = 60;
 /// A node warns if heartbeats arrive only as answers for this time, or for three intervals.
@@ -86,6 +88,8 @@ pub(crate) struct Observers {
     observed: Vec<Observed>,
     /// The members that this node probes for an observer, with the path to the observer.
     relayed: Vec<(Instant, Peer, Path)>,
+    /// When this node had caught up after its last long pause.
+    resumed: Instant,
     /// The members that this node has reported lately.
     reported: VecDeque<(Instant, Peer)>,
     timeouts: Timeouts,
@@ -104,6 +108,7 @@ impl Observers {
             next_heartbeat: cx.now + cx.config.interval.mul_f64(cx.rng.f64()),
             observed: Vec::new(),
             relayed: Vec::new(),
+            resumed: Instant::ZERO,
             reported: VecDeque::new(),
             timeouts: Timeouts::new(cx),
             only_answers_since: None,
@@ -183,6 +188,19 @@ impl Observers {
             let others = cx.sample(SWEPT_PER_FAILURE);
             self.sweep(cx, others.into_iter());
         }
+    }
+
+    /// Probes the peers that are only known from hearsay, a batch at a time.
+    pub(crate) fn probe_doubted(&mut self, cx: &Context) {
+        if self.observed.len() <= MAX_DOUBTED / 2 {
+            self.sweep(cx, cx.members.doubted().take(MAX_DOUBTED));
+        }
+    }
+
+    /// The peers that have not answered a probe.
+    pub(crate) fn silent(&self) -> Vec<Peer> {
+        let silent = self.observed.iter().filter(|observed| observed.probes.count > 1);
+        silent.map(|observed| observed.peer).collect()
     }
 
     fn sweep(&mut self, cx: &Context, peers: impl Iterator<Item = Peer>) {
@@ -266,6 +284,9 @@ impl Observers {
         // A heartbeat from before `since` belongs to an earlier generation.
         if at > observed.since {
             self.sign_of_life(peer, counter, at, Some(sender.peer), true);
+            if counter > 0 {
+                cx.notify(Notice::SignOfLife(peer));
+            }
         }
     }
 
@@ -298,8 +319,12 @@ impl Observers {
             cx.send(&path, &self.heartbeat(cx, true));
             return;
         }
-        let (counter, at) = self.last_heartbeat(peer).unwrap_or((0, cx.awake));
+        let last = self.last_heartbeat(peer).filter(|(_, at)| *at >= self.resumed);
+        let (counter, at) = last.unwrap_or((0, cx.awake));
         cx.send(&path, &Message::Report(Report { peer, counter, age: cx.awake - at }));
+        if cx.awake < self.resumed {
+            return;
+        }
         // Perhaps only the observer cannot reach the peer. This node then reports its answer.
         self.relayed.retain(|(since, ..)| cx.awake - *since < cx.config.interval);
         let is_known = self
@@ -314,6 +339,13 @@ impl Observers {
             }
             self.relayed.push((cx.awake, peer, path));
         }
+    }
+
+    /// Stops vouching for heartbeats that are read before `awake`. This node was paused, so they
+    /// are older than its clock shows.
+    pub(crate) fn resume(&mut self, awake: Instant) {
+        self.resumed = awake;
+        self.relayed.clear();
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -386,6 +418,11 @@ impl Observers {
 
     /// Notes that a peer has refuted a report. That is a sign of life, even if it is out of reach.
     pub(crate) fn refuted(&mut self, cx: &Context, peer: Peer) {
+        if cx.members.is_doubted(peer) && self.get(peer).is_some_and(|it| it.counter == 0) {
+            // The refutation is hearsay too, so the probes go on, but with the full time to answer.
+            self.observed.retain(|observed| observed.peer != peer);
+            return self.observe(cx, peer);
+        }
         let patience = self.patience(peer);
         if let Some(observed) = self.observed.iter_mut().find(|observed| observed.peer == peer) {
             observed.detector.alive(cx.awake);

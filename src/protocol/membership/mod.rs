@@ -1,24 +1,21 @@
 //! Membership: the effects of member records on the states of peers.
 
-mod join;
+pub(super) mod hearsay;
 mod names;
 mod refutation;
-mod seeds;
 
-use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::listing;
 use crate::protocol::maps::{change_member, is_short_of_memory};
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Record, Status};
 use crate::stats::Refusal;
 
-pub(super) use names::NameConflicts;
+pub(super) use names::{NameConflicts, yield_name};
 use refutation::MAX_GENERATION_JUMP;
 pub(super) use refutation::{Refutation, first_generation};
-pub(crate) use seeds::JoinId;
-pub(super) use seeds::Seeds;
 
 /// Applies the record of a peer. Returns whether it introduced the peer, or a restart of it.
 pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> {
@@ -32,8 +29,17 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
         // Only members that are alive are added.
         return if is_alive { add(cx, record).map(|()| true) } else { Ok(false) };
     };
-    let is_back =
-        is_alive && member.state() == PeerState::Forgotten && member.is_changed_by(status);
+    let is_forgotten = member.state() == PeerState::Forgotten;
+    if is_forgotten && generation > known && !is_alive {
+        // There is nothing to report, but the record keeps an older one from bringing the peer back.
+        let now = cx.now;
+        cx.members.change(peer, |member| {
+            member.restart(now, record, |_| ());
+            member.change_state(now, status, PeerState::Forgotten);
+        });
+        return Ok(false);
+    }
+    let is_back = is_alive && is_forgotten && member.is_changed_by(status);
     let is_new = generation > known || generation == known && is_back;
     if is_new {
         restart(cx, record);
@@ -84,8 +90,10 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
         cx.members.remove(replaced);
     }
     cx.members.insert(cx.now, record);
-    let (peer, generation) = (record.peer, record.progress.generation);
-    cx.out.events.push(Event::NewPeer { peer, generation });
+    let peer = record.peer;
+    listing::begin_generation(cx, peer, record.progress.generation);
+    // An empty map shows at once that the peer has no name.
+    listing::review_changes(cx, peer, cx.out.events.len(), false);
     cx.notify(Notice::StateChanged(peer));
     check_arrival(cx, peer);
     if cx.members.alive().len() == 1 {
@@ -97,31 +105,30 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
 
 /// Starts a later generation of a peer, or restores a peer that was forgotten by mistake.
 fn restart(cx: &mut Context, record: &Record) {
-    let (peer, generation) = (record.peer, record.progress.generation);
-    cx.out.events.push(Event::NewPeer { peer, generation });
-    let (state, now) = (state_after(cx, peer, record.status), cx.now);
+    let peer = record.peer;
+    let generation = record.progress.generation;
+    let state = state_after(cx, peer, record.status);
     if cx.members.state(peer) == Some(PeerState::Forgotten) {
-        // Its map is gone, so no change of it would end the old name.
+        // Its old name has been reported gone already.
         cx.members.set_name(peer, peer.into());
     }
+    listing::begin_generation(cx, peer, generation);
+    cx.members.set_doubted(peer, state == PeerState::Alive);
+    let now = cx.now;
     change_member(cx, peer, Some(generation), |member, changed| {
         // If the new map is empty, the old entries disappear at once.
         member.restart(now, record, changed);
         member.change_state(now, record.status, state);
     });
-    match state {
-        PeerState::Alive => cx.notify(Notice::StateChanged(peer)),
-        _ => publish(cx, peer, None),
-    }
     check_arrival(cx, peer);
+    publish(cx, peer, None);
     cx.notify(Notice::Restarted(peer));
 }
 
-/// Reports a peer that is joining as alive if its map has arrived.
+/// Updates the listing of a peer if its map has arrived.
 pub(super) fn check_arrival(cx: &mut Context, peer: Peer) {
-    let has_arrived = cx.members.change(peer, |member| member.finish_arrival()) == Some(true);
-    if has_arrived && cx.members.is_alive(peer) {
-        publish_state(cx, peer, None);
+    if cx.members.change(peer, |member| member.finish_arrival()) == Some(true) {
+        listing::update(cx, peer, None);
     }
 }
 
@@ -170,25 +177,7 @@ pub(super) fn report(cx: &mut Context, peer: Peer, state: PeerState, phi: Option
 
 fn publish(cx: &mut Context, peer: Peer, phi: Option<f64>) {
     cx.notify(Notice::StateChanged(peer));
-    publish_state(cx, peer, phi);
-}
-
-fn publish_state(cx: &mut Context, peer: Peer, phi: Option<f64>) {
-    let Some(member) = cx.members.get(peer) else { return };
-    let (name, generation, state) =
-        (cx.members.name(peer), member.generation(), member.listed_state());
-    cx.out.events.push(match state {
-        PeerState::Joining => Event::NewPeer { peer, generation },
-        PeerState::Alive => Event::PeerAlive { peer, name, generation },
-        PeerState::Failed => Event::PeerFailed { peer, name, generation, phi },
-        PeerState::Left => Event::PeerLeft { peer, name, generation },
-        PeerState::Forgotten => Event::PeerForgotten { peer, name, generation },
-    });
-    if state != PeerState::Forgotten {
-        for replaced in names::replaced(&cx.members, peer) {
-            report(cx, replaced, PeerState::Forgotten, None);
-        }
-    }
+    listing::update(cx, peer, phi);
 }
 
 /// The next peer whose grace period ends, and when.

@@ -1,27 +1,24 @@
-//! Members that share a name: a live one replaces those that have ended, and two live ones are a
-//! conflict.
+//! Other members with the name of this node. `listing` decides which one holds the name.
 
 use log::Level;
 
 use crate::event::Event;
-use crate::member::{Peer, PeerState};
+use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
-use crate::protocol::state::Members;
+use crate::protocol::membership::refutation::take_generation_above;
 use crate::protocol::wire::{Message, Probe};
 
-/// The members with the name of `peer` that have ended, if another one with it is alive.
-pub(super) fn replaced(members: &Members, peer: Peer) -> Vec<Peer> {
-    let name = members.name(peer);
-    let state = |peer| members.get(peer).map_or(PeerState::Alive, |member| member.listed_state());
-    if !members.named(&name).any(|peer| state(peer) == PeerState::Alive) {
-        return Vec::new();
-    }
-    let has_ended = |peer: &Peer| {
-        matches!(state(*peer), PeerState::Failed | PeerState::Left)
-            && !members.is_out_of_reach(*peer)
-    };
-    members.named(&name).filter(has_ended).collect()
+/// Makes sure that the members who had this node's name before it joined come first. All members go
+/// by the generations, so a node whose clock is behind has to take a higher one. Returns whether it
+/// did.
+pub(crate) fn yield_name(cx: &mut Context) -> bool {
+    let name = cx.members.name(cx.me());
+    let others = cx.members.claimants(&name).filter_map(|peer| cx.members.get(peer));
+    let latest = others.map(|member| member.generation()).max();
+    let Some(latest) = latest.filter(|latest| *latest >= cx.generation()) else { return false };
+    take_generation_above(cx, latest);
+    true
 }
 
 /// Finds live peers with the name of this node. A peer that is listed as alive may be this node
@@ -35,7 +32,7 @@ impl NameConflicts {
     pub(crate) fn handle_interval(cx: &mut Context) {
         let name = cx.members.name(cx.me());
         let peers: Vec<Peer> =
-            cx.members.named(&name).filter(|peer| cx.members.is_alive(*peer)).collect();
+            cx.members.claimants(&name).filter(|peer| cx.members.is_alive(*peer)).collect();
         if let Some(peer) = cx.rng.choice(peers) {
             cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
         }
@@ -44,11 +41,14 @@ impl NameConflicts {
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer) {
         let name = cx.members.name(cx.me());
         // A peer that is joining may still have the name of an earlier node at its address.
-        let has_name = cx.members.name(peer) == name && !cx.members.joining().contains(&peer);
+        let is_named = cx.members.get(peer).is_some_and(|it| it.named_in == it.generation());
+        let has_name = is_named && cx.members.name(peer) == name;
         if has_name && self.events.allows_once_a_minute(cx.now) {
             let text = format!(
-                "{peer} has the name of this node, {name}; give one of them another `name`"
+                "{peer} has the name of this node, {name}; applications see only the one that had \
+                 it first, so give one of them another `name`"
             );
+            cx.stats.name_conflicts += 1;
             cx.out.log(Level::Warn, text);
             cx.out.events.push(Event::NameConflict { peer, name });
         }

@@ -117,16 +117,22 @@ impl Refutation {
         {
             return;
         }
-        // Not just the next one: an earlier start may have taken that for the same reason.
-        let generation = claimed.saturating_add(cx.rng.u64(1..=GENERATION_SPREAD));
-        cx.members.change_own(|own| own.start_generation(generation));
-        cx.members.set_own_status(Status::ALIVE);
-        cx.notify(Notice::RecordChanged(me));
-        cx.notify(Notice::MapChanged(me, 0));
+        let generation = take_generation_above(cx, claimed);
         let text = format!(
             "{from} knows a later generation of this node, from before a restart or of another \
              node with this address; took generation {generation}"
         );
         cx.out.log(Level::Info, text);
     }
+}
+
+/// Starts a new generation of this node, and returns it.
+pub(super) fn take_generation_above(cx: &mut Context, other: u64) -> u64 {
+    // Not just the next one: an earlier start may have taken that for the same reason.
+    let generation = other.saturating_add(cx.rng.u64(1..=GENERATION_SPREAD));
+    cx.members.change_own(|own| own.start_generation(generation));
+    cx.members.set_own_status(Status::ALIVE);
+    cx.notify(Notice::RecordChanged(cx.me()));
+    cx.notify(Notice::MapChanged(cx.me(), 0));
+    generation
 }

@@ -128,6 +128,22 @@ impl Map {
         self.awaited.is_empty()
     }
 
+    /// Whether a key still lacks the large value that it had at this version, or any later one.
+    pub fn lacks_values_up_to(&self, version: u64) -> bool {
+        self.awaited.values().any(|awaited| awaited.after < version)
+    }
+
+    /// Drops the entries that are left from before a restart of the owner.
+    pub(crate) fn drop_old_generation(&mut self) {
+        if self.stale == 0 {
+            return;
+        }
+        let old = self.entries.iter().filter(|(_, entry)| entry.version == 0);
+        for key in old.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
+            self.take(&key);
+        }
+    }
+
     /// The number of keys, tombstones included.
     pub fn len(&self) -> usize {
         self.entries.len() + self.awaited.len()

@@ -3,15 +3,37 @@
 use std::num::NonZeroU64;
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{Name, Peer, PeerState};
 use crate::protocol::state::contact::Contact;
-use crate::protocol::state::map::{Awaited, Map};
+use crate::protocol::state::map::Map;
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
 use crate::protocol::state::replica::Replica;
+use crate::value::NAME_KEY;
 
 static EMPTY: Map = Map::EMPTY;
+
+/// The version of the entry with a member's name, if it has one. It is the first of each map.
+const NAME_VERSION: u64 = 2;
+
+/// The state in which the application sees a peer. It lags behind the protocol, because a peer is
+/// only reported alive when there is something to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listed {
+    /// Its map or a sign of life is still missing.
+    Joining,
+    /// It is alive, with its map.
+    Alive,
+    /// It was alive, and a new generation is joining. It counts as alive meanwhile.
+    Restarting,
+    /// It has failed.
+    Failed,
+    /// It has left.
+    Left,
+    /// It is not listed.
+    Forgotten,
+}
 
 /// One peer with the copy of its map.
 ///
@@ -32,6 +54,12 @@ pub struct Member {
     copy: Option<Box<Replica>>,
     /// The contact data of the peer.
     pub contact: Contact,
+    /// The state in which the application sees the peer.
+    pub listed: Listed,
+    /// The generation from which the name of the peer is known. 0 while it is unknown.
+    pub named_in: u64,
+    /// Whether there has ever been more than hearsay about the peer.
+    pub was_confirmed: bool,
 }
 
 impl Member {
@@ -46,6 +74,9 @@ impl Member {
             arriving: None,
             copy: None,
             contact: Contact::default(),
+            listed: Listed::Joining,
+            named_in: 0,
+            was_confirmed: false,
         };
         member.restart(now, record, |_| ());
         member
@@ -81,12 +112,27 @@ impl Member {
         self.reported.unwrap_or(self.status.state())
     }
 
-    /// The state that programs see: a live peer is joining until its map has arrived.
+    /// The state that the application sees.
     pub fn listed_state(&self) -> PeerState {
-        match self.state() {
-            PeerState::Alive if self.is_arriving() => PeerState::Joining,
-            state => state,
+        match self.listed {
+            Listed::Joining => PeerState::Joining,
+            Listed::Alive | Listed::Restarting => PeerState::Alive,
+            Listed::Failed => PeerState::Failed,
+            Listed::Left => PeerState::Left,
+            Listed::Forgotten => PeerState::Forgotten,
         }
+    }
+
+    /// The name of this generation of the peer. `None` until enough of its map has arrived to tell.
+    pub fn name_in_map(&self, peer: Peer) -> Option<Name> {
+        let version = self.progress().max_version;
+        let is_complete = version >= self.map().owner_version.max(1);
+        if self.state() == PeerState::Forgotten || version < NAME_VERSION && !is_complete {
+            return None;
+        }
+        let entry = self.map().get(NAME_KEY).filter(|entry| entry.version > 0);
+        let text = entry.and_then(|entry| entry.readable(Instant::ZERO)?.as_str());
+        Some(text.and_then(|text| Name::given(text).ok()).unwrap_or(peer.into()))
     }
 
     /// Whether the map of this generation has not arrived yet.
@@ -102,8 +148,7 @@ impl Member {
         if progress.max_version >= map.owner_version && !progress.in_transfer() {
             version = version.min(NonZeroU64::new(progress.max_version).unwrap_or(version));
         }
-        let lacks = |(_, awaited): (_, &Awaited)| awaited.after < version.get();
-        let has_arrived = version < NonZeroU64::MAX && !map.awaited_after("").any(lacks);
+        let has_arrived = version < NonZeroU64::MAX && !map.lacks_values_up_to(version.get());
         self.arriving = (!has_arrived).then_some(version);
         has_arrived
     }
@@ -127,6 +172,8 @@ impl Member {
         self.reported = Some(state).filter(|state| *state != status.state());
         if state == PeerState::Forgotten {
             self.copy = None;
+            self.named_in = 0;
+            self.was_confirmed = false;
         }
     }
 
@@ -153,6 +200,11 @@ impl Member {
         self.copy.as_ref().map_or(1, |copy| copy.last_servable())
     }
 
+    /// [`Replica::is_over_limit`].
+    pub fn is_over_limit(&self) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.is_over_limit())
+    }
+
     /// [`Replica::may_refetch`].
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
         self.copy.as_ref().is_none_or(|copy| copy.may_refetch(has_memory))
@@ -160,9 +212,14 @@ impl Member {
 
     /// The record that this node sends about the peer.
     pub fn record(&self, peer: Peer) -> Record {
-        let (status, software) = (self.status, self.software);
-        let sum = self.copy.as_ref().map_or(Some(0), |copy| copy.sum());
-        Record { peer, status, software, progress: self.progress(), sum }
+        let mut progress = self.progress();
+        let mut sum = self.copy.as_ref().map_or(Some(0), |copy| copy.sum());
+        if self.state() == PeerState::Forgotten {
+            // Its map was dropped, which is not the same as being empty.
+            progress.max_version = 0;
+            sum = None;
+        }
+        Record { peer, status: self.status, software: self.software, progress, sum }
     }
 
     /// Changes the copy of the map.

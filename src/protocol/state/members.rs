@@ -46,7 +46,11 @@ pub struct Members {
     /// that outdated records cannot bring them back.
     lists: [Vec<Peer>; 4],
     /// The live peers whose maps have not arrived.
-    joining: BTreeSet<Peer>,
+    arriving: BTreeSet<Peer>,
+    /// The live peers that are only known from hearsay so far.
+    doubted: BTreeSet<Peer>,
+    /// The members whose name another member holds. This node may be among them.
+    duplicates: BTreeSet<Peer>,
     /// The members that were given a name, this node included. Both lists are sorted.
     names: Vec<(Peer, Name)>,
     by_name: Vec<(Name, Peer)>,
@@ -77,7 +81,7 @@ struct Outline {
     deadline: Option<Instant>,
     bytes: usize,
     is_awaiting: bool,
-    is_joining: bool,
+    is_arriving: bool,
 }
 
 impl Outline {
@@ -89,7 +93,7 @@ impl Outline {
             deadline: map.next_deadline(),
             bytes: map.bytes(),
             is_awaiting: !map.has_all_values(),
-            is_joining: slot.member.listed_state() == PeerState::Joining,
+            is_arriving: slot.member.is_arriving() && slot.member.state() == PeerState::Alive,
         }
     }
 }
@@ -104,7 +108,9 @@ impl Members {
             own_hash: 0,
             peers: Vec::new(),
             lists: Default::default(),
-            joining: BTreeSet::new(),
+            arriving: BTreeSet::new(),
+            doubted: BTreeSet::new(),
+            duplicates: BTreeSet::new(),
             names: Vec::new(),
             by_name: Vec::new(),
             fingerprint: 0,
@@ -222,15 +228,51 @@ impl Members {
         self.lists.get(state as usize).map_or(&[], Vec::as_slice)
     }
 
-    /// The live peers whose maps have not arrived.
-    pub fn joining(&self) -> &BTreeSet<Peer> {
-        &self.joining
+    /// The live peers whose map or sign of life is still missing.
+    pub fn pending(&self) -> impl Iterator<Item = Peer> + '_ {
+        let only_doubted = self.doubted().filter(|peer| !self.arriving.contains(peer));
+        self.arriving.iter().copied().chain(only_doubted)
     }
 
-    /// The members that programs see as alive, this node included, in no order.
+    /// The live peers that are only known from hearsay. A peer is doubted whenever it comes to life.
+    pub fn doubted(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.doubted.iter().copied()
+    }
+
+    /// Whether a peer is [doubted](Members::doubted).
+    pub fn is_doubted(&self, peer: Peer) -> bool {
+        self.doubted.contains(&peer)
+    }
+
+    /// Begins or ends the [doubt](Members::doubted) about a live peer.
+    pub fn set_doubted(&mut self, peer: Peer, is_doubted: bool) {
+        set_membership(&mut self.doubted, peer, is_doubted);
+    }
+
+    /// The members whose name another member holds. This node may be among them.
+    pub fn duplicates(&self) -> &BTreeSet<Peer> {
+        &self.duplicates
+    }
+
+    /// Whether a member is a [duplicate](Members::duplicates).
+    pub fn is_duplicate(&self, peer: Peer) -> bool {
+        self.duplicates.contains(&peer)
+    }
+
+    /// Makes a member a [duplicate](Members::duplicates), or the holder of its name.
+    pub fn set_duplicate(&mut self, peer: Peer, is_duplicate: bool) {
+        set_membership(&mut self.duplicates, peer, is_duplicate);
+    }
+
+    /// Whether the application sees a member as alive under its name. It may be this node.
+    pub fn is_listed_alive(&self, peer: Peer) -> bool {
+        let listed = self.get(peer).map(Member::listed_state);
+        (peer == self.me || listed == Some(PeerState::Alive)) && !self.is_duplicate(peer)
+    }
+
+    /// The members that are [listed as alive](Members::is_listed_alive), in no order.
     pub fn listed_alive(&self) -> impl Iterator<Item = Peer> + '_ {
-        let peers = self.alive().iter().copied().filter(|peer| !self.joining.contains(peer));
-        peers.chain([self.me])
+        self.alive().iter().copied().chain([self.me]).filter(|peer| self.is_listed_alive(*peer))
     }
 
     /// The name of a member.
@@ -253,24 +295,16 @@ impl Members {
         }
     }
 
-    /// The members that were given this name, this node and forgotten ones included.
-    pub fn named<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Peer> + 'a {
+    /// The members that were given this name and aren't forgotten. This node may be among them.
+    pub fn claimants<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Peer> + 'a {
         let from = self.by_name.partition_point(|(other, _)| other < name);
-        self.by_name[from..]
-            .iter()
-            .take_while(move |(other, _)| other == name)
-            .map(|(_, peer)| *peer)
+        let named = self.by_name[from..].iter().take_while(move |(other, _)| other == name);
+        named.map(|(_, peer)| *peer).filter(|peer| self.state(*peer) != Some(PeerState::Forgotten))
     }
 
-    /// The member that a name selects. Of several with the same name, it is the live one that
-    /// started last: the others may have crashed a moment ago.
+    /// The member that a name or an address selects.
     pub fn select(&self, name: &Name) -> Option<Peer> {
-        let rank = |peer: &Peer| match self.get(*peer) {
-            Some(member) => (member.listed_state() == PeerState::Alive, member.generation()),
-            None => (true, self.own.progress().generation),
-        };
-        let is_listed = |peer: &Peer| self.state(*peer) != Some(PeerState::Forgotten);
-        name.as_peer().or_else(|| self.named(name).filter(is_listed).max_by_key(rank))
+        name.as_peer().or_else(|| self.claimants(name).find(|peer| !self.is_duplicate(*peer)))
     }
 
     /// The live peers.
@@ -314,6 +348,7 @@ impl Members {
         self.add(peer, Outline::of(&slot));
         self.lists[slot.member.state() as usize].push(peer);
         self.peers.insert(index, slot);
+        self.doubted.insert(peer);
     }
 
     /// Removes a peer together with its record.
@@ -323,6 +358,8 @@ impl Members {
             self.subtract(peer, Outline::of(&slot));
             self.unlist(peer, slot.member.state());
             self.set_name(peer, peer.into());
+            self.doubted.remove(&peer);
+            self.duplicates.remove(&peer);
         }
     }
 
@@ -341,6 +378,7 @@ impl Members {
         if before.state != after.state {
             self.unlist(peer, before.state);
             self.lists[after.state as usize].push(peer);
+            self.set_doubted(peer, after.state == PeerState::Alive);
         }
         Some(result)
     }
@@ -349,14 +387,14 @@ impl Members {
         self.fingerprint = self.fingerprint.wrapping_add(outline.hash);
         self.copied_bytes += outline.bytes;
         self.deadlines.extend(outline.deadline.map(|deadline| (deadline, peer)));
-        self.joining.extend(outline.is_joining.then_some(peer));
+        self.arriving.extend(outline.is_arriving.then_some(peer));
         self.awaiting.extend(outline.is_awaiting.then_some(peer));
     }
 
     fn subtract(&mut self, peer: Peer, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_sub(outline.hash);
         self.copied_bytes -= outline.bytes;
-        self.joining.remove(&peer);
+        self.arriving.remove(&peer);
         self.awaiting.remove(&peer);
         if let Some(deadline) = outline.deadline {
             self.deadlines.remove(&(deadline, peer));
@@ -403,6 +441,14 @@ impl Members {
     /// [`Limits`](crate::config::Limits).
     pub fn copied_bytes(&self) -> usize {
         self.copied_bytes
+    }
+}
+
+fn set_membership(set: &mut BTreeSet<Peer>, peer: Peer, is_member: bool) {
+    if is_member {
+        set.insert(peer);
+    } else {
+        set.remove(&peer);
     }
 }
 

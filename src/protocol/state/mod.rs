@@ -17,7 +17,7 @@ mod replica;
 pub use contact::{Contact, Window};
 pub use entry::{Content, Entry, ValueId};
 pub use map::{Awaited, Map};
-pub use member::Member;
+pub use member::{Listed, Member};
 pub use members::{Members, Span};
 pub use own::{Change, OwnMap};
 pub use progress::{Delta, DeltaEntry, Offer, Progress};

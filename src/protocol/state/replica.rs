@@ -71,6 +71,11 @@ impl Replica {
         })
     }
 
+    /// Whether entries were skipped because of a limit, and haven't arrived since.
+    pub fn is_over_limit(&self) -> bool {
+        self.skipped.is_some() || self.has_refetched && self.sum().is_none()
+    }
+
     /// Whether this copy should be fetched again if it differs from that of the owner: nothing is
     /// on its way, and the entries that it has skipped may fit now. `has_memory` returns whether
     /// this number of bytes is free.
@@ -215,6 +220,12 @@ impl Replica {
             self.map.insert_interim(&key, fetched);
             changed(Change::Update { key, value, version, deadline });
         }
+    }
+
+    /// Drops the entries from before a restart without reporting it, because readers must never see
+    /// them under the name that the owner has now.
+    pub fn drop_old_generation(&mut self) {
+        self.map.drop_old_generation();
     }
 
     /// Ends a transfer, because a complete copy with the same progress has the same entries.

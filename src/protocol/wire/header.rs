@@ -28,7 +28,7 @@ pub struct Header<'a> {
     /// this one.
     pub generation: u64,
     /// The [hash](generation_hash) of the generation that the datagram was made for. 0 if the
-    /// sender does not know it.
+    /// sender does not know it, or the [hash](name_hash) of a name that the sender is looking for.
     pub receiver: u32,
     /// The token that the receiver gave. It validates the address of the sender.
     pub echo: Option<NonZeroU32>,
@@ -104,6 +104,11 @@ pub fn generation_hash(peer: Peer, generation: u64) -> u32 {
     hasher.write(&peer.to_wire());
     hasher.write(&generation.to_le_bytes());
     (hasher.finish() as u32).max(1)
+}
+
+/// The hash of a member's name, for [`Header::receiver`]. It is never 0.
+pub fn name_hash(name: &str) -> u32 {
+    (SipHasher13::new().hash(name.as_bytes()) as u32).max(1)
 }
 
 fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u64, Header<'a>), Malformed> {

@@ -20,7 +20,7 @@ mod seal;
 pub use crate::msgpack::Malformed;
 pub use deltas::*;
 pub use envelope::*;
-pub use header::{Header, generation_hash};
+pub use header::{Header, generation_hash, name_hash};
 pub use message::{
     AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
     Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor,

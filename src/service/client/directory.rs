@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::member::{Name, Peer, PeerState};
+use crate::member::{Name, Peer};
 use crate::node::Node;
 use crate::runtime::subscription::{Published, Subscribers, Subscription};
 use crate::service::client::connection::{Common, Retired};
@@ -231,10 +231,8 @@ impl Directory {
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
         let generation = node.with_core(|core, _| {
-            let member = core.members().get(peer);
-            member
-                .filter(|member| member.listed_state() == PeerState::Alive)
-                .map(|member| member.progress().generation)
+            let member = core.members().get(peer).filter(|_| core.members().is_listed_alive(peer));
+            member.map(|member| member.generation())
         });
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);

@@ -61,7 +61,7 @@ impl MapLog {
             copy.transit = copy.transit.max(view.transit);
             let Some(entries) = &held.entries else { continue };
             let transit = std::mem::take(&mut copy.transit);
-            copy.matches_the_events(peer, entries)?;
+            copy.matches_the_events(peer, if held.is_duplicate { &[] } else { entries })?;
             // Before its map arrives, the generation of a peer may be unknown.
             if !truth.among_liars && held.progress.generation > 0 {
                 let run = truth.run(peer, held.progress.generation)?;
@@ -115,6 +115,12 @@ impl MapLog {
         let seen = copy.seen.get(key).copied().unwrap_or_default();
         copy.seen.insert(key.clone(), at.max(seen));
         let before = copy.reported.remove(key);
+        // A node reports its entries as deleted when it loses its name, and as set when it gets it.
+        let is_own_name_moving = peer == view.me && view.cause != Cause::Call;
+        if is_own_name_moving && matches!(event, Event::Delete { .. }) {
+            copy.seen.remove(key);
+            return Ok(());
+        }
         if let Event::Update { value, .. } = event {
             let reported = Reported { generation, version, value: value.clone() };
             copy.reported.insert(key.clone(), reported);

@@ -34,6 +34,8 @@ struct Known {
     /// The value of [`MemberLog::awake`] at the last heartbeat.
     heard: Duration,
     highest_alive: u64,
+    /// Whether it was alive when this generation began, and hasn't been reported alive again.
+    is_restarting: bool,
 }
 
 impl MemberLog {
@@ -41,6 +43,7 @@ impl MemberLog {
         self.measure_silence(view);
         for event in &view.events {
             match event {
+                Event::PeerForgotten { peer, .. } if *peer == view.me => {}
                 Event::NewPeer { peer, generation } => {
                     self.new_peer(view, *peer, *generation, truth)?;
                 }
@@ -103,7 +106,11 @@ impl MemberLog {
             (Rule::EventsMatchTheState, format!("an event about an unknown peer: {event:?}"))
         })?;
         let before = *known;
+        // Another member has taken the address, so the events end the name of an earlier run.
+        let is_replaced = generation <= known.generation
+            && matches!(event, Event::PeerFailed { phi: None, .. } | Event::PeerForgotten { .. });
         let (from, to): (&[Option<PeerState>], Option<PeerState>) = match event {
+            Event::PeerAlive { .. } if known.is_restarting => (&[Some(Alive)], Some(Alive)),
             Event::PeerAlive { .. } => (&[Some(Joining), Some(Failed), Some(Left)], Some(Alive)),
             // The node may have missed that a false report of leaving was refuted.
             Event::PeerFailed { phi: None, .. } => {
@@ -114,18 +121,23 @@ impl MemberLog {
             _ => (&[Some(Joining), Some(Alive), Some(Failed), Some(Left)], None),
         };
         ensure(
-            known.generation == generation && from.contains(&known.state),
+            (known.generation == generation || is_replaced) && from.contains(&known.state),
             Rule::EventsMatchTheState,
             || format!("{event:?}, but {before:?}"),
         )?;
         known.state = to;
+        known.is_restarting = false;
         if to == Some(Alive) {
             ensure(
                 generation >= known.highest_alive || truth.among_liars,
                 Rule::OldRunsDoNotReturn,
                 || format!("{event:?}, after {before:?}"),
             )?;
-            (known.highest_alive, known.heard) = (generation, self.awake);
+            known.highest_alive = generation;
+            // A joining peer may be reported long after its last heartbeat, when it gets its name.
+            if matches!(before.state, Some(Failed | Left)) {
+                known.heard = self.awake;
+            }
         }
         if let Event::PeerFailed { phi: Some(_), .. } = event {
             let silence = self.awake.saturating_sub(before.heard);
@@ -157,11 +169,12 @@ impl MemberLog {
         let status = seen.map_or(Status::ALIVE, |seen| seen.status);
         let before = self.peers.get(&peer).copied();
         let highest_alive = before.map_or(0, |before| before.highest_alive);
-        let heard = self.awake;
-        self.peers.insert(
-            peer,
-            Known { generation, status, state: Some(PeerState::Joining), heard, highest_alive },
-        );
+        let same_run = before.filter(|before| before.generation == generation);
+        let heard = same_run.map_or(self.awake, |before| before.heard);
+        let is_restarting = before.is_some_and(|before| before.state == Some(PeerState::Alive));
+        let state = Some(if is_restarting { PeerState::Alive } else { PeerState::Joining });
+        self.peers
+            .insert(peer, Known { generation, status, state, heard, highest_alive, is_restarting });
         let Some(before) = before else { return Ok(()) };
         let is_same_run = generation == before.generation;
         ensure(
@@ -192,6 +205,10 @@ impl MemberLog {
         })?;
         let generation = held.progress.generation;
         let listed = (state != PeerState::Forgotten).then_some(state);
+        if listed.is_none() && generation > known.generation {
+            // A forgotten peer has restarted and ended again, which is not reported.
+            *known = Known { generation, status, ..*known };
+        }
         ensure(
             (known.generation, known.state) == (generation, listed),
             Rule::EventsMatchTheState,

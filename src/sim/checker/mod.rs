@@ -85,6 +85,8 @@ pub enum Rule {
     ConflictsAreReported,
     /// A member that returns with its name leaves no old entry behind.
     NamesReplaceOldEntries,
+    /// The counters of failures, restarts and name conflicts agree with the events.
+    IncidentsAreCounted,
     /// No member sees a part of an update.
     UpdatesAreWhole,
     /// A node that becomes ready has the state of its cluster.
@@ -201,6 +203,8 @@ struct Delays {
 #[derive(Default)]
 struct Process {
     run: u64,
+    /// The address that it advertises.
+    me: Option<Peer>,
     steps: u64,
     /// The number of deltas that arrived too early, and their longest time in transit. A later
     /// datagram applies them.
@@ -253,6 +257,13 @@ impl Checker {
     ) -> Result<(), Violation> {
         let at = Peer::from(host.addr);
         let process = Process::at(&mut self.processes, at, host.runs);
+        let me = host.node.as_ref().map(|node| node.me());
+        let has_moved = process.me.is_some() && process.me != me;
+        if has_moved {
+            // Nobody has met it yet, so it starts afresh at its new address.
+            *process = Process { run: host.runs, ..Process::default() };
+        }
+        process.me = me;
         process.steps += 1;
         let all = process.steps % FULL_CHECK_EVERY == 1;
         let delays = &mut self.truth.delays;
@@ -266,6 +277,10 @@ impl Checker {
             return Ok(());
         };
         view.transit = transit;
+        if has_moved {
+            view.cause = Cause::Start;
+            view.events.clear();
+        }
         if view.has_changed {
             delays.longest = delays.longest.max(transit);
         }

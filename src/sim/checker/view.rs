@@ -66,6 +66,8 @@ pub(super) struct Held {
     pub(super) awaited: Vec<(Key, Entry)>,
     /// Whether the node has skipped an entry because of a limit, or given up on large values.
     pub(super) refused: bool,
+    /// Whether the events leave out the owner, because another member has its name.
+    pub(super) is_duplicate: bool,
     /// `None` if they have not changed.
     pub(super) entries: Option<Vec<(Key, Entry)>>,
 }
@@ -88,6 +90,7 @@ struct Outline {
     bytes: usize,
     awaited: usize,
     refused: bool,
+    is_duplicate: bool,
     stale: bool,
     /// The checksum of the entries, without stale ones and values with a TTL; see [`Map::sum`].
     sum: u32,
@@ -103,6 +106,7 @@ impl Outline {
             bytes: map.bytes(),
             awaited: map.awaited().count(),
             refused: false,
+            is_duplicate: false,
             stale: map.has_stale(),
             sum: map.sum(),
         }
@@ -129,6 +133,7 @@ impl Outline {
             bytes: self.bytes,
             awaited: map.awaited().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
             refused: self.refused,
+            is_duplicate: self.is_duplicate,
             entries: has_changed.then(entries),
         }
     }
@@ -147,7 +152,8 @@ impl View {
         let node = host.node.as_ref()?;
         let (known, config, local) = (node.members(), node.config(), host.clock.at(now));
         let has_event = |peer| out.events.iter().any(|event| event.peer() == Some(peer));
-        let outline = Outline::of_own(known.own());
+        let is_duplicate = known.is_duplicate(known.me());
+        let outline = Outline { is_duplicate, ..Outline::of_own(known.own()) };
         let own_changed =
             outlines.own.replace(outline) != Some(outline) || all || has_event(known.me());
         let own = outline.held(known.own().map(), own_changed);
@@ -160,8 +166,11 @@ impl View {
                 gone.push(other);
             }
             let before = before.next_if(|(other, ..)| *other == peer);
-            let (state, status) = (member.listed_state(), member.status());
-            let (outline, silence) = (Outline::of_member(member), node.last_heartbeat(local, peer));
+            let is_duplicate = known.is_duplicate(peer);
+            let state = if is_duplicate { PeerState::Joining } else { member.listed_state() };
+            let status = member.status();
+            let outline = Outline { is_duplicate, ..Outline::of_member(member) };
+            let silence = node.last_heartbeat(local, peer);
             let is_new = before.is_none_or(|(.., before)| before != outline);
             has_changed |= is_new;
             let map_changed = is_new || all || has_event(peer);

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::Peer;
+#[cfg(feature = "encryption")]
+use crate::member::PeerState;
 use crate::node::{Node, PeerEntry};
 use crate::sim::checker::Rule;
 use crate::sim::torture::coverage::Operation;
@@ -40,6 +42,9 @@ impl Run<'_> {
         tables.looks += 1;
         tables.events.catch_up(&node);
         let looks = tables.looks;
+        for (_, event) in &events {
+            tables.incidents.count(event);
+        }
         for (time, event) in &events {
             self.check_event(id, *time, event);
         }
@@ -67,17 +72,15 @@ impl Run<'_> {
         let members = tables.events.differs_from_members(node);
         let entries = tables.events.differs_from(node, &found);
         let watched = tables.watch.differs_from(&found);
+        let miscounted = tables.incidents.differ_from(&node.stats());
         let owners = node.owners("any key", usize::MAX);
         let lost = tables.events.alive().iter().find(|(name, peer)| {
             let has_role = found.iter().any(|it| it.name == **name && &*it.key == "role");
-            let has_shards = owners.contains(peer);
-            // If the events are wrong about who has the name, that is another rule's business.
-            node.peer_info(**peer).is_some_and(|info| info.name == **name)
-                && node.peer_info(*name).is_some_and(|info| info.peer == **peer)
-                && !(has_role && has_shards)
+            !has_role || !owners.contains(peer)
         });
         let lost =
             lost.map(|it| format!("{it:?} was not reported gone, but has no entries or shards"));
+        self.check(Rule::IncidentsAreCounted, id, miscounted);
         self.check(Rule::RestartsKeepEntries, id, lost);
         self.check(Rule::EventsMatchMembers, id, members);
         self.check(Rule::EventsMatchFind, id, entries);
@@ -157,9 +160,7 @@ impl Run<'_> {
         // A node whose clock stood still can't know that what it was in the middle of is old.
         let slept = Fault::Suspend(self.processes[id].member, SuspendedClock::Stops);
         let has_slept = self.faults_since(time - self.intervals(5)).any(|fault| *fault == slept);
-        // A heartbeat that was held back looks like a new one; see "Known gaps" in SECURITY.md.
-        let plan = &self.torture.plan;
-        if has_slept || plan.has(FaultKind::Recorder) || plan.has(FaultKind::Replay) {
+        if has_slept || self.may_replay_heartbeats() {
             return;
         }
         let age = time - ended;
@@ -186,12 +187,16 @@ impl Run<'_> {
         let since = started - self.intervals(10);
         let is_seed = |it: &Process| {
             let has_it = |ours: &Process| {
-                [since, started, self.now()].iter().any(|time| self.has_seed(ours, it.peer, *time))
+                let times = [since, started, self.now()];
+                times.iter().any(|time| self.has_seed(ours, it.peer, *time))
             };
             self.processes.iter().filter(|ours| !ours.is_foreign()).any(has_it)
         };
         let overlaps = |it: &&Process| it.is_foreign() && it.ended.is_none_or(|end| end >= since);
-        self.is_network_healthy(since)
+        // An attacker can carry a contact from one cluster to the other; see SECURITY.md.
+        !self.torture.deployment.remembers
+            && !self.torture.plan.has(FaultKind::Recorder)
+            && self.is_network_healthy(since)
             && self.is_dns_healthy(since)
             && !self.processes.iter().filter(overlaps).any(is_seed)
     }
@@ -207,8 +212,14 @@ impl Run<'_> {
             }
             return;
         }
+        // With a clock that is behind, a node seems older than its predecessor at the address until
+        // it has heard of that one and taken a higher generation.
+        let seems_replaced = matches!(event, Event::PeerFailed { generation, phi: None, .. }
+            if self.generations.iter().any(|((peer, earlier), owner)|
+                *peer == reported.peer && *owner < other && earlier > generation));
         let mut recent = self.faults_since(time - self.intervals(5));
         let is_explained = reported.is_foreign()
+            || seems_replaced
             || recent.any(|fault| fault.separates(reporter.member, reported.member));
         drop(recent);
         self.last_false_failure = Some(time);
@@ -225,7 +236,11 @@ impl Run<'_> {
             let reader = &self.processes[id];
             let clone = &self.processes[clone];
             let original = &self.processes[original];
-            if reader.ready.is_none() || !reader.lists_as_alive(original) {
+            // A node that meets both at once may hear from the clone first.
+            let known_for = reader.node.peer_info(original.peer).map(|info| info.since);
+            let enough = (self.now() - clone.started).min(self.intervals(5));
+            let has_just_met = reader.peer != original.peer && known_for < Some(enough);
+            if reader.ready.is_none() || !reader.lists_as_alive(original) || has_just_met {
                 continue;
             }
             let selected = reader.node.peer_info(&original.name).map(|info| info.peer);
@@ -242,7 +257,11 @@ impl Run<'_> {
         let clone = &self.processes[clone];
         let original = self.members[clone.member].process?;
         let was_known = clone.expected.iter().any(|fact| fact.owner == original);
-        let is_undisturbed = self.is_network_healthy(clone.started - self.intervals(5));
+        let since = clone.started - self.intervals(5);
+        let is_rival =
+            |it: &&Process| it.name == clone.name && it.ended.is_none_or(|at| at > since);
+        let is_undisturbed =
+            self.is_network_healthy(since) && self.processes.iter().filter(is_rival).count() == 2;
         (matches!(clone.role, Role::Clone(_)) && was_known && is_undisturbed).then_some(original)
     }
 
@@ -319,7 +338,11 @@ impl Run<'_> {
         earlier.retain(|other| *other <= id);
         let survivors: Vec<usize> = earlier.iter().copied().filter(is_known).collect();
         // A node that has started a second cluster misleads those that join it.
-        if process.seeds.is_empty() || self.last_founding >= Some(process.started) {
+        let has_joined_at_once = process.seeds.is_empty() && process.remembered.is_empty();
+        // So does another cluster that takes it in first.
+        let is_taken_in =
+            self.processes.iter().any(|other| other.is_foreign() && process.lists_as_alive(other));
+        if has_joined_at_once || is_taken_in || self.last_founding >= Some(process.started) {
             return false;
         }
         if survivors.iter().any(|other| process.lists_as_alive(&self.processes[*other])) {
@@ -328,12 +351,31 @@ impl Run<'_> {
         let has_seed = |from: usize, to: usize| {
             let leads_there =
                 |time| self.has_seed(&self.processes[from], self.processes[to].peer, time);
-            leads_there(process.started) && leads_there(self.now())
+            let is_remembered = from == id && process.remembered.contains(&self.processes[to].peer);
+            is_remembered || leads_there(process.started) && leads_there(self.now())
         };
         let is_linked = islands(&earlier, has_seed).iter().any(|island| {
             island.contains(&id) && island.iter().any(|other| survivors.contains(other))
         });
-        is_linked && self.is_network_healthy(since) && self.is_dns_healthy(since)
+        // Neither a pause of its own nor lookups that still hang at the others are an excuse, as
+        // long as it returns to the address where they knew it.
+        let is_back =
+            self.processes[..id].iter().rfind(|it| it.peer == process.peer).is_some_and(|it| {
+                let is_same = it.member == process.member && it.name == process.name;
+                is_same
+                    && it.ended > Some(since)
+                    && survivors
+                        .iter()
+                        .all(|other| self.processes[*other].node.peer_info(it.peer).is_some())
+            });
+        let is_excuse = |fault: &Fault| match fault {
+            Fault::Pause(member) => *member != process.member || !is_back,
+            Fault::Dns(dns) => !is_back || dns.max_addresses.is_some() || !dns.staleness.is_zero(),
+            _ => fault.disturbs_the_network(),
+        };
+        is_linked
+            && !self.faults_since(since).any(is_excuse)
+            && self.is_dns_healthy(process.started)
     }
 
     /// Checks the state after `join_seeds` has returned.
@@ -356,7 +398,8 @@ impl Run<'_> {
     pub(super) fn monitor(&mut self) {
         self.schedule(self.intervals(5), Action::Monitor);
         let now = self.now();
-        let since = now - self.intervals(30);
+        // A seed may wait for 30 intervals, and at least 10 s, before it starts a cluster.
+        let since = now - self.intervals(35).max(Duration::from_secs(12));
         let is_steady = self.is_network_healthy(since)
             && self.does_dns_answer(since)
             && self.processes.iter().all(|it| it.ended.unwrap_or(it.started) < since);
@@ -393,8 +436,20 @@ impl Run<'_> {
         facts
     }
 
+    /// The facts that a process shares with all of its live peers other than `newcomer`.
+    pub(super) fn facts_spread_around(&self, id: usize, newcomer: usize) -> Vec<Fact> {
+        let mut facts = self.facts_known_to(id);
+        for other in self.running().into_iter().filter(|other| *other != newcomer) {
+            let peer = &self.processes[other];
+            if self.processes[id].lists_as_alive(peer) {
+                facts.retain(|fact| has_entry(&peer.node, &fact.entry));
+            }
+        }
+        facts
+    }
+
     /// The entries without a TTL that a process has of the running processes that it lists as alive.
-    pub(super) fn facts_known_to(&self, id: usize) -> Vec<Fact> {
+    fn facts_known_to(&self, id: usize) -> Vec<Fact> {
         let reader = &self.processes[id];
         let mut facts = Vec::new();
         for owner in self.running() {
@@ -432,7 +487,10 @@ impl Run<'_> {
         };
         let knows_all =
             self.running().into_iter().all(|other| process.lists_as_alive(&self.processes[other]));
-        self.is_network_healthy(since) && self.processes.iter().all(is_settled) && knows_all
+        self.is_network_healthy(since)
+            && self.processes.iter().all(is_settled)
+            && knows_all
+            && !self.may_replay_heartbeats()
     }
 
     /// Asks a node whether it may take a step, and checks that an approved one is safe.
@@ -478,6 +536,12 @@ impl Run<'_> {
     fn is_everyone_within_reach(&self, since: Instant) -> bool {
         !self.faults_since(since).any(Fault::blocks_members)
             && self.last_false_failure < Some(since)
+    }
+
+    /// A heartbeat that was held back looks like a new one, and can bring a peer back to life; see
+    /// "Known gaps" in SECURITY.md.
+    fn may_replay_heartbeats(&self) -> bool {
+        self.torture.plan.has(FaultKind::Recorder) || self.torture.plan.has(FaultKind::Replay)
     }
 
     fn is_dns_healthy(&self, since: Instant) -> bool {

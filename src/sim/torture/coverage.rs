@@ -16,6 +16,7 @@ use crate::sim::torture::plan::FaultKind;
 #[strum(serialize_all = "snake_case")]
 pub(super) enum Operation {
     Start,
+    Remember,
     Stop,
     Leave,
     Join,

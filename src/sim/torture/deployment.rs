@@ -32,6 +32,8 @@ pub struct Deployment {
     pub has_names: bool,
     /// Whether the cluster starts with encryption. Ignored without the feature `encryption`.
     pub has_keys: bool,
+    /// Whether members remember their peers from one start to the next.
+    pub remembers: bool,
     /// Whether hostnames keep the addresses of members that have stopped.
     pub dns_keeps_stopped: bool,
     /// The members that have no seeds, and that the operator joins by hand.
@@ -75,6 +77,7 @@ impl Deployment {
             dns_keeps_stopped: rng.bool(),
             joined_by_hand: (1..plan.nodes).filter(|_| rng.u8(..10) == 0).collect(),
             start_spread: Duration::from_millis(pick(&mut rng, [10, 3_000, 20_000])),
+            remembers: rng.u8(..4) == 0,
         }
     }
 

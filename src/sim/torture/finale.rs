@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::member::PeerState;
 use crate::sim::checker::{Rule, Violation};
-use crate::sim::torture::plan::{Exit, Fault};
+use crate::sim::network::REPLAY_AFTER;
+use crate::sim::torture::plan::{Exit, Fault, FaultKind};
 use crate::sim::torture::run::{Action, Process, Run};
 
 /// The time between two checks for agreement. Each takes N² comparisons of maps.
@@ -115,6 +116,9 @@ impl Run<'_> {
     /// of the last 20 intervals.
     fn check_idle_cluster(&mut self) -> Result<(), Violation> {
         let interval = self.torture.deployment.config.interval;
+        if self.torture.plan.has(FaultKind::Replay) {
+            self.idle_until(self.now() + REPLAY_AFTER.end)?;
+        }
         self.idle_until(self.now() + Duration::from_secs(60).max(interval * 130))?;
         let received = |run: &Run<'_>| -> u64 {
             let stats = run.running().into_iter().map(|id| run.processes[id].node.stats());
@@ -143,6 +147,7 @@ impl Run<'_> {
         let running = self.running();
         let expected = owners(&self.processes[running[0]]);
         for id in running {
+            self.look(id);
             self.check_tables(id);
             self.check_slow_tables(id);
             let found = owners(&self.processes[id]);

@@ -1,6 +1,7 @@
 //! Carries out a plan: starts and stops processes, and sets up the faults of the network and DNS.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -10,7 +11,7 @@ use crate::event::EventFilter;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::node::Builder;
-use crate::sim::checker::{Rule, Violation};
+use crate::sim::checker::{Cause, Rule, Violation};
 use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::liar::Liar;
@@ -24,11 +25,13 @@ use crate::sim::torture::plan::{
     Comeback, Exit, Fault, FaultKind, SuspendedClock, log_uniform, pick,
 };
 use crate::sim::torture::run::{Action, Process, Role, Run, Tables};
-use crate::sim::torture::tables::{EventTable, WatchTable};
+use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
 
 /// The addresses of the attackers.
 const LIAR: ([u8; 4], u16) = ([10, 66, 0, 1], 6_666);
 const RECORDER: ([u8; 4], u16) = ([10, 66, 0, 2], 6_666);
+/// The address of a process whose network is not up yet.
+const PROVISIONAL: ([u8; 4], u16) = ([172, 17, 0, 1], 9_000);
 /// How long the operator waits for a leave, and for a join.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,6 +67,7 @@ impl Run<'_> {
                 true
             }
             Fault::Clone(member, wall_ms) => self.start_clone(index, *member, *wall_ms),
+            Fault::LateNetwork(member) => self.reboot_without_network(*member, rng),
             Fault::Pause(member) => self.pause(*member, SuspendedClock::Runs),
             Fault::Suspend(member, clock) => self.pause(*member, *clock),
             Fault::Recorder => {
@@ -102,6 +106,7 @@ impl Run<'_> {
             Fault::Clone(..) => {
                 self.stop_all(Role::Clone(index), pick(rng, [Exit::Crash, Exit::Leave]));
             }
+            Fault::LateNetwork(member) => self.finish_boot(*member),
             Fault::Pause(member) | Fault::Suspend(member, _) => self.resume(*member),
             // An operator who has repaired the network doesn't always wait.
             Fault::Cut(members) if rng.bool() => {
@@ -312,9 +317,14 @@ impl Run<'_> {
         if self.torture.deployment.has_names {
             builder = builder.name(name);
         }
+        if self.torture.deployment.remembers && role == Role::Member {
+            self.count(Operation::Remember);
+            builder = builder.remember(format!("peers of {member}"));
+        }
         let expected = self.shared_state();
         // The first datagrams must meet the network faults of the member.
         self.apply_network_faults_with(Some((member, peer)));
+        let remembered = self.remembered_by(member, role);
         let node = match self.sim.start_with_clock(builder, wall_ms) {
             Ok(node) => node,
             Err(error) => {
@@ -329,6 +339,7 @@ impl Run<'_> {
             slow_events: EventTable::with_state(&node),
             watch: WatchTable::new(&node),
             slow_watch: WatchTable::new(&node),
+            incidents: Incidents::default(),
             looks: 0,
         });
         use Operation::{Start, Subscribe, SubscribeWithState, Watch};
@@ -354,6 +365,7 @@ impl Run<'_> {
             name: node.name(),
             node,
             seeds,
+            remembered,
             started: self.now(),
             ready: None,
             ended: None,
@@ -365,6 +377,15 @@ impl Run<'_> {
         });
         self.look(id);
         Some(id)
+    }
+
+    /// The addresses in the file that the next process of a member will read.
+    fn remembered_by(&self, member: usize, role: Role) -> Vec<Peer> {
+        let engine = self.engine();
+        let text = engine.files.get(Path::new(&format!("peers of {member}")));
+        let words =
+            text.filter(|_| role == Role::Member).into_iter().flat_map(|it| it.split_whitespace());
+        words.filter_map(|word| word.parse().ok()).collect()
     }
 
     fn stop_all(&mut self, role: Role, exit: Exit) {
@@ -392,11 +413,39 @@ impl Run<'_> {
             self.count(Operation::Stop);
             node.stop();
         }
-        self.generations.insert((node.peer(), node.generation()), id);
-        self.engine().take_events(node.peer());
+        self.generations.insert((self.processes[id].peer, node.generation()), id);
+        self.engine().take_events(self.processes[id].peer);
         self.processes[id].ended = Some(self.now());
         self.processes[id].tables = None;
         self.publish_hostnames();
+    }
+
+    /// Returns whether the new process has a provisional address. One without seeds never does.
+    fn reboot_without_network(&mut self, member: usize, rng: &mut Rng) -> bool {
+        self.hold_down(&[member], Exit::Crash);
+        self.bring_back(&[member], Comeback::Same, rng);
+        self.start_member(member);
+        let Some(id) = self.members[member].process else { return false };
+        self.change_address(id, SocketAddr::from(PROVISIONAL).into())
+    }
+
+    fn finish_boot(&mut self, member: usize) {
+        if let Some(id) = self.members[member].process
+            && self.processes[id].node.peer() != self.processes[id].peer
+        {
+            self.change_address(id, self.processes[id].peer);
+        }
+    }
+
+    /// Does what the threads of a real node do when the addresses of its host change.
+    fn change_address(&mut self, id: usize, new: Peer) -> bool {
+        let real = self.processes[id].peer;
+        let has_changed = self.engine().call(real, Cause::Call, |core, now, out| {
+            core.change_address(now, new, out);
+            core.set_provisional(new != real);
+            core.me() == new
+        });
+        has_changed == Some(true)
     }
 
     fn pause(&mut self, member: usize, clock: SuspendedClock) -> bool {
@@ -435,7 +484,7 @@ impl Run<'_> {
         self.note(format_args!("joins process {id} to {target}"));
         self.count(Operation::JoinSeeds);
         let began = self.now();
-        let facts = self.facts_known_to(target);
+        let facts = self.facts_spread_around(target, id);
         let seed = self.processes[target].peer;
         if self.processes[id].node.join_seeds([seed], JOIN_TIMEOUT).is_ok() {
             self.check_join(id, began, &facts);
@@ -493,7 +542,9 @@ impl Run<'_> {
                         scoped.extend(receivers.iter().map(link));
                     }
                 }
-                Fault::Cut(_) | Fault::Suspend(..) => engine.cut(&inside, &outside),
+                Fault::Cut(_) | Fault::LateNetwork(_) | Fault::Suspend(..) => {
+                    engine.cut(&inside, &outside)
+                }
                 Fault::CutOneWay(_) => engine.cut_one_way(&inside, &outside),
                 Fault::Dns(faults) => {
                     dns.delay = dns.delay.max(faults.delay);

@@ -68,6 +68,9 @@ pub enum Fault {
     /// A second process runs with the name of a member. Its wall clock is off by this many
     /// milliseconds.
     Clone(usize, i64),
+    /// The machine of a member reboots, and its network comes up only at the end. Until then the
+    /// process has a provisional address.
+    LateNetwork(usize),
     /// The process of a member is stopped, and datagrams wait in its socket.
     Pause(usize),
     /// The machine of a member is suspended, and receives nothing.
@@ -155,6 +158,7 @@ pub enum FaultKind {
     RollingUpgrade,
     RetiredSeed,
     Clone,
+    LateNetwork,
     Pause,
     Suspend,
     Drift,
@@ -275,6 +279,7 @@ impl Fault {
             Fault::AtNode(member, _)
             | Fault::AddressReused(member, _)
             | Fault::Clone(member, _)
+            | Fault::LateNetwork(member)
             | Fault::Pause(member)
             | Fault::Suspend(member, _)
             | Fault::Drift(member, _)
@@ -295,7 +300,9 @@ impl Fault {
             Fault::Cut(side) | Fault::CutOneWay(side) => {
                 side.contains(&one) != side.contains(&other)
             }
-            Fault::Pause(member) | Fault::Suspend(member, _) => is_one_of_them(member),
+            Fault::LateNetwork(member) | Fault::Pause(member) | Fault::Suspend(member, _) => {
+                is_one_of_them(member)
+            }
             Fault::Lies => true,
             _ => false,
         }
@@ -313,8 +320,8 @@ impl Fault {
 
     /// Whether the fault keeps some members from answering at all.
     pub(super) fn blocks_members(&self) -> bool {
-        use Fault::{Cut, CutOneWay, Lies, Pause, Suspend};
-        matches!(self, Cut(_) | CutOneWay(_) | Pause(_) | Suspend(..) | Lies)
+        use Fault::{Cut, CutOneWay, LateNetwork, Lies, Pause, Suspend};
+        matches!(self, Cut(_) | CutOneWay(_) | LateNetwork(_) | Pause(_) | Suspend(..) | Lies)
     }
 }
 
@@ -364,6 +371,7 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
         Crash | Leave | ClockSetBack | NewAddress | FreedAddress | SwappedAddresses
         | Replacement | ColdStart => log_uniform(rng, second / 100, duration / 4),
         Suspend | ScaleDown | Clone | AddressReused => log_uniform(rng, 5 * second, duration / 2),
+        LateNetwork => log_uniform(rng, second / 10, 20 * second),
         _ => log_uniform(rng, second, duration / 4),
     };
     // Some faults last to the end, so that no later event repairs what they leave behind.
@@ -443,6 +451,7 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
         FaultKind::RollingUpgrade => return Fault::RollingUpgrade(comeback),
         FaultKind::RetiredSeed => return Fault::RetireSeed,
         FaultKind::Clone => return Fault::Clone(member, pick(rng, [0, 0, -3_600_000, 3_600_000])),
+        FaultKind::LateNetwork => return Fault::LateNetwork(member),
         FaultKind::Pause => return Fault::Pause(member),
         FaultKind::Suspend => {
             let clock = pick(rng, [SuspendedClock::Runs, SuspendedClock::Stops]);

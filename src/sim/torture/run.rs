@@ -14,7 +14,7 @@ use crate::sim::draws::{Draws, Purpose};
 use crate::sim::torture::coverage::{Coverage, Item, Operation};
 use crate::sim::torture::deployment::{STEPS_TO_ENCRYPTION, address};
 use crate::sim::torture::plan::{Fault, FaultKind};
-use crate::sim::torture::tables::{EventTable, WatchTable};
+use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::sim::torture::{Outcome, Torture};
 use crate::sim::{Engine, Sim};
 use crate::sync::MutexGuard;
@@ -58,6 +58,7 @@ pub(super) struct Member {
     /// The error of its wall clock in milliseconds.
     pub(super) wall_ms: i64,
     /// How far it is in the [sequence of keyrings](super::deployment::keyring).
+    #[cfg_attr(not(feature = "encryption"), expect(dead_code))]
     pub(super) key_step: u8,
 }
 
@@ -70,6 +71,8 @@ pub(super) struct Process {
     pub(super) peer: Peer,
     pub(super) name: Name,
     pub(super) seeds: Vec<String>,
+    /// The peers that it remembers from an earlier process.
+    pub(super) remembered: Vec<Peer>,
     pub(super) started: Instant,
     pub(super) ready: Option<Instant>,
     pub(super) ended: Option<Instant>,
@@ -104,6 +107,7 @@ pub(super) struct Tables {
     pub(super) slow_events: EventTable,
     pub(super) watch: WatchTable,
     pub(super) slow_watch: WatchTable,
+    pub(super) incidents: Incidents,
     pub(super) looks: u64,
 }
 

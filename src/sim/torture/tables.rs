@@ -6,6 +6,7 @@ use crate::event::{Event, EventFilter};
 use crate::member::{Name, Peer, PeerState};
 use crate::node::{Change, Node, PeerEntry, Watch};
 use crate::runtime::subscription::Subscription;
+use crate::stats::Stats;
 use crate::value::{Key, Value};
 
 /// Entries by the name of their member and their key.
@@ -150,11 +151,48 @@ impl WatchTable {
     }
 }
 
-/// The names of the live peers, each with the address that it selects.
+/// The failures, restarts and name conflicts that the events have shown.
+#[derive(Debug, Default)]
+pub(super) struct Incidents {
+    failures: u64,
+    restarts: u64,
+    name_conflicts: u64,
+    generations: BTreeMap<Name, u64>,
+}
+
+impl Incidents {
+    pub(super) fn count(&mut self, event: &Event) {
+        match event {
+            Event::PeerFailed { .. } => self.failures += 1,
+            Event::NameConflict { .. } => self.name_conflicts += 1,
+            Event::PeerForgotten { name, .. } => {
+                self.generations.remove(name);
+            }
+            Event::PeerAlive { name, generation, .. } => {
+                let before = self.generations.insert(name.clone(), *generation);
+                if before.is_some_and(|before| before != *generation) {
+                    self.restarts += 1;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The node also counts restarts that ended before anyone was told, so it may have more.
+    pub(super) fn differ_from(&self, stats: &Stats) -> Option<String> {
+        let agrees = stats.failures == self.failures
+            && stats.name_conflicts == self.name_conflicts
+            && stats.restarts >= self.restarts;
+        let counters = [stats.failures, stats.restarts, stats.name_conflicts];
+        (!agrees).then(|| format!("the counters are {counters:?}, and the events show {self:?}"))
+    }
+}
+
+/// The names of the live peers, each with the address of its holder.
 fn live_names(node: &Node) -> BTreeMap<Name, Peer> {
-    let alive = node.members().into_iter().filter(|info| info.state == PeerState::Alive);
-    let selected = alive.filter_map(|info| node.peer_info(&info.name));
-    selected.filter(|info| !info.is_self).map(|info| (info.name, info.peer)).collect()
+    let mut peers = node.members();
+    peers.retain(|info| info.state == PeerState::Alive && !info.duplicate && !info.is_self);
+    peers.into_iter().map(|info| (info.name, info.peer)).collect()
 }
 
 fn row(entry: &PeerEntry) -> ((Name, Key), Row) {

@@ -179,7 +179,8 @@ fn unreachable_seeds_are_tried_again() {
     net.run_for(secs(900));
     let tries =
         net.tapped().iter().filter(|(from, to, _)| (*from, *to) == (me, absent.addr())).count();
-    assert!((50..200).contains(&tries), "{tries} tries in 900 intervals");
+    // Four of the ten members would look for it in each interval, if all had it as a seed.
+    assert!((300..450).contains(&tries), "{tries} tries in 900 intervals");
 }
 
 /// The halves reconnect even after each has forgotten the other one.

@@ -1,7 +1,7 @@
 //! Nodes that bind to all addresses, and start before the network or DNS is ready.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::host::{Family, PORT, address};
 use crate::network::{LONG, Network};
@@ -79,6 +79,31 @@ pub fn wrong_address_at_first(name: &str) {
         assert_eq!(network.hosts[index].dump().len(), all.len(), "{index} lists an old address");
     }
     network.say(&format!("joined {joined:.2?} after the hosts got their addresses"));
+}
+
+/// A node that is among its own seeds must not start a cluster at the address of a bridge. Debian
+/// resolves the name of the host to 127.0.1.1, so that seed leads to the node even without a network.
+pub fn seed_with_only_a_bridge(name: &str) {
+    let mut network = Network::new(name, Family::V4);
+    network.start(SEED);
+    network.hosts[1].silence_dns();
+    let host = &network.hosts[1];
+    host.remove_address(host.ip);
+    host.add_container_bridge();
+    host.add_hostname("me.example.org", Ipv4Addr::new(127, 0, 1, 1).into());
+    start_with_seeds(&mut network, 1, &["me.example.org", SEED_NAME]);
+    // Longer than a seed waits for its cluster.
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(5) {
+        assert_eq!(network.hosts[1].health(), "joining");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+
+    let host = &network.hosts[1];
+    host.add_address(host.ip);
+    host.add_hostname(SEED_NAME, network.hosts[SEED].ip);
+    let joined = network.agree(&[SEED, 1], LONG);
+    network.say(&format!("joined {joined:.2?} after the network was up"));
 }
 
 /// Only the hostname of the seed can tell which of two addresses is the right one.

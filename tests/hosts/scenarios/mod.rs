@@ -37,6 +37,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ("boot-late-dns", booting::late_dns),
     ("boot-no-address", booting::no_address_at_first),
     ("boot-wrong-address", booting::wrong_address_at_first),
+    ("boot-seed-on-bridge", booting::seed_with_only_a_bridge),
     ("boot-silent-dns", booting::silent_dns),
     ("join-ipv4", |name| join::join(name, Family::V4)),
     ("join-ipv6", |name| join::join(name, Family::V6)),

@@ -40,7 +40,10 @@ class Entry(NamedTuple):
 
 
 class Member(NamedTuple):
-    """`state` is "joining", "alive", "failed" or "left". `since` is the time since it changed."""
+    """`state` is "joining", "alive", "failed" or "left". `since` is the time since it changed.
+
+    A `duplicate` has a name that another member had first. Only `members` shows it.
+    """
 
     peer: str
     state: str
@@ -49,6 +52,7 @@ class Member(NamedTuple):
     since: float
     suspected: bool
     name: str
+    duplicate: bool
 
 
 class Event(NamedTuple):
@@ -72,7 +76,8 @@ def entry_of(form: Any) -> Entry:
 
 def member_of(form: Any) -> Member:
     state = form["peer"], form["state"], form["self"], form["generation"]
-    return Member(*state, form["since_ms"] / 1000, form["suspected"], form["name"])
+    since = form["since_ms"] / 1000
+    return Member(*state, since, form["suspected"], form["name"], form.get("duplicate", False))
 
 
 def event_of(form: Any) -> Event:

@@ -103,7 +103,7 @@ function drawMembers() {
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;
     if (sign.textContent !== SIGNS[member.state]) sign.textContent = SIGNS[member.state];
-    const label = member.suspected ? 'suspected' : member.state;
+    const label = ['suspected', 'duplicate'].find((flag) => member[flag]) ?? member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
     more.textContent = `${self}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
     button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;

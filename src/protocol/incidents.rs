@@ -1,0 +1,83 @@
+//! Counts the failures and restarts of each member, to show which ones flap or crash-loop.
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::instant::Instant;
+use crate::member::Name;
+use crate::protocol::clock::Limiter;
+use crate::protocol::output::Output;
+
+/// The counts of a member are dropped when it has had no incident for this long.
+const KEPT_FOR: Duration = Duration::from_secs(3_600);
+/// The most members that have counts.
+const MAX_MEMBERS: usize = 1_024;
+/// A member is unstable if it has more than `BURST` incidents in a row, less than `PERIOD` apart
+/// on average. One crash makes two: the failure and the restart.
+const PERIOD: Duration = Duration::from_secs(300);
+const BURST: u32 = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Incident {
+    Failure,
+    Restart,
+}
+
+/// The recent incidents of one member.
+#[derive(Debug)]
+pub(crate) struct History {
+    pub(crate) name: Name,
+    pub(crate) failures: u64,
+    pub(crate) restarts: u64,
+    last: Instant,
+    rate: Limiter,
+}
+
+/// The members that have had incidents lately, the latest one last. They are kept by name, because
+/// a pod that crash-loops may get a new address each time.
+#[derive(Debug, Default)]
+pub(crate) struct Incidents {
+    members: Vec<History>,
+    warnings: Limiter,
+}
+
+impl Incidents {
+    pub(super) fn count(
+        &mut self,
+        now: Instant,
+        name: &Name,
+        incident: Incident,
+        out: &mut Output,
+    ) {
+        self.members.retain(|history| now - history.last < KEPT_FOR);
+        let mut history = match self.members.iter().position(|history| history.name == *name) {
+            Some(index) => self.members.remove(index),
+            None => {
+                let rate = Limiter::default();
+                History { name: name.clone(), failures: 0, restarts: 0, last: now, rate }
+            }
+        };
+        history.last = now;
+        match incident {
+            Incident::Failure => history.failures += 1,
+            Incident::Restart => history.restarts += 1,
+        }
+        if !history.rate.allows(now, PERIOD, BURST) && self.warnings.allows_once_a_minute(now) {
+            let History { failures, restarts, .. } = history;
+            let text = format!(
+                "{name} is unstable: it has failed {failures} times and restarted {restarts} \
+                 times lately; check its log, its CPU and its network"
+            );
+            out.log(Level::Warn, text);
+        }
+        if self.members.len() == MAX_MEMBERS {
+            self.members.remove(0);
+        }
+        self.members.push(history);
+    }
+
+    pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = &History> {
+        self.members.iter().filter(move |history| now - history.last < KEPT_FOR)
+    }
+}

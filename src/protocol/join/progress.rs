@@ -1,0 +1,289 @@
+//! The progress of one join, from the first contact until this node has the state of a cluster.
+//!
+//! ```text
+//! Searching ──agrees on the members──▶ Entries ──▶ Values ──▶ Done
+//!   ▲  │                                  │          │         ▲
+//!   │  └── this node is a seed, and nobody answered ─┼─────────┘
+//!   └─────────── all peers have failed ───┴──────────┘
+//! ```
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::join::contacts::Contacts;
+use crate::protocol::join::seed::Seed;
+use crate::protocol::membership;
+use crate::protocol::state::{Member, Members, Progress};
+use crate::protocol::wire::{Heartbeat, Message, Probe};
+
+/// The backoff after the first attempt. It doubles up to one interval.
+const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+/// How many addresses of a seed the first attempt contacts. Each further one doubles that.
+const FIRST_FAN_OUT: usize = 3;
+const MAX_FAN_OUT: usize = 48;
+/// How many times as long as usual a node waits if silence proves little.
+const LONG_PATIENCE: u32 = 10;
+
+#[derive(Debug)]
+pub(super) struct Join {
+    pub(super) seeds: Vec<Seed>,
+    phase: Phase,
+    began: Instant,
+    next_attempt: Instant,
+    backoff: Duration,
+    fan_out: usize,
+    /// The time from which a running cluster has had the chance to answer, or to find this node.
+    waiting_since: Instant,
+    /// Whether a seed has led to this node. It stays set, because DNS may leave out a different
+    /// address each time.
+    is_seed: bool,
+    /// Whether this node had no peers when the join began. Everyone that it finds was there first.
+    is_newcomer: bool,
+    /// Whether this node has taken a higher generation, so that another member keeps its name.
+    has_yielded: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Phase {
+    /// This node doesn't know all members yet.
+    Searching,
+    /// It has known them since this time, and is fetching their entries. Members that came later
+    /// don't count, or a growing cluster could never be joined.
+    Entries {
+        agreed: Instant,
+    },
+    /// It is fetching the large values of these members up to these versions. Later values don't
+    /// count, or a busy cluster could never be joined.
+    Values(Vec<(Peer, u64)>),
+    Done,
+}
+
+impl Join {
+    /// `seeds` are `HOST:PORT`.
+    pub(super) fn new(cx: &Context, seeds: Vec<String>) -> Join {
+        Join {
+            seeds: seeds.into_iter().map(Seed::new).collect(),
+            phase: Phase::Searching,
+            began: cx.now,
+            next_attempt: cx.now,
+            backoff: FIRST_BACKOFF.min(cx.config.interval / 2),
+            fan_out: FIRST_FAN_OUT,
+            waiting_since: cx.now,
+            is_seed: false,
+            is_newcomer: cx.members.alive().is_empty(),
+            has_yielded: false,
+        }
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        self.phase == Phase::Searching
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.phase == Phase::Done
+    }
+
+    pub(super) fn is_seed(&self) -> bool {
+        self.is_seed
+    }
+
+    pub(super) fn began(&self) -> Instant {
+        self.began
+    }
+
+    /// Ends the join without a cluster, or because another join has found one.
+    pub(super) fn end(&mut self) {
+        self.phase = Phase::Done;
+    }
+
+    /// Starts the wait for the seeds over, because they couldn't have answered so far.
+    pub(super) fn wait_again(&mut self, now: Instant) {
+        self.waiting_since = now;
+        self.is_seed = false;
+    }
+
+    /// Whether a running cluster has had the time to answer, or to find this node as its seed.
+    pub(super) fn has_waited(&self, cx: &Context) -> bool {
+        let is_untried = self.seeds.iter().any(|seed| seed.is_untried(cx.me()));
+        // DNS may be slow, or have very many addresses.
+        !is_untried && cx.now >= self.waiting_since + patience(&cx.config)
+            || self.has_waited_long(cx)
+    }
+
+    pub(super) fn has_waited_long(&self, cx: &Context) -> bool {
+        cx.now >= self.waiting_since + patience(&cx.config) * LONG_PATIENCE
+    }
+
+    /// Takes the result of a lookup while searching, and contacts the addresses.
+    pub(super) fn resolved(
+        &mut self,
+        cx: &mut Context,
+        contacts: &mut Contacts,
+        name: &str,
+        result: Result<&[SocketAddr], &str>,
+    ) {
+        let is_searching = self.is_searching();
+        for seed in self.seeds.iter_mut().filter(|seed| seed.name() == name) {
+            let had_addresses = seed.addresses().next().is_some();
+            let was_seed = self.is_seed || seed.includes(cx.me());
+            seed.resolved(result, &mut cx.rng);
+            // Other new addresses don't count. If DNS returns a few at a time, they never end.
+            let is_news = !had_addresses || !was_seed && seed.includes(cx.me());
+            if result.is_ok() && is_news {
+                self.waiting_since = cx.now;
+            }
+            if is_searching && seed.is_untried(cx.me()) {
+                seed.contact(cx, contacts, self.fan_out, is_alive);
+            }
+        }
+    }
+
+    pub(super) fn next_attempt(&self, config: &Config) -> Option<Instant> {
+        // Many nodes may start together, so the first quick attempts go on after the join has ended.
+        let goes_on = !self.is_done() || self.backoff < config.interval && !self.seeds.is_empty();
+        goes_on.then_some(self.next_attempt)
+    }
+
+    /// Makes an attempt if one is due: contacts the seeds, compares the members with a peer, and
+    /// asks for its fingerprint. Returns how many addresses of each seed had their turn.
+    pub(super) fn attempt(&mut self, cx: &mut Context, contacts: &mut Contacts) -> usize {
+        if self.next_attempt(&cx.config).is_none_or(|due| cx.now < due) {
+            return 0;
+        }
+        self.schedule_attempt(cx);
+        let any = cx.sample(1).pop();
+        if let Some(peer) = any {
+            cx.notify(Notice::Compare(peer));
+        }
+        if !self.is_searching() {
+            return 0;
+        }
+        let fan_out = self.fan_out;
+        self.fan_out = (fan_out * 2).min(MAX_FAN_OUT);
+        for seed in &mut self.seeds {
+            seed.contact(cx, contacts, fan_out, is_alive);
+            if seed.is_hostname() {
+                seed.look_up(cx);
+            }
+        }
+        let answered: Vec<Peer> = self.live_seeds(&cx.members).collect();
+        let seed = cx.rng.choice(answered).filter(|seed| Some(*seed) != any);
+        for peer in seed.into_iter().chain(any) {
+            cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
+        }
+        fan_out
+    }
+
+    fn schedule_attempt(&mut self, cx: &Context) {
+        self.next_attempt = cx.now + self.backoff;
+        let patience_ends = self.waiting_since + patience(&cx.config);
+        if cx.now < patience_ends {
+            self.next_attempt = self.next_attempt.min(patience_ends);
+        }
+        self.backoff = (self.backoff * 2).min(cx.config.interval);
+    }
+
+    fn live_seeds<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = Peer> + 'a {
+        self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
+    }
+
+    /// Whether a peer can speak for the cluster of the seeds. The peers that this node had before
+    /// the join began may never have heard of it.
+    pub(super) fn knows_the_seeds(&self, members: &Members, peer: Peer) -> bool {
+        let is_new = members.get(peer).is_some_and(|member| member.since() >= self.began);
+        self.live_seeds(members).any(|seed| is_new || seed == peer)
+    }
+
+    /// Notes that this node agrees with a peer on the members, and fetches what that peer has more.
+    pub(super) fn agree(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+        self.phase = Phase::Entries { agreed: cx.now };
+        if heartbeat.fingerprint == cx.members.fingerprint() {
+            return;
+        }
+        // The maps differ, and a comparison that would show where may have been lost.
+        let source = cx.path_to(peer);
+        for owner in cx.members.alive().to_vec() {
+            if let Some(member) = cx.members.get(owner) {
+                let progress = Progress { max_version: u64::MAX, ..member.progress() };
+                cx.notify(Notice::MissingEntries { owner, progress, source, is_recent: false });
+            }
+        }
+    }
+
+    /// Moves on to the next phase as far as possible. `is_fetching` tells whether entries are on
+    /// their way that were already missing at a given time.
+    pub(super) fn advance(&mut self, cx: &mut Context, is_fetching: impl Fn(Instant) -> bool) {
+        if self.is_done() {
+            return;
+        }
+        let members = &cx.members;
+        self.is_seed |= self.seeds.iter().any(|seed| seed.includes(cx.me()));
+        if members.alive().is_empty() {
+            self.phase = Phase::Searching;
+        }
+        if let Phase::Entries { agreed } = self.phase {
+            let counts = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
+            if !members.pending().any(counts) && !is_fetching(agreed) {
+                let version = |peer| Some((peer, members.get(peer)?.progress().max_version));
+                let awaiting = members.awaiting().filter(|peer| counts(*peer));
+                self.phase = Phase::Values(awaiting.filter_map(version).collect());
+            }
+        }
+        if let Phase::Values(versions) = &mut self.phase {
+            versions.retain(|(peer, version)| {
+                let member = members.get(*peer).filter(|_| members.is_alive(*peer));
+                member.is_some_and(|member| member.map().lacks_values_up_to(*version))
+            });
+            if versions.is_empty() && over_limit(members).is_none() {
+                self.phase = Phase::Done;
+            }
+        }
+        // Once at first sight, before the others hand the name over, and once at the end. More
+        // often, and two newcomers would keep outbidding each other.
+        if self.is_newcomer && (!self.has_yielded || self.is_done()) {
+            self.has_yielded |= membership::yield_name(cx);
+        }
+    }
+
+    /// Says what has happened at each seed, and what is still missing.
+    pub(super) fn report(&self, cx: &Context) -> Vec<String> {
+        let mut parts: Vec<String> = self.seeds.iter().map(|seed| seed.report(cx)).collect();
+        if cx.is_provisional {
+            let advice = "wait for the network and DNS, or set `interface` or `advertise`";
+            parts.push(format!("this node only has a provisional address ({advice})"));
+        } else if let Some(peer) = over_limit(&cx.members) {
+            let advice = "raise them to those of the other members";
+            parts.push(format!("the keys of {peer} exceed the `limits` of this node ({advice})"));
+        } else if self.is_searching() && cx.members.len() >= cx.config.limits.peers {
+            parts.push("the cluster has more members than `limits.peers` allows".to_owned());
+        } else if !self.is_searching() && !self.is_done() {
+            let maps = cx.members.pending().count().max(1);
+            parts.push(format!("the keys of {maps} members are still on their way"));
+        } else if !cx.members.alive().is_empty() && self.live_seeds(&cx.members).next().is_some() {
+            parts.push("no member that has joined has confirmed the list of members".to_owned());
+        } else if self.seeds.iter().any(Seed::has_silent_address) {
+            let causes = "no node runs there, a firewall blocks UDP, or the cluster has other keys";
+            parts.push(format!("perhaps {causes}"));
+        }
+        parts
+    }
+}
+
+/// The time in which a running cluster answers, or notices that its seed is gone and looks for it.
+pub(super) fn patience(config: &Config) -> Duration {
+    (config.interval * 3).max(Duration::from_secs(1))
+}
+
+fn is_alive(cx: &Context, peer: Peer) -> bool {
+    cx.members.is_alive(peer)
+}
+
+/// A live member of whose map this node had to skip some entries.
+fn over_limit(members: &Members) -> Option<Peer> {
+    let is_over_limit = |peer: &Peer| members.get(*peer).is_some_and(Member::is_over_limit);
+    members.alive().iter().copied().find(is_over_limit)
+}

@@ -1,0 +1,128 @@
+//! The peers that a node remembers from one start to the next. They stand in for seeds that are
+//! gone.
+
+use std::collections::VecDeque;
+use std::fmt::Write;
+
+use crate::member::{Name, Peer};
+use crate::protocol::context::Context;
+use crate::protocol::join::contacts::{ANYONE, Contacts};
+use crate::protocol::state::Members;
+use crate::protocol::wire::{generation_hash, name_hash};
+
+/// One of this many peers is probably still there.
+const MAX_PEERS: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Remembered {
+    /// The peers that were alive most recently come first.
+    peers: VecDeque<(Peer, Name)>,
+    /// The index of the peer whose turn is next.
+    turn: usize,
+}
+
+impl Remembered {
+    /// Reads what [`Remembered::to_text`] has written, and returns what is wrong with it otherwise.
+    pub(super) fn from_text(text: &str, cluster: &str) -> Result<Remembered, String> {
+        let mut lines = text.lines();
+        match lines.next() {
+            Some(line) if line != heading(cluster) && line.starts_with("cluster ") => {
+                return Err(format!("it belongs to another {line:.80}"));
+            }
+            Some(line) if line != heading(cluster) => {
+                return Err("it is not a list of peers".to_owned());
+            }
+            _ => {}
+        }
+        let peers = lines.take(MAX_PEERS).map(|line| {
+            let (address, name) = line.split_once(' ').unwrap_or((line, line));
+            let peer = address.parse().map_err(|_| format!("{address:.80} is not an address"))?;
+            Ok((peer, Name::from(name)))
+        });
+        Ok(Remembered { peers: peers.collect::<Result<_, String>>()?, turn: 0 })
+    }
+
+    /// The name of the cluster, and then a line with the address and the name of each peer.
+    pub(super) fn to_text(&self, cluster: &str) -> String {
+        let mut text = heading(cluster) + "\n";
+        for (peer, name) in &self.peers {
+            let _ = match name.as_peer() {
+                Some(_) => writeln!(text, "{peer}"),
+                None => writeln!(text, "{peer} {name}"),
+            };
+        }
+        text
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.peers.is_empty()
+    }
+
+    /// Puts the live peers first. The others stay for as long as there is room, because one that is
+    /// down now may be the only one that is up at the next start.
+    pub(super) fn refresh(&mut self, members: &Members) {
+        // In a large cluster each node takes the peers that follow its own address, so that the
+        // nodes remember different ones.
+        let me = members.me();
+        let later = members.iter().filter(|(peer, _)| *peer > me);
+        let earlier = members.iter().take_while(|(peer, _)| *peer < me);
+        let alive = later.chain(earlier).filter(|(peer, _)| members.is_listed_alive(*peer));
+        let alive: Vec<Peer> = alive.map(|(peer, _)| peer).take(MAX_PEERS).collect();
+        for peer in alive.into_iter().rev() {
+            let name = members.name(peer);
+            self.peers.retain(|(other, its_name)| *other != peer && *its_name != name);
+            self.peers.push_front((peer, name));
+        }
+        self.peers.truncate(MAX_PEERS);
+    }
+
+    /// Contacts the next `count` peers that aren't alive.
+    pub(super) fn contact(&mut self, cx: &mut Context, contacts: &mut Contacts, count: usize) {
+        let mut left = count;
+        for _ in 0..self.peers.len() {
+            if left == 0 {
+                return;
+            }
+            self.turn = (self.turn + 1) % self.peers.len();
+            let (peer, name) = &self.peers[self.turn];
+            if *peer != cx.me() && cx.can_reach(*peer) && !cx.members.is_alive(*peer) {
+                contacts.send(cx, peer.addr(), receiver(&cx.members, *peer, name));
+                left -= 1;
+            }
+        }
+    }
+}
+
+fn heading(cluster: &str) -> String {
+    format!("cluster {cluster:?}")
+}
+
+/// Who should answer at the address of a remembered peer. It may belong to another cluster by now,
+/// so a node that has company says as exactly as it can whom it is looking for.
+fn receiver(members: &Members, peer: Peer, name: &Name) -> u32 {
+    if members.alive().is_empty() {
+        return ANYONE;
+    }
+    let last_run = members.get(peer).map(|member| generation_hash(peer, member.generation()));
+    name.as_given().map(name_hash).or(last_run).unwrap_or(ANYONE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_keeps_addresses_and_names() {
+        let text = "cluster \"a\\nb\"\n10.0.0.1:9000 web-1\n[fd00::1]:9000\n";
+        assert_eq!(Remembered::from_text(text, "a\nb").unwrap().to_text("a\nb"), text);
+        assert!(Remembered::from_text("", "a").unwrap().is_empty());
+    }
+
+    #[test]
+    fn damaged_and_foreign_lists_are_refused() {
+        let problem = |text| Remembered::from_text(text, "a").unwrap_err();
+        assert_eq!(problem("cluster \"b\"\n"), "it belongs to another cluster \"b\"");
+        assert_eq!(problem("{}"), "it is not a list of peers");
+        assert_eq!(problem("cluster \"a\"\n10.0.0"), "10.0.0 is not an address");
+    }
+}

@@ -1,0 +1,247 @@
+//! One seed: its addresses, and what happened the last time each of them was contacted.
+//!
+//! None of this is final. An address that led nowhere, to another cluster or back to this node may
+//! lead to the cluster a moment later.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use crate::member::Peer;
+use crate::protocol::context::Context;
+use crate::protocol::join::contacts::{ANYONE, Contacts};
+
+/// The most addresses that are kept for one seed. Each lookup draws them anew.
+const MAX_ADDRESSES: usize = 1_024;
+/// The most addresses of one seed that a report names.
+const REPORTED: usize = 5;
+/// An address counts as this node's own once this many contacts in a row have come back. A single
+/// one proves nothing, because anyone on the path can send a datagram back.
+const ECHOES: u8 = 4;
+
+/// The result of contacting an address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    NotAsked,
+    /// The system refused to send the datagram, for this reason.
+    NotSent(String),
+    Pending,
+    /// This member answered. It may advertise another address.
+    Member(Peer),
+    /// The contact came back to this node.
+    Echo,
+    OtherCluster(String),
+}
+
+#[derive(Debug)]
+pub(super) struct Seed {
+    /// `HOST:PORT`.
+    name: String,
+    lookup: Lookup,
+    /// Whether a lookup has succeeded since the last one was asked for.
+    is_answered: bool,
+    /// In the order of their turns.
+    addresses: VecDeque<Address>,
+}
+
+/// The outcome of the last lookup of a seed.
+#[derive(Debug, PartialEq, Eq)]
+enum Lookup {
+    /// The seed is an address.
+    NotNeeded,
+    Outstanding,
+    Succeeded,
+    Failed(String),
+}
+
+#[derive(Debug)]
+struct Address {
+    addr: SocketAddr,
+    answer: Answer,
+    /// The number of contacts in a row that came back.
+    echoes: u8,
+}
+
+impl Seed {
+    pub(super) fn new(name: String) -> Seed {
+        let addr = name.parse().ok();
+        let lookup = if addr.is_some() { Lookup::NotNeeded } else { Lookup::Outstanding };
+        Seed {
+            name,
+            lookup,
+            is_answered: true,
+            addresses: addr.into_iter().map(Address::new).collect(),
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn is_hostname(&self) -> bool {
+        self.lookup != Lookup::NotNeeded
+    }
+
+    /// The addresses of the last lookup that succeeded.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.addresses.iter().map(|address| address.addr.into())
+    }
+
+    /// The members that may be behind the addresses.
+    pub(super) fn members(&self) -> impl Iterator<Item = Peer> + '_ {
+        let answered = self.addresses.iter().filter_map(|address| match address.answer {
+            Answer::Member(peer) => Some(peer),
+            _ => None,
+        });
+        self.addresses().chain(answered)
+    }
+
+    /// Whether any address leads to this node.
+    pub(super) fn includes(&self, me: Peer) -> bool {
+        self.addresses.iter().any(|address| address.is_own(me))
+    }
+
+    /// Whether the seed leads to this node and nowhere else.
+    pub(super) fn is_only(&self, me: Peer) -> bool {
+        !self.addresses.is_empty() && self.addresses.iter().all(|address| address.is_own(me))
+    }
+
+    /// Whether the seed hasn't had a chance to answer yet.
+    pub(super) fn is_untried(&self, me: Peer) -> bool {
+        let is_untried = |it: &Address| it.answer == Answer::NotAsked && !it.is_own(me);
+        self.lookup == Lookup::Outstanding || self.addresses.iter().any(is_untried)
+    }
+
+    pub(super) fn has_silent_address(&self) -> bool {
+        self.addresses.iter().any(|address| address.answer == Answer::Pending)
+    }
+
+    /// Asks for a lookup. Returns whether the previous one has succeeded.
+    pub(super) fn look_up(&mut self, cx: &mut Context) -> bool {
+        cx.out.resolve.push(self.name.clone());
+        std::mem::take(&mut self.is_answered)
+    }
+
+    /// Takes the result of a lookup. New addresses get the next turns. After a failure the old
+    /// addresses stay.
+    pub(super) fn resolved(
+        &mut self,
+        result: Result<&[SocketAddr], &str>,
+        rng: &mut fastrand::Rng,
+    ) {
+        let mut addrs = match result {
+            Ok(addrs) => addrs.to_vec(),
+            Err(problem) => {
+                self.lookup = Lookup::Failed(problem.to_owned());
+                return;
+            }
+        };
+        self.lookup = Lookup::Succeeded;
+        self.is_answered = true;
+        // The system sorts them, with those in this host's subnet first.
+        rng.shuffle(&mut addrs);
+        addrs.truncate(MAX_ADDRESSES);
+        self.addresses.retain(|address| addrs.contains(&address.addr));
+        for addr in addrs {
+            if self.addresses.iter().all(|address| address.addr != addr) {
+                self.addresses.push_front(Address::new(addr));
+            }
+        }
+    }
+
+    /// Contacts the next `count` addresses, skipping those that lead to a member for which
+    /// `is_in_touch` holds.
+    pub(super) fn contact(
+        &mut self,
+        cx: &mut Context,
+        contacts: &mut Contacts,
+        count: usize,
+        is_in_touch: impl Fn(&Context, Peer) -> bool,
+    ) {
+        let mut left = count;
+        for _ in 0..self.addresses.len() {
+            let Some(address) = self.addresses.front_mut().filter(|_| left > 0) else { return };
+            let peer = Peer::from(address.addr);
+            if let Some(reason) = peer.unreachable_because() {
+                address.answer = Answer::NotSent(reason.to_owned());
+            } else if is_in_touch(cx, peer) {
+                address.answer = Answer::Member(peer);
+            } else if peer != cx.me() {
+                address.ask();
+                contacts.send(cx, address.addr, ANYONE);
+                left -= 1;
+            }
+            self.addresses.rotate_left(1);
+        }
+    }
+
+    pub(super) fn answered(&mut self, to: SocketAddr, answer: &Answer) {
+        for address in self.addresses.iter_mut().filter(|address| address.addr == to) {
+            address.answer = answer.clone();
+            address.echoes = match answer {
+                Answer::Echo => address.echoes.saturating_add(1),
+                _ => 0,
+            };
+        }
+    }
+
+    /// Says what happened at each address.
+    pub(super) fn report(&self, cx: &Context) -> String {
+        // Silence says the least, so it comes last.
+        let (silent, mut addresses): (Vec<&Address>, Vec<&Address>) =
+            self.addresses.iter().partition(|address| address.answer == Answer::Pending);
+        addresses.extend(silent);
+        let mut parts: Vec<String> =
+            addresses.iter().take(REPORTED).map(|address| address.report(cx)).collect();
+        if addresses.len() > REPORTED {
+            parts.push(format!("{} more", addresses.len() - REPORTED));
+        }
+        let name = &self.name;
+        match &self.lookup {
+            Lookup::NotNeeded => format!("seed {}", parts.join(", ")),
+            Lookup::Outstanding => format!("seed {name} is not resolved yet"),
+            Lookup::Succeeded => format!("seed {name}: {}", parts.join(", ")),
+            Lookup::Failed(problem) => format!("seed {name} does not resolve ({problem})"),
+        }
+    }
+}
+
+impl Address {
+    fn new(addr: SocketAddr) -> Address {
+        Address { addr, answer: Answer::NotAsked, echoes: 0 }
+    }
+
+    fn is_own(&self, me: Peer) -> bool {
+        Peer::from(self.addr) == me || self.echoes >= ECHOES
+    }
+
+    /// Notes that a contact is being sent. Answers that explain why a join fails stay until there
+    /// is a new one, so that a report doesn't depend on the moment at which it is made.
+    fn ask(&mut self) {
+        if self.answer == Answer::Pending {
+            self.echoes = 0;
+        }
+        if !matches!(self.answer, Answer::NotSent(_) | Answer::OtherCluster(_)) {
+            self.answer = Answer::Pending;
+        }
+    }
+
+    fn report(&self, cx: &Context) -> String {
+        let is_on_loopback = cx.me().addr().ip().is_loopback() && !cx.is_provisional;
+        let outcome = match &self.answer {
+            _ if self.is_own(cx.me()) => "is this node itself",
+            Answer::Echo => "sent this node's own datagram back",
+            Answer::Member(_) => "has answered",
+            Answer::OtherCluster(name) => &format!("belongs to the cluster {name:?}"),
+            _ if is_on_loopback && !self.addr.ip().is_loopback() => {
+                "cannot reach the loopback address of this node (set `bind` to 0.0.0.0)"
+            }
+            Answer::NotSent(why) => &format!("cannot be reached ({why})"),
+            _ if !is_on_loopback && self.addr.ip().is_loopback() => {
+                "is a loopback address, and this node has another one"
+            }
+            Answer::NotAsked => "was not asked yet",
+            Answer::Pending => "does not answer",
+        };
+        format!("{} {outcome}", self.addr)
+    }
+}
