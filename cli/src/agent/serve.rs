@@ -156,8 +156,8 @@ impl Runner {
             let text = format!("the command for {pattern} was not run: {error}");
             service::Failure::new("command_not_run", text).not_run()
         };
-        let started = self.groups.start(command, &format!("{message}\n")).map_err(not_run)?;
         let begun = Instant::now();
+        let started = self.groups.start(command, &format!("{message}\n")).map_err(not_run)?;
         let mut output = Output::default();
         let stopped = output.collect(&started, begun + self.limit);
         if !matches!(stopped, Ok(Stopped::Ended(_))) {
