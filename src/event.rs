@@ -299,7 +299,9 @@ impl EventFilter {
 
     /// Also selects the events of this kind.
     pub(crate) fn and(mut self, kind: EventKind) -> Self {
-        self.kinds.iter_mut().for_each(|kinds| kinds.push(kind));
+        if let Some(kinds) = &mut self.kinds {
+            kinds.push(kind);
+        }
         self
     }
 

@@ -201,7 +201,7 @@ impl Chooser {
     }
 
     /// Whether there are seeds on other hosts, but not even a default route. The only address may
-    /// then be that of a container bridge, which was up before the real network.
+    /// then belong to a container bridge, which was up before the real network.
     fn is_offline(&self) -> bool {
         let anywhere = ANYWHERE.map(|addr| Seed::new(addr.to_owned()));
         self.seeds.iter().chain(&self.extra_seeds).any(|seed| !seed.is_this_host)

@@ -275,7 +275,7 @@ impl Service {
     /// still fail with [`ActError::NotFound`].
     ///
     /// # Errors
-    /// Those of [`Node::join`].
+    /// The same as for [`Node::join`].
     pub fn join(&self, timeout: Duration) -> Result<(), Error> {
         let shared = &self.inner.shared;
         shared.node.join(timeout)?;

@@ -170,7 +170,7 @@ impl Joiner {
         true
     }
 
-    /// Notes the result of contacting an address, in case it is that of a seed.
+    /// Notes the result of contacting an address, in case it belongs to a seed.
     pub(super) fn note_answer(&mut self, to: SocketAddr, answer: &Answer) {
         let requested = self.requested.iter_mut().flat_map(|(_, join)| &mut join.seeds);
         for seed in self.initial.seeds.iter_mut().chain(requested) {
@@ -299,9 +299,10 @@ impl Joiner {
         }
         self.initial.advance(cx, &is_fetching);
         let may_start = self.initial.is_seed() || self.initial.seeds.is_empty();
-        let has_waited = match self.has_heard_of_a_cluster {
-            true => self.initial.has_waited_long(cx),
-            false => self.initial.has_waited(cx),
+        let has_waited = if self.has_heard_of_a_cluster {
+            self.initial.has_waited_long(cx)
+        } else {
+            self.initial.has_waited(cx)
         };
         if may_start && cx.members.alive().is_empty() && has_waited {
             self.initial.end();

@@ -49,7 +49,9 @@ impl ValueTransfer {
         let Name { owner, generation, ref key } = self.name;
         let mut ranges = Vec::new();
         let most = cx.room().saturating_sub(key.len()) / RANGE_BYTES;
-        self.assembly.missing().iter().take(most).for_each(|range| put_range(&mut ranges, range));
+        for range in self.assembly.missing().iter().take(most) {
+            put_range(&mut ranges, range);
+        }
         let (value, after, ranges) = (self.value, self.version, &ranges[..]);
         let fetch = Fetch { id, limit, owner, generation, key, value, after, ranges };
         cx.send(path, &Message::Fetch(fetch));

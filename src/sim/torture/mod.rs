@@ -105,7 +105,7 @@ pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
 /// Removes faults from a failing run for as long as it still breaks the rule that it broke first.
 ///
 /// # Errors
-/// Those of [`torture`].
+/// The same as for [`torture`].
 pub fn shrink(failing: &Torture) -> Result<Torture, Error> {
     let mut best = failing.clone();
     let Some(rule) = torture(failing)?.violations.first().map(|violation| violation.rule) else {

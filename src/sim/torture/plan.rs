@@ -140,7 +140,7 @@ pub enum FaultKind {
     SlowLink,
     Cut,
     OneWayCut,
-    // The kinds above are those of the network.
+    // The kinds above are network faults.
     SlowDns,
     DnsDown,
     StaleDns,
