@@ -77,8 +77,9 @@ fn stop_and_continue(least: Duration) {
 fn be_stopped(seed: &str) {
     let (node, events) = node().seed(seed).start_with(Node::subscribe).unwrap();
     assert!(node.wait_until(LONG, |node| node.live_peers().len() == 3));
-    println!("has 3 alive");
+    // The test stops this process as soon as it has read the next line.
     let before = node.stats().pauses;
+    println!("has 3 alive");
     let mut lines = std::io::stdin().lines();
     let _ = lines.next();
     // `Event::Paused` reports only pauses of a second or longer.
