@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::keyring::Keyring;
 use crate::member::Name;
 use crate::value::Value;
+use crate::zone::Zone;
 
 /// The port of a seed that is given without one.
 pub const DEFAULT_PORT: u16 = 9_000;
@@ -36,6 +37,12 @@ pub struct Config {
     /// Each member needs its own; if two claim the same, the first one keeps it. A node that returns with its name at another address replaces
     /// its failed entry, and [owns](crate::node::Node::owners) the same keys as before.
     pub name: Option<String>,
+    /// The availability zone or region that this node runs in, such as `eu-west-1a`: 1 to 32 ASCII
+    /// letters, digits and punctuation marks. Default: none.
+    ///
+    /// Members with the same zone are assumed to be close to each other, so most traffic stays
+    /// between them. A missing or wrong zone only costs traffic and time.
+    pub zone: Option<String>,
     /// The address of the socket. Default `127.0.0.1:0`: reachable on this host only, at a free
     /// port.
     ///
@@ -126,6 +133,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             name: None,
+            zone: None,
             bind: SocketAddr::from(([127, 0, 0, 1], 0)),
             advertise: None,
             interface: None,
@@ -255,6 +263,12 @@ impl Config {
             return Err(invalid("cluster", problem));
         }
         self.name.as_deref().map(Name::given).transpose().map_err(|why| invalid("name", why))?;
+        if let Some(zone) = self.zone.as_deref().filter(|zone| Zone::new(zone).is_none()) {
+            let problem = format!(
+                "{zone:?} is not 1 to 32 ASCII characters without spaces; use a name like eu-west-1a"
+            );
+            return Err(invalid("zone", problem));
+        }
         in_range("fanout", self.fanout, 1, 16)?;
         in_range("max_datagram", self.max_datagram, 576, 65_507)?;
         in_range("rumor_bytes", self.rumor_bytes, self.max_datagram, 1 << 30)?;
@@ -397,6 +411,17 @@ mod tests {
         assert_eq!(short, ["h:9000", "10.0.0.1:9000", "[fd00::1]:9000", "[::1]:9000"]);
         for bad in ["", "a b", "localhost:0", ":9000", "::1:9000", "[::1:9000", "h:99999", "h:x"] {
             assert!(seed_with_port(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn zone_is_short_and_printable() {
+        let in_zone = |zone: &str| Config { zone: Some(zone.to_owned()), ..Config::default() };
+        for good in ["1", "northamerica-northeast1-a", "dc_2/rack.7", &"x".repeat(32)] {
+            in_zone(good).validate().unwrap();
+        }
+        for bad in ["", "a b", "a\n", "zürich", &"x".repeat(33), &"x".repeat(257)] {
+            assert!(problem(in_zone(bad)).starts_with("invalid setting `zone`"), "{bad}");
         }
     }
 

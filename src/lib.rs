@@ -50,6 +50,7 @@ mod process;
 mod instant;
 mod msgpack;
 mod member;
+mod zone;
 mod error;
 #[cfg(feature = "encryption")]
 pub mod keyring;
@@ -104,6 +105,7 @@ pub mod internals {
     pub use crate::instant::Instant;
     pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
     pub use crate::sim::{DnsFaults, Faults, Scope, internals::*};
+    pub use crate::zone::Zone;
 }
 
 /// Compiles the program in the README.

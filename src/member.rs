@@ -173,9 +173,9 @@ impl<'de> Deserialize<'de> for Peer {
 /// selects a member that has a name.
 ///
 /// ```
-/// let node = grapevine::Node::builder().name("web-1").initial("zone", "eu-1").start()?;
+/// let node = grapevine::Node::builder().name("web-1").initial("role", "web").start()?;
 /// assert_eq!(node.name(), "web-1");
-/// assert_eq!(node.get("web-1", "zone"), node.get(node.peer(), "zone"));
+/// assert_eq!(node.get("web-1", "role"), node.get(node.peer(), "role"));
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -332,6 +332,9 @@ pub struct PeerInfo {
     pub peer: Peer,
     /// The name of the member.
     pub name: Name,
+    /// The [zone](crate::config::Config::zone) of the member, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// The time at which the member started, in milliseconds since 1970, or higher if others knew
     /// a later start. It rises with each restart.
     pub generation: u64,

@@ -86,6 +86,9 @@ impl Setting {
         "name", node.name: Option<String>,
             "The name of this node, such as that of its host or pod. Each member needs its own. \
              Without one, the address serves as the name.";
+        "zone", node.zone: Option<String>,
+            "The availability zone or region of this node, such as eu-west-1a, up to 32 characters. \
+             Most traffic then stays within zones.";
         "bind", node.bind: SocketAddr,
             "The UDP address, or 0.0.0.0 or [::] for all of this host. The default port is 9000, \
              and 0 selects a free one. If only `listen` is set, it is the port above that.";

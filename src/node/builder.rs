@@ -29,11 +29,12 @@ use crate::value::Value;
 ///
 /// let node = Node::builder()
 ///     .name("web-1")
+///     .zone("eu-west-1a")
 ///     .bind("0.0.0.0:9000")
 ///     .seed("gossip.example.org")
 ///     .cluster("production")
 ///     .interval(Duration::from_millis(500))
-///     .initial("zone", "eu-1")
+///     .initial("role", "web")
 ///     .start()?;
 /// # Ok::<(), grapevine::Error>(())
 /// ```
@@ -65,6 +66,13 @@ impl Builder {
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.name = Some(name.into());
+        self
+    }
+
+    /// Sets the availability zone or region that the node runs in: [`Config::zone`].
+    #[must_use]
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.config.zone = Some(zone.into());
         self
     }
 

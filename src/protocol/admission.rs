@@ -91,7 +91,7 @@ impl Admission {
         if known > Some(generation) && !matches!(message, Message::Records(_)) {
             // The clock of the sender may have been set back. The record of its earlier start
             // makes it take a higher generation. Its own records may do the same for this node.
-            cx.send_records(&path, cx.members.record(peer));
+            cx.send_records(&path, cx.members.record(peer).as_slice());
             return Err(Refusal::FormerGeneration);
         }
         let mut sender = Sender { peer, generation, from, path, size, is_stranger };

@@ -16,8 +16,8 @@ use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
 use crate::protocol::state::{Members, Progress, Record};
 use crate::protocol::wire::{
-    FIELD_BYTES, Header, Message, NO_KEY, RECORD_BYTES, RecordsMessage, SAFE_DATAGRAM, Seal,
-    generation_hash, put_record,
+    FIELD_BYTES, Header, Message, NO_KEY, RecordsMessage, SAFE_DATAGRAM, Seal, generation_hash,
+    put_record, room_for_record,
 };
 use crate::stats::{Refusal, Stats};
 
@@ -181,19 +181,16 @@ impl Context {
     }
 
     /// Sends as many of the records as fit into a datagram, and returns their number.
-    pub(crate) fn send_records(
-        &mut self,
-        path: &Path,
-        records: impl IntoIterator<Item = Record>,
-    ) -> usize {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+    pub(crate) fn send_records(&mut self, path: &Path, records: &[Record]) -> usize {
+        let mut bytes = Vec::new();
+        let mut count = 0;
         for record in records {
-            bytes.reserve_exact(self.room() - bytes.len());
-            put_record(&mut bytes, &record, self.generation());
-            count += 1;
-            if bytes.len() + RECORD_BYTES > self.room() {
+            if bytes.len() + room_for_record(record.zone.as_ref()) > self.room() {
                 break;
             }
+            bytes.reserve_exact(self.room() - bytes.len());
+            put_record(&mut bytes, record, self.generation());
+            count += 1;
         }
         if count > 0 {
             self.send(path, &Message::Records(RecordsMessage { records: &bytes }));
@@ -246,7 +243,7 @@ mod tests {
         /// The context of a node with this number of live peers, for tests of components.
         pub(crate) fn with_peers(count: u16) -> Context {
             let peer = |port| Peer::from(SocketAddr::from(([127, 0, 0, 1], port)));
-            let mut members = Members::new(peer(9_000), OwnMap::new(1));
+            let mut members = Members::new(peer(9_000), None, OwnMap::new(1));
             for port in 1..=count {
                 members.insert(Instant::ZERO, &Record { peer: peer(port), ..members.own_record() });
                 members.set_doubted(peer(port), false);

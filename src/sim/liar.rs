@@ -450,5 +450,12 @@ impl Intruder for Liar {
 
 fn record(peer: Peer, generation: u64, max_version: u64) -> Record {
     let progress = Progress { generation, max_version, gc_version: 0 };
-    Record { peer, status: Status::ALIVE, software: Software::default(), progress, sum: Some(0) }
+    Record {
+        peer,
+        status: Status::ALIVE,
+        software: Software::default(),
+        progress,
+        sum: Some(0),
+        zone: None,
+    }
 }

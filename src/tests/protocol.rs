@@ -52,13 +52,13 @@ fn own_map() -> OwnMap {
 fn own_record() -> Record {
     let (status, software) = (Status::ALIVE, SOFTWARE);
     let (progress, sum) = (own_map().progress(), Some(own_map().map().sum()));
-    Record { peer: peer("127.0.0.1:9000"), status, software, progress, sum }
+    Record { peer: peer("127.0.0.1:9000"), status, software, progress, sum, zone: None }
 }
 
 fn other_record() -> Record {
     let progress = Progress { generation: GENERATION - 5000, max_version: 300, gc_version: 12 };
     let (status, software) = (Status::new(2, PeerState::Alive), SOFTWARE);
-    Record { peer: peer("[2001:db8::1]:9001"), status, software, progress, sum: None }
+    Record { peer: peer("[2001:db8::1]:9001"), status, software, progress, sum: None, zone: None }
 }
 
 fn entries() -> Vec<u8> {

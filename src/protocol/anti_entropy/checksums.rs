@@ -58,7 +58,7 @@ impl Checksums {
             }
         }
         if question.is_some() && self.questions.allows(cx.now, interval, BURST) {
-            cx.send_records(&cx.path_to(owner), question);
+            cx.send_records(&cx.path_to(owner), question.as_slice());
         }
         if is_missing {
             let source = cx.source(sender);

@@ -186,10 +186,16 @@ fn review(cx: &mut Context, datagrams: usize) {
         record.status = record.status.max(record.status.with(PeerState::Failed))
     });
     cx.rng.shuffle(&mut records);
-    let mut records = records.into_iter();
+    send_records(cx, &cx.path_to(peer), &records, datagrams);
+}
+
+/// Sends as many of the records as fit into this many datagrams, and returns their number.
+fn send_records(cx: &mut Context, path: &Path, records: &[Record], datagrams: usize) -> usize {
+    let mut sent = 0;
     for _ in 0..datagrams {
-        cx.send_records(&cx.path_to(peer), &mut records);
+        sent += cx.send_records(path, &records[sent..]);
     }
+    sent
 }
 
 /// Answers a comparison whose records, `theirs`, were applied: sends the records that are newer
@@ -215,8 +221,7 @@ pub(super) fn answer(cx: &mut Context, sender: &Sender, compare: &Compare<'_>, t
         }
     }
     let records: Vec<Record> = newer.iter().flat_map(|(peer, _)| members.record(*peer)).collect();
-    let mut records = records.into_iter();
-    let sent: usize = (0..MAX_ANSWERS).map(|_| cx.send_records(&sender.path, &mut records)).sum();
+    let sent = send_records(cx, &sender.path, &records, MAX_ANSWERS);
     different.extend(newer.get(sent).map(|(from, to)| Span { from: *from, to: *to }));
     describe_ranges(cx, &sender.path, different);
 }

@@ -60,13 +60,13 @@ mod tests {
 
     fn members(others: u16) -> Members {
         let peer = |port: u16| Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)));
-        let mut members = Members::new(peer(500), OwnMap::new(1));
+        let mut members = Members::new(peer(500), None, OwnMap::new(1));
         for port in (1..=others).filter(|port| *port != 500) {
             let progress = Progress { generation: 1, max_version: 1, gc_version: 0 };
             let (status, software) = (Status::ALIVE, Software::current());
             members.insert(
                 Instant::ZERO,
-                &Record { peer: peer(port), status, software, progress, sum: Some(0) },
+                &Record { peer: peer(port), status, software, progress, sum: Some(0), zone: None },
             );
         }
         members

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::state::Progress;
-use crate::protocol::wire::{Digest, Packed, Packer, RECORD_BYTES, Rumor, put_record};
+use crate::protocol::wire::{Digest, Packed, Packer, Rumor, put_record, room_for_record};
 
 /// The most records that wait. There are more only while thousands of members start together, and
 /// anti-entropy is cheaper then.
@@ -94,7 +94,7 @@ impl Queue {
         let packer = Packer::new(room, true);
         let mut batch = Batch { items: Vec::new(), records: Vec::new(), packer };
         while let Some(peer) = self.records.first().copied() {
-            let used = batch.records.len() + RECORD_BYTES;
+            let used = batch.records.len() + room_for_record(cx.members.zone(peer));
             let fits = used + batch.packer.deltas().len() <= room
                 && self.put_map(cx, peer, used, &mut batch);
             if !fits && !batch.items.is_empty() {

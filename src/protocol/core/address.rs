@@ -48,9 +48,9 @@ impl Core {
         let cx = &mut self.cx;
         maps::expire(cx);
         listing::report_own_entries_as_deleted(cx);
-        // Without peers, the map and the name are all that the table holds.
+        // Without peers, the map, the name and the zone are all that the table holds.
         let own = cx.members.change_own(|own| std::mem::replace(own, OwnMap::new(0)));
-        cx.members = Members::new(new, own);
+        cx.members = Members::new(new, cx.members.own_zone().copied(), own);
         if let Some(name) = cx.config.name.as_deref() {
             cx.members.set_name(new, name.into());
         }

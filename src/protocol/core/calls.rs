@@ -293,7 +293,7 @@ impl Core {
 
     /// The state of a member with details. The member may be this node.
     pub fn peer(&self, now: Instant, peer: Peer) -> Option<PeerInfo> {
-        let Record { progress, status, software, .. } = self.members().record(peer)?;
+        let Record { progress, status, software, zone, .. } = self.members().record(peer)?;
         let member = self.members().get(peer);
         let state = member.map_or(status.state(), |member| member.listed_state());
         if state == PeerState::Forgotten {
@@ -303,6 +303,7 @@ impl Core {
         Some(PeerInfo {
             peer,
             name: self.members().name(peer),
+            zone: zone.map(|zone| zone.as_str().to_owned()),
             generation: progress.generation,
             is_self: member.is_none(),
             state,

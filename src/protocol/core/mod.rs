@@ -39,6 +39,7 @@ use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
 use crate::protocol::{listing, maps};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, Value};
+use crate::zone::Zone;
 
 /// The most new members in one comparison that start rumors. If there are more, this node itself
 /// has just joined.
@@ -88,7 +89,8 @@ impl Core {
         }
         let mut rng = Rng::with_seed(seed);
         let own = OwnMap::new(membership::first_generation(unix_ms, &mut rng));
-        let mut cx = Context::new(config, Members::new(me, own), now, rng);
+        let zone = config.zone.as_deref().and_then(Zone::new);
+        let mut cx = Context::new(config, Members::new(me, zone, own), now, rng);
         cx.epoch_ms = unix_ms.saturating_sub(now.as_micros() / 1_000);
         let mut core = Core {
             clock: AwakeClock::new(now),

@@ -145,7 +145,7 @@ impl Observers {
     pub(crate) fn state_changed(&mut self, cx: &mut Context, peer: Peer) {
         if self.is_observer_of(peer) && cx.members.state(peer) == Some(PeerState::Left) {
             // Another node with its address may have left. The peer then refutes this.
-            cx.send_records(&cx.path_to(peer), cx.members.record(peer));
+            cx.send_records(&cx.path_to(peer), cx.members.record(peer).as_slice());
         }
         if !cx.members.is_alive(peer) {
             self.observed.retain(|observed| observed.peer != peer);

@@ -86,7 +86,7 @@ impl Suspicions {
             };
             if self.questions.allows(cx.awake, round / ASKING, ASKING) {
                 *asked += 1;
-                cx.send_records(&cx.path_to(*peer), cx.members.record(*peer));
+                cx.send_records(&cx.path_to(*peer), cx.members.record(*peer).as_slice());
             }
             true
         });

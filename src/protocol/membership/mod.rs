@@ -54,7 +54,7 @@ pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bo
     match cx.members.get(sender.peer).filter(|_| !sender.is_stranger) {
         Some(member) if status < member.status() => {
             // The sender does not know that it was reported as failed.
-            cx.send_records(&sender.path, [member.record(sender.peer)]);
+            cx.send_records(&sender.path, &[member.record(sender.peer)]);
         }
         Some(member) if member.state() != PeerState::Forgotten => {
             set_status(cx, sender.peer, status);
@@ -77,7 +77,7 @@ pub(super) fn correct(cx: &mut Context, sender: &Sender, records: &[Record]) {
                 && theirs.progress.is_behind(&mine.progress);
         (mine.is_later_than(theirs) || has_more || cx.members.is_wrong_copy(theirs)).then_some(mine)
     });
-    cx.send_records(&sender.path, later.collect::<Vec<_>>());
+    cx.send_records(&sender.path, &later.collect::<Vec<_>>());
 }
 
 fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {

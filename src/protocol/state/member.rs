@@ -11,6 +11,7 @@ use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
 use crate::protocol::state::replica::Replica;
 use crate::value::NAME_KEY;
+use crate::zone::Zone;
 
 static EMPTY: Map = Map::EMPTY;
 
@@ -46,6 +47,8 @@ pub struct Member {
     /// change or sign of life. Other members do not receive it.
     reported: Option<PeerState>,
     software: Software,
+    /// Boxed, so that a cluster without zones doesn't pay for them.
+    zone: Option<Box<Zone>>,
     since: Instant,
     /// `None` once the map of this generation has arrived. Before, the version up to which its
     /// values have to arrive: the one at which the copy first had all entries.
@@ -70,6 +73,7 @@ impl Member {
             status: record.status,
             reported: None,
             software: record.software,
+            zone: None,
             since: now,
             arriving: None,
             copy: None,
@@ -92,6 +96,7 @@ impl Member {
             self.since = now;
         }
         self.software = record.software;
+        self.zone = record.zone.map(Box::new);
         self.contact = Contact::default();
         self.arriving = Some(NonZeroU64::MAX);
         self.keep(copy);
@@ -100,6 +105,11 @@ impl Member {
     /// The generation of the peer.
     pub fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// The zone of that generation.
+    pub fn zone(&self) -> Option<&Zone> {
+        self.zone.as_deref()
     }
 
     /// The status of that generation.
@@ -219,7 +229,8 @@ impl Member {
             progress.max_version = 0;
             sum = None;
         }
-        Record { peer, status: self.status, software: self.software, progress, sum }
+        let zone = self.zone().copied();
+        Record { peer, status: self.status, software: self.software, progress, sum, zone }
     }
 
     /// Changes the copy of the map.

@@ -10,6 +10,7 @@ use crate::protocol::state::member::Member;
 use crate::protocol::state::own::OwnMap;
 use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
+use crate::zone::Zone;
 
 /// A range of addresses, in the order of [`Peer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,7 @@ impl Span {
 pub struct Members {
     me: Peer,
     status: Status,
+    own_zone: Option<Zone>,
     own: OwnMap,
     own_hash: u64,
     /// Sorted by address, so that the sum of a range reads one piece of memory.
@@ -100,10 +102,11 @@ impl Outline {
 
 impl Members {
     /// Creates the members of a node without peers.
-    pub fn new(me: Peer, own: OwnMap) -> Self {
+    pub fn new(me: Peer, own_zone: Option<Zone>, own: OwnMap) -> Self {
         let mut members = Members {
             me,
             status: Status::ALIVE,
+            own_zone,
             own,
             own_hash: 0,
             peers: Vec::new(),
@@ -125,6 +128,21 @@ impl Members {
     /// The identity of this node.
     pub fn me(&self) -> Peer {
         self.me
+    }
+
+    /// The zone of this node.
+    pub fn own_zone(&self) -> Option<&Zone> {
+        self.own_zone.as_ref()
+    }
+
+    /// The zone of a member, which may be this node.
+    pub fn zone(&self, peer: Peer) -> Option<&Zone> {
+        if peer == self.me { self.own_zone() } else { self.get(peer)?.zone() }
+    }
+
+    /// Whether this node has a zone, and the member is in the same one.
+    pub fn is_near(&self, peer: Peer) -> bool {
+        self.own_zone.is_some() && self.zone(peer) == self.own_zone()
     }
 
     /// The map of this node.
@@ -154,6 +172,7 @@ impl Members {
             software,
             progress: self.own.progress(),
             sum: Some(self.own.map().sum()),
+            zone: self.own_zone,
         }
     }
 
@@ -473,11 +492,12 @@ mod tests {
             software: Software::current(),
             progress,
             sum: Some(0),
+            zone: None,
         }
     }
 
     fn members(me: u16, others: &[u16]) -> Members {
-        let mut members = Members::new(peer(me), OwnMap::new(1));
+        let mut members = Members::new(peer(me), None, OwnMap::new(1));
         others.iter().for_each(|port| members.insert(Instant::ZERO, &record(*port, 1)));
         members
     }
@@ -495,6 +515,18 @@ mod tests {
         assert_eq!(ports(&members, 6, None), [7, 9]);
         assert_eq!(ports(&members, 7, Some(7)), [0; 0]);
         assert_eq!(ports(&members, 9, Some(3)), [0; 0], "an inverted range is empty");
+    }
+
+    #[test]
+    fn only_members_of_the_same_zone_are_near() {
+        for (own_zone, expected) in [(Zone::new("a"), [true, false, false]), (None, [false; 3])] {
+            let mut members = Members::new(peer(9), own_zone, OwnMap::new(1));
+            for (port, zone) in [(1, Zone::new("a")), (2, Zone::new("b")), (3, None)] {
+                members.insert(Instant::ZERO, &Record { zone, ..record(port, 1) });
+            }
+            assert_eq!([1, 2, 3].map(|port| members.is_near(peer(port))), expected);
+            assert!(!members.is_near(peer(4)), "an unknown address is not near");
+        }
     }
 
     #[test]

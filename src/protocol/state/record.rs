@@ -7,6 +7,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::member::{Peer, PeerState};
 use crate::protocol::state::progress::Progress;
+use crate::zone::Zone;
 
 /// The status of one generation of a member: an incarnation and a state.
 ///
@@ -108,6 +109,8 @@ pub struct Record {
     pub progress: Progress,
     /// The [sum](crate::protocol::state::Map::sum) of that copy. `None` while it is incomplete.
     pub sum: Option<u32>,
+    /// The zone that it runs in, which is the same for the whole generation.
+    pub zone: Option<Zone>,
 }
 
 impl Record {

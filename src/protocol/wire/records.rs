@@ -6,22 +6,31 @@ use std::time::Duration;
 use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Progress, Record, Software, Span, Status};
+use crate::zone::Zone;
 
 /// Appends a member record. `base` is the generation in the header of the message.
 pub fn put_record(out: &mut Vec<u8>, record: &Record, base: u64) {
-    let Record { peer, status, software, progress, sum } = *record;
+    let Record { peer, status, software, progress, sum, zone } = *record;
     let Software { version: [major, minor, patch], protocols } = software;
-    out.put_array(9);
+    out.put_array(if zone.is_some() { 10 } else { 9 });
     put_owner(out, peer, progress.generation, base);
     out.put_uints(&[status.to_wire(), u32::from_be_bytes([0, major, minor, patch]).into()]);
     out.put_uints(&protocols.map(u64::from));
     out.put_uints(&[progress.max_version, progress.gc_version]);
     out.put_optional(sum.map(u64::from));
+    if let Some(zone) = zone {
+        out.put_str(zone.as_str());
+    }
 }
 
-/// The largest size of a record: array 1, address 20, generation 9, status 5, software 9, versions
-/// 9 each, sum 5.
+/// The largest size of a record without a zone: array 1, address 20, generation 9, status 5,
+/// software 9, versions 9 each, sum 5.
 pub(crate) const RECORD_BYTES: usize = 1 + 20 + 9 + 5 + 9 + 2 * 9 + 5;
+
+/// The largest size of the record of a member in this zone.
+pub(crate) fn room_for_record(zone: Option<&Zone>) -> usize {
+    RECORD_BYTES + zone.map_or(0, |zone| 2 + zone.as_str().len())
+}
 
 /// Reads member records, and ends after the first malformed one.
 #[derive(Clone, Debug)]
@@ -36,7 +45,7 @@ impl<'a> Records<'a> {
     }
 
     fn read(&mut self) -> Result<Record, Malformed> {
-        self.reader.array((9, 9), |reader, _| {
+        self.reader.array((9, 10), |reader, fields| {
             let (peer, generation) = read_owner(reader, self.base)?;
             let status = Status::from_wire(reader.uint()?).ok_or(Malformed)?;
             let [0, major, minor, patch] = reader.uint::<u32>()?.to_be_bytes() else {
@@ -46,7 +55,11 @@ impl<'a> Records<'a> {
             let software = Software { version: [major, minor, patch], protocols };
             let progress =
                 Progress { generation, max_version: reader.uint()?, gc_version: reader.uint()? };
-            Ok(Record { peer, status, software, progress, sum: reader.optional()? })
+            let sum = reader.optional()?;
+            let has_zone = fields > 9 && !reader.nil();
+            let zone =
+                if has_zone { Some(Zone::new(reader.str()?).ok_or(Malformed)?) } else { None };
+            Ok(Record { peer, status, software, progress, sum, zone })
         })
     }
 }

@@ -154,7 +154,7 @@ pub fn peer(addr: &str) -> Peer {
 pub fn record(peer: Peer, generation: u64, max_version: u64) -> Record {
     let progress = Progress { generation, max_version, gc_version: 0 };
     let sum = if max_version == 1 { Some(0) } else { None };
-    Record { peer, status: Status::ALIVE, software: Software::default(), progress, sum }
+    Record { peer, status: Status::ALIVE, software: Software::default(), progress, sum, zone: None }
 }
 
 /// A delta from one version to the latest one of the owner.

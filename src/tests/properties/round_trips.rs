@@ -10,6 +10,7 @@ use crate::protocol::wire::{
     put_digest, put_entry, put_record,
 };
 use crate::value::{Key, Value};
+use crate::zone::Zone;
 use crate::{Peer, PeerState};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -97,7 +98,7 @@ proptest! {
         base in any_number(),
         given in vec(
             (any_peer(), any_status(), any::<([u8; 3], [u8; 2])>(), any_progress(),
-                proptest::option::of(any::<u32>())),
+                proptest::option::of(any::<u32>()), "[!-~]{0,32}"),
             0..10,
         ),
         digests in vec((any_peer(), any_progress(), any_number()), 0..10),
@@ -106,8 +107,10 @@ proptest! {
                 vec(any::<u8>(), 0..20)), 0..6)), 0..4),
     ) {
         let given: Vec<Record> = given.into_iter()
-            .map(|(peer, status, (version, protocols), progress, sum)|
-                Record { peer, status, software: Software { version, protocols }, progress, sum })
+            .map(|(peer, status, (version, protocols), progress, sum, zone)| {
+                let software = Software { version, protocols };
+                Record { peer, status, software, progress, sum, zone: Zone::new(&zone) }
+            })
             .collect();
         let digests: Vec<Digest> = digests.into_iter()
             .map(|(owner, progress, until)| Digest { owner, progress, until }).collect();
