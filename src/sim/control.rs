@@ -204,6 +204,18 @@ impl Engine {
         }
     }
 
+    /// Puts an address at a site, such as a zone or a region. That says where a node really is,
+    /// whatever its setting `zone` claims.
+    pub fn place(&mut self, peer: Peer, site: usize) {
+        self.network.sites.insert(peer, site);
+    }
+
+    /// Sets the delay and other faults from one [site](Engine::place) to another. They stand for
+    /// the distance, so [`Engine::calm`] doesn't end them.
+    pub fn connect_sites(&mut self, from: usize, to: usize, faults: Faults) {
+        self.network.between_sites.insert((from, to), faults);
+    }
+
     /// Sets the addresses of a seed that is written as `HOST:PORT`. As in DNS, the port comes from
     /// the seed.
     pub fn name(&mut self, seed: &str, addrs: &[SocketAddr]) {

@@ -119,6 +119,10 @@ pub(super) struct Network {
     seed: u64,
     pub(super) faults: Faults,
     pub(super) scoped: BTreeMap<u64, (Scope, Faults)>,
+    /// The site of each address that was placed at one.
+    pub(super) sites: BTreeMap<Peer, usize>,
+    /// The delay and the other lasting faults from one site to another.
+    pub(super) between_sites: BTreeMap<(usize, usize), Faults>,
     /// Pairs of sender and receiver without a connection.
     pub(super) cuts: BTreeSet<(Peer, Peer)>,
     flying: BTreeMap<(Instant, u64), Datagram>,
@@ -133,6 +137,8 @@ impl Network {
             seed,
             faults: Faults::NONE,
             scoped: BTreeMap::new(),
+            sites: BTreeMap::new(),
+            between_sites: BTreeMap::new(),
             cuts: BTreeSet::new(),
             flying: BTreeMap::new(),
             sent: 0,
@@ -213,7 +219,10 @@ impl Network {
 
     fn faults_between(&self, from: Peer, to: Peer) -> Faults {
         let scoped = self.scoped.values().filter(|(scope, _)| scope.covers(from, to));
-        scoped.fold(self.faults.clone(), |faults, (_, other)| faults.and(other))
+        let sites = self.sites.get(&from).copied().zip(self.sites.get(&to).copied());
+        let distance = sites.and_then(|sites| self.between_sites.get(&sites));
+        let others = scoped.map(|(_, faults)| faults).chain(distance);
+        others.fold(self.faults.clone(), |faults, other| faults.and(other))
     }
 
     /// Returns how long a datagram waits for a slow link. `None` if the queue is full.

@@ -15,6 +15,8 @@
 //! | `keys`, `size` | 1, 8 | keys that are written in turn, bytes of a value |
 //! | `same`, `ttl`, `try` | | an unchanged value, a TTL in ms, `try_set` |
 //! | `delay`, `loss`, `wan` | 0, 0 | ms one way, per cent; `wan` is 50 ms and 2 % |
+//! | `regions`, `zones` | | members take turns among this many regions, or zones of one region |
+//! | `unaware` | | they are not told their `zone` |
 //! | `late` | 0 | timers fire up to this many ms late |
 //! | `budget`, `fanout` | as in `Config` | `rumor_bytes` and `fanout` |
 //! | `warm`, `for` | 2, 5 | seconds before the measurement, and of it |

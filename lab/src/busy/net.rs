@@ -9,6 +9,7 @@ use std::ops::Range;
 use grapevine::internals::Instant;
 use grapevine::internals::{Core, Message, Output};
 use grapevine::{Config, Event, Peer};
+use grapevine_lab::Regions;
 
 use crate::Settings;
 
@@ -32,6 +33,8 @@ pub struct Traffic {
     pub datagrams: u64,
     /// Bytes to and from node 0.
     pub seed_bytes: u64,
+    /// Bytes from one site to another.
+    pub crossing_bytes: u64,
     /// These two are counted only with the setting `kinds`.
     pub bytes_by_kind: BTreeMap<&'static str, u64>,
     pub entries: u64,
@@ -51,6 +54,10 @@ pub struct Net {
     pub events: Vec<(u64, usize, Event)>,
     pub warnings: u64,
     pub rng: fastrand::Rng,
+    /// With the setting `regions` or `zones`, these decide the delay and the loss.
+    pub regions: Option<Regions>,
+    /// Whether nodes are told their zone.
+    sets_zones: bool,
     delay: Range<u64>,
     loss: f64,
     late: u64,
@@ -64,7 +71,14 @@ impl Net {
     pub fn new(settings: Settings) -> Net {
         let is_wan = settings.has("wan");
         let delay = settings.number("delay", if is_wan { 50 } else { 0 }) * MS;
+        let regions = match (settings.number("regions", 0), settings.number("zones", 0)) {
+            (0, 0) => None,
+            (0, zones) => Some(Regions::zones_of_one(zones as usize)),
+            (regions, _) => Some(Regions::around_the_world(regions as usize)),
+        };
         Net {
+            regions,
+            sets_zones: !settings.has("unaware"),
             now: 0,
             nodes: Vec::new(),
             traffic: Traffic::default(),
@@ -81,6 +95,18 @@ impl Net {
         }
     }
 
+    /// The region or zone of a node. Nodes are dealt out to them in turn.
+    pub fn site(&self, node: usize) -> usize {
+        node % self.regions.as_ref().map_or(1, Regions::count)
+    }
+
+    /// The range of the delay from one node to another, and the share that is lost.
+    fn link(&self, from: usize, to: usize) -> (Range<u64>, f64) {
+        let Some(regions) = &self.regions else { return (self.delay.clone(), self.loss) };
+        let faults = regions.faults(self.site(from), self.site(to));
+        (faults.delay.start.as_micros() as u64..faults.delay.end.as_micros() as u64, faults.loss)
+    }
+
     /// Starts the next node or restarts one. Node 0 is the seed.
     pub fn start(&mut self, node: usize, mut config: Config) {
         if node == self.nodes.len() {
@@ -88,6 +114,9 @@ impl Net {
             self.timers.push(u64::MAX);
         }
         config.seeds = vec![addr(0).to_string()];
+        if let Some(regions) = self.regions.as_ref().filter(|_| self.sets_zones) {
+            config.zone = Some(regions.name(self.site(node)).to_owned());
+        }
         let (now, wall) = (Instant::from_micros(self.now), WALL_CLOCK_MS + self.now / MS);
         let core = Core::new(config, addr(node).into(), now, wall, self.rng.u64(..));
         self.nodes[node] = Some(core.expect("valid settings"));
@@ -110,9 +139,13 @@ impl Net {
         for (to, bytes) in self.out.datagrams() {
             let to = index(to.into());
             self.traffic.count(bytes, node == 0 || to == 0, self.counts_kinds);
-            if self.rng.f64() >= self.loss {
+            if self.site(node) != self.site(to) {
+                self.traffic.crossing_bytes += bytes.len() as u64;
+            }
+            let (delay, loss) = self.link(node, to);
+            if self.rng.f64() >= loss {
                 let step = Step::Datagram { from: node, bytes: bytes.to_vec() };
-                self.steps.push(Reverse((self.now + self.rng.u64(self.delay.clone()), to, step)));
+                self.steps.push(Reverse((self.now + self.rng.u64(delay), to, step)));
             }
         }
         let warnings = self.out.log.iter().filter(|line| line.level.as_str() == "WARN");
