@@ -65,13 +65,17 @@ impl Faults {
             duplication: self.duplication.max(other.duplication),
             delay: self.delay.start.max(other.delay.start)..self.delay.end.max(other.delay.end),
             reordering: self.reordering.max(other.reordering),
-            reordering_delay: self.reordering_delay.max(other.reordering_delay),
+            reordering_delay: self.longest_reordering().max(other.longest_reordering()),
             corruption: self.corruption.max(other.corruption),
             truncation: self.truncation.max(other.truncation),
             replay: self.replay.max(other.replay),
             largest: least(self.largest, other.largest),
             bytes_per_second: least(self.bytes_per_second, other.bytes_per_second),
         }
+    }
+
+    fn longest_reordering(&self) -> Duration {
+        if self.reordering > 0.0 { self.reordering_delay } else { Duration::ZERO }
     }
 }
 
