@@ -114,12 +114,14 @@ pub struct Config {
     /// Datagrams of up to 1,152 bytes pass any path with an MTU of 1,200. Only long transfers of
     /// maps and values try larger ones, and go back to small ones if these get lost.
     pub max_datagram: usize,
-    /// The send budget: the traffic of rumors in one second, or in one interval if that is shorter,
-    /// in bytes; `max_datagram` to 1 GiB. Default 262,144.
+    /// The send budget: how many bytes a node may send in one second to spread changes, or in one
+    /// interval if that is shorter; `max_datagram` to 1 GiB. Default 262,144.
     ///
-    /// Beyond it, owners take turns, overwritten values are skipped, and the node counts as
-    /// [overloaded](crate::stats::Stats::overloaded). Changes of membership do not wait for it.
-    /// Neither do large values and bulk writes, which receivers fetch at their own pace.
+    /// It covers rumors, and the entries and large values that other members fetch. Beyond it,
+    /// owners take turns, overwritten values are skipped, and the node counts as
+    /// [overloaded](crate::stats::Stats::overloaded). Changes of membership and joins don't wait for
+    /// it. Neither does a bulk write, because a node may always send a few copies of its maps at
+    /// once.
     pub rumor_bytes: usize,
     /// The limits of maps and queues.
     pub limits: Limits,
@@ -250,6 +252,11 @@ impl Default for Limits {
 }
 
 impl Config {
+    /// The time in which a node may send `rumor_bytes`.
+    pub(crate) fn budget_period(&self) -> Duration {
+        self.interval.min(Duration::from_secs(1))
+    }
+
     /// Checks the range of every setting.
     ///
     /// # Errors

@@ -145,6 +145,11 @@ impl Engine {
         self.hosts.get(&at)?.node.as_ref()
     }
 
+    /// Whether a node is running and has joined its cluster.
+    pub fn is_ready(&self, at: Peer) -> bool {
+        self.node(at).is_some_and(|node| node.has_joined(None))
+    }
+
     /// Returns the nodes that are running, paused ones and those that have left included.
     pub fn running(&self) -> Vec<Peer> {
         self.hosts.iter().filter(|(_, host)| host.node.is_some()).map(|(peer, _)| *peer).collect()

@@ -203,7 +203,12 @@ impl Liar {
         put_list(&mut parts, None, &records);
         let (id, number) = (self.rng.u32(1..), self.number());
         let message = match self.rng.u8(0..6) {
-            0 => Message::Digest(DigestMessage { id, limit: self.limit(), digests: &digests }),
+            0 => Message::Digest(DigestMessage {
+                id,
+                limit: self.limit(),
+                wants_snapshot: self.rng.bool(),
+                digests: &digests,
+            }),
             1 => Message::Heartbeat(Heartbeat {
                 counter: number,
                 status: about.status,
@@ -296,8 +301,12 @@ impl Liar {
         let digest = Digest { owner: about.peer, progress: about.progress, until: self.number() };
         let mut digests = Vec::new();
         put_digest(&mut digests, &digest, START_MS);
-        let message =
-            DigestMessage { id: self.rng.u32(..), limit: self.limit(), digests: &digests };
+        let message = DigestMessage {
+            id: self.rng.u32(..),
+            limit: self.limit(),
+            wants_snapshot: self.rng.bool(),
+            digests: &digests,
+        };
         outbox.send(to, self.encode(to, &Message::Digest(message)));
         let mut ranges = Vec::new();
         put_range(&mut ranges, &(0..self.rng.usize(1..100_000)));
@@ -308,13 +317,19 @@ impl Liar {
     }
 
     fn limit(&mut self) -> AnswerLimit {
-        AnswerLimit { datagrams: self.rng.u16(..), size: self.rng.u16(..) }
+        AnswerLimit {
+            datagrams: self.rng.u16(..),
+            size: self.rng.u16(..),
+            is_exempt: self.rng.bool(),
+        }
     }
 
     /// Draws the fragment of an answer to a request.
     fn fragment(&mut self, id: u32) -> Fragment {
-        let end =
-            self.rng.choice([End::No, End::Complete, End::LimitReached]).unwrap_or(End::Complete);
+        let end = self
+            .rng
+            .choice([End::No, End::Complete, End::LimitReached, End::Queued])
+            .unwrap_or(End::Complete);
         Fragment { id, sequence: self.rng.u16(..3), end }
     }
 

@@ -8,6 +8,7 @@ mod detection;
 #[cfg(feature = "encryption")]
 mod hostile;
 mod joining;
+mod large_state;
 mod load;
 mod model;
 mod members;

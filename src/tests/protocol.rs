@@ -130,7 +130,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_range(&mut ranges, &(1_000..2_500));
     put_range(&mut ranges, &(59_000..60_000));
     let (id, limit, owner) =
-        (10, AnswerLimit { datagrams: 32, size: 1_400 }, peer("127.0.0.1:9000"));
+        (10, AnswerLimit { datagrams: 32, size: 1_400, is_exempt: true }, peer("127.0.0.1:9000"));
     add(
         "fetch",
         Message::Fetch(Fetch {
@@ -157,7 +157,8 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
         }),
     );
     add("retry", Message::Retry(Retry { id: 9 }));
-    let digest = Message::Digest(DigestMessage { id: 9, limit, digests: &digests });
+    let digest =
+        Message::Digest(DigestMessage { id: 9, limit, wants_snapshot: false, digests: &digests });
     add("digest", digest);
     vectors.insert("encrypted digest", encrypted(&digest));
     vectors

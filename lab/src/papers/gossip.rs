@@ -3,12 +3,13 @@
 //!
 //! The maps are [`OwnMap`] and [`Replica`]. [`Progress::answer_from`] and [`Progress::offer`]
 //! decide what is sent, and [`Replica::apply`] processes it. This file adds only the size of
-//! messages and the order `Breadth`.
+//! messages and the two orders of the paper.
+
+use std::cmp::Reverse;
 
 use fastrand::Rng;
 use grapevine::internals::Instant;
 use grapevine::internals::{Delta, DeltaEntry, Map, OwnMap, Progress, Replica};
-use grapevine::internals::{deepest_first, waiting_entries};
 use grapevine::{Error, Key, Limits, Value};
 
 /// The size of a message without a limit.
@@ -115,17 +116,14 @@ impl Participants {
         let mut waiting = Vec::new();
         for owner in 0..self.own.len() {
             if let Some(start) = self.progress(from, owner).answer_from(&self.progress(to, owner)) {
-                let map = self.map(from, owner);
-                waiting.push(match order {
-                    Order::Depth => (waiting_entries(map, start), owner),
-                    Order::Breadth => (map.after(start).count(), owner),
-                });
+                waiting.push((self.map(from, owner).after(start).count(), owner));
             }
         }
         let mut message = Message::default();
         match order {
             Order::Depth => {
-                deepest_first(&mut waiting, rng);
+                rng.shuffle(&mut waiting);
+                waiting.sort_by_key(|(entries, _)| Reverse(*entries));
                 let mut left = room;
                 for (_, owner) in waiting {
                     left -= self.put(&mut message, from, to, owner, left);

@@ -30,8 +30,6 @@ use queue::Queue;
 
 /// The mean time between two batches in a busy cluster, at most.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
-/// `rumor_bytes` are for this time, or for an interval if that is shorter.
-const BUDGET_PERIOD: Duration = Duration::from_secs(1);
 
 /// Passes changes on to other members.
 #[derive(Debug)]
@@ -206,7 +204,7 @@ impl Broadcast {
                 }
                 None => self.send_shortcuts(cx),
             };
-            let period = cx.config.interval.min(BUDGET_PERIOD);
+            let period = cx.config.budget_period();
             let cost = period.mul_f64(size as f64 / cx.config.rumor_bytes as f64);
             self.budget_at = (self.budget_at.max(now - period) + cost).min(now + period);
         }

@@ -56,8 +56,12 @@ impl Core {
             peers: members.len() - members.in_state(PeerState::Forgotten).len(),
             alive: self.peers().filter(|(_, state)| *state == PeerState::Alive).count(),
             own_keys: members.own().map().len(),
-            backlog: self.broadcast.backlog().max(self.transfers.backlog()),
-            overloaded: self.broadcast.retry_after(now).is_some() || self.transfers.is_behind(now),
+            backlog: self
+                .broadcast
+                .backlog()
+                .max(self.transfers.backlog())
+                .max(self.server.backlog()),
+            overloaded: self.broadcast.retry_after(now).is_some() || self.is_behind(),
             isolated: self.is_isolated(),
             ..self.cx.stats
         }
@@ -177,7 +181,7 @@ impl Core {
         self.unless_left(now, out, |cx| maps::set(cx, key, value, deadline))?
     }
 
-    /// [`Core::set`], unless most neighbours are behind with earlier changes.
+    /// [`Core::set`], unless earlier changes are still waiting to be passed on.
     ///
     /// # Errors
     /// Those of [`Core::set`], and [`Error::Overloaded`].
@@ -190,7 +194,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<u64, Error> {
         check_not_reserved(key)?;
-        match self.broadcast.retry_after(now) {
+        match self.broadcast.retry_after(now).or(self.server.retry_after(now)) {
             Some(retry_after) => Err(Error::Overloaded { retry_after }),
             None => self.set_any(now, key, value, deadline, out),
         }

@@ -129,6 +129,7 @@ impl Core {
             self.joiner.next_deadline(&self.cx).filter(|_| !self.has_left()),
             self.broadcast.next_deadline(self.cx.now),
             self.transfers.next_deadline(),
+            self.server.next_deadline(),
         ];
         if self.is_leave_confirmed() { Instant::MAX } else { earliest(deadlines) }
     }
@@ -151,7 +152,7 @@ impl Core {
                     core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
                 core.anti_entropy.handle_interval(cx, substitute);
                 core.transfers.handle_interval(cx);
-                core.server.handle_interval(now);
+                core.server.handle_interval(cx);
             }
         });
     }
@@ -316,7 +317,7 @@ impl Core {
                 self.route_records(sender, &records, false);
                 anti_entropy::answer(&mut self.cx, sender, compare, &records);
             }
-            Message::Digest(message) => Server::handle_digests(cx, sender, message),
+            Message::Digest(message) => self.server.handle_digests(cx, sender, message),
             Message::Delta(message) => {
                 self.transfers.handle_delta(cx, sender, message)?;
                 self.route_notices();
@@ -343,9 +344,12 @@ impl Core {
         let (source, cx) = (self.cx.source(sender), &mut self.cx);
         membership::correct(cx, sender, &records);
         for part in rumor.deltas(sender.generation).flatten() {
+            // A part of the latest changes would move the copy past the snapshot that completes it.
+            let is_partial = part.delta.to < part.delta.owner_version;
+            let spoils_snapshot = is_partial && self.transfers.is_fetching_snapshot(part.owner);
             if part.owner == cx.me() {
                 self.refutation.check_delta(cx, sender.from, &part);
-            } else if !self.clock.is_resuming() {
+            } else if !self.clock.is_resuming() && !spoils_snapshot {
                 // After a pause, TTLs may have run out in the socket. The entries are fetched then.
                 maps::apply(cx, &source, &part, Duration::ZERO, true);
             }
@@ -434,16 +438,25 @@ impl Core {
 
     fn finish(&mut self, out: &mut Output) {
         self.route_notices();
-        self.transfers.flush(&mut self.cx);
+        let is_joining = self.joiner.needs_state(&self.cx.members);
+        self.transfers.flush(&mut self.cx, is_joining);
         self.route_notices();
+        self.server.flush(&mut self.cx);
         self.joiner.advance(&mut self.cx, |time| self.transfers.is_fetching_since(time));
         self.route_notices();
         if !self.clock.is_resuming() {
             self.observers.probe_doubted(&self.cx);
         }
-        let is_behind = self.transfers.is_behind(self.cx.now);
+        let is_behind = self.is_behind();
+        let sent = self.cx.stats.bytes_sent;
         self.broadcast.flush(&mut self.cx, is_behind);
+        self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
         std::mem::swap(&mut self.cx.out, out);
+    }
+
+    /// Whether changes are made faster than this node can fetch them or serve them.
+    fn is_behind(&self) -> bool {
+        self.transfers.is_behind(self.cx.now) || self.server.retry_after(self.cx.now).is_some()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
+use crate::protocol::state::Members;
 use crate::protocol::wire::{Heartbeat, name_hash};
 use crate::stats::Refusal;
 
@@ -117,6 +118,12 @@ impl Joiner {
     /// Whether a join has ended. `None` stands for the initial one.
     pub(super) fn is_done(&self, id: Option<JoinId>) -> bool {
         self.get(id).is_done()
+    }
+
+    /// Whether a join is waiting for maps or values.
+    pub(super) fn needs_state(&self, members: &Members) -> bool {
+        let requested = self.requested.iter().map(|(_, join)| join);
+        requested.chain([&self.initial]).any(|join| join.needs_state(members))
     }
 
     /// Says why a join hasn't ended.

@@ -87,6 +87,16 @@ impl Join {
         self.phase == Phase::Done
     }
 
+    /// Whether the join is waiting for maps or values, and not for something that may never happen.
+    pub(super) fn needs_state(&self, members: &Members) -> bool {
+        match &self.phase {
+            Phase::Searching => members.pending().next().is_some(),
+            Phase::Entries { .. } => true,
+            Phase::Values(versions) => !versions.is_empty(),
+            Phase::Done => false,
+        }
+    }
+
     pub(super) fn is_seed(&self) -> bool {
         self.is_seed
     }

@@ -16,6 +16,10 @@ use crate::protocol::wire::{
 };
 use crate::stats::Refusal;
 
+/// The reorder buffer holds this many times `limits.transfer_datagrams`, so that a transfer keeps its
+/// pace while it repairs a loss.
+const BUFFERED_WINDOWS: usize = 2;
+
 /// A delta in the reorder buffer: it arrived before those that it builds on.
 #[derive(Debug)]
 struct Buffered {
@@ -35,11 +39,24 @@ struct Partial {
     arrived: Instant,
 }
 
+/// A map that is incomplete.
+#[derive(Debug)]
+struct Wanted {
+    owner: Peer,
+    /// The version that was announced. A helper may not have reached it.
+    announced: u64,
+    /// The version of the owner according to the last delta, or else the announced one.
+    goal: u64,
+    /// The first delta that arrived.
+    first: Option<Delta>,
+}
+
 /// Fetches entries. Deltas arrive in any order, and the next request names only the gaps.
 #[derive(Debug)]
 pub(super) struct EntriesTransfer {
-    /// The owners whose maps are incomplete, each with a version that it has reached.
-    owners: Vec<(Peer, u64)>,
+    wanted: Vec<Wanted>,
+    /// Whether a map changes so fast that only a snapshot of it can be fetched.
+    is_outpaced: bool,
     /// Whether other members may lack the entries too.
     is_recent: bool,
     buffer: Vec<Buffered>,
@@ -48,26 +65,56 @@ pub(super) struct EntriesTransfer {
 }
 
 impl EntriesTransfer {
+    /// `owners` are paired with the versions that were announced.
     pub(super) fn new(owners: Vec<(Peer, u64)>, is_recent: bool) -> Self {
-        EntriesTransfer { owners, is_recent, buffer: Vec::new(), partials: VecDeque::new() }
+        let wanted = |(owner, announced)| Wanted { owner, announced, goal: announced, first: None };
+        EntriesTransfer {
+            wanted: owners.into_iter().map(wanted).collect(),
+            is_outpaced: false,
+            is_recent,
+            buffer: Vec::new(),
+            partials: VecDeque::new(),
+        }
     }
 
     pub(super) fn owners(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.owners.iter().map(|(owner, _)| *owner)
+        self.wanted.iter().map(|wanted| wanted.owner)
     }
 
-    /// The number of datagrams that the rest may take: one for each version.
+    /// Whether the transfer asks for snapshots. It then has to stay with its server.
+    pub(super) fn is_outpaced(&self) -> bool {
+        self.is_outpaced
+    }
+
+    /// Whether the transfer asks for whatever its source has, rather than for an announced version.
+    pub(super) fn is_open_ended(&self) -> bool {
+        self.wanted.iter().all(|wanted| wanted.announced == u64::MAX)
+    }
+
+    /// Keeps only the maps for which `is_wanted` holds.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(Peer) -> bool) {
+        self.wanted.retain(|wanted| is_wanted(wanted.owner));
+        self.buffer.retain(|buffered| is_wanted(buffered.owner));
+    }
+
+    /// The number of datagrams to ask for: one for each missing version, but no more than can be
+    /// buffered. A delta that doesn't fit would be dropped, and leave another gap.
     pub(super) fn needed(&self, cx: &Context) -> usize {
-        let versions = self.owners.iter().map(|(owner, version)| {
-            version.saturating_sub(progress(cx, *owner).max_version).max(1)
+        let versions = self.wanted.iter().map(|wanted| {
+            wanted.goal.saturating_sub(progress(cx, wanted.owner).max_version).max(1)
         });
-        usize::try_from(versions.fold(0, u64::saturating_add)).unwrap_or(usize::MAX)
+        let versions = usize::try_from(versions.fold(0, u64::saturating_add));
+        versions.unwrap_or(usize::MAX).min(self.buffer_room(cx))
+    }
+
+    fn buffer_room(&self, cx: &Context) -> usize {
+        (cx.config.limits.transfer_datagrams * BUFFERED_WINDOWS).saturating_sub(self.buffer.len())
     }
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
         let mut digests = Vec::new();
         for (n, owner) in self.owners().enumerate() {
-            let reserved = (self.owners.len() - n + 1) * DIGEST_BYTES;
+            let reserved = (self.wanted.len() - n + 1) * DIGEST_BYTES;
             for digest in self.digests(owner, progress(cx, owner)) {
                 // If there are too many gaps, the last digest asks for everything after it.
                 let is_last = digests.len() + reserved > cx.room();
@@ -78,7 +125,9 @@ impl EntriesTransfer {
                 }
             }
         }
-        cx.send(path, &Message::Digest(DigestMessage { id, limit, digests: &digests }));
+        let wants_snapshot = self.is_outpaced;
+        let request = DigestMessage { id, limit, wants_snapshot, digests: &digests };
+        cx.send(path, &Message::Digest(request));
     }
 
     /// The requests for all entries after `progress`, except those in the buffer.
@@ -160,8 +209,13 @@ impl EntriesTransfer {
     ) -> bool {
         let (owner, delta) = (part.owner, part.delta);
         let applied = maps::apply(cx, source, part, cx.now - arrived, self.is_recent);
-        for (_, version) in self.owners.iter_mut().filter(|(other, _)| *other == owner) {
-            *version = delta.owner_version;
+        if let Some(wanted) = self.wanted.iter_mut().find(|wanted| wanted.owner == owner) {
+            wanted.goal = delta.owner_version;
+            let first = *wanted.first.get_or_insert(delta);
+            // The copy has reached the version that it set out for, and is still not complete. Or
+            // the owner has dropped tombstones, which may start the transfer all over.
+            self.is_outpaced |= (first.owner_version..delta.owner_version).contains(&delta.to)
+                || delta.gc_version > first.gc_version;
         }
         if applied == Applied::Gap {
             return self.keep(cx, part, arrived);
@@ -170,9 +224,9 @@ impl EntriesTransfer {
             let part = OwnerDelta { owner, delta, entries: Entries::new(&entries, delta.from) };
             maps::apply(cx, source, &part, cx.now - arrived, self.is_recent);
         }
-        if progress(cx, owner).max_version >= delta.owner_version {
-            self.owners.retain(|(other, _)| *other != owner);
-        }
+        let reached = progress(cx, owner).max_version;
+        self.wanted
+            .retain(|wanted| wanted.owner != owner || reached < wanted.goal.max(wanted.announced));
         applied == Applied::Forward
     }
 
@@ -180,8 +234,8 @@ impl EntriesTransfer {
         let (owner, delta, entries) = (part.owner, part.delta, part.entries.as_bytes());
         let is_new =
             self.buffer.iter().all(|old| (old.owner, old.delta.from) != (owner, delta.from));
-        let fits = self.buffer.len() < cx.config.limits.transfer_datagrams
-            && entries.len() <= cx.config.max_datagram.max(UPDATE_ROOM);
+        let fits =
+            self.buffer_room(cx) > 0 && entries.len() <= cx.config.max_datagram.max(UPDATE_ROOM);
         if is_new && fits {
             self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived });
         }
@@ -239,7 +293,7 @@ mod tests {
             let part = OwnerDelta { owner, delta, entries: Entries::new(&[], from) };
             transfer.put(cx, &path, &part, cx.now);
         }
-        assert_eq!(transfer.buffer.len(), cx.config.limits.transfer_datagrams);
+        assert_eq!(transfer.needed(cx), 0, "the buffer is full");
         transfer.request(cx, &path, 1, AnswerLimit::default());
         let (_, datagram) = cx.out.datagrams().next().unwrap();
         assert!((900..=SAFE_DATAGRAM).contains(&datagram.len()), "{} bytes", datagram.len());

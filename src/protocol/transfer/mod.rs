@@ -4,8 +4,11 @@
 //! take turns, and a transfer that has begun finishes.
 
 mod assembly;
+mod budget;
 mod entries;
+mod helpers;
 mod server;
+mod snapshots;
 mod value;
 mod window;
 
@@ -16,12 +19,15 @@ use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::Progress;
-use crate::protocol::wire::{DIGEST_BYTES, DeltaMessage, Piece, UPDATE_DATAGRAMS};
+use crate::protocol::state::{Member, Members, Progress};
+use crate::protocol::wire::{
+    AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
+};
 use crate::stats::Refusal;
 use crate::value::Key;
 
 use entries::EntriesTransfer;
+use helpers::Helpers;
 pub(super) use server::Server;
 use value::{Name, ValueTransfer};
 use window::{FIRST_WINDOW, MIN_WINDOW, Window};
@@ -37,10 +43,23 @@ enum Target {
     Value(ValueTransfer),
 }
 
+/// The part of `limits.transfer_datagrams` that a request may use. Entries and values may each use
+/// three quarters, so that neither waits for the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Share {
+    Entries,
+    /// The first request of a transfer of entries may use an eighth more, so that a few missing
+    /// entries don't wait for a large map.
+    FirstEntries,
+    Values,
+}
+
 #[derive(Debug)]
 struct Transfer {
     target: Target,
     server: Path,
+    /// The member that announced the data, as long as requests go to helpers instead.
+    announcer: Option<Path>,
     window: Window,
     /// The time since which the data is known to be missing.
     since: Instant,
@@ -49,6 +68,30 @@ struct Transfer {
 impl Transfer {
     fn name(&self) -> Option<&Name> {
         if let Target::Value(value) = &self.target { Some(&value.name) } else { None }
+    }
+
+    fn is_outpaced(&self) -> bool {
+        matches!(&self.target, Target::Entries(entries) if entries.is_outpaced())
+    }
+
+    fn share(&self) -> Share {
+        if self.name().is_some() { Share::Values } else { Share::Entries }
+    }
+
+    /// The owner of the value, or of the first map.
+    fn owner(&self) -> Option<Peer> {
+        match &self.target {
+            Target::Entries(entries) => entries.owners().next(),
+            Target::Value(value) => Some(value.name.owner),
+        }
+    }
+
+    /// Whether the transfer is for a member that has just joined or restarted.
+    fn is_for_arrival(&self, members: &Members) -> bool {
+        match &self.target {
+            Target::Entries(entries) => entries.owners().any(|owner| is_arriving(members, owner)),
+            Target::Value(value) => is_arriving(members, value.name.owner),
+        }
     }
 
     fn has_entries_of(&self, owner: Peer) -> bool {
@@ -89,6 +132,8 @@ pub(super) struct Transfers {
     /// Whether a transfer may end or begin.
     has_changed: bool,
     behind_until: Instant,
+    /// `Some` while this node is joining.
+    helpers: Option<Helpers>,
 }
 
 impl Transfers {
@@ -147,6 +192,11 @@ impl Transfers {
         running.map(|transfer| transfer.since).chain(waiting).any(|since| since <= time)
     }
 
+    /// Whether a snapshot of this map is on its way.
+    pub(super) fn is_fetching_snapshot(&self, owner: Peer) -> bool {
+        self.running.iter().any(|transfer| transfer.is_outpaced() && transfer.has_entries_of(owner))
+    }
+
     /// The number of maps with missing entries or values.
     pub(super) fn backlog(&self) -> usize {
         let running = self.running.iter().filter(|transfer| transfer.name().is_none());
@@ -164,6 +214,11 @@ impl Transfers {
         sender: &Sender,
         message: &DeltaMessage<'_>,
     ) -> Result<(), Refusal> {
+        if message.fragment.end == End::Queued {
+            let index = self.find(message.fragment.id)?;
+            self.running[index].window.queued(cx, message.fragment.id);
+            return Ok(());
+        }
         let Transfer { target, server, window, .. } = self.answered(cx, message.fragment.id)?;
         let Target::Entries(entries) = target else { return Err(Refusal::Unsolicited) };
         let is_useful = entries.put_all(cx, server, message.deltas(sender.generation), cx.now);
@@ -200,7 +255,7 @@ impl Transfers {
     ) -> Result<(), Refusal> {
         let index = self.find(id)?;
         let mut transfer = self.running.swap_remove(index);
-        transfer.window.answered(cx, id);
+        transfer.window.rejected(cx, id);
         transfer.window.cancel_requests();
         self.go_on(cx, transfer, Some(cx.source(sender)));
         Ok(())
@@ -218,7 +273,9 @@ impl Transfers {
     fn answered(&mut self, cx: &Context, id: u32) -> Result<&mut Transfer, Refusal> {
         let index = self.find(id)?;
         let transfer = &mut self.running[index];
-        if cx.now - transfer.since > BEHIND_AFTER + cx.round_trip.mean() * 4 {
+        let is_late = cx.now - transfer.since > BEHIND_AFTER + cx.round_trip.mean() * 4;
+        // A large state takes a while to fetch, but that is no overload.
+        if is_late && self.helpers.is_none() && !transfer.is_for_arrival(&cx.members) {
             self.behind_until = cx.now + BEHIND_AFTER / 2;
         }
         Ok(transfer)
@@ -229,13 +286,21 @@ impl Transfers {
     }
 
     /// Continues the transfers whose answers have ended or are overdue, and begins new ones.
-    pub(super) fn flush(&mut self, cx: &mut Context) {
+    /// `is_joining` while this node is fetching the state of a cluster.
+    pub(super) fn flush(&mut self, cx: &mut Context, is_joining: bool) {
+        if is_joining != self.helpers.is_some() {
+            self.helpers = is_joining.then(Helpers::default);
+        }
         for index in (0..self.running.len()).rev() {
-            let Transfer { target, server, window, .. } = &mut self.running[index];
+            let Transfer { target, server, announcer, window, .. } = &mut self.running[index];
             let is_due = window.deadline() <= cx.now;
+            let mut next_server = None;
             let has_ended = match target {
                 Target::Entries(entries) => {
-                    entries.owners().next().is_none() || window.is_complete()
+                    if window.is_complete() {
+                        next_server = server_for_the_rest(cx, entries, server, announcer.take());
+                    }
+                    entries.owners().next().is_none()
                 }
                 Target::Value(value) => {
                     (is_due || value.complete_version().is_some()) && value.finish(cx, server.to)
@@ -243,12 +308,14 @@ impl Transfers {
             };
             if has_ended {
                 let mut transfer = self.running.swap_remove(index);
-                transfer.window.adapt(cx);
-                (self.last_window, self.has_changed) = (Some(transfer.window.size()), true);
-                transfer.name().into_iter().for_each(|name| self.queue(name.owner));
-            } else if is_due {
+                self.end_request(cx, &mut transfer);
+                self.last_window = Some(transfer.window.size());
+                if let Some(name) = transfer.name() {
+                    self.queue(name.owner);
+                }
+            } else if is_due || next_server.is_some() {
                 let transfer = self.running.swap_remove(index);
-                self.go_on(cx, transfer, None);
+                self.go_on(cx, transfer, next_server);
             }
         }
         if std::mem::take(&mut self.has_changed) {
@@ -257,43 +324,67 @@ impl Transfers {
         }
     }
 
-    /// Requests what a transfer still lacks. After requests without an answer, other members are
-    /// asked in turn: the owner, which has everything, and random ones, so that not all ask it.
-    fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
+    /// Learns from the last request of a transfer. Returns whether another one is worth trying.
+    fn end_request(&mut self, cx: &mut Context, transfer: &mut Transfer) -> bool {
         self.has_changed = true;
-        if !transfer.window.adapt(cx) {
+        if let Some(helpers) = &mut self.helpers {
+            helpers.measured(transfer.server.to.into(), cx.now - transfer.window.requested());
+        }
+        transfer.window.adapt(cx)
+    }
+
+    /// Requests what a transfer still lacks, from `server` if there is one.
+    fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
+        if !self.end_request(cx, &mut transfer) {
             transfer.name().and_then(|name| self.values.remove(&name.owner));
             return;
         }
-        let owner = match &transfer.target {
-            Target::Entries(entries) => entries.owners().next(),
-            Target::Value(value) => Some(value.name.owner),
-        };
-        // A member that leaves stays until others have its map.
-        let owner = owner.filter(|owner| {
-            matches!(cx.members.state(*owner), Some(PeerState::Alive | PeerState::Left))
-        });
-        let other = transfer.window.failures().and_then(|failures| {
-            owner.filter(|_| failures % 2 == 0).or_else(|| cx.sample(1).pop())
-        });
-        transfer.server = server.or(other.map(|peer| cx.path_to(peer))).unwrap_or(transfer.server);
-        self.request(cx, transfer);
+        if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
+            transfer.server = server;
+        }
+        let free = self.free(cx, transfer.share());
+        self.request(cx, transfer, free);
     }
 
-    fn request(&mut self, cx: &mut Context, mut transfer: Transfer) {
-        let free = self.free(cx, transfer.name().is_some()).max(1);
+    /// The server for the next request, if it should change.
+    fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
+        let failures = transfer.window.failures();
+        if let Some(announcer) = transfer.announcer {
+            if failures.is_some() || transfer.window.is_refused() {
+                return transfer.announcer.take();
+            }
+            // Only the present server has the snapshot.
+            let helpers = self.helpers.as_mut().filter(|_| !transfer.is_outpaced())?;
+            let helper = helpers.next(cx, announcer.to.into())?;
+            return helpers::path_without_delay(cx, helper);
+        }
+        // After requests without an answer, other members are asked in turn: the owner, which has
+        // everything, and random ones, so that not all ask it. A member that leaves stays until
+        // others have its map.
+        let is_owners_turn = failures? % 2 == 0;
+        let owner = transfer.owner().filter(|owner| {
+            matches!(cx.members.state(*owner), Some(PeerState::Alive | PeerState::Left))
+        });
+        let other = owner.filter(|_| is_owners_turn).or_else(|| cx.sample(1).pop());
+        other.map(|peer| cx.path_to(peer))
+    }
+
+    /// Sends a request for at most `free` datagrams, or for the fewest that are of any use.
+    fn request(&mut self, cx: &mut Context, mut transfer: Transfer, free: usize) {
+        // Joining doesn't wait for the send budget, because it needs only one copy of each map.
+        let is_exempt = self.helpers.is_some() || transfer.is_for_arrival(&cx.members);
         let Transfer { target, server, window, .. } = &mut transfer;
         match target {
             Target::Entries(entries) => {
                 // The server's datagrams may be small, and it sends an update whole or not at all.
                 let most = entries.needed(cx).min(free).max(UPDATE_DATAGRAMS);
                 let (id, limit) = window.request(cx, most);
-                entries.request(cx, server, id, limit);
+                entries.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
             }
             Target::Value(value) => match value.complete_version() {
                 None => {
-                    let (id, limit) = window.request(cx, value.needed(cx).min(free));
-                    value.request(cx, server, id, limit);
+                    let (id, limit) = window.request(cx, value.needed(cx).min(free.max(1)));
+                    value.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
                 }
                 // The value waits for its entry. The next rumor usually brings it.
                 Some(max_version) => {
@@ -309,30 +400,52 @@ impl Transfers {
         self.running.push(transfer);
     }
 
-    /// The number of further datagrams that may be in flight. Entries and values may each use three
-    /// quarters of the limit, so that neither waits for the other.
-    fn free(&self, cx: &Context, is_value: bool) -> usize {
+    /// The number of further datagrams that may be in flight.
+    fn free(&self, cx: &Context, share: Share) -> usize {
         let limit = cx.config.limits.transfer_datagrams;
+        let is_value = share == Share::Values;
         let same = self.running.iter().filter(|transfer| transfer.name().is_some() == is_value);
         if same.clone().count() >= MAX_TRANSFERS {
             return 0;
         }
+        let reserved = if share == Share::FirstEntries { limit / 8 } else { limit / 4 };
         let free = limit.saturating_sub(in_flight(self.running.iter()));
-        free.min((limit - limit / 4).saturating_sub(in_flight(same)))
+        free.min((limit - reserved).saturating_sub(in_flight(same)))
     }
 
     fn first_window(&self) -> usize {
         self.last_window.map_or(FIRST_WINDOW, |size| size.min(FIRST_WINDOW))
     }
 
-    fn begin(&mut self, cx: &mut Context, target: Target, server: Path, since: Instant) {
-        let window = Window::new(self.first_window());
-        self.request(cx, Transfer { target, server, window, since });
+    /// Begins a transfer of data that `source` has announced.
+    fn begin(&mut self, cx: &mut Context, target: Target, source: Path, since: Instant) {
+        let share = match target {
+            Target::Entries(_) => Share::FirstEntries,
+            Target::Value(_) => Share::Values,
+        };
+        // Only the source can tell whether it has anything more, and usually it doesn't.
+        let is_question = matches!(&target, Target::Entries(entries) if entries.is_open_ended());
+        let helpers = self.helpers.as_mut().filter(|_| !is_question);
+        let helper = helpers.and_then(|helpers| helpers.next(cx, source.to.into()));
+        // A token may have arrived since the announcement.
+        let source = if source.echo.is_some() { source } else { cx.path_to(source.to.into()) };
+        let window = match target {
+            Target::Entries(_) => Window::for_entries(self.first_window()),
+            Target::Value(_) => Window::new(self.first_window()),
+        };
+        let transfer = Transfer {
+            target,
+            server: helper.map_or(source, |helper| cx.path_to(helper)),
+            announcer: self.helpers.is_some().then_some(source),
+            window,
+            since,
+        };
+        self.request(cx, transfer, self.free(cx, share));
     }
 
     /// Requests the maps that have waited longest, together with others of the same source.
     fn begin_entries(&mut self, cx: &mut Context) {
-        while self.free(cx, false) > 0 {
+        while self.free(cx, Share::FirstEntries) > 0 {
             let is_running = |owner: Peer| self.running.iter().any(|its| its.has_entries_of(owner));
             let ready = self.entries.iter().filter(|(owner, _)| !is_running(**owner));
             let Some((oldest, &first)) = ready.clone().min_by_key(|(_, missing)| missing.since)
@@ -360,7 +473,7 @@ impl Transfers {
     /// Requests one value of each owner in turn. The values of one owner share two windows, because
     /// they may all come over the same slow link.
     fn begin_values(&mut self, cx: &mut Context) {
-        while self.free(cx, true) >= MIN_WINDOW / 2
+        while self.free(cx, Share::Values) >= MIN_WINDOW / 2
             && let Some(owner) = self.turns.pop_front()
         {
             let member = cx.members.get(owner).filter(|member| !member.map().has_all_values());
@@ -392,6 +505,32 @@ impl Transfers {
     }
 }
 
+/// Decides how a transfer goes on after its server has sent all that it has. Returns the next server,
+/// or gives up the maps that remain.
+fn server_for_the_rest(
+    cx: &Context,
+    entries: &mut EntriesTransfer,
+    server: &Path,
+    announcer: Option<Path>,
+) -> Option<Path> {
+    if let Some(announcer) = announcer.filter(|announcer| announcer.to != server.to) {
+        return Some(announcer);
+    }
+    // Under overload, the copies of other members may never be complete. The owner's map is.
+    entries.retain(|owner| {
+        let is_incomplete = |member: &Member| {
+            member.is_arriving() && member.progress().max_version < member.map().owner_version
+        };
+        let can_be_asked = owner.addr() != server.to && cx.members.is_alive(owner);
+        can_be_asked && cx.members.get(owner).is_some_and(is_incomplete)
+    });
+    entries.owners().next().map(|owner| cx.path_to(owner))
+}
+
+fn is_arriving(members: &Members, owner: Peer) -> bool {
+    members.get(owner).is_some_and(Member::is_arriving)
+}
+
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
     transfers.map(|transfer| transfer.window.in_flight()).sum()
 }
@@ -411,11 +550,11 @@ mod tests {
     fn large_values_leave_room_for_entries() {
         let (cx, mut transfers) = (&mut Context::with_peers(1), Transfers::default());
         let owner = cx.members.alive()[0];
-        while transfers.free(cx, true) > 0 {
+        while transfers.free(cx, Share::Values) > 0 {
             let name = Name { owner, generation: 1, key: "large".into() };
             let value = ValueTransfer::new(name, ValueId { size: 60_000, hash: 1 }, 0);
             transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);
         }
-        assert_eq!(transfers.free(cx, false), cx.config.limits.transfer_datagrams / 4);
+        assert_eq!(transfers.free(cx, Share::Entries), cx.config.limits.transfer_datagrams / 4);
     }
 }

@@ -5,32 +5,72 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Content, Entry, ValueId};
+use crate::protocol::state::{Content, Entry, Members, ValueId};
 use crate::protocol::transfer::Transfers;
+use crate::protocol::transfer::budget::Budget;
+use crate::protocol::transfer::snapshots::Snapshots;
 use crate::protocol::transfer::value::Name;
+use crate::protocol::transfer::window::MIN_WINDOW;
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
-    Packer, Piece, UPDATE_ROOM, deepest_first, waiting_entries,
+    Packer, Piece, UPDATE_ROOM,
 };
 
-/// The most values that are kept for running transfers, and the most requests that wait.
-const MAX_KEPT: usize = 128;
-/// Both are dropped after this time without a request.
-const KEPT_FOR: Duration = Duration::from_secs(10);
+/// The most values and snapshots that are kept for running transfers, and the most requests in each
+/// queue.
+pub(super) const MAX_KEPT: usize = 128;
+/// They are dropped after this time without a request.
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(10);
+/// Snapshots together may be as large as this many full maps.
+const SNAPSHOT_MAPS: usize = 4;
+/// A node counts as overloaded for this time after a request had to wait for the send budget.
+const OVERLOADED_FOR: Duration = Duration::from_secs(1);
+/// Maps are ranked by their missing entries, counted up to this number.
+const COUNTED_ENTRIES: usize = 128;
 
-/// A request for a large value.
 #[derive(Debug)]
 struct Request {
     arrived: Instant,
     path: Path,
     id: u32,
     limit: AnswerLimit,
+    wanted: Wanted,
+}
+
+#[derive(Debug)]
+enum Wanted {
+    Entries { digests: Vec<Digest>, wants_snapshot: bool },
+    Value(WantedValue),
+}
+
+#[derive(Debug)]
+struct WantedValue {
     name: Name,
     value: ValueId,
     after: u64,
+    /// Empty for the whole value.
+    ranges: Vec<Range<usize>>,
+}
+
+impl Request {
+    fn name(&self) -> Option<&Name> {
+        if let Wanted::Value(wanted) = &self.wanted { Some(&wanted.name) } else { None }
+    }
+
+    /// Whether both belong to the same transfer. A receiver has one at a time for each map, and for
+    /// each large value.
+    fn repeats(&self, other: &Request) -> bool {
+        let is_same = match (&self.wanted, &other.wanted) {
+            (Wanted::Entries { digests, .. }, Wanted::Entries { digests: others, .. }) => digests
+                .first()
+                .is_some_and(|first| others.iter().any(|other| other.owner == first.owner)),
+            _ => self.name() == other.name(),
+        };
+        self.path.to == other.path.to && is_same
+    }
 }
 
 /// Serves the maps of all members.
@@ -39,45 +79,28 @@ pub(crate) struct Server {
     /// The values that were served lately, the latest first. A transfer can finish although the
     /// owner has overwritten its value.
     served: VecDeque<(Instant, Name, Entry)>,
+    snapshots: Snapshots,
     /// Requests for values that this node is fetching itself. So a value crosses each further
     /// member in half a round trip.
     waiting: Vec<Request>,
+    budget: Budget,
+    /// Requests that wait for the send budget. They take turns, so a write loop can't keep other
+    /// changes from being served.
+    queued: VecDeque<Request>,
+    overloaded_until: Instant,
 }
 
 impl Server {
-    pub(crate) fn handle_digests(cx: &mut Context, sender: &Sender, message: &DigestMessage<'_>) {
-        let depth = |digest: &Digest| {
-            let (progress, map, _) = cx.members.map_to_serve(digest.owner)?;
-            Some(waiting_entries(map, progress.answer_from(&digest.progress)?))
-        };
-        let digests = message.digests(sender.generation).flatten();
-        let mut digests: Vec<_> =
-            digests.flat_map(|digest| Some((depth(&digest)?, digest))).collect();
-        deepest_first(&mut digests, &mut cx.rng);
-        let (left, room) = answer_room(cx, message.limit);
-        let mut answer = Answer { path: sender.path, id: message.id, sequence: 0, left, room };
-        let mut packer = Packer::new(room, false);
-        let mut digests = &mut digests[..];
-        while answer.left > 0 {
-            packer.clear();
-            while let Some((_, digest)) = digests.first_mut()
-                && packer.put(&cx.members, cx.now, digest, 0) == Packed::All
-            {
-                digests = &mut digests[1..];
-            }
-            if packer.deltas().is_empty()
-                && let Some((_, digest)) = digests.first_mut()
-            {
-                // The next update doesn't fit into an empty datagram.
-                let mut larger = Packer::new(UPDATE_ROOM, false);
-                if larger.put(&cx.members, cx.now, digest, 0) == Packed::All {
-                    digests = &mut digests[1..];
-                }
-                answer.send_in_pieces(cx, larger.deltas(), digests.is_empty());
-            } else {
-                answer.send(cx, packer.deltas(), digests.is_empty());
-            }
-        }
+    pub(crate) fn handle_digests(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        message: &DigestMessage<'_>,
+    ) {
+        let DigestMessage { id, limit, wants_snapshot, .. } = *message;
+        let digests = message.digests(sender.generation).flatten().collect();
+        let wanted = Wanted::Entries { digests, wants_snapshot };
+        self.accept(cx, Request { arrived: cx.now, path: sender.path, id, limit, wanted });
     }
 
     pub(crate) fn handle_fetch(
@@ -88,45 +111,149 @@ impl Server {
         transfers: &Transfers,
     ) {
         let Fetch { id, limit, owner, generation, key, value, after, .. } = *fetch;
-        let (path, name) = (sender.path, Name { owner, generation, key: key.into() });
-        self.waiting.retain(|other| (other.path.to, &other.name) != (path.to, &name));
-        let request = Request { arrived: cx.now, path, id, limit, name, value, after };
-        if self.serve(cx, &request, fetch.ranges().flatten().collect()) {
-            return;
+        let name = Name { owner, generation, key: key.into() };
+        let wanted = WantedValue { name, value, after, ranges: fetch.ranges().flatten().collect() };
+        let has_value = self.find(&cx.members, &wanted).is_some();
+        let is_coming = transfers.is_fetching(&wanted.name);
+        let wanted = Wanted::Value(wanted);
+        let request = Request { arrived: cx.now, path: sender.path, id, limit, wanted };
+        self.waiting.retain(|other| !request.repeats(other));
+        if has_value {
+            self.accept(cx, request);
+        } else if is_coming && self.waiting.len() < MAX_KEPT {
+            send_no_value(cx, &request, value, End::No);
+            self.waiting.push(request);
+        } else {
+            send_no_value(cx, &request, value, End::Complete);
         }
-        let waits = transfers.is_fetching(&request.name) && self.waiting.len() < MAX_KEPT;
-        self.waiting.extend(waits.then_some(request));
-        let fragment = Fragment { id, sequence: 0, end: end_of(!waits, false) };
-        let piece = Piece { fragment, value, version: 0, ttl: None, offset: 0, bytes: &[] };
-        cx.send(&path, &Message::Piece(piece));
     }
 
     /// Answers the requests that have waited for a value of this owner.
     pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: Peer) {
-        let mut waiting = std::mem::take(&mut self.waiting);
-        waiting
-            .retain(|request| request.name.owner != owner || !self.serve(cx, request, Vec::new()));
-        self.waiting = waiting;
+        for request in std::mem::take(&mut self.waiting) {
+            let has_arrived = matches!(&request.wanted, Wanted::Value(wanted)
+                if wanted.name.owner == owner && self.find(&cx.members, wanted).is_some());
+            if has_arrived {
+                self.accept(cx, request);
+            } else {
+                self.waiting.push(request);
+            }
+        }
     }
 
-    pub(crate) fn handle_interval(&mut self, now: Instant) {
+    pub(crate) fn handle_interval(&mut self, cx: &Context) {
+        let now = cx.now;
         self.served.retain(|(at, ..)| now - *at < KEPT_FOR);
         self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
+        self.queued.retain(|request| now - request.arrived < KEPT_FOR);
+        self.trim_snapshots(cx);
     }
 
-    /// Sends these ranges of the requested value, or else a whole value. Returns whether this node
-    /// has one that the request accepts.
-    fn serve(
-        &mut self,
-        cx: &mut Context,
-        request: &Request,
-        mut ranges: Vec<Range<usize>>,
-    ) -> bool {
-        let Some(entry) = self.find(cx, request) else { return false };
-        let Content::Value(bytes) = &entry.content else { return false };
-        let (value, version, ttl) = (entry.value_id(), entry.version, entry.ttl(cx.now));
-        ranges.retain(|range| value == request.value && range.end <= value.size);
-        ranges.extend(ranges.is_empty().then_some(0..value.size));
+    /// The time that a writer should wait, if requests are waiting for the send budget.
+    pub(crate) fn retry_after(&self, now: Instant) -> Option<Duration> {
+        (now < self.overloaded_until).then(|| self.overloaded_until - now)
+    }
+
+    /// The number of requests that wait for the send budget.
+    pub(crate) fn backlog(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Counts rumors of this size against the send budget.
+    pub(crate) fn count_rumors(&mut self, cx: &Context, bytes: u64) {
+        if bytes > 0 {
+            self.budget.refill(cx.now, &cx.config, &cx.members);
+            self.budget.spend_on_rumors(bytes);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.queued.front().map(|_| self.budget.available_at())
+    }
+
+    /// Answers the queued requests that the send budget allows.
+    pub(crate) fn flush(&mut self, cx: &mut Context) {
+        while !self.queued.is_empty() {
+            self.budget.refill(cx.now, &cx.config, &cx.members);
+            // A node that leaves writes no more, and has little time to pass on its last changes.
+            let has_left = cx.members.own_record().status.state() == PeerState::Left;
+            let available = if has_left { usize::MAX } else { self.budget.available() };
+            if available == 0 {
+                return;
+            }
+            let Some(mut request) = self.queued.pop_front() else { return };
+            let affordable = (available / usize::from(request.limit.size.max(1))).max(MIN_WINDOW);
+            let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
+            request.limit.datagrams = request.limit.datagrams.min(affordable);
+            let before = cx.stats.bytes_sent;
+            self.answer(cx, request);
+            self.budget.spend_on_answer(cx.stats.bytes_sent - before);
+        }
+    }
+
+    /// Answers a request now, or tells the sender that it has to wait for the send budget.
+    fn accept(&mut self, cx: &mut Context, request: Request) {
+        let earlier = self.queued.iter().position(|other| request.repeats(other));
+        if request.limit.is_exempt {
+            earlier.and_then(|index| self.queued.remove(index));
+            return self.answer(cx, request);
+        }
+        let Request { path, id, .. } = request;
+        let is_full = self.queued.len() >= MAX_KEPT;
+        match earlier {
+            Some(index) => self.queued[index] = request,
+            // The sender will ask again.
+            None if is_full => {}
+            None => self.queued.push_back(request),
+        }
+        self.flush(cx);
+        if !self.queued.is_empty() {
+            self.overloaded_until = cx.now + OVERLOADED_FOR;
+            let fragment = Fragment { id, sequence: 0, end: End::Queued };
+            cx.send(&path, &Message::Delta(DeltaMessage { fragment, deltas: &[] }));
+        }
+    }
+
+    fn answer(&mut self, cx: &mut Context, request: Request) {
+        match &request.wanted {
+            Wanted::Entries { digests, wants_snapshot } => {
+                if *wants_snapshot {
+                    // The first request for each owner starts at the lowest version.
+                    for same_owner in digests.chunk_by(|a, b| a.owner == b.owner) {
+                        self.snapshots.prepare(
+                            &cx.members,
+                            cx.now,
+                            request.path.to,
+                            &same_owner[0],
+                        );
+                        self.trim_snapshots(cx);
+                    }
+                }
+                let snapshots = wants_snapshot.then_some(&self.snapshots);
+                send_entries(cx, &request, digests, snapshots);
+            }
+            Wanted::Value(wanted) => self.send_value(cx, &request, wanted),
+        }
+    }
+
+    fn trim_snapshots(&mut self, cx: &Context) {
+        self.snapshots.trim(cx.now, cx.config.limits.map_bytes.saturating_mul(SNAPSHOT_MAPS));
+    }
+
+    /// Sends the requested ranges of a value, or else the whole of a later one.
+    fn send_value(&mut self, cx: &mut Context, request: &Request, wanted: &WantedValue) {
+        let entry = self.find(&cx.members, wanted).cloned();
+        let Some(entry @ Entry { content: Content::Value(bytes), .. }) = &entry else {
+            return send_no_value(cx, request, wanted.value, End::Complete);
+        };
+        let value = entry.value_id();
+        let version = entry.version;
+        let ttl = entry.ttl(cx.now);
+        let mut ranges = wanted.ranges.clone();
+        ranges.retain(|range| value == wanted.value && range.end <= value.size);
+        if ranges.is_empty() {
+            ranges.push(0..value.size);
+        }
         let (datagrams, room) = answer_room(cx, request.limit);
         let split = |range: Range<usize>| {
             range.clone().step_by(room).zip(bytes.as_bytes()[range].chunks(room))
@@ -139,8 +266,8 @@ impl Server {
             let piece = Piece { fragment, value, version, ttl, offset, bytes };
             cx.send(&request.path, &Message::Piece(piece));
         }
-        self.served.retain(|(_, name, old)| (name, old.value_id()) != (&request.name, value));
-        self.served.push_front((cx.now, request.name.clone(), entry.clone()));
+        self.served.retain(|(_, name, old)| (name, old.value_id()) != (&wanted.name, value));
+        self.served.push_front((cx.now, wanted.name.clone(), entry.clone()));
         // Together they take no more memory than one map may.
         let mut total = 0;
         self.served.truncate(MAX_KEPT);
@@ -148,19 +275,86 @@ impl Server {
             total += entry.content.size();
             total <= cx.config.limits.map_bytes
         });
-        true
     }
 
-    fn find(&self, cx: &Context, Request { name, value, after, .. }: &Request) -> Option<Entry> {
-        let (progress, map, _) = cx.members.map_to_serve(name.owner)?;
+    /// A value that the request accepts.
+    fn find<'a>(&'a self, members: &'a Members, wanted: &WantedValue) -> Option<&'a Entry> {
+        let WantedValue { name, value, after, .. } = wanted;
+        let (progress, map, _) = members.map_to_serve(name.owner)?;
         let present = map
             .get(&name.key)
             .filter(|entry| entry.content.size() > 0 && progress.generation == name.generation);
         let served = self.served.iter().filter(|(_, other, _)| other == name);
         let mut entries = present.into_iter().chain(served.map(|(.., entry)| entry));
         let requested = entries.find(|entry| entry.value_id() == *value);
-        requested.or(present.filter(|entry| entry.version > *after)).cloned()
+        requested.or(present.filter(|entry| entry.version > *after))
     }
+}
+
+fn send_no_value(cx: &mut Context, request: &Request, value: ValueId, end: End) {
+    let fragment = Fragment { id: request.id, sequence: 0, end };
+    let piece = Piece { fragment, value, version: 0, ttl: None, offset: 0, bytes: &[] };
+    cx.send(&request.path, &Message::Piece(piece));
+}
+
+fn send_entries(
+    cx: &mut Context,
+    request: &Request,
+    digests: &[Digest],
+    snapshots: Option<&Snapshots>,
+) {
+    let put = |packer: &mut Packer, cx: &Context, digest: &mut Digest| match snapshots
+        .and_then(|snapshots| snapshots.get(request.path.to, digest))
+    {
+        Some(snapshot) => packer.put_from(snapshot, cx.generation(), cx.now, digest, 0),
+        None => packer.put(&cx.members, cx.now, digest, 0),
+    };
+    let mut digests = in_serving_order(cx, digests);
+    let (left, room) = answer_room(cx, request.limit);
+    let mut answer = Answer { path: request.path, id: request.id, sequence: 0, left, room };
+    let mut packer = Packer::new(room, false);
+    while answer.left > 0 {
+        packer.clear();
+        while let Some(digest) = digests.front_mut()
+            && put(&mut packer, cx, digest) == Packed::All
+        {
+            digests.pop_front();
+        }
+        if packer.deltas().is_empty()
+            && let Some(digest) = digests.front_mut()
+        {
+            // The next update doesn't fit into an empty datagram.
+            let mut larger = Packer::new(UPDATE_ROOM, false);
+            if put(&mut larger, cx, digest) == Packed::All {
+                digests.pop_front();
+            }
+            answer.send_in_pieces(cx, larger.deltas(), digests.is_empty());
+        } else {
+            answer.send(cx, packer.deltas(), digests.is_empty());
+        }
+    }
+}
+
+/// Gaps come first, because the receiver has to buffer whatever lies behind them. Maps with few
+/// missing entries follow, so that a busy owner can't hide the others. Ties are broken at random.
+///
+/// Scuttlebutt serves the deepest map first (van Renesse et al. 2008, section 3.2), but it has a
+/// single message per round. Here the receiver asks again until it has everything.
+fn in_serving_order(cx: &mut Context, digests: &[Digest]) -> VecDeque<Digest> {
+    let mut ranked = Vec::new();
+    for digest in digests {
+        if let Some((progress, map, _)) = cx.members.map_to_serve(digest.owner)
+            && let Some(from) = progress.answer_from(&digest.progress)
+        {
+            let is_gap = digest.until != 0;
+            let rank = if is_gap { 0 } else { 1 + map.after(from).take(COUNTED_ENTRIES).count() };
+            // The gaps of one map are served in their order.
+            let tie = if is_gap { digest.until } else { cx.rng.u64(..) };
+            ranked.push(((rank, tie), *digest));
+        }
+    }
+    ranked.sort_unstable_by_key(|(key, _)| *key);
+    ranked.into_iter().map(|(_, digest)| digest).collect()
 }
 
 /// The answer to a request for entries, while it is being sent.

@@ -14,8 +14,8 @@ use crate::protocol::wire::seal::Seal;
 use crate::stats::Refusal;
 
 /// The size of the fields of any message without its sequences, acks and key, at most. A fetch has
-/// the most: id 5, limit 6, owner 20, two numbers and a hash 27, size 5, two lengths 6.
-pub const FIELD_BYTES: usize = 69;
+/// the most: id 5, limit 7, owner 20, two numbers and a hash 27, size 5, two lengths 6.
+pub const FIELD_BYTES: usize = 70;
 
 /// Sent to the observers of a member once in an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,15 +92,19 @@ pub struct AnswerLimit {
     pub datagrams: u16,
     /// The size of each in bytes, at most.
     pub size: u16,
+    /// Whether they may exceed the send budget, because the request is part of a join.
+    pub is_exempt: bool,
 }
 
 /// Asks for the entries that the sender lacks, as the digest of Scuttlebutt does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DigestMessage<'a> {
     /// Returned by the answer. Rises with each request of a generation.
     pub id: u32,
     /// The datagrams that may answer.
     pub limit: AnswerLimit,
+    /// Whether to answer from snapshots, because the maps change faster than they arrive.
+    pub wants_snapshot: bool,
     /// The owners, with the progress of the sender's copies.
     pub digests: &'a [u8],
 }
@@ -174,6 +178,8 @@ pub enum End {
     Complete,
     /// The answer has as many datagrams as the request permits, but there is more to send.
     LimitReached,
+    /// The datagram is empty, and the answer follows when the send budget allows it.
+    Queued,
 }
 
 /// Refuses a request until the sender's address is validated, or until the sender knows the
@@ -243,8 +249,10 @@ impl<'a> Message<'a> {
                 put_boundary(out, from);
                 out.put_bin(parts);
             }
-            Message::Digest(DigestMessage { id, limit, digests }) => {
-                out.put_uints(&[id.into(), limit.datagrams.into(), limit.size.into()]);
+            Message::Digest(DigestMessage { id, limit, wants_snapshot, digests }) => {
+                out.put_uint(id.into());
+                limit.put(out);
+                out.put_uint(wants_snapshot.into());
                 out.put_bin(digests);
             }
             Message::Delta(DeltaMessage { fragment, deltas }) => {
@@ -252,7 +260,8 @@ impl<'a> Message<'a> {
                 out.put_bin(deltas);
             }
             Message::Fetch(Fetch { id, limit, owner, generation, key, value, after, ranges }) => {
-                out.put_uints(&[id.into(), limit.datagrams.into(), limit.size.into()]);
+                out.put_uint(id.into());
+                limit.put(out);
                 out.put_bin(&owner.to_wire());
                 out.put_uint(generation);
                 out.put_str(key);
@@ -399,7 +408,8 @@ impl<'a> Rumor<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (id, is_behind) = (reader.uint()?, reader.uint::<u64>()? & 1 == 1);
+        let id = reader.uint()?;
+        let is_behind = read_flag(reader)?;
         let (acks, records, deltas) = (reader.bin()?, reader.bin()?, reader.bin()?);
         Ok(Rumor { id, is_behind, acks, records, deltas })
     }
@@ -433,6 +443,7 @@ impl<'a> DigestMessage<'a> {
         Ok(DigestMessage {
             id: reader.uint()?,
             limit: AnswerLimit::read(reader)?,
+            wants_snapshot: read_flag(reader)?,
             digests: reader.bin()?,
         })
     }
@@ -477,8 +488,16 @@ impl<'a> Piece<'a> {
 }
 
 impl AnswerLimit {
+    fn put(self, out: &mut Vec<u8>) {
+        out.put_uints(&[self.datagrams.into(), self.size.into(), self.is_exempt.into()]);
+    }
+
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(AnswerLimit { datagrams: reader.uint()?, size: reader.uint()? })
+        Ok(AnswerLimit {
+            datagrams: reader.uint()?,
+            size: reader.uint()?,
+            is_exempt: read_flag(reader)?,
+        })
     }
 }
 
@@ -493,10 +512,16 @@ impl Fragment {
             0 => End::No,
             1 => End::Complete,
             2 => End::LimitReached,
+            3 => End::Queued,
             _ => return Err(Malformed),
         };
         Ok(Fragment { id, sequence, end })
     }
+}
+
+/// Reads bit 0 of an integer. Later versions may use the other bits.
+fn read_flag(reader: &mut Reader<'_>) -> Result<bool, Malformed> {
+    Ok(reader.uint::<u64>()? & 1 == 1)
 }
 
 fn read_value_id(reader: &mut Reader<'_>) -> Result<ValueId, Malformed> {

@@ -25,9 +25,6 @@ pub use message::{
     AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
     Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor,
 };
-pub use pack::{
-    Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM, deepest_first,
-    waiting_entries,
-};
+pub use pack::{Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM};
 pub use records::*;
 pub use seal::Seal;

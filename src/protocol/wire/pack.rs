@@ -1,12 +1,8 @@
-//! Filling datagrams with deltas, depth first, up to their size.
-
-use std::cmp::Reverse;
-
-use fastrand::Rng;
+//! Filling datagrams with deltas, up to their size.
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::state::{Map, Members, Offer};
+use crate::protocol::state::{Map, Members, Offer, Progress};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;
 
@@ -22,9 +18,6 @@ pub const UPDATE_DATAGRAMS: usize = 3;
 
 /// A renewed value up to this size is sent again, because its id would save little.
 const SMALL_VALUE: usize = 32;
-/// Owners are ranked by their waiting entries, counted up to this number: a datagram holds no more
-/// small ones.
-const COUNTED_ENTRIES: usize = 128;
 
 /// The result of [`Packer::put`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,18 +26,6 @@ pub enum Packed {
     All,
     /// There are more entries. The request now begins after those in the datagram.
     Cut,
-}
-
-/// The number of entries after version `from`, counted up to `COUNTED_ENTRIES`.
-pub fn waiting_entries(map: &Map, from: u64) -> usize {
-    map.after(from).take(COUNTED_ENTRIES).count()
-}
-
-/// Sorts owners by their waiting entries, the largest number first and ties at random: depth first
-/// (van Renesse et al. 2008, section 3.2).
-pub fn deepest_first<T>(waiting: &mut [(usize, T)], rng: &mut Rng) {
-    rng.shuffle(waiting);
-    waiting.sort_by_key(|(entries, _)| Reverse(*entries));
 }
 
 /// Collects the deltas of one datagram after the other.
@@ -90,9 +71,20 @@ impl Packer {
         digest: &mut Digest,
         used: usize,
     ) -> Packed {
-        let Some((progress, map, last)) = members.map_to_serve(digest.owner) else {
-            return Packed::All;
-        };
+        let Some(copy) = members.map_to_serve(digest.owner) else { return Packed::All };
+        self.put_from(copy, members.own().progress().generation, now, digest, used)
+    }
+
+    /// [`Packer::put`] from a given copy, in the form that [`Members::map_to_serve`] returns. `base`
+    /// is the generation in the header.
+    pub fn put_from(
+        &mut self,
+        (progress, map, last): (Progress, &Map, u64),
+        base: u64,
+        now: Instant,
+        digest: &mut Digest,
+        used: usize,
+    ) -> Packed {
         let Some(mut previous) = progress.answer_up_to(last, &digest.progress) else {
             return Packed::All;
         };
@@ -150,7 +142,6 @@ impl Packer {
             delta.to = until.max(delta.to);
         }
         let owners = (self.previous.replace(digest.owner), digest.owner);
-        let base = members.own().progress().generation;
         put_delta(&mut self.deltas, owners, &delta, &self.entries, base);
         digest.progress = delta.progress();
         if is_cut { Packed::Cut } else { Packed::All }

@@ -84,7 +84,8 @@ impl Forger<'_> {
         digests.iter().for_each(|digest| put_digest(&mut bytes, digest, self.generation));
         self.encode(&Message::Digest(DigestMessage {
             id: request_id,
-            limit: AnswerLimit { datagrams, size: 1_400 },
+            limit: AnswerLimit { datagrams, size: 1_400, is_exempt: false },
+            wants_snapshot: false,
             digests: &bytes,
         }))
     }

@@ -63,7 +63,7 @@ proptest! {
         let header =
             Header { key_id: 0, cluster: &cluster, sender, generation, receiver, echo, token };
         let value = ValueId { size: size.into(), hash };
-        let limit = AnswerLimit { datagrams, size };
+        let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0 };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
             Message::Heartbeat(Heartbeat { counter, status, fingerprint, is_joining: counter & 1 == 1, is_answer: counter & 2 == 2 }),
@@ -74,7 +74,7 @@ proptest! {
             }),
             Message::Records(RecordsMessage { records: &one }),
             Message::Compare(Compare { id, from, parts: &two }),
-            Message::Digest(DigestMessage { id, limit, digests: &one }),
+            Message::Digest(DigestMessage { id, limit, wants_snapshot: id % 2 == 0, digests: &one }),
             Message::Delta(DeltaMessage { fragment, deltas: &one }),
             Message::Fetch(Fetch {
                 id, limit, owner: peer, generation, key: &cluster, value, after: counter,
@@ -143,7 +143,7 @@ proptest! {
         }
         let rumor = Rumor { records: &records, deltas: &deltas, ..Rumor::default() };
         prop_assert_eq!(rumor.records(base).collect::<Result<Vec<_>, _>>(), Ok(given));
-        let message = DigestMessage { id: 1, limit: AnswerLimit::default(), digests: &asked };
+        let message = DigestMessage { id: 1, limit: AnswerLimit::default(), wants_snapshot: false, digests: &asked };
         prop_assert_eq!(message.digests(base).collect::<Result<Vec<_>, _>>(), Ok(digests));
         let got: Vec<_> = rumor.deltas(base).map(|part| {
             let part = part.unwrap();

@@ -249,7 +249,7 @@ impl<'a> Reader<'a> {
                 self.rows(Table::Parts)
             }
             7 => {
-                self.uints(&[Role::Id, Role::Credit, Role::Size])?;
+                self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags, Role::Flags])?;
                 self.rows(Table::Digests)
             }
             8 => {
@@ -257,7 +257,7 @@ impl<'a> Reader<'a> {
                 self.rows(Table::Deltas)
             }
             9 => {
-                self.uints(&[Role::Id, Role::Credit, Role::Size])?;
+                self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags])?;
                 self.bytes(Role::Owner)?;
                 self.uint(Role::Generation)?;
                 self.text(Role::Key)?;

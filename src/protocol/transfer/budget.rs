@@ -1,0 +1,67 @@
+//! The send budget of the answers to requests: a token bucket.
+//!
+//! It has to tell a bulk write from a write loop. A bulk write ends once each receiver has the
+//! data, so the bucket holds a copy of all maps for each. A loop goes on, and is held to the
+//! rate of the budget.
+
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::instant::Instant;
+use crate::protocol::state::Members;
+
+/// How many members may fetch a change from this node, besides the `fanout` random ones: its four
+/// neighbors, and one more to make up for losses.
+const RECEIVERS: usize = 5;
+/// In a cluster with zones, a member of each other zone may fetch it too.
+const OTHER_ZONES: usize = 16;
+/// A node with small maps may still send what the budget allows in this time at once.
+const BURST: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Budget {
+    /// The bytes that were sent, less those that the budget has allowed since.
+    debt: f64,
+    /// The debt at which answers have to wait.
+    allowance: f64,
+    bytes_per_second: f64,
+    updated: Instant,
+}
+
+impl Budget {
+    /// Brings the budget up to date. Call it before the other methods.
+    pub(super) fn refill(&mut self, now: Instant, config: &Config, members: &Members) {
+        self.bytes_per_second = config.rumor_bytes as f64 / config.budget_period().as_secs_f64();
+        let repaid = self.bytes_per_second * (now - self.updated).as_secs_f64();
+        self.debt = (self.debt - repaid).max(0.0);
+        let zones = if config.zone.is_some() { OTHER_ZONES } else { 0 };
+        let copies = (RECEIVERS + config.fanout + zones).min(members.alive().len() + 1);
+        let held = members.copied_bytes() + members.own().map().bytes();
+        let allowance = held as f64 * copies as f64 + self.bytes_per_second * BURST.as_secs_f64();
+        // Deleting a map must not leave a debt that blocks all answers until it is repaid.
+        self.allowance = if self.debt > 0.0 { self.allowance.max(allowance) } else { allowance };
+        self.updated = now;
+    }
+
+    /// The bytes that may be sent now.
+    pub(super) fn available(&self) -> usize {
+        (self.allowance - self.debt) as usize
+    }
+
+    /// The time at which some bytes are available again.
+    pub(super) fn available_at(&self) -> Instant {
+        let seconds = (self.debt - self.allowance).max(0.0) / self.bytes_per_second.max(1.0);
+        self.updated + Duration::from_secs_f64(seconds) + Duration::from_millis(1)
+    }
+
+    pub(super) fn spend_on_answer(&mut self, bytes: u64) {
+        self.debt += bytes as f64;
+    }
+
+    /// Rumors don't wait for this budget, but they use it. They count for three quarters of their
+    /// size, so that answers go on even if rumors take all of `rumor_bytes`.
+    pub(super) fn spend_on_rumors(&mut self, bytes: u64) {
+        let most = self.debt.max(self.allowance + self.bytes_per_second);
+        self.debt = (self.debt + bytes as f64 * 0.75).min(most);
+    }
+}

@@ -1,0 +1,83 @@
+//! The members from which a joining node fetches the state.
+//!
+//! Every member has every map, so there is no need to load the seed. A joining node draws a few
+//! helpers, in its own zone if it can, and its requests go to them in turn. It stays with those
+//! few, because the first request to an address costs an extra round trip.
+
+use std::time::Duration;
+
+use crate::member::Peer;
+use crate::protocol::context::Context;
+use crate::protocol::path::Path;
+use crate::protocol::wire::{DigestMessage, Message};
+
+const HELPERS: usize = 5;
+/// A helper is passed over if it takes twice as long to answer as the fastest one, and this much.
+const MARGIN: Duration = Duration::from_millis(10);
+
+#[derive(Debug)]
+struct Helper {
+    peer: Peer,
+    /// Its shortest time from a request to the end of the answer, or to the timeout.
+    response_time: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Helpers {
+    helpers: Vec<Helper>,
+    turn: usize,
+    /// The number of live peers when the helpers were drawn.
+    drawn_among: usize,
+}
+
+impl Helpers {
+    /// The helper that gets the next request. `announcer` is known to have the data.
+    pub(super) fn next(&mut self, cx: &mut Context, announcer: Peer) -> Option<Peer> {
+        self.helpers.retain(|helper| cx.members.is_alive(helper.peer));
+        if self.helpers.is_empty() || cx.members.alive().len() != self.drawn_among {
+            self.draw(cx, announcer);
+        }
+        let fastest = self.helpers.iter().filter_map(|helper| helper.response_time).min();
+        let limit = fastest.map(|fastest| fastest * 2 + MARGIN);
+        let is_fast = |helper: &&Helper| helper.response_time <= limit;
+        let count = self.helpers.iter().filter(is_fast).count();
+        let chosen = self.helpers.iter().filter(is_fast).nth(self.turn.checked_rem(count)?);
+        self.turn += 1;
+        chosen.map(|helper| helper.peer)
+    }
+
+    /// Notes how long a request to a member took.
+    pub(super) fn measured(&mut self, peer: Peer, time: Duration) {
+        if let Some(helper) = self.helpers.iter_mut().find(|helper| helper.peer == peer) {
+            helper.response_time = Some(helper.response_time.map_or(time, |old| old.min(time)));
+        }
+    }
+
+    /// Fills up the helpers. The announcer comes first, so that a small state takes one request.
+    fn draw(&mut self, cx: &mut Context, announcer: Peer) {
+        let members = &cx.members;
+        self.drawn_among = members.alive().len();
+        let mut candidates = members.alive().to_vec();
+        if candidates.iter().any(|peer| members.is_near(*peer)) {
+            candidates.retain(|peer| members.is_near(*peer));
+            self.helpers.retain(|helper| members.is_near(helper.peer));
+        }
+        candidates.retain(|peer| self.helpers.iter().all(|helper| helper.peer != *peer));
+        while self.helpers.len() < HELPERS && !candidates.is_empty() {
+            let announcing = candidates.iter().position(|peer| *peer == announcer);
+            let index = announcing.unwrap_or_else(|| cx.rng.usize(..candidates.len()));
+            self.helpers.push(Helper { peer: candidates.swap_remove(index), response_time: None });
+        }
+    }
+}
+
+/// The path to a helper, if it will answer a request right away. Otherwise an empty request gets
+/// its token for the next time, and the transfer doesn't lose a round trip.
+pub(super) fn path_without_delay(cx: &mut Context, helper: Peer) -> Option<Path> {
+    let path = cx.path_to(helper);
+    if path.echo.is_some() {
+        return Some(path);
+    }
+    cx.send(&path, &Message::Digest(DigestMessage::default()));
+    None
+}

@@ -1,0 +1,98 @@
+//! Snapshots of maps that change faster than a member can fetch them.
+//!
+//! Entries are sent in the order of their versions, and a write moves its key to the end. If the
+//! owner overwrites keys faster than they are fetched, the transfer never gets there. A snapshot
+//! stands still, so the receiver ends up with the map as it was at one moment.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::state::{Map, Members, Progress};
+use crate::protocol::transfer::server::{KEPT_FOR, MAX_KEPT};
+use crate::protocol::wire::Digest;
+
+/// A copy of a map as it was, without the entries that the receiver already had.
+#[derive(Debug)]
+struct Snapshot {
+    receiver: SocketAddr,
+    owner: Peer,
+    progress: Progress,
+    /// `map` has the entries after this version.
+    from: u64,
+    /// The highest version that can be served.
+    last: u64,
+    map: Map,
+    used: Instant,
+}
+
+/// The snapshots of a server, the most recently used one first.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots(VecDeque<Snapshot>);
+
+impl Snapshots {
+    /// Takes a snapshot for a request, unless the receiver is still working through an earlier one.
+    pub(super) fn prepare(
+        &mut self,
+        members: &Members,
+        now: Instant,
+        receiver: SocketAddr,
+        digest: &Digest,
+    ) {
+        let owner = digest.owner;
+        let index = self.0.iter().position(|its| its.is_for(receiver, owner));
+        let earlier = index.and_then(|index| self.0.remove(index));
+        let Some((progress, map, last)) = members.map_to_serve(owner) else { return };
+        let is_usable = |earlier: &Snapshot| {
+            let start = earlier.progress.answer_up_to(earlier.last, &digest.progress);
+            earlier.progress.generation == progress.generation
+                && earlier.progress.max_version <= progress.max_version
+                && start.is_some_and(|start| start >= earlier.from)
+        };
+        if let Some(earlier) = earlier.filter(is_usable) {
+            self.0.push_front(Snapshot { used: now, ..earlier });
+        } else if let Some(from) = progress.answer_up_to(last, &digest.progress) {
+            let map = entries_after(map, from);
+            self.0.push_front(Snapshot { receiver, owner, progress, from, last, map, used: now });
+        }
+    }
+
+    /// The snapshot that answers a request, in the form that [`Members::map_to_serve`] returns.
+    pub(super) fn get(
+        &self,
+        receiver: SocketAddr,
+        digest: &Digest,
+    ) -> Option<(Progress, &Map, u64)> {
+        let snapshot = self.0.iter().find(|its| its.is_for(receiver, digest.owner))?;
+        let start = snapshot.progress.answer_up_to(snapshot.last, &digest.progress);
+        // Answering from an earlier version would pass off the missing entries as overwritten.
+        let has_all = start.is_none_or(|start| start >= snapshot.from);
+        has_all.then_some((snapshot.progress, &snapshot.map, snapshot.last))
+    }
+
+    /// Drops the snapshots that are no longer used, and those beyond `max_bytes`.
+    pub(super) fn trim(&mut self, now: Instant, max_bytes: usize) {
+        let mut total = 0_usize;
+        self.0.truncate(MAX_KEPT);
+        self.0.retain(|snapshot| {
+            total = total.saturating_add(snapshot.map.bytes());
+            total <= max_bytes && now - snapshot.used < KEPT_FOR
+        });
+    }
+}
+
+impl Snapshot {
+    fn is_for(&self, receiver: SocketAddr, owner: Peer) -> bool {
+        self.receiver == receiver && self.owner == owner
+    }
+}
+
+fn entries_after(map: &Map, from: u64) -> Map {
+    let mut tail = Map::default();
+    for (key, entry) in map.after(from) {
+        tail.insert(key, entry.clone());
+    }
+    tail.owner_version = map.owner_version;
+    tail
+}
