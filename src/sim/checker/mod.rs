@@ -109,6 +109,8 @@ pub enum Rule {
     KeyStepsAreChecked,
     /// On a network that has recovered, all members learn of a crash within three intervals.
     CrashesAreDetectedInTime,
+    /// A write loop doesn't make a member exceed its send budget.
+    WritersKeepToTheBudget,
     /// An idle cluster sends little besides heartbeats, and has no work left.
     IdleClustersAreQuiet,
 }

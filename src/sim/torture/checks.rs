@@ -20,6 +20,7 @@ use crate::sim::torture::finale::islands;
 use crate::sim::torture::plan::{Fault, FaultKind, SuspendedClock};
 use crate::sim::torture::run::{Action, Fact, Process, Role, Run};
 use crate::sim::torture::workload::GROUP;
+use crate::sim::torture::write_loop;
 use crate::value::Value;
 
 /// The tables are compared after every change of a member, and after one in this many changes of
@@ -400,7 +401,7 @@ impl Run<'_> {
         let now = self.now();
         // A seed may wait for 30 intervals, and at least 10 s, before it starts a cluster.
         let since = now - self.intervals(35).max(Duration::from_secs(12));
-        let is_steady = self.is_network_healthy(since)
+        let is_steady = !self.faults_since(since).any(Fault::holds_up_joins)
             && self.does_dns_answer(since)
             && self.processes.iter().all(|it| it.ended.unwrap_or(it.started) < since);
         for id in self.running() {
@@ -556,10 +557,11 @@ impl Run<'_> {
     }
 }
 
-/// Whether a node has this very version of an entry.
+/// Whether a node has this very version of an entry, or any version if a loop overwrites it.
 fn has_entry(node: &Node, entry: &PeerEntry) -> bool {
     let held = node.entry(entry.peer, &entry.key);
-    held.is_some_and(|held| held.version == entry.version && held.value == entry.value)
+    let is_same = |held: PeerEntry| held.version == entry.version && held.value == entry.value;
+    held.is_some_and(|held| entry.key.starts_with(write_loop::PREFIX) || is_same(held))
 }
 
 /// Describes a member of whose last update a node has only a part.

@@ -15,6 +15,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod workload;
+mod write_loop;
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::sim::statistics::Statistics;
 pub use coverage::Coverage;
 pub use deployment::{Deployment, Seeding};
 use plan::pick;
-pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock};
+pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 use run::Run;
 
 /// A run of a [`Plan`].

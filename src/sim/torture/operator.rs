@@ -70,6 +70,7 @@ impl Run<'_> {
             Fault::LateNetwork(member) => self.reboot_without_network(*member, rng),
             Fault::Pause(member) => self.pause(*member, SuspendedClock::Runs),
             Fault::Suspend(member, clock) => self.pause(*member, *clock),
+            Fault::WriteLoop(write_loop) => self.begin_write_loop(index, *write_loop),
             Fault::Recorder => {
                 let recorder = Recorder::new(self.torture.plan.seed);
                 self.engine().intrude(SocketAddr::from(RECORDER), recorder);
@@ -112,6 +113,7 @@ impl Run<'_> {
             Fault::Cut(members) if rng.bool() => {
                 self.schedule(Duration::ZERO, Action::JoinByHand(members[0]));
             }
+            Fault::WriteLoop(_) => self.end_write_loop(index),
             Fault::Recorder => self.engine().expel(SocketAddr::from(RECORDER)),
             Fault::Lies => self.engine().expel(SocketAddr::from(LIAR)),
             _ => {}
@@ -126,6 +128,9 @@ impl Run<'_> {
             Fault::AddressReused(member, cluster) => {
                 self.start_other_cluster(index, member, cluster);
                 None
+            }
+            Fault::WriteLoop(write_loop) => {
+                return self.continue_write_loop(index, write_loop, step);
             }
             Fault::RollingUpgrade(comeback) => self.upgrade(step, comeback, rng),
             #[cfg(feature = "encryption")]

@@ -1,5 +1,6 @@
 //! Plans: what goes wrong in a run, and what the operator does. They are drawn from a seed.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -12,6 +13,8 @@ use crate::sim::network::Faults;
 
 /// The simulator runs out of addresses for larger clusters.
 const MAX_NODES: usize = 4_096;
+/// The bandwidths in bytes per second at which a member joins beside a write loop.
+const SLOW_JOIN_RATES: Range<u64> = 40_000..125_000;
 
 /// A random or handwritten sequence of faults. Members are numbered from 0.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,10 +86,23 @@ pub enum Fault {
     KeyRotation,
     /// A subscriber doesn't read its events.
     StalledSubscriber(usize),
+    /// An application overwrites its keys as fast as it can.
+    WriteLoop(WriteLoop),
     /// An attacker without keys records datagrams, and sends them again.
     Recorder,
     /// An attacker with keys makes false claims.
     Lies,
+}
+
+/// The application of a member writes to 40 keys in turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteLoop {
+    /// The member.
+    pub member: usize,
+    /// The number of writes in 100 ms.
+    pub writes_per_tick: usize,
+    /// The size of each value.
+    pub value_bytes: usize,
 }
 
 /// How a process ends.
@@ -167,6 +183,8 @@ pub enum FaultKind {
     StalledSubscriber,
     Recorder,
     Lies,
+    WriteLoop,
+    SlowJoin,
 }
 
 impl FaultKind {
@@ -232,6 +250,10 @@ impl Plan {
             for _ in 0..count(kind, nodes, &mut rng) {
                 let (from, until) = span(kind, duration, &mut rng);
                 let fault = fault(kind, nodes.max(1), &mut rng);
+                if let (FaultKind::SlowJoin, Fault::WriteLoop(writer)) = (kind, &fault) {
+                    let newcomer = (writer.member + rng.usize(1..nodes.max(2))) % nodes.max(1);
+                    faults.extend(restart_on_slow_link(newcomer, from, until, &mut rng));
+                }
                 faults.push(Planned { kind, from, until, fault });
             }
         }
@@ -272,6 +294,7 @@ impl Fault {
             | Fault::Recorder
             | Fault::Lies => Vec::new(),
             Fault::RetireSeed => vec![0],
+            Fault::WriteLoop(write_loop) => vec![write_loop.member],
             Fault::OnLink(from, to, _) => vec![*from, *to],
             Fault::Cut(members) | Fault::CutOneWay(members) | Fault::Stop(members, ..) => {
                 members.clone()
@@ -318,6 +341,14 @@ impl Fault {
         }
     }
 
+    /// Whether the fault may keep a member from fetching the state within half a minute.
+    pub(super) fn holds_up_joins(&self) -> bool {
+        let is_just_slow = |faults: &Faults| {
+            faults.bytes_per_second >= Some(SLOW_JOIN_RATES.start) && share_affected(faults) == 0.0
+        };
+        self.disturbs_the_network() && !matches!(self, Fault::AtNode(_, it) if is_just_slow(it))
+    }
+
     /// Whether the fault keeps some members from answering at all.
     pub(super) fn blocks_members(&self) -> bool {
         use Fault::{Cut, CutOneWay, LateNetwork, Lies, Pause, Suspend};
@@ -353,6 +384,8 @@ fn count(kind: FaultKind, nodes: usize, rng: &mut Rng) -> usize {
     match kind {
         Crash | Leave | NewAddress | Pause | Drift | OtherSettings => rng.usize(1..=2 + nodes / 4),
         Lies | Recorder | StalledSubscriber | DnsSubset | RetiredSeed | KeyRotation => 1,
+        // These take long to simulate.
+        WriteLoop | SlowJoin => usize::from(rng.u8(..3) == 0),
         _ => rng.usize(1..=3),
     }
 }
@@ -371,6 +404,9 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
         Crash | Leave | ClockSetBack | NewAddress | FreedAddress | SwappedAddresses
         | Replacement | ColdStart => log_uniform(rng, second / 100, duration / 4),
         Suspend | ScaleDown | Clone | AddressReused => log_uniform(rng, 5 * second, duration / 2),
+        WriteLoop => log_uniform(rng, 5 * second, 20 * second).min(duration),
+        // Long enough for the check that joins end.
+        SlowJoin => duration.min(50 * second),
         LateNetwork => log_uniform(rng, second / 10, 20 * second),
         _ => log_uniform(rng, second, duration / 4),
     };
@@ -463,12 +499,39 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
         FaultKind::StalledSubscriber => return Fault::StalledSubscriber(member),
         FaultKind::Recorder => return Fault::Recorder,
         FaultKind::Lies => return Fault::Lies,
+        FaultKind::WriteLoop => {
+            let value_bytes = pick(rng, [800, 3_000]);
+            return Fault::WriteLoop(WriteLoop { member, writes_per_tick: 40, value_bytes });
+        }
+        FaultKind::SlowJoin => {
+            let value_bytes = pick(rng, [800, 800, 1_500]);
+            return Fault::WriteLoop(WriteLoop { member, writes_per_tick: 10, value_bytes });
+        }
     };
     match rng.u8(0..3) {
         0 => Fault::Network(faults),
         1 => Fault::AtNode(member, faults),
         _ => Fault::OnLink(member, (member + rng.usize(1..nodes.max(2))) % nodes, faults),
     }
+}
+
+/// Puts a member on a slow and distant link for a while, and restarts it soon after that begins.
+fn restart_on_slow_link(
+    member: usize,
+    from: Duration,
+    until: Duration,
+    rng: &mut Rng,
+) -> [Planned; 2] {
+    let kind = FaultKind::SlowJoin;
+    let delay = Duration::from_millis(rng.u64(1..60));
+    let bytes_per_second = Some(rng.u64(SLOW_JOIN_RATES));
+    let link = Faults { bytes_per_second, delay: delay..delay.mul_f64(1.1), ..Faults::NONE };
+    let step = (until - from) / 25;
+    let restart = Fault::Stop(vec![member], Exit::Leave, Comeback::Same);
+    [
+        Planned { kind, from, until, fault: Fault::AtNode(member, link) },
+        Planned { kind, from: from + step, until: from + step * 2, fault: restart },
+    ]
 }
 
 /// Draws a number of different members, as far as there are enough.

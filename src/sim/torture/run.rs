@@ -15,6 +15,7 @@ use crate::sim::torture::coverage::{Coverage, Item, Operation};
 use crate::sim::torture::deployment::{STEPS_TO_ENCRYPTION, address};
 use crate::sim::torture::plan::{Fault, FaultKind};
 use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
+use crate::sim::torture::write_loop;
 use crate::sim::torture::{Outcome, Torture};
 use crate::sim::{Engine, Sim};
 use crate::sync::MutexGuard;
@@ -42,6 +43,8 @@ pub(super) struct Run<'a> {
     /// The last time that a process became ready without another one that was ready.
     pub(super) last_founding: Option<Instant>,
     pub(super) stalled: Vec<Subscription>,
+    /// The write loops that are running, by their index in the plan.
+    pub(super) write_loops: BTreeMap<usize, write_loop::Start>,
     pub(super) coverage: Coverage,
     pub(super) violations: Vec<Violation>,
     pub(super) settled: Duration,
@@ -185,6 +188,7 @@ impl<'a> Run<'a> {
             last_false_failure: None,
             last_founding: None,
             stalled: Vec::new(),
+            write_loops: BTreeMap::new(),
             coverage: Coverage::default(),
             violations: Vec::new(),
             settled: Duration::ZERO,
