@@ -10,6 +10,8 @@
 
 #![forbid(unsafe_code)]
 
+mod transfers;
+
 use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -25,7 +27,7 @@ struct Group {
     measure: fn() -> Outcome<Vec<Figure>>,
 }
 
-const GROUPS: [Group; 8] = [
+const GROUPS: [Group; 12] = [
     Group { name: "crash", measure: || crash(50, 20) },
     Group { name: "large", measure: || crash(5_000, 3) },
     Group { name: "loss", measure: loss },
@@ -34,6 +36,10 @@ const GROUPS: [Group; 8] = [
     Group { name: "stream", measure: stream },
     Group { name: "newcomer", measure: newcomer },
     Group { name: "path", measure: path },
+    Group { name: "far", measure: transfers::far },
+    Group { name: "regions", measure: transfers::regions },
+    Group { name: "slow-link", measure: transfers::slow_link },
+    Group { name: "runaway", measure: transfers::runaway },
 ];
 
 /// A figure and its limit.
