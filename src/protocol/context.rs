@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fastrand::Rng;
 use log::Level;
@@ -145,6 +146,17 @@ impl Context {
             drawn.push(if drawn.contains(&peer) { peers[last] } else { peer });
         }
         drawn
+    }
+
+    /// Adds the round trip to a peer to the estimate for any member.
+    ///
+    /// A node mostly talks to its own zone, but a suspicion has to last long enough for distant
+    /// members too. So quick answers from within the zone don't count. Slow ones do, because the
+    /// network may be congested, or the zones may be wrong.
+    pub(crate) fn note_round_trip(&mut self, peer: Peer, sample: Duration) {
+        if sample >= self.round_trip.mean() / 2 || !self.members.is_near(peer) {
+            self.round_trip.sample(self.now, sample);
+        }
     }
 
     /// The path to a peer, or to an address of which nothing is known.

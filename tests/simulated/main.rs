@@ -20,6 +20,7 @@ mod round_trips;
 mod sick_members;
 mod updates;
 mod world;
+mod zones;
 
 use std::{env, thread};
 

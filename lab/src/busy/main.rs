@@ -4,6 +4,7 @@
 //! cargo run --release -p grapevine-lab --bin busy   # the main table, on virtual time
 //! busy writes n=500,kinds n=50,wan   # rows of your choice
 //! busy churn n=200                   # mass start, restarts, replacements
+//! busy outage n=90,regions=3,runs=5  # one site is cut off (or `crash`es), and returns
 //! busy api n=1000,keys=100           # calls; memory is right for the first row only
 //! busy watch n=1000,keys=20          # a watch whose queue has overflowed once
 //! ```
@@ -39,6 +40,7 @@
 mod api;
 mod churn;
 mod net;
+mod outage;
 mod writes;
 
 use std::process::ExitCode;
@@ -98,10 +100,11 @@ fn main() -> ExitCode {
         [] => writes::table(TABLE),
         ["writes", ref rows @ ..] => writes::table(rows),
         ["churn", ref rows @ ..] => rows.iter().for_each(|row| churn::run(Settings(row))),
+        ["outage", ref rows @ ..] => rows.iter().for_each(|row| outage::run(Settings(row))),
         ["api", ref rows @ ..] => rows.iter().for_each(|row| api::calls(Settings(row))),
         ["watch", ref rows @ ..] => rows.iter().for_each(|row| api::watch(Settings(row))),
         _ => {
-            eprintln!("usage: busy [writes|churn|api|watch SETTINGS...]");
+            eprintln!("usage: busy [writes|churn|outage|api|watch SETTINGS...]");
             return ExitCode::from(2);
         }
     }

@@ -56,6 +56,8 @@ pub struct Net {
     pub rng: fastrand::Rng,
     /// With the setting `regions` or `zones`, these decide the delay and the loss.
     pub regions: Option<Regions>,
+    /// A site that is cut off from all others.
+    pub cut_off: Option<usize>,
     /// Whether nodes are told their zone.
     sets_zones: bool,
     delay: Range<u64>,
@@ -78,6 +80,7 @@ impl Net {
         };
         Net {
             regions,
+            cut_off: None,
             sets_zones: !settings.has("unaware"),
             now: 0,
             nodes: Vec::new(),
@@ -103,7 +106,10 @@ impl Net {
     /// The range of the delay from one node to another, and the share that is lost.
     fn link(&self, from: usize, to: usize) -> (Range<u64>, f64) {
         let Some(regions) = &self.regions else { return (self.delay.clone(), self.loss) };
-        let faults = regions.faults(self.site(from), self.site(to));
+        let mut faults = regions.faults(self.site(from), self.site(to));
+        if self.cut_off.is_some_and(|site| (self.site(from) == site) != (self.site(to) == site)) {
+            faults.loss = 1.0;
+        }
         (faults.delay.start.as_micros() as u64..faults.delay.end.as_micros() as u64, faults.loss)
     }
 

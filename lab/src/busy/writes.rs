@@ -41,6 +41,9 @@ struct Counts {
     changes: u64,
     refused: u64,
     lags_ms: Vec<u32>,
+    /// Only with several sites: the delays of changes that have arrived, within and across sites.
+    near_lags_ms: Vec<u32>,
+    far_lags_ms: Vec<u32>,
     single_key_seen: Vec<u64>,
     crash_seen: Vec<u64>,
     false_failures: u64,
@@ -108,14 +111,21 @@ impl<'a> Run<'a> {
 
     fn read_events(&mut self) {
         let (n, counts) = (self.written.len(), &mut self.counts);
-        for (at, reader, event) in self.net.events.drain(..).filter(|(_, reader, _)| *reader < n) {
+        let mut events = std::mem::take(&mut self.net.events);
+        for (at, reader, event) in events.drain(..).filter(|(_, reader, _)| *reader < n) {
             let Some(owner) = event.peer().map(index) else { continue };
             match event {
                 Event::Update { .. } if owner == n => counts.single_key_seen.push(at),
                 Event::Update { version, .. } if owner != reader => {
                     let seen = &mut self.seen[reader][owner];
                     let new = self.written[owner].get(*seen..version as usize - 1).unwrap_or(&[]);
-                    counts.lags_ms.extend(new.iter().map(|written| ((at - written) / MS) as u32));
+                    let lags = new.iter().map(|written| ((at - written) / MS) as u32);
+                    counts.lags_ms.extend(lags.clone());
+                    if self.net.site(owner) != self.net.site(reader) {
+                        counts.far_lags_ms.extend(lags);
+                    } else if self.net.regions.is_some() {
+                        counts.near_lags_ms.extend(lags);
+                    }
                     *seen += new.len();
                 }
                 Event::PeerFailed { .. } if owner == n + 1 => counts.crash_seen.push(at),
@@ -124,6 +134,7 @@ impl<'a> Run<'a> {
                 _ => {}
             }
         }
+        self.net.events = events;
     }
 
     /// Writes that have not arrived at the end count with their age so far.
@@ -172,6 +183,14 @@ impl<'a> Run<'a> {
             counts.false_failures,
             counts.expired,
         );
+        if self.net.regions.is_some() {
+            println!(
+                "    {:.1} % of the bytes cross sites; median delay {} ms within a site, {} ms across",
+                traffic.crossing_bytes as f64 * 100.0 / traffic.bytes as f64,
+                median(&mut counts.near_lags_ms),
+                median(&mut counts.far_lags_ms),
+            );
+        }
         if self.settings.has("kinds") {
             let copies = traffic.entries as f64 / (counts.changes * n as u64) as f64;
             println!(
@@ -182,4 +201,9 @@ impl<'a> Run<'a> {
             );
         }
     }
+}
+
+fn median(lags_ms: &mut [u32]) -> u32 {
+    lags_ms.sort_unstable();
+    lags_ms.get(lags_ms.len() / 2).copied().unwrap_or(0)
 }

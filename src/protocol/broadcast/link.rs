@@ -151,7 +151,7 @@ impl Link {
             let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { continue };
             let sample = (cx.now - sent.at).saturating_sub(delay);
             self.round_trip.sample(cx.now, sample);
-            cx.round_trip.sample(cx.now, sample);
+            cx.note_round_trip(self.peer, sample);
             (self.timeouts, self.window, self.last_outcome) = (0, WINDOW, cx.now);
         }
     }

@@ -4,11 +4,15 @@
 //! The neighbours of a member are its predecessors and successors on two rings. It passes each
 //! change to those that have not sent it, so a change arrives about twice. A rare change also goes
 //! to a few random members, which shortens its way. Anti-entropy repairs all that is missed.
+//!
+//! With zones, most neighbours are in the same zone, and only a few links of the mesh connect the
+//! zones. An owner therefore also sends its changes straight to one member of each other zone.
 
 mod leave;
 mod link;
 mod pacer;
 mod queue;
+mod shortcuts;
 
 use std::time::Duration;
 
@@ -27,6 +31,7 @@ use link::Link;
 use pacer::Pacer;
 pub(super) use queue::Item;
 use queue::Queue;
+use shortcuts::Shortcuts;
 
 /// The mean time between two batches in a busy cluster, at most.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
@@ -36,8 +41,7 @@ const MAX_PERIOD: Duration = Duration::from_millis(100);
 pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
-    /// The changes that also go to random members.
-    shortcuts: Queue,
+    shortcuts: Shortcuts,
     period: Duration,
     /// Records have a pace of their own, so that they do not wait in a busy cluster.
     records: Pacer,
@@ -53,9 +57,9 @@ impl Broadcast {
     pub(super) fn new(cx: &mut Context) -> Self {
         let period = MAX_PERIOD.min(cx.config.interval / 4);
         Broadcast {
-            rings: [1, 2].map(|number| Ring::new(number, cx.me(), 1, &[])),
+            rings: Ring::MESH.map(|number| Ring::new(number, cx.me(), 1, &[], &cx.members)),
             links: Vec::new(),
-            shortcuts: Queue::default(),
+            shortcuts: Shortcuts::new(cx),
             period,
             records: Pacer::new(period),
             maps: Pacer::new(period),
@@ -68,6 +72,7 @@ impl Broadcast {
 
     /// Follows the state of a peer. A new neighbour gets the changes that the old one did not ack.
     pub(super) fn state_changed(&mut self, cx: &Context, peer: Peer) {
+        self.shortcuts.state_changed(cx, peer);
         if self.rings.each_mut().map(|ring| ring.update(peer, &cx.members)) == [false; 2] {
             return;
         }
@@ -97,8 +102,9 @@ impl Broadcast {
         self.links.iter_mut().for_each(|link| link.add(cx, item));
         let pacer = if let Item::Record(_) = item { &mut self.records } else { &mut self.maps };
         if pacer.count_change(cx.now) || self.is_cut_off() {
-            self.shortcuts.add(item);
+            self.shortcuts.add_random(item);
         }
+        self.shortcuts.add_if_own(cx, item);
     }
 
     /// Whether maps change so often that the fingerprints of members rarely agree.
@@ -183,7 +189,7 @@ impl Broadcast {
             let has_batch =
                 |queue: &Queue| records_due && queue.has_records() || with_maps && queue.maps() > 0;
             let ready = self.links.iter().position(|link| link.is_open() && has_batch(&link.queue));
-            let queue = ready.map_or(&self.shortcuts, |index| &self.links[index].queue);
+            let queue = ready.map_or(self.shortcuts.next(), |index| &self.links[index].queue);
             if !has_batch(queue) {
                 break;
             }
@@ -226,13 +232,9 @@ impl Broadcast {
         }
     }
 
-    /// Sends one rumor to random members, without acks. Returns the size of all copies.
     fn send_shortcuts(&mut self, cx: &mut Context) -> usize {
-        let batch = std::mem::take(&mut self.shortcuts).take(cx, true);
-        let mut receivers = cx.sample(cx.config.fanout);
-        receivers.retain(|peer| self.link(*peer).is_none());
-        let rumor = Message::Rumor(batch.rumor());
-        receivers.into_iter().map(|peer| cx.send(&cx.path_to(peer), &rumor)).sum()
+        let neighbours: Vec<Peer> = self.links.iter().map(|link| link.peer).collect();
+        self.shortcuts.send(cx, &neighbours, self.is_cut_off())
     }
 
     /// Begins to announce that this node leaves.

@@ -47,6 +47,10 @@ impl Batch {
 }
 
 impl Queue {
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.maps.is_empty()
+    }
+
     pub(super) fn has_records(&self) -> bool {
         !self.records.is_empty()
     }

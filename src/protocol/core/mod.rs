@@ -396,6 +396,7 @@ impl Core {
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx, peer);
+                    self.suspicions.refuted(cx);
                     self.anti_entropy.catch_up();
                 }
                 Notice::MissingEntries { owner, progress, source, is_recent } => {

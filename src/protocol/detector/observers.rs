@@ -103,7 +103,7 @@ impl Observers {
     /// in step.
     pub(crate) fn new(cx: &mut Context) -> Self {
         Observers {
-            ring: Ring::new(0, cx.me(), OBSERVERS, &[]),
+            ring: ring_around(cx, cx.me(), &[]),
             counter: 0,
             next_heartbeat: cx.now + cx.config.interval.mul_f64(cx.rng.f64()),
             observed: Vec::new(),
@@ -171,7 +171,7 @@ impl Observers {
         let settled = cx.now - self.timeouts.first;
         let mut older = cx.members.alive().to_vec();
         older.retain(|peer| cx.members.get(*peer).is_some_and(|member| member.since() < settled));
-        self.sweep(cx, Ring::new(0, peer, OBSERVERS, &older).predecessors());
+        self.sweep(cx, ring_around(cx, peer, &older).predecessors());
     }
 
     /// Publishes the failure of a suspect. If this node has reported it, it probes random members,
@@ -279,7 +279,7 @@ impl Observers {
         observed.probes.is_confirmed |= counter > 0;
         // The length of a suspicion depends on it, and a quiet cluster has few other samples.
         if let Some(asked) = observed.probes.asked_others.take() {
-            cx.round_trip.sample(cx.now, cx.awake - asked);
+            cx.note_round_trip(sender.peer, cx.awake - asked);
         }
         // A heartbeat from before `since` belongs to an earlier generation.
         if at > observed.since {
@@ -386,7 +386,7 @@ impl Observers {
             }
             let mut receivers = vec![peer];
             if count > 0 {
-                receivers.extend(Ring::new(0, peer, OBSERVERS, cx.members.alive()).successors());
+                receivers.extend(ring_around(cx, peer, cx.members.alive()).successors());
                 receivers.extend(cx.sample(RELAYS).into_iter().chain(observed.relay));
                 // Its answer shows that this node is not isolated, even if most members have
                 // failed.
@@ -433,6 +433,11 @@ impl Observers {
             self.observed.retain(|observed| observed.peer != peer);
         }
     }
+}
+
+/// The observers of `center` among `peers`, and the members that it observes.
+fn ring_around(cx: &Context, center: Peer, peers: &[Peer]) -> Ring {
+    Ring::new(Ring::OBSERVERS, center, OBSERVERS, peers, &cx.members)
 }
 
 /// The times at which a silent member is probed and reported.

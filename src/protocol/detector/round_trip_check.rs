@@ -2,7 +2,8 @@
 //!
 //! The length of a suspicion depends on the estimate, but heartbeats are not answered, so they
 //! don't measure it. Without these probes, a quiet cluster would detect failures slowly for good
-//! after one period of congestion.
+//! after one period of congestion. A node with a zone needs them even in a busy cluster, because its
+//! neighbours are close by, and their acks say nothing about the other zones.
 
 use std::time::Duration;
 
@@ -14,15 +15,17 @@ use crate::protocol::wire::{Heartbeat, Message, Probe};
 
 /// The number of intervals between two checks. They add about 2 % to the heartbeats.
 const PERIOD: u32 = 30;
+/// The same for a node with a zone, which has hardly any other samples.
+const PERIOD_IN_A_ZONE: u32 = 10;
 /// A later answer probably belongs to another probe, and the check was lost.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// Measures the round trip to a random peer from time to time.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCheck {
-    /// `None` as long as the network has always been fast, so a local cluster sends no probes.
-    /// Once they have begun they continue, because a few samples from nearby peers don't prove
-    /// that all peers are near.
+    /// `None` as long as the network has always been fast, so a local cluster without zones sends
+    /// no probes. Once they have begun they continue, because a few samples from nearby peers
+    /// don't prove that all peers are near.
     due: Option<Instant>,
     /// The peer that was probed last, and when, until it answers.
     pending: Option<(Peer, Instant)>,
@@ -30,16 +33,19 @@ pub(crate) struct RoundTripCheck {
 
 impl RoundTripCheck {
     pub(crate) fn handle_interval(&mut self, cx: &mut Context) {
-        let is_due = self.due.map_or(slows_detection(cx), |due| due <= cx.now);
+        let has_zone = cx.members.own_zone().is_some();
+        let is_due =
+            self.due.map_or(has_zone || matters(cx, cx.round_trip.mean()), |due| due <= cx.now);
         if is_due && let Some(peer) = cx.sample(1).pop() {
             cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
             self.pending = Some((peer, cx.now));
-            self.due = Some(cx.now + cx.config.interval * PERIOD);
+            let period = if has_zone { PERIOD_IN_A_ZONE } else { PERIOD };
+            self.due = Some(cx.now + cx.config.interval * period);
         }
     }
 
-    /// Takes the answer to a check. While the estimate is far too high, the next check follows in
-    /// the next interval.
+    /// Takes the answer to a check. While the estimate is far off, the next check follows in the
+    /// next interval.
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
         let answered = self.pending.take_if(|(probed, _)| heartbeat.is_answer && *probed == peer);
         let Some((_, sent)) = answered else { return };
@@ -48,14 +54,19 @@ impl RoundTripCheck {
             return;
         }
         cx.round_trip.sample(cx.now, sample);
-        if slows_detection(cx) && sample < cx.round_trip.mean() / 2 {
+        let mean = cx.round_trip.mean();
+        let is_too_high = sample < mean / 2 && matters(cx, mean);
+        // Without a zone, the acks of neighbours correct an estimate that is too low.
+        let is_too_low =
+            mean < sample / 2 && matters(cx, sample) && cx.members.own_zone().is_some();
+        if is_too_high || is_too_low {
             self.due = Some(cx.now);
         }
     }
 }
 
-/// Whether the estimate makes a suspicion longer by more than a quarter. A suspicion includes
+/// Whether a round trip makes a suspicion longer by more than a quarter. A suspicion includes
 /// three round trips.
-fn slows_detection(cx: &Context) -> bool {
-    cx.round_trip.mean() * 3 > shortest_suspicion(cx.config.interval) / 4
+fn matters(cx: &Context, round_trip: Duration) -> bool {
+    round_trip * 3 > shortest_suspicion(cx.config.interval) / 4
 }

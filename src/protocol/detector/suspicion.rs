@@ -3,6 +3,10 @@
 //!
 //! A suspicion has three rounds. Its neighbours and a few other members send the report to the
 //! suspect, and all receive its refutation as a rumor. A node that may miss rumors asks too.
+//!
+//! A zone that returns after an outage reports all other members as failed at once. Refutations
+//! from nearby arrive first, and those from distant zones may take longer than three average
+//! rounds. So a node with a zone extends a suspicion if other reports have just proved false.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +22,9 @@ const ROUNDS: u32 = 3;
 const ASKING: u32 = 32;
 /// The shortest round. A busy machine delays threads for about as long.
 const MIN_ROUND: Duration = Duration::from_millis(25);
+/// How much longer a suspicion lasts after a refutation, and how recent that has to be. It covers
+/// a few round trips around the world.
+const EXTENSION: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Suspicion {
@@ -26,6 +33,7 @@ struct Suspicion {
     rounds: u32,
     /// How often this node has asked the suspect. `None` while it relies on others.
     asked: Option<u32>,
+    is_extended: bool,
 }
 
 /// The peers under suspicion. Times are on the clock that stands still in pauses.
@@ -34,6 +42,8 @@ pub(crate) struct Suspicions {
     suspects: BTreeMap<Peer, Suspicion>,
     deadline: Option<Instant>,
     questions: Limiter,
+    /// Suspicions that would end before this time are extended, once.
+    extends_until: Instant,
 }
 
 /// The length of a suspicion on a local network.
@@ -50,8 +60,16 @@ impl Suspicions {
     pub(crate) fn begin(&mut self, cx: &mut Context, peer: Peer) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round(cx);
-        self.suspects.insert(peer, Suspicion { due, rounds: 0, asked: asks.then_some(0) });
+        let asked = asks.then_some(0);
+        self.suspects.insert(peer, Suspicion { due, rounds: 0, asked, is_extended: false });
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
+    }
+
+    /// Notes that this node or a peer has refuted a report.
+    pub(crate) fn refuted(&mut self, cx: &Context) {
+        if cx.members.own_zone().is_some() {
+            self.extends_until = cx.awake + EXTENSION;
+        }
     }
 
     /// Starts all suspicions again, because this node may have lost their refutations.
@@ -81,8 +99,16 @@ impl Suspicions {
             (suspicion.due, suspicion.rounds) = (cx.awake + round, suspicion.rounds + 1);
             suspicion.asked = suspicion.asked.or(may_miss(*peer).then_some(0));
             let Some(asked) = suspicion.asked.as_mut().filter(|asked| **asked < ROUNDS - 1) else {
-                failed.extend((suspicion.rounds >= ROUNDS).then_some(*peer));
-                return suspicion.rounds < ROUNDS;
+                if suspicion.rounds < ROUNDS {
+                    return true;
+                }
+                if cx.awake < self.extends_until && !suspicion.is_extended {
+                    suspicion.is_extended = true;
+                    suspicion.due = cx.awake + EXTENSION;
+                    return true;
+                }
+                failed.push(*peer);
+                return false;
             };
             if self.questions.allows(cx.awake, round / ASKING, ASKING) {
                 *asked += 1;

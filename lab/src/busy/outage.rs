@@ -1,0 +1,98 @@
+//! A whole region or zone is lost for a while, and then returns.
+
+use grapevine::{Config, Event, Value};
+
+use crate::Settings;
+use crate::net::{MS, Net, SECOND, index};
+
+/// The site that is lost. The seed is at another one.
+const LOST: usize = 1;
+
+/// Runs the outage with one seed after the other, and prints the medians and the total.
+pub fn run(settings: Settings) {
+    let runs = settings.number("runs", 5);
+    let outcomes: Vec<Outcome> = (0..runs).map(|run| outage(settings, run)).collect();
+    let median = |time: fn(&Outcome) -> f64| {
+        let mut times: Vec<f64> = outcomes.iter().map(time).collect();
+        times.sort_by(f64::total_cmp);
+        times[times.len() / 2]
+    };
+    println!(
+        "{:42} known to all after {:.1} s, whole again after {:.1} s; \
+         {} wrong failures in {runs} runs",
+        settings.0,
+        median(|outcome| outcome.known_after),
+        median(|outcome| outcome.whole_after),
+        outcomes.iter().map(|outcome| outcome.wrong_failures).sum::<usize>(),
+    );
+}
+
+/// Times are seconds.
+struct Outcome {
+    known_after: f64,
+    whole_after: f64,
+    /// Reports of a member as failed by one on the same side of the outage, and all reports after
+    /// its end. So the outage has to last until both sides have detected it.
+    wrong_failures: usize,
+}
+
+fn outage(settings: Settings, run: u64) -> Outcome {
+    let n = settings.number("n", 90) as usize;
+    let mut net = Net::new(settings);
+    net.rng.seed(settings.number("seed", 1) + run);
+    for node in 0..n {
+        net.start(node, Config::default());
+    }
+    net.settle();
+    work_for(&mut net, settings, settings.number("warm", 20) * SECOND);
+
+    let lost: Vec<usize> = (0..n).filter(|node| net.site(*node) == LOST).collect();
+    let began = net.now;
+    net.cut_off = Some(LOST);
+    if settings.has("crash") {
+        for node in &lost {
+            net.nodes[*node] = None;
+        }
+    }
+    work_for(&mut net, settings, settings.number("for", 30) * SECOND);
+    let by_survivors = net.events.iter().filter(|(_, reporter, _)| !lost.contains(reporter));
+    let known = by_survivors.map(|(at, ..)| *at).max().unwrap_or(began);
+
+    net.cut_off = None;
+    for node in &lost {
+        if net.nodes[*node].is_none() {
+            net.start(*node, Config::default());
+        }
+    }
+    let ended = net.now;
+    let is_whole = |net: &Net| net.nodes.iter().flatten().all(|core| core.stats().alive == n - 1);
+    while !is_whole(&net) && net.now - ended < 120 * SECOND {
+        work_for(&mut net, settings, 100 * MS);
+    }
+    let whole = net.now;
+    work_for(&mut net, settings, 10 * SECOND);
+
+    let is_wrong = |(at, reporter, event): &&(u64, usize, Event)| {
+        let was_lost = event.peer().is_some_and(|peer| lost.contains(&index(peer)));
+        *at > ended || was_lost == lost.contains(reporter)
+    };
+    Outcome {
+        known_after: known.saturating_sub(began) as f64 / 1e6,
+        whole_after: (whole - ended) as f64 / 1e6,
+        wrong_failures: net.events.iter().filter(is_wrong).count(),
+    }
+}
+
+/// Lets time pass while each writer writes once a second, and keeps only the failure events.
+fn work_for(net: &mut Net, settings: Settings, time: u64) {
+    let writers = settings.number("writers", 0) as usize;
+    for _ in 0..time / (100 * MS) {
+        let tenth = (net.now / (100 * MS) % 10) as usize;
+        let value = Value::encode(&net.now).unwrap();
+        for node in (tenth..writers).step_by(10) {
+            net.call(node, |core, now, out| core.set(now, "load", value.clone(), None, out));
+        }
+        net.run_for(100 * MS);
+        net.events.retain(|(.., event)| matches!(event, Event::PeerFailed { .. }));
+    }
+}
