@@ -6,7 +6,7 @@ use std::num::NonZeroU8;
 /// The name of an availability zone or region: 1 to 32 ASCII letters, digits and punctuation marks.
 ///
 /// It is stored inline, so that member records can be copied and decoded without allocating.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Zone {
     len: NonZeroU8,
     bytes: [u8; Zone::MAX_BYTES],

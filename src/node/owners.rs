@@ -1,11 +1,20 @@
 //! Methods that select members: by their entries, and as the owners of a key.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerInfo};
 use crate::node::Node;
 use crate::protocol::Core;
+use crate::zone::Zone;
+
+/// A member that may own a key.
+struct Candidate {
+    peer: Peer,
+    name: Name,
+    zone: Option<Zone>,
+}
 
 impl Node {
     /// Returns the first `count` live members for a key, the owner first. This node may be among
@@ -36,15 +45,60 @@ impl Node {
         count: usize,
         entries: &[impl AsRef<str>],
     ) -> Vec<Peer> {
-        let named: Vec<_> = self.with_core(|node, now| {
+        let ranked = self.ranked_for(key.as_ref(), entries);
+        ranked.iter().take(count).map(|candidate| candidate.peer).collect()
+    }
+
+    /// Like [`Node::owners`], but spreads the result over [zones](crate::config::Config::zone): no
+    /// zone gets a second member before every zone has one, and so on. Use it to place replicas.
+    ///
+    /// The first member is the same as that of `owners`. Members without a zone count as one zone.
+    /// Every zone gets the same share of the replicas, so keep your zones about equally large: with
+    /// three replicas in three zones, the only member of a zone holds every key.
+    ///
+    /// ```
+    /// let node = grapevine::Node::builder().zone("eu-west-1a").start()?;
+    /// let replicas = node.spread_owners("user/17", 3);
+    /// assert_eq!(replicas, [node.peer()]);
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn spread_owners(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<Peer> {
+        self.spread_owners_having(key, count, &[""; 0])
+    }
+
+    /// [`Node::spread_owners`] among the members that have all of these entries; see
+    /// [`Node::members_having`].
+    pub fn spread_owners_having(
+        &self,
+        key: impl AsRef<[u8]>,
+        count: usize,
+        entries: &[impl AsRef<str>],
+    ) -> Vec<Peer> {
+        // Round n has the n-th member of each zone.
+        let mut rounds: Vec<Vec<Peer>> = Vec::new();
+        let mut next_rounds = BTreeMap::new();
+        for Candidate { peer, zone, .. } in self.ranked_for(key.as_ref(), entries) {
+            let round = next_rounds.entry(zone).or_insert(0);
+            if *round == rounds.len() {
+                rounds.push(Vec::new());
+            }
+            rounds[*round].push(peer);
+            *round += 1;
+        }
+        rounds.into_iter().flatten().take(count).collect()
+    }
+
+    /// The live members with these entries, the one with the highest weight for the key first.
+    fn ranked_for(&self, key: &[u8], entries: &[impl AsRef<str>]) -> Vec<Candidate> {
+        let mut candidates: Vec<Candidate> = self.with_core(|node, now| {
             let members = node.members();
             let live = members.listed_alive().filter(|peer| has(node, now, *peer, entries));
-            live.map(|peer| (members.name(peer), peer)).collect()
+            let zone = |peer| members.zone(peer).copied();
+            live.map(|peer| Candidate { peer, name: members.name(peer), zone: zone(peer) })
+                .collect()
         });
-        let weigh = |(name, peer): (Name, Peer)| (Reverse(name.weight(key.as_ref())), peer);
-        let mut weighed: Vec<_> = named.into_iter().map(weigh).collect();
-        weighed.sort_unstable();
-        weighed.into_iter().take(count).map(|(_, peer)| peer).collect()
+        candidates.sort_by_cached_key(|it| (Reverse(it.name.weight(key)), it.peer));
+        candidates
     }
 
     /// Returns the [members](Node::members) that have all of these entries, whatever their states.
@@ -55,7 +109,7 @@ impl Node {
     /// ```
     /// let node = grapevine::Node::builder().initial("role", "web").initial("port", &80).start()?;
     /// assert_eq!(node.members_having(&["role=web", "port=80"]).len(), 1);
-    /// assert_eq!(node.members_having(&["zone"]).len(), 0);
+    /// assert_eq!(node.members_having(&["rack"]).len(), 0);
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn members_having(&self, entries: &[impl AsRef<str>]) -> Vec<PeerInfo> {

@@ -14,6 +14,7 @@ mod load;
 mod maps;
 mod names;
 mod networks;
+mod owners;
 mod partitions;
 mod reader;
 mod round_trips;
