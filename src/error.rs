@@ -145,6 +145,17 @@ pub enum Error {
     /// The node does not know this peer.
     #[error("unknown peer {}{}", .0, name_advice(.0))]
     UnknownPeer(Name),
+    /// [`Node::ping`](crate::node::Node::ping) has timed out.
+    #[error(
+        "{name} did not answer within {timeout:?}; it may be down or out of reach, or a datagram \
+         was lost"
+    )]
+    NoAnswer {
+        /// The member.
+        name: Name,
+        /// The time for which the call waited.
+        timeout: Duration,
+    },
     /// [`Node::forget`](crate::node::Node::forget) was called for a member that is alive, or for
     /// the node itself.
     #[error("cannot forget {0}: it is alive; stop it and wait until it is reported as failed")]

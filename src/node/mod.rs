@@ -11,6 +11,7 @@ mod health;
 mod joining;
 pub(crate) mod metrics;
 mod owners;
+mod ping;
 mod reading;
 mod subscribing;
 pub(crate) mod watch;

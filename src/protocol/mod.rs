@@ -24,6 +24,7 @@ mod broadcast;
 mod anti_entropy;
 mod join;
 mod transfer;
+mod ping;
 // The whole.
 mod core;
 

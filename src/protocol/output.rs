@@ -24,6 +24,8 @@ pub struct Output {
     pub resolve: Vec<String>,
     /// Whether a join has ended. No event reports that.
     pub join_has_ended: bool,
+    /// Whether the answer to a ping has arrived. No event reports that either.
+    pub ping_was_answered: bool,
     /// Lines for the log. Write them when no lock is held, because a logger may run any code.
     pub log: Vec<LogLine>,
 }
@@ -104,6 +106,7 @@ impl Output {
         self.events.clear();
         self.resolve.clear();
         self.join_has_ended = false;
+        self.ping_was_answered = false;
         self.log.clear();
     }
 

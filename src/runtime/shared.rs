@@ -209,8 +209,8 @@ impl Shared {
         let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
         let leaving = node.has_left();
         drop(node);
-        if leaving || out.join_has_ended {
-            // `Node::leave` and `Node::join` wait for changes that are not events.
+        if leaving || out.join_has_ended || out.ping_was_answered {
+            // `Node::leave`, `Node::join` and `Node::ping` wait for changes that are not events.
             self.notify();
         }
         if out.is_empty() {

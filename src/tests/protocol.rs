@@ -11,12 +11,13 @@ use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Delta, OwnMap, Progress, Record, Software, Status};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor, Seal,
+    Heartbeat, Message, Opened, Piece, Ping, Probe, RecordsMessage, Report, Retry, Rumor, Seal,
     generation_hash, put_ack, put_delta, put_digest, put_entry, put_list, put_range, put_record,
     put_sum,
 };
 use crate::stats::Refusal;
 use crate::value::Value;
+use crate::zone::Zone;
 
 const GENERATION: u64 = 1_760_000_000_000;
 const SOFTWARE: Software = Software { version: [1, 2, 3], protocols: [1, 1] };
@@ -157,6 +158,10 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
         }),
     );
     add("retry", Message::Retry(Retry { id: 9 }));
+    add("ping", Message::Ping(Ping { id: 5, is_answer: true }));
+    let mut in_zone = Vec::new();
+    put_record(&mut in_zone, &Record { zone: Zone::new("eu-west-1a"), ..own_record() }, GENERATION);
+    add("zone", Message::Records(RecordsMessage { records: &in_zone }));
     let digest =
         Message::Digest(DigestMessage { id: 9, limit, wants_snapshot: false, digests: &digests });
     add("digest", digest);

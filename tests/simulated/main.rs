@@ -16,6 +16,7 @@ mod names;
 mod networks;
 mod owners;
 mod partitions;
+mod ping;
 mod reader;
 mod round_trips;
 mod sick_members;

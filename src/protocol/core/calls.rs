@@ -15,6 +15,7 @@ use crate::protocol::core::Core;
 use crate::protocol::incidents::History;
 use crate::protocol::join::{Answer, JoinId};
 use crate::protocol::output::Output;
+use crate::protocol::ping::PingId;
 use crate::protocol::state::{Map, Members, Record};
 #[cfg(feature = "encryption")]
 use crate::protocol::wire::Seal;
@@ -149,6 +150,31 @@ impl Core {
     /// The error of a join that has not ended.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
         Error::NotJoined(self.joiner.report(&self.cx, id))
+    }
+
+    /// Sends a ping to a peer. Call [`Core::end_ping`] afterwards.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] after [`Core::leave`].
+    pub(crate) fn begin_ping(
+        &mut self,
+        now: Instant,
+        peer: Peer,
+        out: &mut Output,
+    ) -> Result<PingId, Error> {
+        self.unless_left_core(now, out, |core| core.pings.begin(&mut core.cx, peer))
+    }
+
+    /// The round trip of a ping, once it has been answered.
+    pub(crate) fn round_trip(&self, id: PingId) -> Option<Duration> {
+        self.pings.round_trip(id)
+    }
+
+    /// Stops waiting for the answer to a ping, and returns its round trip if it has arrived.
+    pub(crate) fn end_ping(&mut self, id: PingId) -> Option<Duration> {
+        let round_trip = self.round_trip(id);
+        self.pings.end(id);
+        round_trip
     }
 
     /// Sets a key of this node, until `deadline` if there is one. Returns its version, which stays

@@ -33,6 +33,7 @@ use crate::protocol::join::{Answer, Joiner};
 use crate::protocol::membership::{self, NameConflicts, Refutation, hearsay};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
+use crate::protocol::ping::Pings;
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
@@ -62,6 +63,7 @@ pub struct Core {
     anti_entropy: AntiEntropy,
     transfers: Transfers,
     server: Server,
+    pings: Pings,
     /// Holds a decrypted datagram.
     opened: Vec<u8>,
 }
@@ -106,6 +108,7 @@ impl Core {
             anti_entropy: AntiEntropy::default(),
             transfers: Transfers::default(),
             server: Server::default(),
+            pings: Pings::default(),
             opened: Vec::new(),
             cx,
         };
@@ -301,6 +304,7 @@ impl Core {
             }
             Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
+            Message::Ping(ping) => self.pings.handle(cx, sender, *ping),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
                 let records: Vec<Record> = message.records(base).flatten().collect();

@@ -41,6 +41,15 @@ pub struct Probe {
     pub peer: Peer,
 }
 
+/// Measures a round trip for the application. The receiver returns it at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ping {
+    /// Chosen by the sender, and repeated in the answer.
+    pub id: u32,
+    /// Whether it answers a ping.
+    pub is_answer: bool,
+}
+
 /// The last heartbeat that an observer has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
@@ -216,6 +225,7 @@ pub enum Message<'a> {
     Fetch(Fetch<'a>),
     Piece(Piece<'a>),
     Retry(Retry),
+    Ping(Ping),
 }
 
 impl<'a> Message<'a> {
@@ -276,6 +286,7 @@ impl<'a> Message<'a> {
                 out.put_bin(bytes);
             }
             Message::Retry(Retry { id }) => out.put_uint(id.into()),
+            Message::Ping(Ping { id, is_answer }) => out.put_uints(&[id.into(), is_answer.into()]),
         }
         header.finish(start, out);
     }
@@ -318,6 +329,7 @@ impl<'a> Message<'a> {
             9 => Fetch::read(reader).map(Message::Fetch),
             10 => Piece::read(reader).map(Message::Piece),
             11 => reader.uint().map(|id| Message::Retry(Retry { id })),
+            12 => Ping::read(reader).map(Message::Ping),
             _ => return Err(Refusal::UnknownKind),
         };
         message.map_err(|Malformed| Refusal::Malformed)
@@ -370,6 +382,7 @@ impl<'a> Message<'a> {
             Message::Fetch(_) => (9, "fetch"),
             Message::Piece(_) => (10, "piece"),
             Message::Retry(_) => (11, "retry"),
+            Message::Ping(_) => (12, "ping"),
         }
     }
 }
@@ -381,6 +394,14 @@ impl Heartbeat {
         let (fingerprint, flags) = (reader.uint()?, reader.uint::<u64>()?);
         let (is_joining, is_answer) = (flags & 1 != 0, flags & 2 != 0);
         Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
+    }
+}
+
+impl Ping {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let id = reader.uint()?;
+        let flags: u64 = reader.uint()?;
+        Ok(Ping { id, is_answer: flags & 1 != 0 })
     }
 }
 

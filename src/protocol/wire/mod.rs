@@ -23,7 +23,7 @@ pub use envelope::*;
 pub use header::{Header, generation_hash, name_hash};
 pub use message::{
     AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
-    Heartbeat, Message, Opened, Piece, Probe, RecordsMessage, Report, Retry, Rumor,
+    Heartbeat, Message, Opened, Piece, Ping, Probe, RecordsMessage, Report, Retry, Rumor,
 };
 pub use pack::{Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM};
 pub use records::*;

@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use crate::protocol::state::{Content, Delta, Entry, Progress, Record, Software, Status, ValueId};
 use crate::protocol::wire::{
     AnswerLimit, Compare, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Message, Piece, Probe, RecordsMessage, Report, Retry, Rumor, WireContent, put_delta,
-    put_digest, put_entry, put_record,
+    Heartbeat, Message, Piece, Ping, Probe, RecordsMessage, Report, Retry, Rumor, WireContent,
+    put_delta, put_digest, put_entry, put_record,
 };
 use crate::value::{Key, Value};
 use crate::zone::Zone;
@@ -85,6 +85,7 @@ proptest! {
                 offset: size.into(), bytes: &two,
             }),
             Message::Retry(Retry { id }),
+            Message::Ping(Ping { id, is_answer: counter & 1 == 1 }),
         ];
         for message in messages {
             let mut bytes = vec![1, 2, 3];

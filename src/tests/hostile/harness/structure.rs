@@ -272,6 +272,7 @@ impl<'a> Reader<'a> {
                 self.bytes(Role::Content)
             }
             11 => self.uint(Role::Id),
+            12 => self.uints(&[Role::Id, Role::Flags]),
             _ => None,
         }
     }

@@ -1,0 +1,43 @@
+//! Measuring the round trip to a member.
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::member::Name;
+use crate::node::Node;
+
+impl Node {
+    /// Measures the round trip to a member, given by its name or address.
+    ///
+    /// This sends a single datagram on the path that gossip takes, and waits for the answer for at
+    /// most `timeout`. The time includes encryption and any wait for the threads of both nodes, so
+    /// take the lowest of a few results if you want to know the distance. The member may have been
+    /// reported as failed. The round trip to this node itself is zero.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let db = Node::builder().name("db").start()?;
+    /// let node = Node::builder().seed(db.peer()).start()?;
+    /// node.join(Duration::from_secs(10))?;
+    /// println!("{:?}", node.ping("db", Duration::from_secs(10))?);
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::UnknownPeer`], and [`Error::NoAnswer`] after the timeout. A lost datagram is not
+    /// sent again. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn ping(&self, peer: impl Into<Name>, timeout: Duration) -> Result<Duration, Error> {
+        self.check()?;
+        let name = peer.into();
+        let Some(info) = self.peer_info(&name) else { return Err(Error::UnknownPeer(name)) };
+        if info.is_self {
+            return Ok(Duration::ZERO);
+        }
+        let id = self.write(|node, now, out| node.begin_ping(now, info.peer, out))?;
+        self.wait_until(timeout, |node| node.with_core(|node, _| node.round_trip(id).is_some()));
+        let round_trip = self.inner.backend.act(|node, _, _| node.end_ping(id));
+        self.check()?;
+        round_trip.ok_or(Error::NoAnswer { name, timeout })
+    }
+}

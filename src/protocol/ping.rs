@@ -1,0 +1,63 @@
+//! Pings: the round trip to one member, measured for the application.
+//!
+//! A probe would not do, because its answer doesn't say which probe it belongs to.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::member::Peer;
+use crate::protocol::context::Context;
+use crate::protocol::path::Sender;
+use crate::protocol::wire::{Message, Ping};
+
+/// Identifies a ping of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PingId(u32);
+
+#[derive(Debug)]
+struct Sent {
+    id: PingId,
+    peer: Peer,
+    at: Instant,
+    round_trip: Option<Duration>,
+}
+
+/// The pings that the application is waiting for. Each of its threads has at most one.
+#[derive(Debug, Default)]
+pub(super) struct Pings {
+    sent: Vec<Sent>,
+    last_id: u32,
+}
+
+impl Pings {
+    /// Sends a ping. Call [`Pings::end`] afterwards.
+    pub(super) fn begin(&mut self, cx: &mut Context, peer: Peer) -> PingId {
+        self.last_id = self.last_id.wrapping_add(1);
+        let id = PingId(self.last_id);
+        cx.send(&cx.path_to(peer).bare(), &Message::Ping(Ping { id: id.0, is_answer: false }));
+        self.sent.push(Sent { id, peer, at: cx.now, round_trip: None });
+        id
+    }
+
+    /// The round trip of a ping, once it has been answered.
+    pub(super) fn round_trip(&self, id: PingId) -> Option<Duration> {
+        self.sent.iter().find(|sent| sent.id == id)?.round_trip
+    }
+
+    pub(super) fn end(&mut self, id: PingId) {
+        self.sent.retain(|sent| sent.id != id);
+    }
+
+    /// Answers the ping of a peer, or takes its answer.
+    pub(super) fn handle(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
+        if !ping.is_answer {
+            cx.send(&sender.path.bare(), &Message::Ping(Ping { is_answer: true, ..ping }));
+            return;
+        }
+        let is_answered = |sent: &&mut Sent| sent.id.0 == ping.id && sent.peer == sender.peer;
+        if let Some(sent) = self.sent.iter_mut().find(is_answered) {
+            sent.round_trip.get_or_insert(cx.now - sent.at);
+            cx.out.ping_was_answered = true;
+        }
+    }
+}
