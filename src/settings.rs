@@ -152,6 +152,8 @@ impl Setting {
         "client", service.clients: Vec<(String, Pattern)>,
             "Send matching calls to a service outside of the cluster, such as Seneca's.";
         "timeout", service.timeout: Duration, "The time that a call may take, 1ms to 24h.";
+        "prefer_zone", service.prefer_zone: bool,
+            "Send calls to providers in the `zone` of this node, as long as one of them works.";
         "workers", service.workers: usize, "The most calls that are answered at once, 1 to 1024.";
         "queue", service.queue: usize, "The most calls that wait for a worker, 1 to 1048576.";
         "line_bytes", service.line_bytes: usize, "The longest message in bytes, 1 KiB to 1 GiB.";
@@ -337,8 +339,9 @@ macro_rules! list {
     };
 }
 
-single!(usize, "N", |text| number(text, "a whole number"), shown);
-single!(f64, "X", |text| number(text, "a number"), shown);
+single!(usize, "N", |text| parsed(text, "a whole number"), shown);
+single!(f64, "X", |text| parsed(text, "a number"), shown);
+single!(bool, "BOOL", |text| parsed(&text.to_lowercase(), "true or false"), shown);
 single!(String, "NAME", |text| Ok(text.to_owned()), shown);
 single!(Option<String>, "NAME", |text| Ok(Some(text.to_owned())), Clone::clone);
 single!(SocketAddr, "ADDR", |text| resolve(text), shown);
@@ -365,7 +368,7 @@ fn shown(value: &impl fmt::Display) -> Option<String> {
     Some(value.to_string())
 }
 
-fn number<T: std::str::FromStr>(text: &str, expected: &str) -> Result<T, String> {
+fn parsed<T: std::str::FromStr>(text: &str, expected: &str) -> Result<T, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
 }
 
@@ -394,6 +397,7 @@ mod tests {
             let text = match setting.form {
                 "ADDR" => "127.0.0.9:77",
                 "DURATION" => "77ms",
+                "BOOL" => "false",
                 _ => "77",
             };
             let mut settings = Settings::default();

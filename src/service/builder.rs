@@ -115,6 +115,13 @@ impl ServiceBuilder {
         self
     }
 
+    /// Sets whether calls prefer providers in the zone of the node: [`ServiceConfig::prefer_zone`].
+    #[must_use]
+    pub fn prefer_zone(mut self, prefer_zone: bool) -> Self {
+        self.config.prefer_zone = prefer_zone;
+        self
+    }
+
     /// Sets the number of threads for handlers: [`ServiceConfig::workers`].
     #[must_use]
     pub fn workers(mut self, workers: usize) -> Self {

@@ -40,6 +40,11 @@ pub struct ServiceConfig {
     pub clients: Vec<(String, Pattern)>,
     /// The time that a call may take, 1 ms to 24 h. Default 22.222 s, as in Seneca 3.
     pub timeout: Duration,
+    /// Whether calls go to providers in the [zone](crate::config::Config::zone) of this node, as
+    /// long as one of them works. Default `true`. Sharded calls ignore zones.
+    ///
+    /// Turn it off if a zone has too few providers for its callers.
+    pub prefer_zone: bool,
     /// The largest number of threads that run handlers, 1 to 1,024. Default 16. Threads start on
     /// demand, and end after ten idle seconds.
     pub workers: usize,
@@ -81,6 +86,7 @@ impl Default for ServiceConfig {
             pins: Vec::new(),
             clients: Vec::new(),
             timeout: Duration::from_millis(22_222),
+            prefer_zone: true,
             workers: 16,
             queue: 4_096,
             line_bytes: 8 << 20,

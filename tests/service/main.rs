@@ -25,3 +25,4 @@ mod reserved;
 mod sharding;
 mod stats;
 mod time_outs;
+mod zones;

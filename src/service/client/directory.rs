@@ -12,7 +12,7 @@ use crate::member::{Name, Peer};
 use crate::node::Node;
 use crate::runtime::subscription::{Published, Subscribers, Subscription};
 use crate::service::client::connection::{Common, Retired};
-use crate::service::client::provider::Provider;
+use crate::service::client::provider::{Member, Provider};
 use crate::service::config::ServiceConfig;
 use crate::service::lock::{Condvar, Mutex, MutexGuard};
 use crate::service::message::Message;
@@ -230,9 +230,9 @@ impl Directory {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
-        let generation = node.with_core(|core, _| {
+        let live = node.with_core(|core, _| {
             let member = core.members().get(peer).filter(|_| core.members().is_listed_alive(peer));
-            member.map(|member| member.generation())
+            member.map(|member| (member.generation(), core.members().is_near(peer)))
         });
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
@@ -240,7 +240,7 @@ impl Directory {
             return;
         }
         let source = Source::Node(peer);
-        let Some(generation) = generation else {
+        let Some((generation, is_near)) = live else {
             return self.withdraw(state, &source, Retired::Gone);
         };
         let Some((name, value)) = entry.map(|entry| (entry.name, entry.value)) else {
@@ -249,8 +249,10 @@ impl Directory {
             let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
             return self.withdraw(state, &source, reason);
         };
+        let member = Member { name: name.clone(), is_near };
         if let Some(known) = state.known.get_mut(&source)
-            && (known.value.as_ref(), &known.provider.name) == (Some(&value), &name)
+            && known.value.as_ref() == Some(&value)
+            && known.provider.runs_on(&member)
         {
             // A new generation is a new process, so the back-off ends.
             if std::mem::replace(&mut known.generation, generation) != generation {
@@ -273,7 +275,7 @@ impl Directory {
         };
         let provider = match before {
             // Keep the connections if the address is the same.
-            Some(known) if (&known.info.addr, &known.info.name) == (&info.addr, &info.name) => {
+            Some(known) if known.info.addr == info.addr && known.provider.runs_on(&member) => {
                 known.provider
             }
             before => {
@@ -282,7 +284,7 @@ impl Directory {
                     let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
                     known.provider.retire(reason);
                 }
-                Arc::new(Provider::new(&info.addr, info.name.as_ref(), &self.common))
+                Arc::new(Provider::new(&info.addr, Some(&member), &self.common))
             }
         };
         provider.reset_back_off();
@@ -305,7 +307,7 @@ impl Directory {
 
     /// Chooses a provider for a message: of two random ones, the one with fewer calls in flight.
     /// Providers at `excluded` are left out. Providers in back-off are used only if there are no
-    /// others. Patterns in `passed` count as missing.
+    /// others, and so are those in other zones. Patterns in `passed` count as missing.
     pub(crate) fn choose(
         &self,
         message: &impl Compared,
@@ -316,10 +318,13 @@ impl Directory {
         let State { matcher, rng, .. } = &mut *state;
         let (_, providers) = matcher.find(message, passed)?;
         let candidates = || providers.iter().filter(|provider| !excluded.contains(&provider.addr));
-        let best: Vec<_> =
+        let mut best: Vec<_> =
             candidates().filter(|provider| provider.back_off(now) == Duration::ZERO).collect();
         if best.is_empty() {
             return candidates().min_by_key(|provider| provider.back_off(now)).cloned();
+        }
+        if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_near) {
+            best.retain(|provider| provider.is_near);
         }
         let first = rng.usize(..best.len());
         // The second one differs from the first, if there are several.

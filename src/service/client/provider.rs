@@ -33,6 +33,8 @@ pub(crate) struct Provider {
     pub(crate) name: Name,
     /// Whether it is a node of the cluster.
     is_member: bool,
+    /// Whether it is in the zone of this node.
+    pub(crate) is_near: bool,
     common: Arc<Common>,
     connections: Mutex<Connections>,
     /// Notified when an attempt to open a connection ends, and when the provider is retired.
@@ -41,6 +43,12 @@ pub(crate) struct Provider {
     calls: AtomicU64,
     unanswered: AtomicU64,
     in_flight: AtomicU64,
+}
+
+/// The member that a provider runs on.
+pub(crate) struct Member {
+    pub(crate) name: Name,
+    pub(crate) is_near: bool,
 }
 
 /// The connections to a provider.
@@ -64,11 +72,12 @@ struct Health {
 }
 
 impl Provider {
-    pub(crate) fn new(addr: &str, member: Option<&Name>, common: &Arc<Common>) -> Provider {
+    pub(crate) fn new(addr: &str, member: Option<&Member>, common: &Arc<Common>) -> Provider {
         Provider {
             addr: addr.to_owned(),
-            name: member.map_or_else(|| addr.into(), Name::clone),
+            name: member.map_or_else(|| addr.into(), |member| member.name.clone()),
             is_member: member.is_some(),
+            is_near: member.is_some_and(|member| member.is_near),
             common: common.clone(),
             connections: Mutex::new(Connections {
                 open: Some(Vec::new()),
@@ -83,6 +92,11 @@ impl Provider {
             unanswered: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
         }
+    }
+
+    /// Whether the member still has the name and the zone that this provider was created for.
+    pub(crate) fn runs_on(&self, member: &Member) -> bool {
+        self.name == member.name && self.is_near == member.is_near
     }
 
     /// Sends a request, and waits for the answer if `sync` is true. `write` creates the request
