@@ -185,6 +185,7 @@ pub enum Command {
     ///
     /// NAME      the name of the member, if any member has one
     /// PEER      the address of the member; * marks the agent's own node
+    /// ZONE      the zone of the member, if any member has one
     /// STATE     joining, alive, suspected, duplicate, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
     /// PHI       the suspicion that the member has failed, if the agent observes it
@@ -217,6 +218,21 @@ pub enum Command {
         /// Print this many members, the owner first.
         #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
         count: usize,
+        /// Take one member of each zone before a second one of any, as replicas need.
+        #[arg(long)]
+        spread: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Measure the round trip from the agent to a member.
+    ///
+    /// The agent sends a single datagram, on the path that gossip takes.
+    Ping {
+        /// The member, by its name or as ADDRESS:PORT.
+        peer: String,
+        /// How long to wait for the answer, up to 1h.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2s")]
+        timeout: Duration,
         #[command(flatten)]
         client: ClientArgs,
     },

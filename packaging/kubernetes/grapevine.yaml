@@ -9,6 +9,18 @@
 #
 # The files of a Secret are read-only. To replace a key, change cluster.keys in the Secret, in the
 # steps that docs/PROGRAM.md describes. The agents apply each change without a restart.
+#
+# If the pods run in several availability zones, set GRAPEVINE_ZONE, so that most traffic stays
+# within a zone. A pod can read only its own labels, not those of its node. If your cluster copies
+# topology.kubernetes.io/zone to pods (the feature PodTopologyLabelsAdmission), add this to `env`:
+#
+#     - name: GRAPEVINE_ZONE
+#       valueFrom:
+#         fieldRef:
+#           fieldPath: metadata.labels['topology.kubernetes.io/zone']
+#
+# Without the label the variable is empty, which means no zone. Otherwise run one StatefulSet per
+# zone, each with a `nodeSelector` and a fixed GRAPEVINE_ZONE.
 apiVersion: v1
 kind: Service
 metadata:

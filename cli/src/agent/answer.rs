@@ -47,6 +47,15 @@ struct Owners {
     count: Option<usize>,
     #[serde(default)]
     having: Vec<String>,
+    #[serde(default)]
+    spread: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Ping {
+    peer: Name,
+    timeout_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -123,13 +132,15 @@ enum Query {
 }
 
 /// The names of all requests.
-const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, join, services, \
-                     stats, health, metrics, subscribe, watch, act, wait_for, serve, withdraw, \
-                     reply, forget, keyring, keyring_add, keyring_use, keyring_remove, \
+const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
+                     services, stats, health, metrics, subscribe, watch, act, wait_for, serve, \
+                     withdraw, reply, forget, keyring, keyring_add, keyring_use, keyring_remove, \
                      keyring_encryption, keyring_off and leave";
 /// The default time-out of `join` and `wait_for`, and the longest one.
 const WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
+/// The default timeout of `ping`.
+const PING_WAIT: Duration = Duration::from_secs(2);
 
 /// The outcome of a request. The session carries out all but `Done`.
 pub enum Asked {
@@ -199,6 +210,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
             return query(agent, name, fields);
         }
         "join" => return fields_of(name, fields).map(join),
+        "ping" => return fields_of(name, fields).map(ping),
         "wait_for" => return fields_of(name, fields).map(wait_for),
         "withdraw" => return fields_of(name, fields).map(Asked::Withdraw),
         "stats" => {
@@ -362,6 +374,18 @@ fn join(Join { seeds, timeout_ms }: Join) -> Asked {
     }))
 }
 
+fn ping(Ping { peer, timeout_ms }: Ping) -> Asked {
+    let timeout = timeout_ms.map_or(PING_WAIT, Duration::from_millis).min(MAX_WAIT);
+    Asked::Wait(Box::new(move |agent| {
+        // A member that is known already can be pinged, which may show why a join is stuck.
+        if agent.node.peer_info(&peer).is_none() {
+            agent.wait_for_join(timeout)?;
+        }
+        let round_trip = agent.node.ping(peer, timeout)?;
+        Ok(Reply::RoundTrip { round_trip_ms: round_trip.as_micros() as f64 / 1e3 })
+    }))
+}
+
 fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
     Asked::Wait(Box::new(move |agent| {
         match agent.service.wait_for(service::message(&message, None)?, wait_time(timeout_ms)) {
@@ -384,8 +408,13 @@ fn services(agent: &Agent) -> Reply {
     Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
 }
 
-fn owners(node: &Node, Owners { key, count, having }: &Owners) -> Reply {
-    let owners = node.owners_having(key, count.unwrap_or(1), having);
+fn owners(node: &Node, Owners { key, count, having, spread }: &Owners) -> Reply {
+    let count = count.unwrap_or(1);
+    let owners = if *spread {
+        node.spread_owners_having(key, count, having)
+    } else {
+        node.owners_having(key, count, having)
+    };
     let members = owners.into_iter().filter_map(|peer| node.peer_info(peer));
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &[])).collect() }
 }

@@ -30,10 +30,16 @@ pub fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Members(args) => members(args),
         Command::Join { seeds, timeout, client } => join(seeds, timeout, &client),
-        Command::Owners { key, having, count, client } => {
-            let fields = [("key", key.into()), ("having", having.into()), ("count", count.into())];
+        Command::Owners { key, having, count, spread, client } => {
+            let fields = [
+                ("key", key.into()),
+                ("having", having.into()),
+                ("count", count.into()),
+                ("spread", spread.into()),
+            ];
             show(&client, "owners", &fields, names)
         }
+        Command::Ping { peer, timeout, client } => ping(&peer, timeout, &client),
         Command::Update { set, delete, client } => update(&set, delete, &client),
         Command::Get { what, client } => get(&what, &client),
         Command::Find { prefix, client } => {
@@ -117,6 +123,17 @@ fn join(seeds: Vec<String>, timeout: Duration, args: &ClientArgs) -> Result<(), 
     let fields = [("seeds", seeds.into()), ("timeout_ms", whole_milliseconds(timeout).into())];
     print(args, client.exchange("join", &fields)?, refused, |reply| {
         reply.get("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
+    })
+}
+
+fn ping(peer: &str, timeout: Duration, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    // The agent may wait for its join first, and then for the answer.
+    client.allow(timeout.saturating_mul(2))?;
+    let fields = [("peer", peer.into()), ("timeout_ms", whole_milliseconds(timeout).into())];
+    print(args, client.exchange("ping", &fields)?, refused, |reply| {
+        let millis = reply.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
+        vec![format!("{} answered in {millis:.2} ms", printable(peer))]
     })
 }
 
@@ -213,21 +230,25 @@ fn heading(texts: &[&str], numbers: &[&str]) -> Vec<Cell> {
 /// A heading, and a row for each member that ends with the values of `keys`.
 pub fn member_rows(members: &[&Value], keys: &[String]) -> Vec<Vec<Cell>> {
     let has_names = members.iter().any(|member| member["name"] != member["peer"]);
-    let texts = &["NAME", "PEER", "STATE"][usize::from(!has_names)..];
+    let has_zones = members.iter().any(|member| member["zone"].is_string());
+    let texts =
+        [has_names.then_some("NAME"), Some("PEER"), has_zones.then_some("ZONE"), Some("STATE")];
+    let texts: Vec<&str> = texts.into_iter().flatten().collect();
     let mut first =
-        heading(texts, &["SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"]);
+        heading(&texts, &["SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"]);
     first.extend(keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
     let row = |of: &&Value| {
         let name = if of["name"] == of["peer"] { "-".to_owned() } else { plain_text(&of["name"]) };
         let values = keys.iter().map(|key| of["values"].get(key).map_or("-".into(), plain_text));
         let name = has_names.then(|| Cell::left(name));
-        name.into_iter().chain(member(of)).chain(values.map(Cell::left)).collect()
+        let zone = has_zones.then(|| Cell::left(of.get("zone").map_or("-".into(), plain_text)));
+        name.into_iter().chain(member(of, zone)).chain(values.map(Cell::left)).collect()
     };
     std::iter::once(first).chain(members.iter().map(row)).collect()
 }
 
 /// The cells of a member. `grapevine members --help` explains them.
-fn member(member: &Value) -> Vec<Cell> {
+fn member(member: &Value, zone: Option<Cell>) -> Vec<Cell> {
     let text = |field: &str| member[field].as_str().unwrap_or_default();
     let number = |field: &str| member[field].as_u64().unwrap_or_default();
     let is_self = member["self"] == true;
@@ -238,8 +259,9 @@ fn member(member: &Value) -> Vec<Cell> {
         |field| if is_self { Cell::right("") } else { Cell::right(plain::bytes(number(field))) };
     let phi = member["phi"].as_f64().map(plain::phi).unwrap_or_default();
     let since = plain::age(Duration::from_millis(number("since_ms")));
-    vec![
-        Cell::left(format!("{}{mark}", text("peer"))),
+    let mut cells = vec![Cell::left(format!("{}{mark}", text("peer")))];
+    cells.extend(zone);
+    cells.extend([
         Cell::left(state).styled(table::state_style(state)),
         // The widest texts are `999 ms` and `59 min`. At a fixed width, the columns do not move.
         Cell::right(format!("{since:>6}")),
@@ -249,7 +271,8 @@ fn member(member: &Value) -> Vec<Cell> {
         bytes("bytes_received"),
         bytes("bytes_sent"),
         Cell::right(printable(text("software"))),
-    ]
+    ]);
+    cells
 }
 
 fn stats(reply: &Map<String, Value>) -> Vec<String> {

@@ -83,6 +83,9 @@ pub enum Reply {
     Joined {
         alive: usize,
     },
+    RoundTrip {
+        round_trip_ms: f64,
+    },
     Services {
         services: Vec<ServiceLine>,
     },

@@ -52,6 +52,43 @@ fn members_are_filtered_by_state_and_by_key() {
 }
 
 #[test]
+fn zones_are_listed_and_spread_owners() {
+    let first = named("a-1", "db", &["--zone", "eu-a"]);
+    let in_zone = |name, zone| named(name, "db", &["--seed", &first.peer, "--zone", zone]);
+    let [second, third] = [in_zone("a-2", "eu-a"), in_zone("b-1", "eu-b")];
+    let other = named("web", "web", &["--seed", &first.peer]);
+    all_alive(&[&first, &second, &third, &other]);
+    let table = first.run(&["members"]).done();
+    let zone_of = |name: &str| {
+        let line = table.lines().find(|line| line.starts_with(name)).unwrap();
+        line.split_whitespace().nth(2).unwrap()
+    };
+    assert_eq!(["NAME", "a-2", "b-1", "web"].map(zone_of), ["ZONE", "eu-a", "eu-b", "-"]);
+    let has_both_zones = |key: &str, options: &[&str]| {
+        let owners = first.run(&[&["owners", key, "role=db", "-n", "2"], options].concat()).done();
+        owners.contains("b-1")
+    };
+    let mut keys = (0..).map(|number| format!("key-{number}"));
+    let key = keys.find(|key| !has_both_zones(key, &[])).unwrap();
+    assert!(has_both_zones(&key, &["--spread"]));
+}
+
+#[test]
+fn ping_prints_the_round_trip_or_says_why_not() {
+    let db = named("db", "db", &[]);
+    let web = named("web", "web", &["--seed", &db.peer]);
+    all_alive(&[&db, &web]);
+    let answer = db.run(&["ping", "web", "--timeout", "1m"]).done();
+    assert!(answer.starts_with("web answered in ") && answer.ends_with(" ms\n"), "{answer}");
+    let reply = db.connect().done(json!({"do": "ping", "peer": web.peer, "timeout_ms": 60_000}));
+    assert!(reply["round_trip_ms"].as_f64().unwrap() > 0.0, "{reply}");
+    assert!(db.run(&["ping", "mail"]).failed().contains("unknown peer mail"));
+    web.crash();
+    let error = db.run(&["ping", "web", "--timeout", "50ms"]).failed();
+    assert!(error.contains("web did not answer within 50ms"), "{error}");
+}
+
+#[test]
 fn join_returns_with_the_keys_or_says_why_not() {
     let (db, web) = (named("db", "db", &[]), named("web", "web", &[]));
     db.run(&["set", "large", &"x".repeat(50_000)]).done();

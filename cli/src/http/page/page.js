@@ -73,7 +73,7 @@ function shownKeys() {
 }
 
 function fits(member) {
-  const text = `${member.name} ${member.peer} ${member.state} ${member.software}`.toLowerCase();
+  const text = `${member.name} ${member.peer} ${member.zone ?? ''} ${member.state} ${member.software}`.toLowerCase();
   return ['', member.state].includes($('state').value) && words('filter').every(word => {
     const [key, value] = entryOf(word) || [];
     return key ? member.values?.[key] === value : text.includes(word.toLowerCase());
@@ -105,7 +105,8 @@ function drawMembers() {
     if (sign.textContent !== SIGNS[member.state]) sign.textContent = SIGNS[member.state];
     const label = ['suspected', 'duplicate'].find((flag) => member[flag]) ?? member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
-    more.textContent = `${self}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
+    const zone = member.zone ? `${member.zone}, ` : '';
+    more.textContent = `${self}${zone}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
     button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;
     return item;
   });
@@ -177,7 +178,8 @@ async function drawMember() {
     if (peer !== openMember) return;
     $('member-title').textContent = member.name === member.peer ? member.peer : `${member.name} (${member.peer})`;
     const phi = member.phi === undefined ? '' : `, suspicion level ${member.phi.toFixed(1)}`;
-    const info = `${member.state} for ${duration(member.since_ms)}${phi}, Grapevine ${member.software}`;
+    const zone = member.zone ? `, in zone ${member.zone}` : '';
+    const info = `${member.state} for ${duration(member.since_ms)}${zone}${phi}, Grapevine ${member.software}`;
     $('member-info').textContent = `${info}, ${member.keys} keys${member.keys > member.entries.length ? `, the first ${member.entries.length} are shown` : ''}`;
     const actions = member.actions.map(action => element('li', action));
     $('member-actions').replaceChildren(...(actions.length ? actions : [element('li', 'none', 'dim')]));
