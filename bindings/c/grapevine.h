@@ -9,7 +9,7 @@
  *     }
  *     gv_set(node, "service/web", "10.0.0.7:80", 0);
  *
- * Errors. A function that returns a pointer returns NULL when it fails, and one that returns an int
+ * Errors. A function that returns a pointer returns NULL when it fails, and one that returns a number
  * returns -1. gv_error() then explains why. Warnings go to standard error; see gv_take_log.
  *
  * Memory. Free every result with gv_free, unless its type is const. Handles have functions of their
@@ -76,6 +76,7 @@ typedef struct gv_member {
     int suspected;       /* 1 if the member is alive, but may have failed, otherwise 0 */
     int duplicate;       /* 1 if another member had its name first, otherwise 0 */
     const char *name;    /* the name of the member; its address if it has none */
+    const char *zone;    /* the zone of the member, or NULL if it has none */
 } gv_member;
 
 typedef enum gv_event_kind {
@@ -256,6 +257,15 @@ gv_member *gv_members(gv_node *node);
  * "role=web" or "role", and ends with NULL. The list ends like that of gv_members.
  */
 gv_member *gv_owners(gv_node *node, const char *key, int count, const char *const *having);
+
+/* Like gv_owners, but takes one member of each zone before a second one of any. Use it for replicas. */
+gv_member *gv_spread_owners(gv_node *node, const char *key, int count, const char *const *having);
+
+/*
+ * Returns the round trip to a member, given by its name or address, in milliseconds. Sends a single
+ * datagram, and fails with "no_answer" after the timeout.
+ */
+double gv_ping(gv_node *node, const char *peer, int timeout);
 
 /* --- The live view --- */
 

@@ -28,8 +28,10 @@ declare namespace Gossip {
     join(seeds?: List<string>, timeout?: number): Promise<number>
     /** Lists this member and its peers. `having` takes `KEY` or `KEY=VALUE`. */
     members(options?: { having?: string[]; states?: State[]; keys?: string[] }): Promise<Member[]>
-    /** The first `count` (1) live members for any text, its owner first. */
-    owners(key: string, options?: { count?: number; having?: string[] }): Promise<Member[]>
+    /** The first `count` (1) live members for any text, its owner first. `spread` takes one of each zone first. */
+    owners(key: string, options?: { count?: number; having?: string[]; spread?: boolean }): Promise<Member[]>
+    /** The round trip of one datagram to a member. Rejects with `no_answer` after `timeout` (2000). */
+    ping(peer: string, options?: { timeout?: number }): Promise<number>
 
     /** Sets a key of this member. Resolves to its version. */
     set(key: string, value: unknown, options?: { ttl?: number }): Promise<number>
@@ -130,6 +132,7 @@ declare namespace Gossip {
     log?: 'off' | 'error' | 'warn' | 'info' | 'debug' | 'trace'
     leave_time?: Duration
     name?: string
+    zone?: string
     bind?: string
     advertise?: string
     interface?: string
@@ -160,6 +163,7 @@ declare namespace Gossip {
     pin?: List<string>
     client?: List<string>
     timeout?: Duration
+    prefer_zone?: boolean
     workers?: number
     queue?: number
     line_bytes?: number
@@ -182,6 +186,7 @@ declare namespace Gossip {
   interface Member {
     peer: string
     name: string
+    zone?: string
     self: boolean
     state: State
     suspected: boolean

@@ -91,7 +91,12 @@ class Node {
   }
 
   async owners(key, options = {}) {
-    return (await this.#request('owners', { key, ...checkOptions(options, ['count', 'having']) })).members
+    return (await this.#request('owners', { key, ...checkOptions(options, ['count', 'having', 'spread']) })).members
+  }
+
+  async ping(peer, options = {}) {
+    const timeout = milliseconds('timeout', checkOptions(options, ['timeout']).timeout)
+    return (await this.#request('ping', { peer, timeout_ms: timeout })).round_trip_ms
   }
 
   // Keys

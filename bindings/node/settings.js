@@ -4,6 +4,7 @@
 const { milliseconds, refused } = require('./errors')
 
 const DURATIONS = new Set(['interval', 'grace', 'timeout', 'line_time', 'connect_timeout', 'leave_time'])
+const BOOLEANS = new Set(['prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])
 // Options of the program that are no settings.
 const FLAGS = new Set(['help', 'version', 'json', 'stdio'])
@@ -21,6 +22,7 @@ function argumentsOf(settings) {
 function textsOf(name, value) {
   if (LISTS.has(name) && Array.isArray(value)) return value.flatMap((item) => textsOf(name, item))
   if (typeof value === 'string') return [value]
+  if (typeof value === 'boolean' && BOOLEANS.has(name)) return [String(value)]
   if (typeof value === 'number') return [DURATIONS.has(name) ? `${milliseconds(name, value)}ms` : String(value)]
   if (name !== 'set' || value === null || typeof value !== 'object') {
     throw refused('config', `${name} is no setting that takes ${JSON.stringify(value)}`)

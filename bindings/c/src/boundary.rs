@@ -85,6 +85,10 @@ pub(crate) trait Returned: Copy {
     const FAILED: Self;
 }
 
+impl Returned for f64 {
+    const FAILED: f64 = -1.0;
+}
+
 impl Returned for c_int {
     const FAILED: c_int = -1;
 }

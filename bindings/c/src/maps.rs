@@ -3,9 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use grapevine::{Name, PeerEntry, PeerInfo, PeerState, Value, whole_milliseconds};
+use grapevine::{Name, Node, Peer, PeerEntry, PeerInfo, PeerState, Value, whole_milliseconds};
 
-use crate::boundary::{Problem, optional, run, text, texts};
+use crate::boundary::{Problem, duration, optional, run, text, texts};
 use crate::handles::borrow;
 use crate::node::gv_node;
 use crate::results::{Texts, list, one};
@@ -42,6 +42,7 @@ pub struct gv_member {
     suspected: c_int,
     duplicate: c_int,
     name: *const c_char,
+    zone: *const c_char,
 }
 
 #[unsafe(no_mangle)]
@@ -156,13 +157,50 @@ pub unsafe extern "C" fn gv_owners(
     count: c_int,
     having: *const *const c_char,
 ) -> *mut gv_member {
+    let select =
+        |node: &Node, key: &str, count, having: &[&str]| node.owners_having(key, count, having);
+    // SAFETY: the promises of the header.
+    unsafe { owners(node, key, count, having, select) }
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_spread_owners(
+    node: *mut gv_node,
+    key: *const c_char,
+    count: c_int,
+    having: *const *const c_char,
+) -> *mut gv_member {
+    let select = |node: &Node, key: &str, count, having: &[&str]| {
+        node.spread_owners_having(key, count, having)
+    };
+    // SAFETY: the promises of the header.
+    unsafe { owners(node, key, count, having, select) }
+}
+
+unsafe fn owners(
+    node: *mut gv_node,
+    key: *const c_char,
+    count: c_int,
+    having: *const *const c_char,
+    select: fn(&Node, &str, usize, &[&str]) -> Vec<Peer>,
+) -> *mut gv_member {
     run(|| {
         // SAFETY: the promises of the header.
         let (node, key, having) =
             unsafe { (borrow(node)?, text("key", key)?, texts("having", having)?) };
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
-        let owners = node.node().owners_having(key, count, &having).into_iter();
+        let owners = select(node.node(), key, count, &having).into_iter();
         list(&owners.filter_map(|peer| node.node().peer_info(peer)).collect::<Vec<_>>(), member_of)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_ping(node: *mut gv_node, peer: *const c_char, timeout: c_int) -> f64 {
+    run(|| {
+        let node = borrow(node)?;
+        // SAFETY: the promises of the header.
+        let peer = unsafe { text("peer", peer) }?;
+        Ok(node.node().ping(peer, duration(timeout))?.as_secs_f64() * 1e3)
     })
 }
 
@@ -181,5 +219,6 @@ fn member_of(info: &PeerInfo, texts: &mut Texts) -> gv_member {
         suspected: c_int::from(info.suspected),
         duplicate: c_int::from(info.duplicate),
         name: texts.put(&info.name.to_string()),
+        zone: info.zone.as_deref().map_or(std::ptr::null(), |zone| texts.put(zone)),
     }
 }

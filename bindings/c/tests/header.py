@@ -12,7 +12,14 @@ import sys
 FOLDER = pathlib.Path(__file__).parents[1]
 RUST = "".join(file.read_text() for file in sorted(FOLDER.glob("src/*.rs")))
 HEADER = re.sub(r"/\*.*?\*/", "", (FOLDER / "grapevine.h").read_text(), flags=re.S)
-TYPES = {"c_int": "int", "c_char": "char", "c_void": "void", "u64": "uint64_t", "i64": "int64_t"}
+TYPES = {
+    "c_int": "int",
+    "c_char": "char",
+    "c_void": "void",
+    "u64": "uint64_t",
+    "i64": "int64_t",
+    "f64": "double",
+}
 
 
 def c_type(rust):

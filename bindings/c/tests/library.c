@@ -123,11 +123,34 @@ static void members_are_selected_by_name_and_as_owners(gv_node *first) {
     CHECK(entry && strcmp(entry->name, "web-1") == 0);
     gv_free(entry);
     gv_member *owners = gv_owners(node, "anna", 5, having);
-    CHECK(owners && strcmp(owners[0].name, "web-1") == 0 && !owners[1].peer);
+    CHECK(owners && strcmp(owners[0].name, "web-1") == 0 && !owners[0].zone && !owners[1].peer);
     gv_free(owners);
     CHECK(gv_leave(node, LONG) == 0);
     gv_unsubscribe(events);
     gv_close(node);
+}
+
+static gv_node *start_in_zone(const char *name, const char *zone, const char *seed) {
+    const char *settings[] = {"name", name, "zone", zone, "interval", "100ms", seed ? "seed" : NULL, seed, NULL};
+    gv_node *node = gv_start(settings);
+    CHECK(node && gv_join(node, LONG) == 1);
+    return node;
+}
+
+static void zones_spread_owners_and_members_answer_pings(void) {
+    gv_node *one = start_in_zone("a-1", "a", NULL);
+    gv_node *two = start_in_zone("a-2", "a", gv_peer(one));
+    gv_node *node = start_in_zone("b-1", "b", gv_peer(one));
+    for (char key[] = "a"; key[0] <= 'z'; key[0]++) {
+        gv_member *owners = gv_spread_owners(node, key, 2, NULL);
+        CHECK(owners && strcmp(owners[0].zone, owners[1].zone) != 0 && !owners[2].peer);
+        gv_free(owners);
+    }
+    CHECK(gv_ping(node, "a-2", LONG) > 0);
+    gv_close(two);
+    CHECK(gv_ping(node, "a-2", 20) == -1 && strcmp(gv_error_code(), "no_answer") == 0);
+    gv_close(node);
+    gv_close(one);
 }
 
 static void *answer_two_calls(void *argument) {
@@ -377,6 +400,7 @@ int main(int argc, char **argv) {
     CHECK(gv_join(second, LONG) == 1);
     keys_and_members_reach_the_other_node(first, second);
     members_are_selected_by_name_and_as_owners(first);
+    zones_spread_owners_and_members_answer_pings();
     actions_are_called_from_the_other_node(first, second);
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);

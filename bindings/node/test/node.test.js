@@ -36,6 +36,18 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await assert.rejects(node.join('no:body', 100), { code: 'config' })
     })
 
+    test('spreads owners over zones, and pings members', async (t) => {
+      const { node } = await pair(t)
+      await start(t, { name: 'far', zone: 'eu-b', prefer_zone: false, seed: node.peer })
+      await until('all three are alive', async () => (await node.owners('job', { count: 3 })).length === 3)
+      for (const key of 'abcdefghijklmnop') {
+        const owners = await node.owners(key, { count: 2, spread: true })
+        assert.deepEqual(owners.map(({ zone }) => zone).sort(), ['eu-b', undefined])
+      }
+      assert((await node.ping('far', { timeout: TIMEOUT_MS })) > 0)
+      await assert.rejects(node.ping('nobody'), { code: 'unknown_peer' })
+    })
+
     test('sets, reads and deletes keys', async (t) => {
       const { node } = await pair(t)
       assert((await node.set('a', { port: 80 })) > 0)

@@ -94,10 +94,15 @@ impl Member {
         key: &str,
         count: usize,
         having: Vec<String>,
+        spread: bool,
     ) -> PyResult<Py<PyAny>> {
         let owners: Vec<_> = self.with(|it| {
-            let owners = it.node().owners_having(key, count, &having).into_iter();
-            owners.filter_map(|peer| it.node().peer_info(peer)).collect()
+            let owners = if spread {
+                it.node().spread_owners_having(key, count, &having)
+            } else {
+                it.node().owners_having(key, count, &having)
+            };
+            owners.into_iter().filter_map(|peer| it.node().peer_info(peer)).collect()
         })?;
         plain(py, &owners)
     }
@@ -155,6 +160,14 @@ impl Member {
         self.soon(move |service| {
             service.node().join_seeds(seeds, Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
+        })
+    }
+
+    fn ping(&self, peer: &str, timeout: u64) -> Result<Source> {
+        let peer = Name::from(peer);
+        self.soon(move |service| {
+            let round_trip = service.node().ping(peer, Duration::from_millis(timeout))?;
+            Ok(format!("{{\"round_trip_ms\":{}}}", round_trip.as_secs_f64() * 1e3))
         })
     }
 

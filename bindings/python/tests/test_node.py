@@ -44,6 +44,20 @@ def test_members_and_owners(node, other):
         assert node.owners(key)[0].peer == other.owners(key)[0].peer
 
 
+def test_zones_spread_owners(node, other):
+    with Node(seed=other.peer, name="far", zone="eu-b", prefer_zone=False):
+        until(lambda: len(node.owners("anna", 3)) == 3)
+        zones = {it.name: it.zone for it in node.members()}
+        assert zones == {"subject": None, "other": None, "far": "eu-b"}
+        for key in "abcdefghijklmnop":
+            assert {it.zone for it in node.owners(key, 2, spread=True)} == {None, "eu-b"}
+
+
+def test_ping(node, other):
+    assert 0 < node.ping("other", LONG) < LONG
+    assert code_of(node.ping, "nobody") == "unknown_peer"
+
+
 def test_watch_and_events(node, other):
     watch, events = node.watch("k"), node.events("k")
     for kind, value in [("added", 1), ("updated", 2)]:

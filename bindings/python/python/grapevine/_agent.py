@@ -408,8 +408,8 @@ class Agent:
     def members(self, having: Sequence[str]) -> Any:
         return self._query("members", having=having)["members"]
 
-    def owners(self, key: str, count: int, having: Sequence[str]) -> Any:
-        return self._query("owners", key=key, count=count, having=having)["members"]
+    def owners(self, key: str, count: int, having: Sequence[str], spread: bool) -> Any:
+        return self._query("owners", key=key, count=count, having=having, spread=spread)["members"]
 
     def stats(self) -> Any:
         return self.ask(request("stats"))["stats"]
@@ -441,6 +441,10 @@ class Agent:
 
     def join(self, seeds: Sequence[str], timeout: int) -> Mailbox:
         return self._soon(request("join", seeds=seeds, timeout_ms=timeout), timeout / 1000)
+
+    def ping(self, peer: str, timeout: int) -> Mailbox:
+        # The agent may wait for its join first, and then for the answer.
+        return self._soon(request("ping", peer=peer, timeout_ms=timeout), 2 * timeout / 1000)
 
     def close(self) -> None:
         self._is_closed = True

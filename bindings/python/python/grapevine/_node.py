@@ -82,9 +82,21 @@ class Node:
         """All members, this node first, or those with entries like "role=web" or "role"."""
         return [member_of(form) for form in self._member.members(_list(having))]
 
-    def owners(self, key: str, count: int = 1, having: Sequence[str] = ()) -> list[Member]:
-        """The first live members for a key, by rendezvous hashing. All members agree on them."""
-        return [member_of(form) for form in self._member.owners(key, count, _list(having))]
+    def owners(
+        self, key: str, count: int = 1, having: Sequence[str] = (), *, spread: bool = False
+    ) -> list[Member]:
+        """The first live members for a key, by rendezvous hashing. All members agree on them.
+
+        With `spread`, each zone gets one of them before any gets a second. Use it for replicas.
+        """
+        return [member_of(form) for form in self._member.owners(key, count, _list(having), spread)]
+
+    def ping(self, peer: str, timeout: float = 2) -> float:
+        """The round trip to the member with this name or address, in seconds.
+
+        Sends a single datagram, and fails with the code "no_answer" after the timeout.
+        """
+        return float(reply(self._member.ping(peer, milliseconds(timeout)))["round_trip_ms"]) / 1000
 
     def events(self, prefix: str = "") -> Events:
         """The current state as events, then all further ones. `prefix` limits those about keys."""

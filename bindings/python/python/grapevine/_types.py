@@ -53,6 +53,7 @@ class Member(NamedTuple):
     suspected: bool
     name: str
     duplicate: bool
+    zone: str | None
 
 
 class Event(NamedTuple):
@@ -77,7 +78,8 @@ def entry_of(form: Any) -> Entry:
 def member_of(form: Any) -> Member:
     state = form["peer"], form["state"], form["self"], form["generation"]
     since = form["since_ms"] / 1000
-    return Member(*state, since, form["suspected"], form["name"], form.get("duplicate", False))
+    is_duplicate = form.get("duplicate", False)
+    return Member(*state, since, form["suspected"], form["name"], is_duplicate, form.get("zone"))
 
 
 def event_of(form: Any) -> Event:
