@@ -101,6 +101,12 @@ pub enum Rule {
     NodesStayReady,
     /// Nodes that agree on the members agree on the owners of a key.
     OwnersAgree,
+    /// A member is listed in the zone that it was started in.
+    ZonesAreReported,
+    /// Three spread owners are in as many zones as possible.
+    OwnersAreSpread,
+    /// A ping returns the time that it took, and is answered on a healthy network.
+    PingsMeasureTheRoundTrip,
     /// Two clusters don't merge because one gets an address that the other had.
     ClustersStayApart,
     /// On a healthy network a leave is confirmed, and nobody reports it as a failure.

@@ -54,6 +54,7 @@ impl Run<'_> {
         if have_members_changed || looks % COMPARE_EVERY == 0 {
             self.check_tables(id);
             self.check_names(id);
+            self.check_spread_owners(id);
         }
         if looks % SLOW_EVERY == 0 {
             self.check_slow_tables(id);
@@ -113,6 +114,7 @@ impl Run<'_> {
                 let Some(other) = self.process_of(*peer, *generation) else { return };
                 let is_whole = *name == self.processes[other].name && self.has_initial(id, other);
                 self.check(Rule::MembersArriveWhole, id, unless(is_whole));
+                self.check_zone(id, other);
                 self.check_hearsay(id, other, time);
                 self.check_clusters_stay_apart(id, other);
             }

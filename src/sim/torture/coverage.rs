@@ -10,6 +10,7 @@ use crate::sim::checker::Rule;
 use crate::sim::statistics::Statistics;
 use crate::sim::torture::deployment::Seeding;
 use crate::sim::torture::plan::FaultKind;
+use crate::sim::torture::zones::Zoning;
 
 /// The public operations that applications and operators use in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
@@ -32,6 +33,8 @@ pub(super) enum Operation {
     Find,
     Members,
     Owners,
+    SpreadOwners,
+    Ping,
     Watch,
     Subscribe,
     SubscribeWithState,
@@ -44,6 +47,7 @@ pub(super) enum Operation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     Seeding(Seeding),
+    Zoning(Zoning),
     Operation(Operation),
     Fault(FaultKind),
     Check(Rule),
@@ -129,6 +133,7 @@ impl fmt::Display for Item {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Item::Seeding(seeding) => write!(f, "seeds {seeding:?}"),
+            Item::Zoning(zoning) => write!(f, "zones {zoning:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
             Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
             Item::Check(rule) => write!(f, "check {rule:?}"),
@@ -138,9 +143,10 @@ impl fmt::Display for Item {
 
 fn all_items() -> impl Iterator<Item = Item> {
     let seedings = Seeding::VARIANTS.iter().copied().map(Item::Seeding);
+    let zonings = Zoning::VARIANTS.iter().copied().map(Item::Zoning);
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
     let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
     // The engine checks the earlier rules at every step.
     let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::NoWrongFailure);
-    seedings.chain(operations).chain(faults).chain(rules.map(Item::Check))
+    seedings.chain(zonings).chain(operations).chain(faults).chain(rules.map(Item::Check))
 }

@@ -1,4 +1,4 @@
-//! How the cluster of a run is set up: seeds, names, keys and settings.
+//! How the cluster of a run is set up: seeds, names, zones, keys and settings.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::member::Peer;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::torture::plan::{Plan, pick};
+use crate::sim::torture::zones::Zoning;
 
 /// The hostname of the first member.
 pub(super) const FIRST: &str = "first.example";
@@ -28,6 +29,8 @@ pub struct Deployment {
     pub config: Config,
     /// The seeds of the members.
     pub seeding: Seeding,
+    /// The zones that members are given.
+    pub zoning: Zoning,
     /// Whether members have names.
     pub has_names: bool,
     /// Whether the cluster starts with encryption. Ignored without the feature `encryption`.
@@ -78,6 +81,7 @@ impl Deployment {
             joined_by_hand: (1..plan.nodes).filter(|_| rng.u8(..10) == 0).collect(),
             start_spread: Duration::from_millis(pick(&mut rng, [10, 3_000, 20_000])),
             remembers: rng.u8(..4) == 0,
+            zoning: Zoning::random(&mut rng),
         }
     }
 

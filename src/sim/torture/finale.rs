@@ -143,13 +143,18 @@ impl Run<'_> {
 
     /// Checks what each application sees once everything has settled.
     fn check_views(&mut self) {
-        let owners = |process: &Process| ["a", "b", "c"].map(|key| process.node.owners(key, 3));
+        let owners = |Process { node, .. }: &Process| {
+            ["a", "b", "c"].map(|key| [node.owners(key, 3), node.spread_owners(key, 3)])
+        };
         let running = self.running();
         let expected = owners(&self.processes[running[0]]);
         for id in running {
             self.look(id);
             self.check_tables(id);
             self.check_slow_tables(id);
+            for other in self.running() {
+                self.check_zone(id, other);
+            }
             let found = owners(&self.processes[id]);
             let problem = (found != expected).then(|| format!("{found:?}, not {expected:?}"));
             self.check(Rule::OwnersAgree, id, problem);

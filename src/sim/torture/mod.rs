@@ -16,6 +16,7 @@ mod tables;
 mod tests;
 mod workload;
 mod write_loop;
+mod zones;
 
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ pub use deployment::{Deployment, Seeding};
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 use run::Run;
+pub use zones::Zoning;
 
 /// A run of a [`Plan`].
 #[derive(Clone, Debug, PartialEq)]

@@ -22,10 +22,11 @@ use crate::sim::torture::coverage::{Item, Operation};
 use crate::sim::torture::deployment::keyring;
 use crate::sim::torture::deployment::{ALL, FIRST, address, with_random_settings};
 use crate::sim::torture::plan::{
-    Comeback, Exit, Fault, FaultKind, SuspendedClock, log_uniform, pick,
+    Comeback, Exit, Fault, FaultKind, SITES, SuspendedClock, log_uniform, pick, site_of,
 };
 use crate::sim::torture::run::{Action, Process, Role, Run, Tables};
 use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
+use crate::sim::torture::zones::random_zone;
 
 /// The addresses of the attackers.
 const LIAR: ([u8; 4], u16) = ([10, 66, 0, 1], 6_666);
@@ -295,10 +296,14 @@ impl Run<'_> {
     /// The settings for the next start of a member.
     fn config_of(&self, member: usize) -> Config {
         let mut config = self.torture.deployment.config.clone();
+        config.zone = self.torture.deployment.zoning.zone_of(member);
+        let which = [member as u64, self.processes.len() as u64];
+        let mut rng = Draws::new(self.torture.plan.seed, which).rng(Purpose::Program);
         if self.active_faults().any(|fault| *fault == Fault::OtherSettings(member)) {
-            let which = [member as u64, self.processes.len() as u64];
-            let mut rng = Draws::new(self.torture.plan.seed, which).rng(Purpose::Program);
             config = with_random_settings(config, &mut rng);
+        }
+        if self.active_faults().any(|fault| *fault == Fault::OtherZone(member)) {
+            config.zone = random_zone(&mut rng);
         }
         #[cfg(feature = "encryption")]
         let config = Config { keyring: keyring(self.members[member].key_step), ..config };
@@ -532,10 +537,21 @@ impl Run<'_> {
         let mut dns = DnsFaults::NONE;
         let mut engine = self.engine();
         engine.heal();
+        engine.network.between_sites.clear();
+        for (member, peer) in &places {
+            engine.place(*peer, site_of(*member));
+        }
         for fault in self.active_faults() {
             let [inside, outside] = split(&fault.members());
             match fault {
                 Fault::Network(faults) => scoped.push((Scope::Everywhere, faults.clone())),
+                Fault::BetweenSites(faults) => {
+                    for from in 0..SITES {
+                        for to in (0..SITES).filter(|to| *to != from) {
+                            engine.connect_sites(from, to, faults.clone());
+                        }
+                    }
+                }
                 Fault::AtNode(_, faults) => {
                     scoped.extend(inside.iter().map(|peer| (Scope::Node(*peer), faults.clone())));
                 }

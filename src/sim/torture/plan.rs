@@ -15,6 +15,8 @@ use crate::sim::network::Faults;
 const MAX_NODES: usize = 4_096;
 /// The bandwidths in bytes per second at which a member joins beside a write loop.
 const SLOW_JOIN_RATES: Range<u64> = 40_000..125_000;
+/// The number of sites, such as data centers, that members run at.
+pub(super) const SITES: usize = 3;
 
 /// A random or handwritten sequence of faults. Members are numbered from 0.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,6 +54,8 @@ pub enum Fault {
     AtNode(usize, Faults),
     /// Faults of the datagrams from the first member to the second.
     OnLink(usize, usize, Faults),
+    /// Faults of all datagrams from one site to another.
+    BetweenSites(Faults),
     /// These members are cut off from the others.
     Cut(Vec<usize>),
     /// The datagrams of these members don't reach the others.
@@ -82,6 +86,8 @@ pub enum Fault {
     Drift(usize, i32),
     /// Each start of a member uses different settings.
     OtherSettings(usize),
+    /// Each start of a member claims a random zone, or none.
+    OtherZone(usize),
     /// The operator replaces the key, or turns encryption on.
     KeyRotation,
     /// A subscriber doesn't read its events.
@@ -185,6 +191,10 @@ pub enum FaultKind {
     Lies,
     WriteLoop,
     SlowJoin,
+    Distance,
+    SiteCutOff,
+    SiteDown,
+    OtherZone,
 }
 
 impl FaultKind {
@@ -288,6 +298,7 @@ impl Fault {
     pub(super) fn members(&self) -> Vec<usize> {
         match self {
             Fault::Network(_)
+            | Fault::BetweenSites(_)
             | Fault::Dns(_)
             | Fault::RollingUpgrade(_)
             | Fault::KeyRotation
@@ -307,6 +318,7 @@ impl Fault {
             | Fault::Suspend(member, _)
             | Fault::Drift(member, _)
             | Fault::OtherSettings(member)
+            | Fault::OtherZone(member)
             | Fault::StalledSubscriber(member) => vec![*member],
         }
     }
@@ -334,9 +346,10 @@ impl Fault {
     /// Whether the fault loses or holds back any datagrams at all.
     pub(super) fn disturbs_the_network(&self) -> bool {
         match self {
-            Fault::Network(faults) | Fault::AtNode(_, faults) | Fault::OnLink(_, _, faults) => {
-                is_bad(faults) || share_affected(faults) > 0.0
-            }
+            Fault::Network(faults)
+            | Fault::BetweenSites(faults)
+            | Fault::AtNode(_, faults)
+            | Fault::OnLink(_, _, faults) => is_bad(faults) || share_affected(faults) > 0.0,
             _ => self.blocks_members(),
         }
     }
@@ -354,6 +367,11 @@ impl Fault {
         use Fault::{Cut, CutOneWay, LateNetwork, Lies, Pause, Suspend};
         matches!(self, Cut(_) | CutOneWay(_) | LateNetwork(_) | Pause(_) | Suspend(..) | Lies)
     }
+}
+
+/// The site that a member runs at, whatever its address and its setting `zone` are.
+pub(super) fn site_of(member: usize) -> usize {
+    member % SITES
 }
 
 fn share_affected(faults: &Faults) -> f64 {
@@ -382,8 +400,10 @@ pub(super) fn log_uniform(rng: &mut Rng, shortest: Duration, longest: Duration) 
 fn count(kind: FaultKind, nodes: usize, rng: &mut Rng) -> usize {
     use FaultKind::*;
     match kind {
-        Crash | Leave | NewAddress | Pause | Drift | OtherSettings => rng.usize(1..=2 + nodes / 4),
-        Lies | Recorder | StalledSubscriber | DnsSubset | RetiredSeed | KeyRotation => 1,
+        Crash | Leave | NewAddress | Pause | Drift | OtherSettings | OtherZone => {
+            rng.usize(1..=2 + nodes / 4)
+        }
+        Lies | Recorder | StalledSubscriber | DnsSubset | RetiredSeed | KeyRotation | Distance => 1,
         // These take long to simulate.
         WriteLoop | SlowJoin => usize::from(rng.u8(..3) == 0),
         _ => rng.usize(1..=3),
@@ -395,7 +415,7 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
     use FaultKind::*;
     let second = Duration::from_secs(1);
     let length = match kind {
-        Drift | OtherSettings | StalledSubscriber | Recorder | DnsSubset => {
+        Drift | OtherSettings | OtherZone | Distance | StalledSubscriber | Recorder | DnsSubset => {
             return (Duration::ZERO, duration);
         }
         Lies => return (duration / 6, duration / 2),
@@ -403,7 +423,9 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
         // A supervisor restarts a process long before its crash is detected.
         Crash | Leave | ClockSetBack | NewAddress | FreedAddress | SwappedAddresses
         | Replacement | ColdStart => log_uniform(rng, second / 100, duration / 4),
-        Suspend | ScaleDown | Clone | AddressReused => log_uniform(rng, 5 * second, duration / 2),
+        Suspend | ScaleDown | SiteCutOff | SiteDown | Clone | AddressReused => {
+            log_uniform(rng, 5 * second, duration / 2)
+        }
         WriteLoop => log_uniform(rng, 5 * second, 20 * second).min(duration),
         // Long enough for the check that joins end.
         SlowJoin => duration.min(50 * second),
@@ -507,6 +529,15 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
             let value_bytes = pick(rng, [800, 800, 1_500]);
             return Fault::WriteLoop(WriteLoop { member, writes_per_tick: 10, value_bytes });
         }
+        FaultKind::Distance => {
+            let one_way = log_uniform(rng, millis(1), millis(150));
+            return Fault::BetweenSites(Faults { delay: one_way..one_way.mul_f64(1.1), ..none });
+        }
+        FaultKind::SiteCutOff => return Fault::Cut(at_site_of(member, nodes)),
+        FaultKind::SiteDown => {
+            return Fault::Stop(at_site_of(member, nodes), Exit::Crash, comeback);
+        }
+        FaultKind::OtherZone => return Fault::OtherZone(member),
     };
     match rng.u8(0..3) {
         0 => Fault::Network(faults),
@@ -532,6 +563,11 @@ fn restart_on_slow_link(
         Planned { kind, from, until, fault: Fault::AtNode(member, link) },
         Planned { kind, from: from + step, until: from + step * 2, fault: restart },
     ]
+}
+
+/// All members that run at the same site as this one.
+fn at_site_of(member: usize, nodes: usize) -> Vec<usize> {
+    (0..nodes).filter(|other| site_of(*other) == site_of(member)).collect()
 }
 
 /// Draws a number of different members, as far as there are enough.

@@ -136,6 +136,8 @@ pub(super) enum Action {
     SteadyWrite(usize),
     /// The operator looks at the readiness of all members.
     Monitor,
+    /// One member pings another.
+    Ping,
 }
 
 impl Process {
@@ -199,6 +201,7 @@ impl<'a> Run<'a> {
     pub(super) fn play(&mut self) -> Result<(), Violation> {
         let Torture { plan, deployment, .. } = self.torture;
         self.coverage.count(Item::Seeding(deployment.seeding));
+        self.coverage.count(Item::Zoning(deployment.zoning));
         self.publish_hostnames();
         for member in 0..plan.nodes {
             let delay = deployment.start_spread.mul_f64(self.rng(Action::Start(member)).f64());
@@ -215,6 +218,7 @@ impl<'a> Run<'a> {
             }
         }
         self.schedule(Duration::ZERO, Action::Monitor);
+        self.schedule(Duration::ZERO, Action::Ping);
         self.work_for(plan.duration)
     }
 
@@ -273,6 +277,10 @@ impl<'a> Run<'a> {
             Action::Work { member, count } => self.work(member, count, &mut rng),
             Action::SteadyWrite(member) => self.steady_write(member),
             Action::Monitor => self.monitor(),
+            Action::Ping => {
+                self.schedule(self.intervals(7), Action::Ping);
+                self.ping(&mut rng);
+            }
         }
     }
 
