@@ -41,7 +41,9 @@ pub struct Config {
     /// letters, digits and punctuation marks. Default: none.
     ///
     /// Members with the same zone are assumed to be close to each other, so most traffic stays
-    /// between them. A missing or wrong zone only costs traffic and time.
+    /// between them. Calls prefer providers in the zone, and
+    /// [`spread_owners`](crate::node::Node::spread_owners) places replicas in different ones. A
+    /// missing or wrong zone only costs traffic and time.
     pub zone: Option<String>,
     /// The address of the socket. Default `127.0.0.1:0`: reachable on this host only, at a free
     /// port.
