@@ -378,12 +378,13 @@ impl Transfers {
             Target::Entries(entries) => {
                 // The server's datagrams may be small, and it sends an update whole or not at all.
                 let most = entries.needed(cx).min(free).max(UPDATE_DATAGRAMS);
-                let (id, limit) = window.request(cx, most);
+                let (id, limit) = window.request(cx, server.to.into(), most);
                 entries.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
             }
             Target::Value(value) => match value.complete_version() {
                 None => {
-                    let (id, limit) = window.request(cx, value.needed(cx).min(free.max(1)));
+                    let (id, limit) =
+                        window.request(cx, server.to.into(), value.needed(cx).min(free.max(1)));
                     value.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
                 }
                 // The value waits for its entry. The next rumor usually brings it.

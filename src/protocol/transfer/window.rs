@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
+use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::wire::{AnswerLimit, End, Fragment, SAFE_DATAGRAM};
 
@@ -82,8 +83,9 @@ pub(super) struct Window {
     mtu: Mtu,
     /// The number of requests in a row that brought nothing.
     attempts: u32,
-    /// The ids of the requests, the last one first. They have their times until they are answered.
-    requests: VecDeque<(u32, Option<Instant>)>,
+    /// The ids of the requests, the last one first. They have their times and servers until they
+    /// are answered.
+    requests: VecDeque<(u32, Option<(Instant, Peer)>)>,
     requested: Instant,
     answer: Answer,
     deadline: Instant,
@@ -125,10 +127,15 @@ impl Window {
     }
 
     /// Begins a request for at most this number of datagrams. Returns its id and its limit.
-    pub(super) fn request(&mut self, cx: &mut Context, most: usize) -> (u32, AnswerLimit) {
+    pub(super) fn request(
+        &mut self,
+        cx: &mut Context,
+        server: Peer,
+        most: usize,
+    ) -> (u32, AnswerLimit) {
         let id = cx.next_request();
         self.requests.truncate(MAX_ATTEMPTS as usize);
-        self.requests.push_front((id, Some(cx.now)));
+        self.requests.push_front((id, Some((cx.now, server))));
         (self.in_flight, self.answer) = (self.size.min(most), Answer::default());
         self.requested = cx.now;
         self.wait(cx, Duration::ZERO);
@@ -151,8 +158,8 @@ impl Window {
     /// Notes any answer to a request. Returns whether that was the last request.
     fn answered(&mut self, cx: &mut Context, id: u32) -> bool {
         let request = self.requests.iter_mut().find(|(other, _)| *other == id);
-        if let Some(sent) = request.and_then(|(_, sent)| sent.take()) {
-            cx.round_trip.sample(cx.now, cx.now - sent);
+        if let Some((sent, server)) = request.and_then(|(_, sent)| sent.take()) {
+            cx.note_round_trip(server, cx.now - sent);
         }
         self.requests.front().is_some_and(|(last, _)| *last == id)
     }
@@ -283,7 +290,7 @@ mod tests {
 
     /// Makes a request whose answer loses so many datagrams, and has this gap between the others.
     fn round(cx: &mut Context, window: &mut Window, lost: u16, gap_ms: u64) -> (u16, u16) {
-        let (id, AnswerLimit { datagrams, size, .. }) = window.request(cx, 192);
+        let (id, AnswerLimit { datagrams, size, .. }) = window.request(cx, cx.me(), 192);
         for sequence in lost..datagrams {
             cx.now = cx.now + Duration::from_millis(gap_ms);
             let end = if sequence + 1 == datagrams { End::LimitReached } else { End::No };
@@ -312,8 +319,9 @@ mod tests {
     #[test]
     fn requests_without_an_answer_end_and_late_answers_count() {
         let (cx, window) = (&mut Context::with_peers(0), &mut Window::new(16));
-        let (first, _) = window.request(cx, 16);
-        let repeated = (0..100).map_while(|_| window.adapt(cx).then(|| window.request(cx, 16)));
+        let (first, _) = window.request(cx, cx.me(), 16);
+        let repeated =
+            (0..100).map_while(|_| window.adapt(cx).then(|| window.request(cx, cx.me(), 16)));
         assert_eq!(repeated.count(), 9);
         assert!(window.has_request(first));
     }
