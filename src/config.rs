@@ -96,9 +96,16 @@ pub struct Config {
     ///
     /// On a network without loss, failures are detected one to three intervals after they happen,
     /// or up to 0.3 s later with an interval below that. Idle traffic and CPU time are inversely
-    /// proportional to it. Rare changes of keys are sent at once. Frequent ones are sent in
-    /// batches, every 100 ms or four times in an interval, whichever is more often.
+    /// proportional to it.
     pub interval: Duration,
+    /// The time between two batches of frequent key changes, 1 ms to 1 s. Default: 100 ms, or a
+    /// quarter of the interval if that is shorter. Members may use different periods.
+    ///
+    /// A longer period saves CPU time and datagrams in a busy cluster, but a change can take about
+    /// three periods to reach 100 members, so renew TTLs that much earlier. Rare changes (up to
+    /// about one in three periods across the cluster) are still sent at once, and membership
+    /// changes never wait for this period.
+    pub batch_period: Option<Duration>,
     /// The fan-out: the number of random members to which a node passes a rare change, 1 to 16.
     /// Default 3. Its four neighbours receive every change.
     pub fanout: usize,
@@ -147,6 +154,7 @@ impl Default for Config {
             #[cfg(feature = "encryption")]
             keyring: None,
             interval: Duration::from_secs(1),
+            batch_period: None,
             fanout: 3,
             detector: DetectorConfig::default(),
             grace: Duration::from_secs(3600),
@@ -307,6 +315,12 @@ impl Config {
                 format!("{:?} is not in the range 10 ms to 1 h", self.interval),
             ));
         }
+        if let Some(period) = self.batch_period
+            && !(Duration::from_millis(1)..=Duration::from_secs(1)).contains(&period)
+        {
+            let problem = format!("{period:?} is not in the range 1 ms to 1 s");
+            return Err(invalid("batch_period", problem));
+        }
         if self.grace < self.interval * 10 || self.grace > hour * 24 * 30 {
             let problem = format!(
                 "{:?} is not in the range 10 intervals ({:?}) to 30 days",
@@ -401,6 +415,10 @@ mod tests {
         assert!(problem(bad).contains("10 ms to 1 h"));
         let bad = Config { grace: Duration::from_secs(1), ..Config::default() };
         assert!(problem(bad).contains("10 intervals (10s)"));
+        for period in [Duration::ZERO, Duration::from_millis(1_001)] {
+            let bad = Config { batch_period: Some(period), ..Config::default() };
+            assert!(problem(bad).contains("1 ms to 1 s"));
+        }
         for isolation in [f64::NAN, f64::INFINITY, -1.0] {
             let detector = DetectorConfig { isolation, ..DetectorConfig::default() };
             assert!(

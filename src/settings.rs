@@ -112,6 +112,10 @@ impl Setting {
             "A key that the node has from the start. The value is a string, unless it is JSON.";
         "interval", node.interval: Duration,
             "The time between two heartbeats, 10ms to 1h. Use the same on every node.";
+        "batch_period", node.batch_period: Option<Duration>,
+            "The time between two batches of frequent key changes, 1ms to 1s. A longer one saves \
+             CPU time but delays changes. The default is 100ms, or a quarter of `interval` if \
+             that is shorter.";
         "fanout", node.fanout: usize,
             "The number of random members that receive a rare change, 1 to 16.";
         "grace", node.grace: Duration,
@@ -353,6 +357,7 @@ single!(Option<PathBuf>, "FILE", |path| Ok(Some(path.into())), |file| {
     shown(&file.as_ref()?.display())
 });
 single!(Duration, "DURATION", duration, |time| shown(&humantime::format_duration(*time)));
+single!(Option<Duration>, "DURATION", |text| duration(text).map(Some), |time| (*time)?.show());
 list!(String, "HOST:PORT", |text| Ok(text.trim().to_owned()));
 list!(Pattern, "PATTERN", pattern);
 list!((String, Pattern), "HOST:PORT=PATTERN", |text| {

@@ -142,6 +142,7 @@ declare namespace Gossip {
     remember?: string
     set?: Record<string, unknown> | List<string>
     interval?: Duration
+    batch_period?: Duration
     fanout?: number
     grace?: Duration
     max_datagram?: number

@@ -3,7 +3,15 @@
 
 const { milliseconds, refused } = require('./errors')
 
-const DURATIONS = new Set(['interval', 'grace', 'timeout', 'line_time', 'connect_timeout', 'leave_time'])
+const DURATIONS = new Set([
+  'interval',
+  'batch_period',
+  'grace',
+  'timeout',
+  'line_time',
+  'connect_timeout',
+  'leave_time',
+])
 const BOOLEANS = new Set(['prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])
 // Options of the program that are no settings.

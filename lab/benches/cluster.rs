@@ -22,6 +22,10 @@ type Outcome<T> = Result<T, Box<dyn error::Error>>;
 
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/Cargo.toml");
 const TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/peers");
+/// The scenario of row 14.
+const BUSY: &str = "busy --interval-ms 1000 --keys 0 --seconds";
+/// The batch period at which changes arrive about as late as they do with chitchat.
+const LONG_BATCH_MS: u64 = 950;
 
 /// Compares clusters of Grapevine with those of chitchat 0.13.
 ///
@@ -135,26 +139,29 @@ impl Table {
     }
 
     fn busy(&mut self) {
-        let line = "busy --interval-ms 1000 --keys 0 --seconds";
-        let [default, ours] = self.both(line, [40; 2]);
-        let compressed = self.run("chitchat-v1", line, 40);
-        for (what, field, unit, target) in [
-            ("traffic per node", "kb_per_s", "kB/s", AtMost(7.5)),
-            ("datagrams per node", "datagrams_per_s", "1/s", AtMost(60.0)),
-            ("CPU per node", "cpu_millicores", "millicores", OfPeer(1.0)),
-            ("median delay", "p50_ms", "ms", Target::None),
-            ("p99 of the delay", "p99_ms", "ms", AtMost(300.0)),
-        ] {
-            // Each figure of chitchat is that of its better wire format.
-            let best =
-                [&default, &compressed].into_iter().filter_map(|report| report[field].as_f64());
-            let figures = [best.reduce(f64::min), ours[field].as_f64()];
-            self.print(
-                &format!("100 nodes write once a second, 1 s: {what}"),
-                figures,
-                unit,
-                target,
-            );
+        let targets = [AtMost(7.5), AtMost(60.0), Target::None, Target::None, AtMost(300.0)];
+        self.busy_with("1 s", BUSY, targets);
+        // With a long batch period we have to win on traffic, CPU time and delay all at once.
+        let targets = [OfPeer(1.0), Target::None, OfPeer(0.7), OfPeer(1.0), OfPeer(1.0)];
+        let line = BUSY.replace("--seconds", &format!("--batch-ms {LONG_BATCH_MS} --seconds"));
+        self.busy_with(&format!("1 s, `batch_period` {LONG_BATCH_MS} ms"), &line, targets);
+    }
+
+    /// Compares one run of Grapevine with the better of chitchat's wire formats, figure by figure.
+    fn busy_with(&mut self, how: &str, line: &str, targets: [Target; 5]) {
+        let theirs = ["chitchat", "chitchat-v1"].map(|library| self.run(library, BUSY, 40));
+        let ours = self.run("grapevine", line, 40);
+        let columns = [
+            ("traffic per node", "kb_per_s", "kB/s"),
+            ("datagrams per node", "datagrams_per_s", "1/s"),
+            ("CPU per node", "cpu_millicores", "millicores"),
+            ("median delay", "p50_ms", "ms"),
+            ("p99 of the delay", "p99_ms", "ms"),
+        ];
+        for ((what, field, unit), target) in columns.into_iter().zip(targets) {
+            let best = theirs.iter().filter_map(|report| report[field].as_f64()).reduce(f64::min);
+            let what = format!("100 nodes write once a second, {how}: {what}");
+            self.print(&what, [best, ours[field].as_f64()], unit, target);
         }
     }
 

@@ -146,6 +146,13 @@ impl Builder {
         self
     }
 
+    /// Sets the time between two batches of frequent key changes: [`Config::batch_period`].
+    #[must_use]
+    pub fn batch_period(mut self, period: Duration) -> Self {
+        self.config.batch_period = Some(period);
+        self
+    }
+
     /// Sets the number of random members that receive a rare change: [`Config::fanout`].
     #[must_use]
     pub fn fanout(mut self, fanout: usize) -> Self {

@@ -344,6 +344,7 @@ impl Liar {
                 Message::Rumor(Rumor {
                     acks: &acks,
                     is_behind: self.rng.bool(),
+                    ack_tenths: self.rng.u8(..16),
                     ..Rumor::default()
                 })
             }

@@ -74,6 +74,45 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
     assert!(p99 <= 310 && overloaded(&sim, &nodes) == 0, "{p99} ms");
 }
 
+fn with_batch_period(millis: u64) -> Config {
+    Config { batch_period: Some(ms(millis)), ..Config::default() }
+}
+
+fn retries(sim: &Engine, nodes: &[Peer]) -> u64 {
+    nodes.iter().map(|at| sim.node(*at).unwrap().stats().retries).sum()
+}
+
+#[test]
+fn long_batch_period_saves_datagrams_and_delays_only_keys() {
+    let (mut sim, nodes) = cluster(30, 0, with_batch_period(1_000));
+    sim.record();
+    write(&mut sim, &nodes, 8, secs(1), 4);
+    // Three heartbeats and four rumors, which carry the acks.
+    let (_, datagrams) = traffic(&mut sim, |sim| write(sim, &nodes, 8, secs(1), 10));
+    assert!(datagrams <= 7, "{datagrams} datagrams");
+    assert!(staleness(&sim, &nodes, &nodes) < secs(4));
+    assert!(!sim.recorded().contains("overloaded: "));
+
+    let new = sim.join(Config::default(), &nodes[..1]).unwrap();
+    sim.run_for(ms(20)).unwrap();
+    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(PeerState::Alive)));
+}
+
+#[test]
+fn members_with_different_batch_periods_repeat_no_rumors() {
+    let (mut sim, mut nodes) = cluster(4, 0, Config::default());
+    // Reordering would cause fetches, whose retries count too.
+    sim.faults().delay = ms(1)..ms(1);
+    for millis in [1, 10, 300, 300, 1_000, 1_000] {
+        nodes.push(sim.join(with_batch_period(millis), &nodes[..1]).unwrap());
+    }
+    sim.run_for(secs(5)).unwrap();
+    let before = retries(&sim, &nodes);
+    write(&mut sim, &nodes, 8, ms(500), 20);
+    sim.run_for(secs(3)).unwrap();
+    assert_eq!(retries(&sim, &nodes), before);
+}
+
 #[test]
 fn renewal_costs_as_little_as_a_small_key() {
     let [small, medium, large] = [8, 800, 1_100].map(|size| {

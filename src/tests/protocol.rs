@@ -106,7 +106,8 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_delta(&mut deltas, (None, peer("127.0.0.1:9000")), &delta, &entries(), GENERATION);
     let mut acks = Vec::new();
     put_ack(&mut acks, 300, Duration::from_millis(40));
-    let rumor = Rumor { id: 3, is_behind: false, acks: &acks, records: &records, deltas: &deltas };
+    let rumor =
+        Rumor { id: 3, acks: &acks, records: &records, deltas: &deltas, ..Rumor::default() };
     add("rumor", Message::Rumor(rumor));
     add("records", Message::Records(RecordsMessage { records: &records }));
 

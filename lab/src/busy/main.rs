@@ -20,6 +20,7 @@
 //! | `unaware` | | they are not told their `zone` |
 //! | `late` | 0 | timers fire up to this many ms late |
 //! | `budget`, `fanout` | as in `Config` | `rumor_bytes` and `fanout` |
+//! | `batch` | as in `Config` | `batch_period` in ms |
 //! | `warm`, `for` | 2, 5 | seconds before the measurement, and of it |
 //! | `seed` | 1 | the seed of the RNG |
 //! | `kinds` | | also print the copies of a change, and the bytes by kind of message |
@@ -54,6 +55,8 @@ const TABLE: &[&str] = &[
     "n=10",
     "n=50",
     "n=100",
+    "n=100,batch=250",
+    "n=100,batch=1000,warm=5,for=20",
     "n=500",
     "n=200,wan",
     "n=50,every=100",

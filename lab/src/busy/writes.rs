@@ -56,6 +56,8 @@ impl<'a> Run<'a> {
         let mut config = Config::default();
         config.rumor_bytes = settings.number("budget", config.rumor_bytes as u64) as usize;
         config.fanout = settings.number("fanout", config.fanout as u64) as usize;
+        let batch_period = Duration::from_millis(settings.number("batch", 0));
+        config.batch_period = Some(batch_period).filter(|period| !period.is_zero());
         let mut net = Net::new(settings);
         (0..n + 2).for_each(|node| net.start(node, config.clone()));
         net.settle();

@@ -20,12 +20,16 @@ const MAX_TIMEOUTS: u32 = 5;
 /// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
 /// twice in this time.
 const BACKLOG_AFTER: Duration = Duration::from_millis(500);
+/// The unit of [`Rumor::ack_tenths`].
+const TENTH: Duration = Duration::from_millis(100);
 
 /// A rumor that is not acked.
 #[derive(Debug)]
 struct Sent {
     id: u16,
     at: Instant,
+    /// The start of the timeout. It is after `at` if the ack may wait for longer than usual.
+    timed_from: Instant,
     /// Empty once they are queued again. A late ack still measures the round trip.
     items: Vec<Item>,
 }
@@ -34,8 +38,10 @@ struct Sent {
 pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) queue: Queue,
-    /// The longest time for which an ack waits for the next batch.
-    ack_delay: Duration,
+    /// The default batch period, which both ends share.
+    default_period: Duration,
+    /// The batch period of this node's maps. The neighbor may have another one.
+    period: Duration,
     round_trip: RoundTrip,
     sent: VecDeque<Sent>,
     last_sent: Instant,
@@ -46,6 +52,8 @@ pub(super) struct Link {
     window: usize,
     /// The rumors of the neighbour that are not acked yet, with the times of their arrival.
     unacked: Vec<(u16, Instant)>,
+    /// The time at which the first of their acks is due.
+    ack_at: Option<Instant>,
     /// The first batch in a row that left changes in the queue.
     blocked_since: Option<Instant>,
     /// The time until which the neighbour counts as behind.
@@ -53,11 +61,12 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(cx: &Context, peer: Peer, ack_delay: Duration) -> Self {
+    pub(super) fn new(cx: &Context, peer: Peer, default_period: Duration) -> Self {
         Link {
             peer,
             queue: Queue::default(),
-            ack_delay,
+            default_period,
+            period: cx.config.batch_period.unwrap_or(default_period),
             round_trip: cx.round_trip,
             sent: VecDeque::new(),
             last_sent: cx.now,
@@ -65,6 +74,7 @@ impl Link {
             last_outcome: cx.now,
             window: ACKS,
             unacked: Vec::new(),
+            ack_at: None,
             blocked_since: None,
             behind_until: cx.now,
         }
@@ -96,7 +106,9 @@ impl Link {
 
     /// Whether changes are made faster than this neighbour gets them.
     pub(super) fn has_backlog(&self, now: Instant) -> bool {
-        let is_blocked = self.blocked_since.is_some_and(|since| now - since >= BACKLOG_AFTER);
+        // What one batch leaves behind is no backlog if the next one takes it.
+        let patience = BACKLOG_AFTER.max(self.period * 2);
+        let is_blocked = self.blocked_since.is_some_and(|since| now - since >= patience);
         is_blocked && self.queue.maps() > 0 && !self.is_silent() || now < self.behind_until
     }
 
@@ -111,14 +123,32 @@ impl Link {
 
     /// Sends the next rumor, and returns its size.
     pub(super) fn send(&mut self, cx: &mut Context, head: Rumor<'_>, with_maps: bool) -> usize {
-        let (batch, Rumor { id, is_behind, .. }) = (self.queue.take(cx, with_maps), head);
-        let size = self.send_with_acks(cx, Rumor { id, is_behind, ..batch.rumor() });
+        let Rumor { id, is_behind, .. } = head;
+        let ack_tenths = self.ack_tenths();
+        let batch = self.queue.take(cx, with_maps);
+        let size = self.send_with_acks(cx, Rumor { id, is_behind, ack_tenths, ..batch.rumor() });
         if self.sent.len() == WINDOW {
             // The window is open, so the oldest one has timed out.
             self.sent.pop_front();
         }
-        self.sent.push_back(Sent { id, at: cx.now, items: batch.items });
+        let timed_from = cx.now + (self.ack_delay(ack_tenths) - self.ack_delay(0));
+        self.sent.push_back(Sent { id, at: cx.now, timed_from, items: batch.items });
         size
+    }
+
+    /// How long the ack of the next rumor may wait. With a long batch period it may wait for a
+    /// batch of the neighbor, unless that would hold up records or the repair of a loss.
+    fn ack_tenths(&self) -> u8 {
+        let is_urgent = self.queue.has_records() || self.window < WINDOW;
+        if is_urgent || self.period <= self.default_period {
+            return 0;
+        }
+        longest_gap(self.period).as_millis().div_ceil(TENTH.as_millis()) as u8
+    }
+
+    /// The longest time for which the ack of a rumor waits, in either direction.
+    fn ack_delay(&self, ack_tenths: u8) -> Duration {
+        longest_gap(self.default_period).max(TENTH * u32::from(ack_tenths))
     }
 
     /// Notes that a batch of maps was due, and whether the send budget is used up.
@@ -129,7 +159,7 @@ impl Link {
 
     /// Sends the acks that no rumor has taken along in time.
     pub(super) fn send_acks(&mut self, cx: &mut Context, is_behind: bool) {
-        let is_due = self.unacked.len() >= ACKS || self.ack_at().is_some_and(|due| due <= cx.now);
+        let is_due = self.unacked.len() >= ACKS || self.ack_at.is_some_and(|due| due <= cx.now);
         if is_due || is_behind && cx.now - self.last_sent >= BACKLOG_AFTER / 2 {
             self.send_with_acks(cx, Rumor { is_behind, ..Rumor::default() });
         }
@@ -138,13 +168,18 @@ impl Link {
     fn send_with_acks(&mut self, cx: &mut Context, rumor: Rumor<'_>) -> usize {
         let mut acks = Vec::new();
         self.unacked.drain(..).for_each(|(id, at)| put_ack(&mut acks, id, cx.now - at));
+        self.ack_at = None;
         self.last_sent = cx.now;
         cx.send(&cx.path_to(self.peer), &Message::Rumor(Rumor { acks: &acks, ..rumor }))
     }
 
     /// Takes the acks in a rumor of the neighbour, and notes that it needs one itself.
     pub(super) fn handle_rumor(&mut self, cx: &mut Context, rumor: &Rumor<'_>) {
-        self.unacked.extend((rumor.id != 0).then_some((rumor.id, cx.now)));
+        if rumor.id != 0 {
+            self.unacked.push((rumor.id, cx.now));
+            let due = cx.now + self.ack_delay(rumor.ack_tenths);
+            self.ack_at = Some(self.ack_at.map_or(due, |earlier| earlier.min(due)));
+        }
         self.behind_until = cx.now + BACKLOG_AFTER * u32::from(rumor.is_behind);
         for (id, delay) in rumor.acks().flatten() {
             let index = self.sent.iter().position(|sent| sent.id == id);
@@ -157,14 +192,15 @@ impl Link {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let lost_at = self.in_flight().next().map(|sent| sent.at + self.timeout());
-        lost_at.into_iter().chain(self.ack_at()).min()
+        let first = self.in_flight().map(|sent| sent.timed_from).min();
+        first.map(|from| from + self.timeout()).into_iter().chain(self.ack_at).min()
     }
 
     /// Queues the changes again whose acks are overdue.
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
-        let (now, timeout) = (cx.now, self.timeout());
-        let is_lost = |sent: &&mut Sent| !sent.items.is_empty() && sent.at + timeout <= now;
+        let now = cx.now;
+        let timeout = self.timeout();
+        let is_lost = |sent: &&mut Sent| !sent.items.is_empty() && sent.timed_from + timeout <= now;
         for sent in self.sent.iter_mut().filter(is_lost) {
             cx.stats.retries += 1;
             std::mem::take(&mut sent.items).into_iter().for_each(|item| self.queue.add(item));
@@ -178,14 +214,16 @@ impl Link {
         }
     }
 
-    fn ack_at(&self) -> Option<Instant> {
-        self.unacked.first().map(|(_, arrived)| *arrived + self.ack_delay)
-    }
-
-    /// A single time-out is usually a random loss, so the back-off begins with the second.
+    /// A single timeout is usually a random loss, so the backoff begins with the second.
     fn timeout(&self) -> Duration {
-        (self.round_trip.timeout() + self.ack_delay) * (1 << self.timeouts.saturating_sub(1).min(3))
+        let backoff = 1 << self.timeouts.saturating_sub(1).min(3);
+        (self.round_trip.timeout() + self.ack_delay(0)) * backoff
     }
+}
+
+/// The longest time between two batches, with the jitter of the pacer.
+fn longest_gap(period: Duration) -> Duration {
+    period * 5 / 4
 }
 
 #[cfg(test)]
@@ -199,6 +237,22 @@ mod tests {
             link.is_open() && link.send(cx, Rumor { id: *id, ..Rumor::default() }, true) > 0
         };
         (1..100).take_while(send).count()
+    }
+
+    #[test]
+    fn lost_record_is_repeated_promptly_despite_a_long_batch_period() {
+        let cx = &mut Context::with_peers(2);
+        cx.config.batch_period = Some(Duration::from_secs(1));
+        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_millis(100));
+        link.window = WINDOW;
+        let mut time_until_retry = |item| {
+            link.add(cx, item);
+            link.send(cx, Rumor::default(), true);
+            link.next_deadline().unwrap() - cx.now
+        };
+        let owner = Peer::LOWEST;
+        assert_eq!(time_until_retry(Item::Map(owner, 0)).as_millis(), 1_500);
+        assert_eq!(time_until_retry(Item::Record(owner)).as_millis(), 325);
     }
 
     #[test]

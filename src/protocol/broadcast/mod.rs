@@ -33,7 +33,7 @@ pub(super) use queue::Item;
 use queue::Queue;
 use shortcuts::Shortcuts;
 
-/// The mean time between two batches in a busy cluster, at most.
+/// The default time between two batches in a busy cluster, unless the interval is short.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
 
 /// Passes changes on to other members.
@@ -42,6 +42,7 @@ pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
     shortcuts: Shortcuts,
+    /// The default batch period. Only `maps` follows the setting.
     period: Duration,
     /// Records have a pace of their own, so that they do not wait in a busy cluster.
     records: Pacer,
@@ -62,7 +63,7 @@ impl Broadcast {
             shortcuts: Shortcuts::new(cx),
             period,
             records: Pacer::new(period),
-            maps: Pacer::new(period),
+            maps: Pacer::new(cx.config.batch_period.unwrap_or(period)),
             budget_at: Instant::ZERO,
             last_id: cx.rng.u16(..),
             leave: None,
@@ -82,7 +83,7 @@ impl Broadcast {
         let old: Vec<Link> = self.links.extract_if(.., is_old).collect();
         for peer in neighbours {
             if self.link(peer).is_none() {
-                let mut link = Link::new(cx, peer, self.period * 5 / 4);
+                let mut link = Link::new(cx, peer, self.period);
                 old.iter().flat_map(Link::items).for_each(|item| link.add(cx, item));
                 self.links.push(link);
             }
@@ -126,7 +127,7 @@ impl Broadcast {
     /// The time that a writer should wait, if most neighbours are behind. A single slow member
     /// holds up no writer.
     pub(super) fn retry_after(&self, now: Instant) -> Option<Duration> {
-        self.most_links(|link| link.has_backlog(now)).then_some(self.period)
+        self.most_links(|link| link.has_backlog(now)).then_some(self.maps.period())
     }
 
     /// The number of maps whose changes wait.

@@ -25,6 +25,10 @@ impl Pacer {
         Pacer { period, step: 0, next: Instant::ZERO, busy_until: Instant::ZERO }
     }
 
+    pub(super) fn period(&self) -> Duration {
+        self.period
+    }
+
     /// The earliest time for the next batch.
     pub(super) fn next(&self) -> Instant {
         self.next

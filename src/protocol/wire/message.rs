@@ -68,6 +68,9 @@ pub struct Rumor<'a> {
     pub id: u16,
     /// Whether the sender cannot fetch changes as fast as they are made.
     pub is_behind: bool,
+    /// How long the ack may wait, in tenths of a second, 0 to 15. The receiver may always take its
+    /// default delay.
+    pub ack_tenths: u8,
     /// The rumors of the receiver that have arrived.
     pub acks: &'a [u8],
     /// The records of members whose status has changed.
@@ -249,8 +252,9 @@ impl<'a> Message<'a> {
                 out.put_bin(&peer.to_wire());
                 out.put_uints(&[counter, millis(age)]);
             }
-            Message::Rumor(Rumor { id, is_behind, acks, records, deltas }) => {
-                out.put_uints(&[id.into(), is_behind.into()]);
+            Message::Rumor(Rumor { id, is_behind, ack_tenths, acks, records, deltas }) => {
+                let flags = u64::from(is_behind) | u64::from(ack_tenths) << 1;
+                out.put_uints(&[id.into(), flags]);
                 [acks, records, deltas].into_iter().for_each(|sequence| out.put_bin(sequence));
             }
             Message::Records(RecordsMessage { records }) => out.put_bin(records),
@@ -430,9 +434,11 @@ impl<'a> Rumor<'a> {
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let id = reader.uint()?;
-        let is_behind = read_flag(reader)?;
+        let flags: u64 = reader.uint()?;
+        let is_behind = flags & 1 != 0;
+        let ack_tenths = (flags >> 1 & 0b1111) as u8;
         let (acks, records, deltas) = (reader.bin()?, reader.bin()?, reader.bin()?);
-        Ok(Rumor { id, is_behind, acks, records, deltas })
+        Ok(Rumor { id, is_behind, ack_tenths, acks, records, deltas })
     }
 }
 

@@ -8,7 +8,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 use crate::sim::checker::Rule;
 use crate::sim::statistics::Statistics;
-use crate::sim::torture::deployment::Seeding;
+use crate::sim::torture::deployment::{Batching, Seeding};
 use crate::sim::torture::plan::FaultKind;
 use crate::sim::torture::zones::Zoning;
 
@@ -48,6 +48,7 @@ pub(super) enum Operation {
 pub(super) enum Item {
     Seeding(Seeding),
     Zoning(Zoning),
+    Batching(Batching),
     Operation(Operation),
     Fault(FaultKind),
     Check(Rule),
@@ -134,6 +135,7 @@ impl fmt::Display for Item {
         match self {
             Item::Seeding(seeding) => write!(f, "seeds {seeding:?}"),
             Item::Zoning(zoning) => write!(f, "zones {zoning:?}"),
+            Item::Batching(batching) => write!(f, "batch periods {batching:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
             Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
             Item::Check(rule) => write!(f, "check {rule:?}"),
@@ -144,9 +146,11 @@ impl fmt::Display for Item {
 fn all_items() -> impl Iterator<Item = Item> {
     let seedings = Seeding::VARIANTS.iter().copied().map(Item::Seeding);
     let zonings = Zoning::VARIANTS.iter().copied().map(Item::Zoning);
+    let batchings = Batching::VARIANTS.iter().copied().map(Item::Batching);
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
     let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
     // The engine checks the earlier rules at every step.
     let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::NoWrongFailure);
-    seedings.chain(zonings).chain(operations).chain(faults).chain(rules.map(Item::Check))
+    let deployments = seedings.chain(zonings).chain(batchings);
+    deployments.chain(operations).chain(faults).chain(rules.map(Item::Check))
 }

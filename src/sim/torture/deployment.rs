@@ -43,6 +43,31 @@ pub struct Deployment {
     pub joined_by_hand: Vec<usize>,
     /// The time within which members start, in a random order.
     pub start_spread: Duration,
+    /// The batch periods of the members.
+    pub batching: Batching,
+}
+
+/// The values of `batch_period` in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+pub enum Batching {
+    /// No member sets it.
+    Default,
+    /// All members have the longest period.
+    Slow,
+    /// Members have different periods, from the shortest to the longest.
+    Mixed,
+}
+
+impl Batching {
+    /// The period of a member.
+    pub(super) fn period(self, member: usize) -> Option<Duration> {
+        let millis = match self {
+            Batching::Default => None,
+            Batching::Slow => Some(1_000),
+            Batching::Mixed => [Some(1_000), None, Some(1), Some(300)][member % 4],
+        };
+        millis.map(Duration::from_millis)
+    }
 }
 
 /// The seeds that all members are given.
@@ -82,6 +107,10 @@ impl Deployment {
             start_spread: Duration::from_millis(pick(&mut rng, [10, 3_000, 20_000])),
             remembers: rng.u8(..4) == 0,
             zoning: Zoning::random(&mut rng),
+            batching: pick(
+                &mut rng,
+                [Batching::Default, Batching::Default, Batching::Slow, Batching::Mixed],
+            ),
         }
     }
 

@@ -26,7 +26,7 @@ use crate::sim::draws::{Draws, Purpose};
 use crate::sim::statistics::Statistics;
 
 pub use coverage::Coverage;
-pub use deployment::{Deployment, Seeding};
+pub use deployment::{Batching, Deployment, Seeding};
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 use run::Run;

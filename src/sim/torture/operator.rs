@@ -297,6 +297,7 @@ impl Run<'_> {
     fn config_of(&self, member: usize) -> Config {
         let mut config = self.torture.deployment.config.clone();
         config.zone = self.torture.deployment.zoning.zone_of(member);
+        config.batch_period = self.torture.deployment.batching.period(member);
         let which = [member as u64, self.processes.len() as u64];
         let mut rng = Draws::new(self.torture.plan.seed, which).rng(Purpose::Program);
         if self.active_faults().any(|fault| *fault == Fault::OtherSettings(member)) {

@@ -202,6 +202,7 @@ impl<'a> Run<'a> {
         let Torture { plan, deployment, .. } = self.torture;
         self.coverage.count(Item::Seeding(deployment.seeding));
         self.coverage.count(Item::Zoning(deployment.zoning));
+        self.coverage.count(Item::Batching(deployment.batching));
         self.publish_hostnames();
         for member in 0..plan.nodes {
             let delay = deployment.start_spread.mul_f64(self.rng(Action::Start(member)).f64());

@@ -58,6 +58,7 @@ proptest! {
             (any_number(), any_number(), any_number(), any_number()),
         (one, two) in (vec(any::<u8>(), 0..400), vec(any::<u8>(), 0..300)),
         is_behind in any::<bool>(),
+        ack_tenths in 0..16_u8,
     ) {
         let (echo, token) = (NonZeroU32::new(echo), NonZeroU32::new(token));
         let header =
@@ -70,7 +71,7 @@ proptest! {
             Message::Probe(Probe { peer }),
             Message::Report(Report { peer, counter, age: ms(millis) }),
             Message::Rumor(Rumor {
-                id: sequence, is_behind, acks: &two, records: &one, deltas: &two,
+                id: sequence, is_behind, ack_tenths, acks: &two, records: &one, deltas: &two,
             }),
             Message::Records(RecordsMessage { records: &one }),
             Message::Compare(Compare { id, from, parts: &two }),

@@ -22,6 +22,7 @@ const EVENTS: usize = 16;
 
 pub struct GrapevineCluster {
     interval: Duration,
+    batch_period: Option<Duration>,
     loss: f64,
     is_alone: bool,
     keyring: Option<Keyring>,
@@ -47,6 +48,7 @@ impl GrapevineCluster {
     pub fn new(settings: &Settings) -> Outcome<GrapevineCluster> {
         Ok(GrapevineCluster {
             interval: settings.interval(),
+            batch_period: settings.batch_ms.map(Duration::from_millis),
             loss: settings.loss / 100.0,
             is_alone: settings.alone,
             keyring: if settings.keyed { Some(Keyring::new(SecretKey::generate()?)) } else { None },
@@ -66,6 +68,7 @@ impl GrapevineCluster {
         config.bind = bind;
         config.seeds = seed.into_iter().map(|seed| seed.node.peer().to_string()).collect();
         config.interval = self.interval;
+        config.batch_period = self.batch_period;
         config.limits = {
             let mut limits = Limits::default();
             limits.events = EVENTS;

@@ -36,6 +36,9 @@ struct Settings {
     /// Gossip interval in milliseconds
     #[arg(long, default_value_t = 100)]
     interval_ms: u64,
+    /// Batch period in milliseconds; only for Grapevine
+    #[arg(long)]
+    batch_ms: Option<u64>,
     /// Keys of each node; with `newcomer` of the seed alone
     #[arg(long, default_value_t = 10)]
     keys: usize,
