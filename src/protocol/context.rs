@@ -15,7 +15,7 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
-use crate::protocol::state::{Members, Progress, Record};
+use crate::protocol::state::{KeyCache, Members, Progress, Record};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, RecordsMessage, SAFE_DATAGRAM, Seal, generation_hash,
     put_record, room_for_record,
@@ -72,6 +72,7 @@ pub(crate) struct Context {
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,
     pub(crate) seal: Arc<Seal>,
+    pub(crate) key_cache: KeyCache,
     /// The output of the present call into the core.
     pub(crate) out: Output,
     notices: VecDeque<Notice>,
@@ -94,6 +95,7 @@ impl Context {
             round_trip: RoundTrip::UNKNOWN,
             tokens: Tokens::new(&mut rng),
             seal: Arc::default(),
+            key_cache: KeyCache::default(),
             out: Output::new(),
             notices: VecDeque::new(),
             last_request: rng.u32(..),

@@ -150,12 +150,14 @@ pub(super) fn apply(
         return Applied::Nothing;
     }
     let (limits, mut refused) = (limits_for(cx, owner), Vec::new());
-    let entries = part.entries.clone().flatten().map(|entry| entry.to_entry(age));
+    let mut keys = std::mem::take(&mut cx.key_cache);
+    let entries = part.entries.clone().flatten().map(|entry| entry.to_entry(age, &mut keys));
     let (mut applied, mut has_all_values) = (Applied::Nothing, true);
     change_copy(cx, owner, |copy, changed| {
         applied = copy.apply(now, delta, entries, &limits, changed, |reason| refused.push(reason));
         has_all_values = copy.map().has_all_values();
     });
+    cx.key_cache = keys;
     refused.into_iter().for_each(|reason| cx.refuse(reason, source.to));
     cx.stats.gaps += u64::from(applied == Applied::Gap);
     if applied == Applied::Forward && is_recent {

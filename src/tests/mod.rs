@@ -10,6 +10,8 @@ mod hostile;
 mod joining;
 mod large_state;
 mod load;
+#[cfg(not(windows))]
+mod memory;
 mod model;
 mod members;
 mod rumors;

@@ -1,10 +1,8 @@
 //! The entries of one owner, by key, version and deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
-
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
+use crate::protocol::state::sorted::SortedMap;
 use crate::value::{Key, RESERVED_PREFIX, Value};
 
 /// An entry whose value has not arrived.
@@ -19,16 +17,16 @@ pub struct Awaited {
 /// The entries of one owner with their indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Map {
-    entries: BTreeMap<Key, Entry>,
+    entries: SortedMap<Key, Entry>,
     /// The entries whose values have not arrived. Their old values stay in `entries` as stale
     /// entries.
-    awaited: BTreeMap<Key, Awaited>,
+    awaited: SortedMap<Key, Awaited>,
     /// The number of old values that stay until the new ones arrive.
     replaced_later: usize,
     /// All entries except stale ones, including awaited ones.
-    by_version: BTreeMap<u64, Key>,
+    by_version: SortedMap<u64, Key>,
     /// All values with a deadline.
-    by_deadline: BTreeSet<(Instant, Key)>,
+    by_deadline: SortedMap<(Instant, Key), ()>,
     bytes: usize,
     /// The number of entries with a value.
     values: usize,
@@ -47,11 +45,11 @@ pub struct Map {
 impl Map {
     /// An empty map at version 1 of its owner.
     pub(crate) const EMPTY: Map = Map {
-        entries: BTreeMap::new(),
-        awaited: BTreeMap::new(),
+        entries: SortedMap::new(),
+        awaited: SortedMap::new(),
         replaced_later: 0,
-        by_version: BTreeMap::new(),
-        by_deadline: BTreeSet::new(),
+        by_version: SortedMap::new(),
+        by_deadline: SortedMap::new(),
         bytes: 0,
         values: 0,
         tombstones: (0, 0),
@@ -79,7 +77,7 @@ impl Map {
         now: Instant,
     ) -> impl Iterator<Item = (&'a Key, &'a Entry, &'a Value)> {
         self.entries
-            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
+            .iter_from(prefix)
             .take_while(move |(key, _)| key.starts_with(prefix))
             .filter_map(move |(key, entry)| Some((key, entry, entry.readable(now)?)))
     }
@@ -87,14 +85,13 @@ impl Map {
     /// The number of readable values, without those of reserved keys. It takes no pass over the
     /// map, because programs ask for it often, and for every member.
     pub fn listed_len(&self, now: Instant) -> usize {
-        let overdue = self.by_deadline.iter().take_while(|(deadline, _)| *deadline <= now);
+        let overdue = self.by_deadline.keys().take_while(|(deadline, _)| *deadline <= now);
         self.values - overdue.count() - self.readable(RESERVED_PREFIX, now).count()
     }
 
     /// Confirmed entries with a version above `version`, in the order of their versions.
     pub fn after(&self, version: u64) -> impl Iterator<Item = (&Key, &Entry)> {
-        let versions = self.by_version.range((Bound::Excluded(version), Bound::Unbounded));
-        versions.filter_map(|(_, key)| Some((key, self.latest(key)?)))
+        self.by_version.iter_after(&version).filter_map(|(_, key)| Some((key, self.latest(key)?)))
     }
 
     /// The confirmed entry with this version.
@@ -114,8 +111,7 @@ impl Map {
 
     /// The keys whose values have not arrived: those after `last`, and then the others.
     pub fn awaited_after(&self, last: &str) -> impl Iterator<Item = (&Key, &Awaited)> + use<'_> {
-        let later = self.awaited.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
-        later.chain(&self.awaited).take(self.awaited.len())
+        self.awaited.iter_after(last).chain(self.awaited.iter()).take(self.awaited.len())
     }
 
     /// The entry of a key, if its value has not arrived.
@@ -130,7 +126,7 @@ impl Map {
 
     /// Whether a key still lacks the large value that it had at this version, or any later one.
     pub fn lacks_values_up_to(&self, version: u64) -> bool {
-        self.awaited.values().any(|awaited| awaited.after < version)
+        self.awaited.iter().any(|(_, awaited)| awaited.after < version)
     }
 
     /// Drops the entries that are left from before a restart of the owner.
@@ -182,7 +178,7 @@ impl Map {
 
     /// The next end of a TTL.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.by_deadline.first().map(|(deadline, _)| *deadline)
+        self.by_deadline.first_key().map(|(deadline, _)| *deadline)
     }
 
     /// The numbers of keys and bytes with this entry added. `held` is the result of [`Map::get`].
@@ -225,9 +221,11 @@ impl Map {
 
     /// Makes the entries with versions in (from, to] one update.
     pub(crate) fn bind_together(&mut self, from: u64, to: u64) {
-        for (_, key) in self.by_version.range(from + 1..).take_while(|(version, _)| **version < to)
+        for (_, key) in self.by_version.iter_after(&from).take_while(|(version, _)| **version < to)
         {
-            self.entries.get_mut(key).into_iter().for_each(|entry| entry.continues = true);
+            if let Some(entry) = self.entries.get_mut(key) {
+                entry.continues = true;
+            }
         }
     }
 
@@ -259,11 +257,13 @@ impl Map {
 
     /// Removes a key. Returns its entry, but not one whose value has not arrived.
     pub(crate) fn remove(&mut self, key: &str) -> Option<Entry> {
-        if let Some((key, Awaited { entry, .. })) = self.awaited.remove_entry(key) {
+        if let Some((key, Awaited { entry, .. })) = self.awaited.remove(key) {
             self.bytes -= entry.bytes(&key);
             self.by_version.remove(&entry.version);
             self.sum = self.sum.wrapping_sub(entry.hash(&key));
-            self.replaced_later -= usize::from(self.entries.contains_key(&key));
+            if self.get(&key).is_some() {
+                self.replaced_later -= 1;
+            }
         }
         self.take(key)
     }
@@ -275,23 +275,25 @@ impl Map {
     }
 
     fn take(&mut self, key: &str) -> Option<Entry> {
-        let (key, entry) = self.entries.remove_entry(key)?;
+        let (key, entry) = self.entries.remove(key)?;
         self.unindex(&key, &entry);
         self.bytes -= entry.bytes(&key);
-        self.replaced_later -= usize::from(self.awaited.contains_key(&key));
+        if self.awaits(&key).is_some() {
+            self.replaced_later -= 1;
+        }
         Some(entry)
     }
 
     /// Expires the first entry whose deadline is at or before `now`. Returns the entry as it was
     /// before.
     pub(crate) fn expire_next(&mut self, now: Instant) -> Option<(Key, Entry)> {
-        let (deadline, key) = self.by_deadline.first()?;
+        let (deadline, key) = self.by_deadline.first_key()?;
         if *deadline > now {
             return None;
         }
         let key = key.clone();
         let old = self.take(&key)?;
-        if !self.awaited.contains_key(&key) {
+        if self.awaits(&key).is_none() {
             self.put(&key, Entry { content: Content::Expired, value_hash: 0, ..old });
         }
         Some((key, old))
@@ -305,8 +307,8 @@ impl Map {
     pub(crate) fn mark_stale(&mut self) {
         self.sum = 0;
         self.owner_version = 0;
-        for key in std::mem::take(&mut self.by_version).into_values() {
-            if let Some(entry) = self.entries.get_mut(&key) {
+        for (_, key) in std::mem::take(&mut self.by_version).iter() {
+            if let Some(entry) = self.entries.get_mut(key) {
                 entry.stale = true;
                 self.has_stale_of_this_generation = true;
             }
@@ -322,7 +324,8 @@ impl Map {
     /// with a higher generation, would cost a pass over the whole map each.
     pub(crate) fn mark_old_generation_stale(&mut self) {
         self.owner_version = 0;
-        let mut keys: Vec<Key> = std::mem::take(&mut self.by_version).into_values().collect();
+        let confirmed = std::mem::take(&mut self.by_version);
+        let mut keys: Vec<Key> = confirmed.iter().map(|(_, key)| key.clone()).collect();
         if std::mem::take(&mut self.has_stale_of_this_generation) {
             keys = self.entries.keys().cloned().collect();
         }
@@ -341,8 +344,8 @@ impl Map {
     }
 
     fn drop_awaited(&mut self) {
-        for (key, Awaited { entry, .. }) in std::mem::take(&mut self.awaited) {
-            self.bytes -= entry.bytes(&key);
+        for (key, Awaited { entry, .. }) in std::mem::take(&mut self.awaited).iter() {
+            self.bytes -= entry.bytes(key);
         }
         self.replaced_later = 0;
     }
@@ -359,7 +362,7 @@ impl Map {
         }
         let is_kept = |key: &Key| match only_kept {
             Some(kept) => **key == *kept,
-            None => self.awaited.contains_key(key),
+            None => self.awaits(key).is_some(),
         };
         let stale = self.entries.iter().filter(|(key, entry)| entry.stale && !is_kept(key));
         let keys: Vec<Key> = stale.map(|(key, _)| key.clone()).collect();
@@ -375,7 +378,8 @@ impl Map {
     pub(crate) fn drop_tombstones(&mut self, from: u64, gc_version: u64) {
         let tombstones: Vec<Key> = self
             .by_version
-            .range((Bound::Excluded(from), Bound::Included(gc_version.max(from))))
+            .iter_after(&from)
+            .take_while(|(version, _)| **version <= gc_version)
             .filter(|(_, key)| self.entries.get(*key).is_some_and(Entry::is_tombstone))
             .map(|(_, key)| key.clone())
             .collect();
@@ -394,7 +398,7 @@ impl Map {
             self.sum = self.sum.wrapping_add(entry.hash(key));
         }
         if let (Some(deadline), Content::Value(_)) = (entry.deadline, &entry.content) {
-            self.by_deadline.insert((deadline, key.clone()));
+            self.by_deadline.insert((deadline, key.clone()), ());
         }
         if entry.is_tombstone() {
             self.tombstones.0 += 1;
@@ -423,6 +427,8 @@ impl Map {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
     use fastrand::Rng;
 
     use super::*;
@@ -441,20 +447,21 @@ mod tests {
             let tombstones = self.entries.iter().filter(|(_, entry)| entry.is_tombstone());
             let sizes = tombstones.map(|(key, entry)| entry.bytes(key));
             assert_eq!(self.tombstones, sizes.fold((0, 0), |(n, sum), size| (n + 1, sum + size)));
-            let replaced = self.awaited.keys().filter(|key| self.entries.contains_key(*key));
+            let replaced = self.awaited.keys().filter(|key| self.get(key).is_some());
             assert_eq!(self.replaced_later, replaced.count());
 
             let all = self.entries.iter().chain(self.awaited());
             assert_eq!(self.bytes, all.map(|(key, entry)| entry.bytes(key)).sum::<usize>());
             let by_version =
                 confirmed().chain(self.awaited()).map(|(key, entry)| (entry.version, key.clone()));
-            assert_eq!(self.by_version, by_version.collect());
+            assert!(self.by_version.iter().eq(&by_version.collect::<BTreeMap<_, _>>()));
             let values =
                 self.entries.iter().filter(|(_, entry)| matches!(entry.content, Content::Value(_)));
             let by_deadline =
                 values.filter_map(|(key, entry)| Some((entry.deadline?, key.clone())));
-            assert_eq!(self.by_deadline, by_deadline.collect());
-            let of_this_run = self.entries.values().any(|entry| entry.stale && entry.version > 0);
+            assert!(self.by_deadline.keys().eq(&by_deadline.collect::<BTreeSet<_>>()));
+            let of_this_run =
+                self.entries.iter().any(|(_, entry)| entry.stale && entry.version > 0);
             assert!(self.has_stale_of_this_generation || !of_this_run);
             assert!(
                 self.awaited

@@ -5,6 +5,7 @@
 
 mod contact;
 mod entry;
+mod keys;
 mod map;
 mod member;
 mod members;
@@ -12,10 +13,12 @@ mod own;
 mod progress;
 mod record;
 mod replica;
+mod sorted;
 
 #[cfg(feature = "sim")]
 pub use contact::{Contact, Window};
 pub use entry::{Content, Entry, ValueId};
+pub use keys::KeyCache;
 pub use map::{Awaited, Map};
 pub use member::{Listed, Member};
 pub use members::{Members, Span};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
-use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, ValueId};
+use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, KeyCache, ValueId};
 use crate::protocol::wire::records::{millis, read_peer, reads};
 use crate::value::{Key, Value};
 
@@ -144,7 +144,7 @@ pub struct WireEntry<'a> {
 
 impl WireEntry<'_> {
     /// Copies the entry out of its datagram, which arrived `age` ago.
-    pub fn to_entry(self, age: Duration) -> DeltaEntry {
+    pub fn to_entry(self, age: Duration, keys: &mut KeyCache) -> DeltaEntry {
         let content = match self.content {
             WireContent::Value(bytes) => Content::Value(Value::from_bytes(bytes)),
             WireContent::Awaited(id) => Content::Awaited(id),
@@ -153,7 +153,7 @@ impl WireEntry<'_> {
         };
         let ttl = self.ttl.map(|ttl| ttl.saturating_sub(age));
         let WireEntry { key, version, continues, .. } = self;
-        DeltaEntry { key: key.into(), version, content, ttl, continues }
+        DeltaEntry { key: keys.get(key), version, content, ttl, continues }
     }
 }
 

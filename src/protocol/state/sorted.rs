@@ -1,0 +1,254 @@
+//! An ordered map that is compact, and cheap to take a snapshot of.
+
+use std::borrow::Borrow;
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+/// The most items in one chunk.
+const CHUNK: usize = 32;
+
+/// An ordered map, stored as a list of short sorted vectors.
+///
+/// A `BTreeMap` allocates room for eleven items even if it holds one, and leaves its nodes half
+/// empty when keys arrive in order, as versions always do. The chunks here grow and shrink with
+/// their items. Clones share them, and a write copies only the chunk that it changes.
+///
+/// Adding or removing a chunk shifts the pointers to all later ones. That is cheap at the sizes that
+/// `Limits::keys` allows: a million keys take a few hundred kilobytes of pointers.
+#[derive(Clone, Debug)]
+pub(super) struct SortedMap<K, V> {
+    /// A chunk can be empty only if it is the only one.
+    chunks: Vec<Arc<Vec<(K, V)>>>,
+    len: usize,
+}
+
+/// Where a key is, or where it belongs.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    chunk: usize,
+    index: usize,
+    is_occupied: bool,
+}
+
+impl<K, V> SortedMap<K, V> {
+    pub(super) const fn new() -> Self {
+        SortedMap { chunks: Vec::new(), len: 0 }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.iter_at(Place::default())
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(super) fn first_key(&self) -> Option<&K> {
+        self.chunks.first()?.first().map(|(key, _)| key)
+    }
+
+    /// The items from `key` on, including its own.
+    pub(super) fn iter_from<'a, Q: Ord + ?Sized>(
+        &'a self,
+        key: &Q,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        self.iter_at(self.search(key))
+    }
+
+    /// The items with keys above `key`.
+    pub(super) fn iter_after<'a, Q: Ord + ?Sized>(
+        &'a self,
+        key: &Q,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        let mut place = self.search(key);
+        if place.is_occupied {
+            place.index += 1;
+        }
+        self.iter_at(place)
+    }
+
+    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let place = self.search(key);
+        place.is_occupied.then(|| &self.chunks[place.chunk][place.index].1)
+    }
+
+    /// Returns a map that shares its memory with this one. It has the items from `first` on for as
+    /// long as `is_wanted` holds for their keys, and may have a few on either side of them.
+    pub(super) fn share<Q: Ord + ?Sized>(&self, first: &Q, is_wanted: impl Fn(&K) -> bool) -> Self
+    where
+        K: Borrow<Q>,
+    {
+        let start = self.search(first).chunk;
+        let Some(later) = self.chunks.get(start + 1..) else { return SortedMap::new() };
+        let end = start + later.partition_point(|chunk| is_wanted(&chunk[0].0));
+        let chunks = self.chunks[start..=end].to_vec();
+        let len = chunks.iter().map(|chunk| chunk.len()).sum();
+        SortedMap { chunks, len }
+    }
+
+    fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Place
+    where
+        K: Borrow<Q>,
+    {
+        let Some(later) = self.chunks.get(1..) else { return Place::default() };
+        let chunk = later.partition_point(|chunk| chunk[0].0.borrow() <= key);
+        match self.chunks[chunk].binary_search_by(|(other, _)| other.borrow().cmp(key)) {
+            Ok(index) => Place { chunk, index, is_occupied: true },
+            Err(index) => Place { chunk, index, is_occupied: false },
+        }
+    }
+
+    fn iter_at(&self, place: Place) -> impl Iterator<Item = (&K, &V)> {
+        let first = self.chunks.get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
+        let later = self.chunks.iter().skip(place.chunk + 1).flat_map(|chunk| chunk.iter());
+        first.iter().chain(later).map(|(key, value)| (key, value))
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
+    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let place = self.search(key);
+        place.is_occupied.then(|| &mut Arc::make_mut(&mut self.chunks[place.chunk])[place.index].1)
+    }
+
+    pub(super) fn insert(&mut self, key: K, value: V) {
+        let place = self.search(&key);
+        if place.is_occupied {
+            Arc::make_mut(&mut self.chunks[place.chunk])[place.index].1 = value;
+            return;
+        }
+        self.len += 1;
+        if self.chunks.is_empty() {
+            self.chunks = vec![Arc::new(vec![(key, value)])];
+            return;
+        }
+        if place.index == CHUNK && place.chunk + 1 == self.chunks.len() {
+            // Keys that arrive in order leave full chunks behind.
+            self.chunks.push(Arc::new(vec![(key, value)]));
+            return;
+        }
+        let chunk = Arc::make_mut(&mut self.chunks[place.chunk]);
+        if chunk.len() == chunk.capacity() {
+            chunk.reserve_exact((chunk.len() / 2).clamp(1, 4));
+        }
+        chunk.insert(place.index, (key, value));
+        if chunk.len() > CHUNK {
+            let upper = chunk.split_off(CHUNK / 2);
+            chunk.shrink_to_fit();
+            self.chunks.insert(place.chunk + 1, Arc::new(upper));
+        }
+    }
+
+    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    where
+        K: Borrow<Q>,
+    {
+        let place = self.search(key);
+        if !place.is_occupied {
+            return None;
+        }
+        self.len -= 1;
+        let chunk = Arc::make_mut(&mut self.chunks[place.chunk]);
+        let item = chunk.remove(place.index);
+        // An overwrite is a removal and an insertion, so keep room for that. For the same reason,
+        // an empty map keeps its last chunk.
+        if chunk.capacity() > chunk.len() * 3 / 2 + 2 {
+            chunk.shrink_to(chunk.len() + 1);
+        }
+        if chunk.is_empty() && self.len > 0 {
+            self.chunks.remove(place.chunk);
+            self.chunks.shrink_to(self.chunks.len() * 4);
+        }
+        Some(item)
+    }
+}
+
+impl<K, V> Default for SortedMap<K, V> {
+    fn default() -> Self {
+        SortedMap::new()
+    }
+}
+
+/// Maps with the same items are equal, however those are divided into chunks.
+impl<K: PartialEq, V: PartialEq> PartialEq for SortedMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.len == other.len && self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Eq, V: Eq> Eq for SortedMap<K, V> {}
+
+impl<K: Hash, V: Hash> Hash for SortedMap<K, V> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.len.hash(state);
+        for item in self.iter() {
+            item.hash(state);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use fastrand::Rng;
+
+    use super::*;
+
+    #[test]
+    fn behaves_like_a_btree_map_while_it_grows_and_shrinks() {
+        let mut rng = Rng::with_seed(1);
+        let mut map = SortedMap::new();
+        let mut model = BTreeMap::new();
+        for step in 0..12_000 {
+            let key = rng.u32(..400);
+            let is_growing = step / 3_000 % 2 == 0;
+            if is_growing && rng.u8(..4) > 0 {
+                map.insert(key, step);
+                model.insert(key, step);
+            } else {
+                assert_eq!(map.remove(&key), model.remove_entry(&key));
+            }
+            let key = rng.u32(..400);
+            assert_eq!(map.get(&key), model.get(&key));
+            assert_eq!(map.first_key(), model.keys().next());
+            assert_eq!(map.len(), model.len());
+            assert!(map.iter_from(&key).eq(model.range(key..)));
+            assert_eq!(map.iter_after(&key).next(), model.range(key + 1..).next());
+            let capacity: usize = map.chunks.iter().map(|chunk| chunk.capacity()).sum();
+            assert!(capacity <= 3 * map.len() + 2, "room for {capacity} at {}", map.len());
+        }
+    }
+
+    #[test]
+    fn shared_range_is_small_and_keeps_its_items() {
+        let mut map = SortedMap::new();
+        for key in 0..1_000 {
+            map.insert(key, "old");
+        }
+        let shared = map.share(&300, |key| *key < 400);
+        for key in 0..500 {
+            map.remove(&(2 * key));
+            *map.get_mut(&(2 * key + 1)).unwrap() = "new";
+        }
+        assert!((300..400).all(|key| shared.get(&key) == Some(&"old")));
+        assert!(shared.len() < 100 + 2 * CHUNK);
+    }
+}
