@@ -10,6 +10,9 @@ use crate::protocol::{Core, Output};
 use crate::runtime::Shared;
 use crate::runtime::subscription::{Subscribers, Subscription};
 
+/// The number of members that a long read visits before it lets other threads have the lock.
+const MEMBERS_PER_TURN: usize = 32;
+
 pub(crate) enum Backend {
     Threads(Arc<Shared>),
     #[cfg(feature = "sim")]
@@ -52,6 +55,30 @@ impl Backend {
                 result.expect("the call was made")
             }
         }
+    }
+
+    /// [`Backend::read`] for work that grows with the cluster; see [`Shared::read_in_turn`].
+    pub(super) fn read_in_turn<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        match self {
+            Backend::Threads(shared) => shared.read_in_turn(read),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(_) => self.read(read),
+        }
+    }
+
+    /// Reads something about each of these members, a few at a time.
+    pub(super) fn read_each<M, R>(
+        &self,
+        members: &[M],
+        read: impl Fn(&Core, Instant, &M) -> Option<R>,
+    ) -> Vec<R> {
+        let mut results = Vec::with_capacity(members.len());
+        for turn in members.chunks(MEMBERS_PER_TURN) {
+            self.read_in_turn(|core, now| {
+                results.extend(turn.iter().filter_map(|member| read(core, now, member)));
+            });
+        }
+        results
     }
 
     pub(super) fn act<R>(&self, call: impl FnOnce(&mut Core, Instant, &mut Output) -> R) -> R {

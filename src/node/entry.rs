@@ -8,8 +8,9 @@ use serde::de::DeserializeOwned;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, Peer, milliseconds_if_any};
+use crate::node::backend::Backend;
 use crate::protocol::Core;
-use crate::protocol::state::Entry;
+use crate::protocol::state::{Entry, MapSnapshot};
 use crate::value::{Key, Value, is_listed};
 
 /// A key of a member with its value, and what the node knows about them.
@@ -53,15 +54,22 @@ impl PeerEntry {
         })
     }
 
+    /// Reads one entry of a member, whether that is alive or not.
+    pub(super) fn read(node: &Core, now: Instant, peer: Peer, key: &str) -> Option<PeerEntry> {
+        let entry = node.map(peer)?.readable(key, now).next();
+        let entry = entry.filter(|(found, ..)| &***found == key)?;
+        Some(PeerEntry::new(peer, node.members().name(peer), now, entry))
+    }
+
     pub(crate) fn new(
-        node: &Core,
         peer: Peer,
+        name: Name,
         now: Instant,
         (key, entry, value): (&Key, &Entry, &Value),
     ) -> Self {
         PeerEntry {
             peer,
-            name: node.members().name(peer),
+            name,
             key: key.clone(),
             value: value.clone(),
             version: entry.version,
@@ -69,26 +77,63 @@ impl PeerEntry {
             stale: entry.stale,
         }
     }
+}
 
-    /// The entries with this key prefix of the members that are alive, this node included, by
-    /// member and key.
-    pub(crate) fn live(node: &Core, now: Instant, prefix: &str) -> Vec<PeerEntry> {
-        let mut live: Vec<Peer> = node.members().listed_alive().collect();
-        live.sort_unstable();
-        live.into_iter().flat_map(|peer| PeerEntry::live_of(node, now, peer, prefix)).collect()
+/// A member and its entries with one key prefix, as they were at one moment.
+///
+/// Taking a snapshot is quick. Building the entries is not, so do that without the node's lock.
+pub(super) struct MemberSnapshot<'a> {
+    pub(super) peer: Peer,
+    pub(super) name: Name,
+    pub(super) generation: u64,
+    map: MapSnapshot<'a>,
+    prefix: &'a str,
+    now: Instant,
+}
+
+impl<'a> MemberSnapshot<'a> {
+    /// Takes a snapshot of a member, whether that is alive or not.
+    pub(super) fn of(node: &Core, now: Instant, peer: Peer, prefix: &'a str) -> Option<Self> {
+        let (progress, map, _) = node.members().map_to_serve(peer)?;
+        Some(MemberSnapshot {
+            peer,
+            name: node.members().name(peer),
+            generation: progress.generation,
+            map: map.snapshot(prefix, now),
+            prefix,
+            now,
+        })
     }
 
-    /// The entries with this key prefix of one member, in the order of their keys. There are none
-    /// unless the member is alive and holds its name.
-    pub(crate) fn live_of<'a>(
-        node: &'a Core,
-        now: Instant,
-        peer: Peer,
-        prefix: &'a str,
-    ) -> impl Iterator<Item = PeerEntry> + use<'a> {
-        let map = node.map(peer).filter(|_| node.members().is_listed_alive(peer));
-        let entries = map.into_iter().flat_map(move |map| map.readable(prefix, now));
-        let listed = entries.filter(|(key, ..)| is_listed(key, prefix));
-        listed.map(move |entry| PeerEntry::new(node, peer, now, entry))
+    /// Takes a snapshot of a member if it is alive and holds its name.
+    pub(super) fn if_alive(node: &Core, now: Instant, peer: Peer, prefix: &'a str) -> Option<Self> {
+        if !node.members().is_listed_alive(peer) {
+            return None;
+        }
+        MemberSnapshot::of(node, now, peer, prefix)
     }
+
+    /// Takes a snapshot of each live member, including this node, in the order of their addresses.
+    pub(super) fn all_alive(backend: &Backend, prefix: &'a str) -> Vec<Self> {
+        let mut alive: Vec<(Peer, Name)> = backend.read_in_turn(|node, _| {
+            let members = node.members();
+            members.listed_alive().map(|peer| (peer, members.name(peer))).collect()
+        });
+        alive.sort_unstable_by_key(|(peer, _)| *peer);
+        backend.read_each(&alive, |node, now, (peer, name)| {
+            // A name may move between two turns, and must not show up at both addresses.
+            MemberSnapshot::if_alive(node, now, *peer, prefix).filter(|it| it.name == *name)
+        })
+    }
+
+    /// The entries, in the order of their keys.
+    pub(super) fn entries(&self) -> impl Iterator<Item = PeerEntry> {
+        let listed = self.map.readable().filter(|(key, ..)| is_listed(key, self.prefix));
+        listed.map(|entry| PeerEntry::new(self.peer, self.name.clone(), self.now, entry))
+    }
+}
+
+/// Returns the entries with this key prefix of all live members, by member and key.
+pub(super) fn find(backend: &Backend, prefix: &str) -> Vec<PeerEntry> {
+    MemberSnapshot::all_alive(backend, prefix).iter().flat_map(MemberSnapshot::entries).collect()
 }

@@ -197,10 +197,10 @@ impl Node {
 
     /// Returns the ids of the keys of all live members, with the numbers of those that have them.
     pub fn key_usage(&self) -> BTreeMap<KeyId, KeyUsage> {
-        let all: Vec<KeyIds> = self.with_core(|core, now| {
-            let alive = core.members().alive().iter().copied().chain([core.me()]);
-            alive.map(|peer| KeyIds::of_member(core, now, peer)).collect()
-        });
+        let backend = &self.inner.backend;
+        let alive = backend.read(|core, _| [core.members().alive(), &[core.me()]].concat());
+        let all =
+            backend.read_each(&alive, |core, now, peer| Some(KeyIds::of_member(core, now, *peer)));
         let mut usage = BTreeMap::<KeyId, KeyUsage>::new();
         for ids in &all {
             for (text, id) in ids.keys.iter().filter_map(|it| Some((it, it.parse().ok()?))) {

@@ -90,7 +90,7 @@ impl Node {
 
     /// The live members with these entries, the one with the highest weight for the key first.
     fn ranked_for(&self, key: &[u8], entries: &[impl AsRef<str>]) -> Vec<Candidate> {
-        let mut candidates: Vec<Candidate> = self.with_core(|node, now| {
+        let mut candidates: Vec<Candidate> = self.inner.backend.read_in_turn(|node, now| {
             let members = node.members();
             let live = members.listed_alive().filter(|peer| has(node, now, *peer, entries));
             let zone = |peer| members.zone(peer).copied();
@@ -113,10 +113,12 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn members_having(&self, entries: &[impl AsRef<str>]) -> Vec<PeerInfo> {
-        self.with_core(|node, now| {
-            let all = std::iter::once(node.me()).chain(node.peers().map(|(peer, _)| peer));
-            let selected = all.filter(|peer| has(node, now, *peer, entries));
-            selected.filter_map(|peer| node.peer(now, peer)).collect()
+        let backend = &self.inner.backend;
+        let all: Vec<Peer> = backend.read_in_turn(|node, _| {
+            std::iter::once(node.me()).chain(node.peers().map(|(peer, _)| peer)).collect()
+        });
+        backend.read_each(&all, |node, now, peer| {
+            has(node, now, *peer, entries).then(|| node.peer(now, *peer)).flatten()
         })
     }
 }

@@ -3,9 +3,9 @@
 use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerInfo, PeerState};
 use crate::node::Node;
-use crate::node::entry::PeerEntry;
+use crate::node::entry::{self, MemberSnapshot, PeerEntry};
 use crate::protocol::Core;
-use crate::value::{Value, is_listed};
+use crate::value::Value;
 
 impl Node {
     /// Returns the value of a key of a member, whether that is alive or not. The member may be this
@@ -32,11 +32,7 @@ impl Node {
 
     /// Returns a key of a member with its value, version and TTL.
     pub fn entry(&self, peer: impl Into<Name>, key: &str) -> Option<PeerEntry> {
-        self.with_member(peer.into(), |node, now, peer| {
-            let map = node.map(peer)?;
-            let entry = map.readable(key, now).next().filter(|(found, ..)| &***found == key)?;
-            Some(PeerEntry::new(node, peer, now, entry))
-        })
+        self.with_member(peer.into(), |node, now, peer| PeerEntry::read(node, now, peer, key))
     }
 
     /// Returns all entries of one member, whether that is alive or not, in the order of their keys.
@@ -51,11 +47,11 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn entries(&self, peer: impl Into<Name>) -> Vec<PeerEntry> {
-        let entries = self.with_member(peer.into(), |node, now, peer| {
-            let entries = node.map(peer)?.readable("", now).filter(|(key, ..)| is_listed(key, ""));
-            Some(entries.map(|entry| PeerEntry::new(node, peer, now, entry)).collect())
+        let name = peer.into();
+        let snapshot = self.inner.backend.read_in_turn(|node, now| {
+            MemberSnapshot::of(node, now, node.members().select(&name)?, "")
         });
-        entries.unwrap_or_default()
+        snapshot.iter().flat_map(MemberSnapshot::entries).collect()
     }
 
     /// Returns the entries with this key prefix of all members that are alive, this node included,
@@ -64,6 +60,9 @@ impl Node {
     ///
     /// Use this call for service discovery: it leaves out the entries of members that have failed.
     /// [`Node::watch`] reports the changes.
+    ///
+    /// Each member's entries are read at one moment, but different members may be read at slightly
+    /// different moments, so that a large search holds up neither writers nor gossip.
     ///
     /// ```
     /// # use grapevine::Node;
@@ -75,7 +74,7 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn find(&self, prefix: &str) -> Vec<PeerEntry> {
-        self.with_core(|node, now| PeerEntry::live(node, now, prefix))
+        entry::find(&self.inner.backend, prefix)
     }
 
     /// Returns all peers with their states, in the order of their addresses. This node is not among
@@ -90,9 +89,10 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn peers(&self) -> Vec<PeerInfo> {
-        self.with_core(|node, now| {
-            node.peers().filter_map(|(peer, _)| node.peer(now, peer)).collect()
-        })
+        let backend = &self.inner.backend;
+        let peers: Vec<Peer> =
+            backend.read_in_turn(|node, _| node.peers().map(|(peer, _)| peer).collect());
+        backend.read_each(&peers, |node, now, peer| node.peer(now, *peer))
     }
 
     /// Returns all members with their states: this node first, and then [its peers](Node::peers).
@@ -103,7 +103,7 @@ impl Node {
     /// Returns the peers that are alive, in the order of their addresses. This node is not among
     /// them.
     pub fn live_peers(&self) -> Vec<Peer> {
-        self.with_core(|node, _| {
+        self.inner.backend.read_in_turn(|node, _| {
             node.peers()
                 .filter(|(_, state)| *state == PeerState::Alive)
                 .map(|(peer, _)| peer)

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::event::{Event, EventFilter, EventKind};
-use crate::instant::Instant;
 use crate::member::Peer;
+use crate::node::backend::Backend;
+use crate::node::entry::MemberSnapshot;
 use crate::node::{Node, PeerEntry};
-use crate::protocol::Core;
 use crate::runtime::subscription::{State, Subscription};
 use crate::sync::Mutex;
 
@@ -43,16 +43,13 @@ impl Node {
     pub fn subscribe_with_state(&self, filter: EventFilter) -> Subscription {
         // Subscribe first. A change in between is then reported twice instead of being lost.
         let mut events = self.subscribe_to(filter.clone().and(EventKind::PeerAlive));
-        let first = self.with_core(|core, now| whole_state(core, now, &filter));
+        let first = whole_state(&self.inner.backend, &filter);
         let backend = Arc::downgrade(&self.inner.backend);
         let read = move |event: &Event| match (event, backend.upgrade()) {
-            (Event::Missed { .. }, Some(backend)) => {
-                (true, backend.read(|core, now| whole_state(core, now, &filter)))
+            (Event::Missed { .. }, Some(backend)) => (true, whole_state(&backend, &filter)),
+            (Event::PeerAlive { peer, .. }, Some(backend)) => {
+                (filter.selects(event), state_of(&backend, *peer, &filter))
             }
-            (Event::PeerAlive { peer, .. }, Some(backend)) => (
-                filter.selects(event),
-                backend.read(|core, now| entries_of(core, now, *peer, &filter)),
-            ),
             _ => (true, Vec::new()),
         };
         events.state = Some(State { events: Mutex::new(first.into()), read: Box::new(read) });
@@ -60,29 +57,34 @@ impl Node {
     }
 }
 
-fn whole_state(core: &Core, now: Instant, filter: &EventFilter) -> Vec<Event> {
-    let mut peers: Vec<Peer> =
-        core.members().listed_alive().filter(|it| *it != core.me()).collect();
-    peers.sort_unstable();
-    let alive = |peer: &Peer| Event::PeerAlive {
-        peer: *peer,
-        name: core.members().name(*peer),
-        generation: generation(core, *peer),
-    };
-    let alive = peers.iter().map(alive).filter(|event| filter.selects(event));
-    let members = peers.iter().copied().chain([core.me()]);
-    alive.chain(members.flat_map(|peer| entries_of(core, now, peer, filter))).collect()
-}
-
-fn entries_of(core: &Core, now: Instant, peer: Peer, filter: &EventFilter) -> Vec<Event> {
-    let generation = generation(core, peer);
-    let updates = PeerEntry::live_of(core, now, peer, filter.prefix()).map(|entry| {
-        let PeerEntry { name, key, value, version, ttl, .. } = entry;
-        Event::Update { peer, name, generation, key, value, version, ttl }
+fn whole_state(backend: &Backend, filter: &EventFilter) -> Vec<Event> {
+    let me = backend.read(|core, _| core.me());
+    let members = MemberSnapshot::all_alive(backend, filter.prefix());
+    let peers = || members.iter().filter(|member| member.peer != me);
+    let own = members.iter().filter(|member| member.peer == me);
+    let alive = peers().map(|member| Event::PeerAlive {
+        peer: member.peer,
+        name: member.name.clone(),
+        generation: member.generation,
     });
-    updates.filter(|event| filter.selects(event)).collect()
+    let events = alive.chain(peers().chain(own).flat_map(updates));
+    events.filter(|event| filter.selects(event)).collect()
 }
 
-fn generation(core: &Core, peer: Peer) -> u64 {
-    core.members().record(peer).map_or(0, |record| record.progress.generation)
+fn state_of(backend: &Backend, peer: Peer, filter: &EventFilter) -> Vec<Event> {
+    let member = backend
+        .read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, filter.prefix()));
+    member.iter().flat_map(updates).filter(|event| filter.selects(event)).collect()
+}
+
+fn updates(member: &MemberSnapshot<'_>) -> impl Iterator<Item = Event> {
+    member.entries().map(|PeerEntry { peer, name, key, value, version, ttl, .. }| Event::Update {
+        peer,
+        name,
+        generation: member.generation,
+        key,
+        value,
+        version,
+        ttl,
+    })
 }

@@ -15,7 +15,7 @@ use crate::event::{Event, EventFilter};
 use crate::member::{Name, Peer};
 use crate::node::Node;
 use crate::node::backend::Backend;
-use crate::node::entry::PeerEntry;
+use crate::node::entry::{self, MemberSnapshot, PeerEntry};
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
 use crate::sync::{self, Mutex};
@@ -175,20 +175,24 @@ impl Watch {
         let view = &mut *self.view.lock();
         let (reported, found) = match (event.peer(), event.key()) {
             (Some(peer), Some(key)) => {
-                let found = node.read(|node, now| PeerEntry::live_of(node, now, peer, key).next());
-                (
-                    vec![(peer, key.into())],
-                    found.filter(|entry| &*entry.key == key).into_iter().collect(),
-                )
+                let found = node.read(|node, now| {
+                    let is_alive = node.members().is_listed_alive(peer);
+                    PeerEntry::read(node, now, peer, key).filter(|_| is_alive)
+                });
+                (vec![(peer, key.into())], found.into_iter().collect())
             }
             (Some(peer), None) => {
-                let found = node
-                    .read(|node, now| PeerEntry::live_of(node, now, peer, &self.prefix).collect());
-                (view.reported_of(peer), found)
+                let snapshot = node.read_in_turn(|node, now| {
+                    MemberSnapshot::if_alive(node, now, peer, &self.prefix)
+                });
+                (
+                    view.reported_of(peer),
+                    snapshot.iter().flat_map(MemberSnapshot::entries).collect(),
+                )
             }
             _ if matches!(event, Event::Missed { .. }) => {
                 self.events.skip_waiting();
-                let found = node.read(|node, now| PeerEntry::live(node, now, &self.prefix));
+                let found = entry::find(&node, &self.prefix);
                 (view.reported.keys().cloned().collect(), found)
             }
             _ => return,

@@ -18,6 +18,8 @@ use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Order
 
 pub(crate) struct Shared {
     node: Mutex<Core>,
+    /// Held during a long read. Locked before `node`.
+    reader_turn: Mutex<()>,
     pub(crate) subscribers: Arc<Mutex<Subscribers>>,
     changes: Mutex<u64>,
     changed: Condvar,
@@ -139,6 +141,7 @@ impl Shared {
             resolving: Mutex::default(),
             chooser: chooser.map(Mutex::new),
             node: Mutex::new(node),
+            reader_turn: Mutex::default(),
             subscribers: Arc::default(),
             changes: Mutex::new(0),
             changed: Condvar::new(),
@@ -181,6 +184,19 @@ impl Shared {
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
         let node = self.node.lock();
         read(&node, self.now())
+    }
+
+    /// [`Shared::read`] for reads that take more than a few microseconds.
+    ///
+    /// Such readers queue up among themselves, and each hands the lock straight to the next thread
+    /// that waits for it. So however many of them there are, a writer or one of the node's threads
+    /// waits for only one.
+    pub(crate) fn read_in_turn<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
+        let _turn = self.reader_turn.lock();
+        let node = self.node.lock();
+        let result = read(&node, self.now());
+        MutexGuard::unlock_fair(node);
+        result
     }
 
     /// Calls a method of the core and publishes its events under the lock. Sends the datagrams and

@@ -188,7 +188,7 @@ impl Snapshot {
             let entries = node
                 .map(peer)?
                 .readable("", now)
-                .map(|entry| PeerEntry::new(node, peer, now, entry));
+                .map(|entry| PeerEntry::new(peer, node.members().name(peer), now, entry));
             Some((peer, PeerSnapshot { entries: entries.collect(), info: node.peer(now, peer)? }))
         });
         Snapshot { peers: peers.collect() }

@@ -14,6 +14,8 @@ mod load;
 mod memory;
 mod model;
 mod members;
+#[cfg(all(feature = "sim", not(windows)))]
+mod reads;
 mod rumors;
 mod regressions;
 mod properties;

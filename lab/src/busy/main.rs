@@ -7,7 +7,11 @@
 //! busy outage n=90,regions=3,runs=5  # one site is cut off (or `crash`es), and returns
 //! busy api n=1000,keys=100           # calls; memory is right for the first row only
 //! busy watch n=1000,keys=20          # a watch whose queue has overflowed once
+//! busy readers owners=3 owners=1     # `set` and heartbeats while four threads call `find("")`
 //! ```
+//!
+//! `readers` also takes `entries`, `readers`, `interval` and `for`, and one of `watch`, `state`,
+//! `metrics` and `control` to replace `find`. The settings and columns of `writes` are:
 //!
 //! | setting | default | |
 //! |---|---|---|
@@ -42,6 +46,7 @@ mod api;
 mod churn;
 mod net;
 mod outage;
+mod readers;
 mod writes;
 
 use std::process::ExitCode;
@@ -106,8 +111,13 @@ fn main() -> ExitCode {
         ["outage", ref rows @ ..] => rows.iter().for_each(|row| outage::run(Settings(row))),
         ["api", ref rows @ ..] => rows.iter().for_each(|row| api::calls(Settings(row))),
         ["watch", ref rows @ ..] => rows.iter().for_each(|row| api::watch(Settings(row))),
+        ["readers", ref rows @ ..] => {
+            for row in rows {
+                readers::run(Settings(row));
+            }
+        }
         _ => {
-            eprintln!("usage: busy [writes|churn|outage|api|watch SETTINGS...]");
+            eprintln!("usage: busy [writes|churn|outage|api|watch|readers SETTINGS...]");
             return ExitCode::from(2);
         }
     }

@@ -76,10 +76,14 @@ impl Map {
         prefix: &'a str,
         now: Instant,
     ) -> impl Iterator<Item = (&'a Key, &'a Entry, &'a Value)> {
-        self.entries
-            .iter_from(prefix)
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .filter_map(move |(key, entry)| Some((key, entry, entry.readable(now)?)))
+        readable(&self.entries, prefix, now)
+    }
+
+    /// Keeps what [`Map::readable`] returns now, whatever happens to the map later. It copies one
+    /// pointer for every few dozen entries.
+    pub fn snapshot<'a>(&self, prefix: &'a str, now: Instant) -> MapSnapshot<'a> {
+        let entries = self.entries.share(prefix, |key| key.starts_with(prefix));
+        MapSnapshot { entries, prefix, now }
     }
 
     /// The number of readable values, without those of reserved keys. It takes no pass over the
@@ -423,6 +427,32 @@ impl Map {
             self.tombstones.1 -= entry.bytes(key);
         }
     }
+}
+
+/// The entries of a map with one key prefix, as they were at one moment.
+#[derive(Debug)]
+pub struct MapSnapshot<'a> {
+    entries: SortedMap<Key, Entry>,
+    prefix: &'a str,
+    now: Instant,
+}
+
+impl MapSnapshot<'_> {
+    /// The values that were readable, in the order of their keys.
+    pub fn readable(&self) -> impl Iterator<Item = (&Key, &Entry, &Value)> {
+        readable(&self.entries, self.prefix, self.now)
+    }
+}
+
+fn readable<'a>(
+    entries: &'a SortedMap<Key, Entry>,
+    prefix: &'a str,
+    now: Instant,
+) -> impl Iterator<Item = (&'a Key, &'a Entry, &'a Value)> {
+    entries
+        .iter_from(prefix)
+        .take_while(move |(key, _)| key.starts_with(prefix))
+        .filter_map(move |(key, entry)| Some((key, entry, entry.readable(now)?)))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod sorted;
 pub use contact::{Contact, Window};
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
-pub use map::{Awaited, Map};
+pub use map::{Awaited, Map, MapSnapshot};
 pub use member::{Listed, Member};
 pub use members::{Members, Span};
 pub use own::{Change, OwnMap};

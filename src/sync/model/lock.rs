@@ -34,6 +34,13 @@ impl<T> Mutex<T> {
     }
 }
 
+impl<T> MutexGuard<'_, T> {
+    /// The model tries every order of the waiting threads anyway.
+    pub(crate) fn unlock_fair(guard: Self) {
+        drop(guard);
+    }
+}
+
 impl<T> fmt::Debug for Mutex<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Mutex")
