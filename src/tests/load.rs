@@ -74,6 +74,22 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
     assert!(p99 <= 310 && overloaded(&sim, &nodes) == 0, "{p99} ms");
 }
 
+/// Hosts that are short of CPU time answer late, and repeats would only add to their load.
+#[test]
+fn late_acks_cause_no_repeats_with_a_short_interval() {
+    let (mut sim, nodes) = cluster(2, 0, Config { interval: ms(100), ..Config::default() });
+    sim.set(nodes[0], "key", &1).unwrap();
+    sim.run_for(secs(1)).unwrap();
+    let before = retries(&sim, &nodes);
+    // The ack rides on a rumor of the other member, and arrives 81 ms after the write.
+    sim.faults().delay = ms(40)..ms(40);
+    sim.set(nodes[0], "key", &2).unwrap();
+    sim.run_for(ms(41)).unwrap();
+    sim.set(nodes[1], "key", &2).unwrap();
+    sim.run_for(ms(60)).unwrap();
+    assert_eq!(retries(&sim, &nodes), before);
+}
+
 fn with_batch_period(millis: u64) -> Config {
     Config { batch_period: Some(ms(millis)), ..Config::default() }
 }

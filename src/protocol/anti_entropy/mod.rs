@@ -5,6 +5,7 @@ mod checksums;
 mod ranges;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
@@ -30,6 +31,9 @@ const BUSY_INTERVALS: u32 = 20;
 const REVIEW_INTERVALS: u32 = 128;
 /// After a member has returned, comparisons are frequent for this many intervals. A review follows.
 const CATCH_UP_INTERVALS: u32 = 3;
+/// A node that waits for more peers than this to arrive compares only once in `CROWDED_PAUSE`.
+const CROWD: usize = 8;
+const CROWDED_PAUSE: Duration = Duration::from_millis(500);
 
 /// Decides when to compare, and answers the comparisons of others.
 #[derive(Debug, Default)]
@@ -38,6 +42,7 @@ pub(super) struct AntiEntropy {
     pending: VecDeque<u32>,
     is_introduced: bool,
     comparisons: Limiter,
+    crowded_comparisons: Limiter,
     /// The time of the next comparison if the cluster stays busy.
     next_when_busy: Instant,
     /// The number of intervals since a member has returned.
@@ -66,7 +71,7 @@ impl AntiEntropy {
             // It may have returned a token without knowing this node, and so without keeping it.
             path.token = Some(cx.tokens.give(cx.now, path.to));
         }
-        if peer != cx.me() {
+        if peer != cx.me() && self.may_compare(cx) {
             self.compare(cx, &path);
         }
     }
@@ -139,10 +144,17 @@ impl AntiEntropy {
     }
 
     fn compare_at_times(&mut self, cx: &mut Context, path: &Path) {
-        if self.comparisons.allows(cx.now, cx.config.interval, 1) {
+        if self.comparisons.allows(cx.now, cx.config.interval, 1) && self.may_compare(cx) {
             self.postpone(cx);
             self.compare(cx, path);
         }
+    }
+
+    /// While many maps are on their way, nearly every range differs. A comparison then lists all
+    /// members, only to find what this node is already fetching, and slows those fetches down.
+    fn may_compare(&mut self, cx: &Context) -> bool {
+        let is_crowded = cx.members.pending().nth(CROWD).is_some();
+        !is_crowded || self.crowded_comparisons.allows(cx.now, CROWDED_PAUSE, 1)
     }
 
     fn postpone(&mut self, cx: &mut Context) {
@@ -268,6 +280,21 @@ fn is_newer(mine: &Record, theirs: &Record) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_that_waits_for_many_peers_compares_rarely() {
+        let cx = &mut Context::with_peers(20);
+        let mut anti_entropy = AntiEntropy::default();
+        let peers = cx.members.alive().to_vec();
+        for peer in &peers {
+            cx.members.set_doubted(*peer, true);
+        }
+        for peer in &peers {
+            anti_entropy.reconnect(cx, *peer);
+            cx.now = cx.now + Duration::from_millis(50);
+        }
+        assert_eq!(cx.stats.datagrams_sent, 2);
+    }
 
     #[test]
     fn busy_cluster_compares_its_maps_rarely() {

@@ -20,6 +20,9 @@ const MAX_TIMEOUTS: u32 = 5;
 /// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
 /// twice in this time.
 const BACKLOG_AFTER: Duration = Duration::from_millis(500);
+/// How long an ack waits for the next batch, unless its rumor allows more. It doesn't shrink with the
+/// interval, because hosts that are short of CPU time would then repeat rumors that weren't lost.
+const ACK_DELAY: Duration = Duration::from_millis(125);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);
 
@@ -38,8 +41,6 @@ struct Sent {
 pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) queue: Queue,
-    /// The default batch period, which both ends share.
-    default_period: Duration,
     /// The batch period of this node's maps. The neighbor may have another one.
     period: Duration,
     round_trip: RoundTrip,
@@ -61,12 +62,11 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(cx: &Context, peer: Peer, default_period: Duration) -> Self {
+    pub(super) fn new(cx: &Context, peer: Peer, period: Duration) -> Self {
         Link {
             peer,
             queue: Queue::default(),
-            default_period,
-            period: cx.config.batch_period.unwrap_or(default_period),
+            period,
             round_trip: cx.round_trip,
             sent: VecDeque::new(),
             last_sent: cx.now,
@@ -131,7 +131,7 @@ impl Link {
             // The window is open, so the oldest one has timed out.
             self.sent.pop_front();
         }
-        let timed_from = cx.now + (self.ack_delay(ack_tenths) - self.ack_delay(0));
+        let timed_from = cx.now + (ack_delay(ack_tenths) - ACK_DELAY);
         self.sent.push_back(Sent { id, at: cx.now, timed_from, items: batch.items });
         size
     }
@@ -140,15 +140,12 @@ impl Link {
     /// batch of the neighbor, unless that would hold up records or the repair of a loss.
     fn ack_tenths(&self) -> u8 {
         let is_urgent = self.queue.has_records() || self.window < WINDOW;
-        if is_urgent || self.period <= self.default_period {
+        // The pacer stretches a period by up to a quarter.
+        let longest_gap = self.period * 5 / 4;
+        if is_urgent || longest_gap <= ACK_DELAY {
             return 0;
         }
-        longest_gap(self.period).as_millis().div_ceil(TENTH.as_millis()) as u8
-    }
-
-    /// The longest time for which the ack of a rumor waits, in either direction.
-    fn ack_delay(&self, ack_tenths: u8) -> Duration {
-        longest_gap(self.default_period).max(TENTH * u32::from(ack_tenths))
+        longest_gap.as_millis().div_ceil(TENTH.as_millis()) as u8
     }
 
     /// Notes that a batch of maps was due, and whether the send budget is used up.
@@ -177,7 +174,7 @@ impl Link {
     pub(super) fn handle_rumor(&mut self, cx: &mut Context, rumor: &Rumor<'_>) {
         if rumor.id != 0 {
             self.unacked.push((rumor.id, cx.now));
-            let due = cx.now + self.ack_delay(rumor.ack_tenths);
+            let due = cx.now + ack_delay(rumor.ack_tenths);
             self.ack_at = Some(self.ack_at.map_or(due, |earlier| earlier.min(due)));
         }
         self.behind_until = cx.now + BACKLOG_AFTER * u32::from(rumor.is_behind);
@@ -217,13 +214,13 @@ impl Link {
     /// A single timeout is usually a random loss, so the backoff begins with the second.
     fn timeout(&self) -> Duration {
         let backoff = 1 << self.timeouts.saturating_sub(1).min(3);
-        (self.round_trip.timeout() + self.ack_delay(0)) * backoff
+        (self.round_trip.timeout() + ACK_DELAY) * backoff
     }
 }
 
-/// The longest time between two batches, with the jitter of the pacer.
-fn longest_gap(period: Duration) -> Duration {
-    period * 5 / 4
+/// The longest time for which the ack of a rumor waits.
+fn ack_delay(ack_tenths: u8) -> Duration {
+    ACK_DELAY.max(TENTH * u32::from(ack_tenths))
 }
 
 #[cfg(test)]
@@ -242,8 +239,7 @@ mod tests {
     #[test]
     fn lost_record_is_repeated_promptly_despite_a_long_batch_period() {
         let cx = &mut Context::with_peers(2);
-        cx.config.batch_period = Some(Duration::from_secs(1));
-        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_millis(100));
+        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_secs(1));
         link.window = WINDOW;
         let mut time_until_retry = |item| {
             link.add(cx, item);

@@ -33,7 +33,8 @@ pub(super) use queue::Item;
 use queue::Queue;
 use shortcuts::Shortcuts;
 
-/// The default time between two batches in a busy cluster, unless the interval is short.
+/// The time between two batches of records in a busy cluster. It is also the default for maps,
+/// unless the interval is short.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
 
 /// Passes changes on to other members.
@@ -42,7 +43,7 @@ pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
     shortcuts: Shortcuts,
-    /// The default batch period. Only `maps` follows the setting.
+    /// The batch period of maps without the setting. It also paces the announcements of a leave.
     period: Duration,
     /// Records have a pace of their own, so that they do not wait in a busy cluster.
     records: Pacer,
@@ -62,7 +63,7 @@ impl Broadcast {
             links: Vec::new(),
             shortcuts: Shortcuts::new(cx),
             period,
-            records: Pacer::new(period),
+            records: Pacer::new(MAX_PERIOD),
             maps: Pacer::new(cx.config.batch_period.unwrap_or(period)),
             budget_at: Instant::ZERO,
             last_id: cx.rng.u16(..),
@@ -83,7 +84,7 @@ impl Broadcast {
         let old: Vec<Link> = self.links.extract_if(.., is_old).collect();
         for peer in neighbours {
             if self.link(peer).is_none() {
-                let mut link = Link::new(cx, peer, self.period);
+                let mut link = Link::new(cx, peer, self.maps.period());
                 old.iter().flat_map(Link::items).for_each(|item| link.add(cx, item));
                 self.links.push(link);
             }
