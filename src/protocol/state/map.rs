@@ -79,11 +79,10 @@ impl Map {
         readable(&self.entries, prefix, now)
     }
 
-    /// Keeps what [`Map::readable`] returns now, whatever happens to the map later. It copies one
-    /// pointer for every few dozen entries.
+    /// Keeps what [`Map::readable`] returns now, whatever happens to the map later. It takes
+    /// constant time.
     pub fn snapshot<'a>(&self, prefix: &'a str, now: Instant) -> MapSnapshot<'a> {
-        let entries = self.entries.share(prefix, |key| key.starts_with(prefix));
-        MapSnapshot { entries, prefix, now }
+        MapSnapshot { entries: self.entries.clone(), prefix, now }
     }
 
     /// The number of readable values, without those of reserved keys. It takes no pass over the

@@ -1,4 +1,4 @@
-//! An ordered map that is compact, and cheap to take a snapshot of.
+//! An ordered map that is compact, and cheap to clone.
 
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
@@ -11,16 +11,21 @@ const CHUNK: usize = 32;
 ///
 /// A `BTreeMap` allocates room for eleven items even if it holds one, and leaves its nodes half
 /// empty when keys arrive in order, as versions always do. The chunks here grow and shrink with
-/// their items. Clones share them, and a write copies only the chunk that it changes.
+/// their items.
+///
+/// Cloning takes constant time. While a clone exists, a write copies the chunk that it changes, and
+/// the first write also copies the list of chunks.
 ///
 /// Adding or removing a chunk shifts the pointers to all later ones. That is cheap at the sizes that
 /// `Limits::keys` allows: a million keys take a few hundred kilobytes of pointers.
 #[derive(Clone, Debug)]
 pub(super) struct SortedMap<K, V> {
-    /// A chunk can be empty only if it is the only one.
-    chunks: Vec<Arc<Vec<(K, V)>>>,
+    /// `None` until the first insertion. A chunk can be empty only if it is the only one.
+    chunks: Option<Arc<Vec<Chunk<K, V>>>>,
     len: usize,
 }
+
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 /// Where a key is, or where it belongs.
 #[derive(Clone, Copy, Default)]
@@ -32,7 +37,7 @@ struct Place {
 
 impl<K, V> SortedMap<K, V> {
     pub(super) const fn new() -> Self {
-        SortedMap { chunks: Vec::new(), len: 0 }
+        SortedMap { chunks: None, len: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -52,7 +57,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     pub(super) fn first_key(&self) -> Option<&K> {
-        self.chunks.first()?.first().map(|(key, _)| key)
+        self.chunks().first()?.first().map(|(key, _)| key)
     }
 
     /// The items from `key` on, including its own.
@@ -86,38 +91,28 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let place = self.search(key);
-        place.is_occupied.then(|| &self.chunks[place.chunk][place.index].1)
+        place.is_occupied.then(|| &self.chunks()[place.chunk][place.index].1)
     }
 
-    /// Returns a map that shares its memory with this one. It has the items from `first` on for as
-    /// long as `is_wanted` holds for their keys, and may have a few on either side of them.
-    pub(super) fn share<Q: Ord + ?Sized>(&self, first: &Q, is_wanted: impl Fn(&K) -> bool) -> Self
-    where
-        K: Borrow<Q>,
-    {
-        let start = self.search(first).chunk;
-        let Some(later) = self.chunks.get(start + 1..) else { return SortedMap::new() };
-        let end = start + later.partition_point(|chunk| is_wanted(&chunk[0].0));
-        let chunks = self.chunks[start..=end].to_vec();
-        let len = chunks.iter().map(|chunk| chunk.len()).sum();
-        SortedMap { chunks, len }
+    fn chunks(&self) -> &[Chunk<K, V>] {
+        self.chunks.as_deref().map_or(&[], Vec::as_slice)
     }
 
     fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Place
     where
         K: Borrow<Q>,
     {
-        let Some(later) = self.chunks.get(1..) else { return Place::default() };
+        let Some(later) = self.chunks().get(1..) else { return Place::default() };
         let chunk = later.partition_point(|chunk| chunk[0].0.borrow() <= key);
-        match self.chunks[chunk].binary_search_by(|(other, _)| other.borrow().cmp(key)) {
+        match self.chunks()[chunk].binary_search_by(|(other, _)| other.borrow().cmp(key)) {
             Ok(index) => Place { chunk, index, is_occupied: true },
             Err(index) => Place { chunk, index, is_occupied: false },
         }
     }
 
     fn iter_at(&self, place: Place) -> impl Iterator<Item = (&K, &V)> {
-        let first = self.chunks.get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
-        let later = self.chunks.iter().skip(place.chunk + 1).flat_map(|chunk| chunk.iter());
+        let first = self.chunks().get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
+        let later = self.chunks().iter().skip(place.chunk + 1).flat_map(|chunk| chunk.iter());
         first.iter().chain(later).map(|(key, value)| (key, value))
     }
 }
@@ -125,26 +120,29 @@ impl<K, V> SortedMap<K, V> {
 impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let place = self.search(key);
-        place.is_occupied.then(|| &mut Arc::make_mut(&mut self.chunks[place.chunk])[place.index].1)
+        if !place.is_occupied {
+            return None;
+        }
+        let chunk = Arc::make_mut(&mut self.chunks_mut()[place.chunk]);
+        Some(&mut chunk[place.index].1)
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) {
         let place = self.search(&key);
-        if place.is_occupied {
-            Arc::make_mut(&mut self.chunks[place.chunk])[place.index].1 = value;
-            return;
+        if !place.is_occupied {
+            self.len += 1;
         }
-        self.len += 1;
-        if self.chunks.is_empty() {
-            self.chunks = vec![Arc::new(vec![(key, value)])];
-            return;
-        }
-        if place.index == CHUNK && place.chunk + 1 == self.chunks.len() {
+        let chunks = self.chunks_mut();
+        if place.index == CHUNK && place.chunk + 1 == chunks.len() {
             // Keys that arrive in order leave full chunks behind.
-            self.chunks.push(Arc::new(vec![(key, value)]));
+            chunks.push(Arc::new(vec![(key, value)]));
             return;
         }
-        let chunk = Arc::make_mut(&mut self.chunks[place.chunk]);
+        let chunk = Arc::make_mut(&mut chunks[place.chunk]);
+        if place.is_occupied {
+            chunk[place.index].1 = value;
+            return;
+        }
         if chunk.len() == chunk.capacity() {
             chunk.reserve_exact((chunk.len() / 2).clamp(1, 4));
         }
@@ -152,7 +150,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         if chunk.len() > CHUNK {
             let upper = chunk.split_off(CHUNK / 2);
             chunk.shrink_to_fit();
-            self.chunks.insert(place.chunk + 1, Arc::new(upper));
+            chunks.insert(place.chunk + 1, Arc::new(upper));
         }
     }
 
@@ -165,18 +163,24 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             return None;
         }
         self.len -= 1;
-        let chunk = Arc::make_mut(&mut self.chunks[place.chunk]);
+        let chunks = self.chunks_mut();
+        let chunk = Arc::make_mut(&mut chunks[place.chunk]);
         let item = chunk.remove(place.index);
         // An overwrite is a removal and an insertion, so keep room for that. For the same reason,
         // an empty map keeps its last chunk.
         if chunk.capacity() > chunk.len() * 3 / 2 + 2 {
             chunk.shrink_to(chunk.len() + 1);
         }
-        if chunk.is_empty() && self.len > 0 {
-            self.chunks.remove(place.chunk);
-            self.chunks.shrink_to(self.chunks.len() * 4);
+        if chunk.is_empty() && chunks.len() > 1 {
+            chunks.remove(place.chunk);
+            chunks.shrink_to(chunks.len() * 4);
         }
         Some(item)
+    }
+
+    /// The list of chunks, which has at least one and is no longer shared with any clone.
+    fn chunks_mut(&mut self) -> &mut Vec<Chunk<K, V>> {
+        Arc::make_mut(self.chunks.get_or_insert_with(|| Arc::new(vec![Arc::default()])))
     }
 }
 
@@ -232,23 +236,24 @@ mod tests {
             assert_eq!(map.len(), model.len());
             assert!(map.iter_from(&key).eq(model.range(key..)));
             assert_eq!(map.iter_after(&key).next(), model.range(key + 1..).next());
-            let capacity: usize = map.chunks.iter().map(|chunk| chunk.capacity()).sum();
+            let capacity: usize = map.chunks().iter().map(|chunk| chunk.capacity()).sum();
             assert!(capacity <= 3 * map.len() + 2, "room for {capacity} at {}", map.len());
         }
     }
 
     #[test]
-    fn shared_range_is_small_and_keeps_its_items() {
+    fn clone_keeps_its_items_and_shares_unchanged_chunks() {
         let mut map = SortedMap::new();
         for key in 0..1_000 {
             map.insert(key, "old");
         }
-        let shared = map.share(&300, |key| *key < 400);
-        for key in 0..500 {
-            map.remove(&(2 * key));
-            *map.get_mut(&(2 * key + 1)).unwrap() = "new";
-        }
-        assert!((300..400).all(|key| shared.get(&key) == Some(&"old")));
-        assert!(shared.len() < 100 + 2 * CHUNK);
+        let clone = map.clone();
+        map.remove(&0);
+        *map.get_mut(&1).unwrap() = "new";
+        assert!(
+            clone.iter().map(|(key, value)| (*key, *value)).eq((0..1_000).map(|key| (key, "old")))
+        );
+        let pairs = map.chunks().iter().zip(clone.chunks());
+        assert_eq!(pairs.filter(|(one, other)| !Arc::ptr_eq(one, other)).count(), 1);
     }
 }
