@@ -86,9 +86,9 @@ impl Isolation {
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context) {
         if self.deadline.take_if(|due| *due <= cx.awake).is_some() {
             // Duplicates go first, so that no name passes to one that is about to fail as well.
-            let mut peers = cx.members.alive().to_vec();
-            peers.sort_by_key(|peer| !cx.members.is_duplicate(*peer));
-            for peer in peers {
+            let (duplicates, holders): (Vec<Peer>, Vec<Peer>) =
+                cx.members.alive().iter().partition(|peer| cx.members.is_duplicate(**peer));
+            for peer in duplicates.into_iter().chain(holders) {
                 membership::report(cx, peer, PeerState::Failed, None);
             }
         }
