@@ -149,7 +149,8 @@ impl Stage {
 
     /// Starts another node, in place of an earlier one at this address.
     fn start(&mut self, at: u8) -> Peer {
-        start_at(&mut self.net, at, &Config { limits: LIMITS, ..self.config.clone() })
+        let zone = (at == 3).then(|| "eu-west-1a".to_owned());
+        start_at(&mut self.net, at, &Config { limits: LIMITS, zone, ..self.config.clone() })
     }
 
     fn act(&mut self, at: Peer, act: Act) {

@@ -293,7 +293,9 @@ impl<'a> Reader<'a> {
                 self.owner()?;
                 self.uints(&[Role::Status, Role::Size, Role::Size, Role::Size])?;
                 self.uints(&[Role::Version, Role::GcVersion])?;
-                self.uint_or_nil(Role::Hash)
+                self.uint_or_nil(Role::Hash)?;
+                let has_zone = fields > 9;
+                if has_zone { self.text(Role::Key) } else { Some(()) }
             }
             Table::Digests => {
                 self.owner()?;
