@@ -94,6 +94,16 @@ fn newcomer_spreads_its_fetches_over_several_members() {
 }
 
 #[test]
+fn newcomers_do_not_wait_for_each_other() {
+    let (mut sim, nodes) = cluster(1, Config::default());
+    fill(&mut sim, nodes[0], 40, 50_000);
+    *sim.faults() = overseas();
+    let new = [(); 4].map(|()| sim.join(Config::default(), &nodes).unwrap());
+    let are_ready = |sim: &Engine| new.iter().all(|node| sim.is_ready(*node));
+    assert!(sim.run_until(ms(3_000), are_ready).unwrap().is_some());
+}
+
+#[test]
 fn newcomer_stops_asking_members_that_are_far_away() {
     let (mut sim, nodes) = cluster(5, Config::default());
     fill(&mut sim, nodes[0], 8_000, 750);

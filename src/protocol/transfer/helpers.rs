@@ -53,6 +53,11 @@ impl Helpers {
         }
     }
 
+    /// Stops asking a member that doesn't answer, or doesn't have the state itself.
+    pub(super) fn remove(&mut self, peer: Peer) {
+        self.helpers.retain(|helper| helper.peer != peer);
+    }
+
     /// Fills up the helpers. The announcer comes first, so that a small state takes one request.
     fn draw(&mut self, cx: &mut Context, announcer: Peer) {
         let members = &cx.members;

@@ -70,6 +70,11 @@ impl Transfer {
         if let Target::Value(value) = &self.target { Some(&value.name) } else { None }
     }
 
+    /// Whether the last request went to a helper other than the announcer.
+    fn asks_helper(&self) -> bool {
+        self.announcer.is_some_and(|announcer| announcer.to != self.server.to)
+    }
+
     fn is_outpaced(&self) -> bool {
         matches!(&self.target, Target::Entries(entries) if entries.is_outpaced())
     }
@@ -234,7 +239,13 @@ impl Transfers {
     ) -> Result<(), Refusal> {
         if piece.bytes.is_empty() {
             let index = self.find(piece.fragment.id)?;
-            self.running[index].window.refused(cx, &piece.fragment);
+            let transfer = &mut self.running[index];
+            if transfer.asks_helper() {
+                // Even a promise is no use. The helper may be joining too, and waiting for this node.
+                transfer.window.rejected(cx, piece.fragment.id);
+            } else {
+                transfer.window.refused(cx, &piece.fragment);
+            }
             return Ok(());
         }
         let Transfer { target, server, window, .. } = self.answered(cx, piece.fragment.id)?;
@@ -292,13 +303,14 @@ impl Transfers {
             self.helpers = is_joining.then(Helpers::default);
         }
         for index in (0..self.running.len()).rev() {
-            let Transfer { target, server, announcer, window, .. } = &mut self.running[index];
-            let is_due = window.deadline() <= cx.now;
+            let asks_helper = self.running[index].asks_helper();
+            let Transfer { target, server, window, .. } = &mut self.running[index];
+            let is_due = window.deadline() <= cx.now || asks_helper && window.has_no_more();
             let mut next_server = None;
             let has_ended = match target {
                 Target::Entries(entries) => {
-                    if window.is_complete() {
-                        next_server = server_for_the_rest(cx, entries, server, announcer.take());
+                    if window.is_complete() && !asks_helper {
+                        next_server = owner_of_the_rest(cx, entries, server);
                     }
                     entries.owners().next().is_none()
                 }
@@ -314,7 +326,10 @@ impl Transfers {
                     self.queue(name.owner);
                 }
             } else if is_due || next_server.is_some() {
-                let transfer = self.running.swap_remove(index);
+                let mut transfer = self.running.swap_remove(index);
+                if next_server.is_some() {
+                    transfer.announcer = None;
+                }
                 self.go_on(cx, transfer, next_server);
             }
         }
@@ -350,7 +365,12 @@ impl Transfers {
     fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
         let failures = transfer.window.failures();
         if let Some(announcer) = transfer.announcer {
-            if failures.is_some() || transfer.window.is_refused() {
+            if failures.is_some() || transfer.window.has_no_more() {
+                if let Some(helpers) =
+                    self.helpers.as_mut().filter(|_| transfer.window.has_failed())
+                {
+                    helpers.remove(transfer.server.to.into());
+                }
                 return transfer.announcer.take();
             }
             // Only the present server has the snapshot.
@@ -506,18 +526,10 @@ impl Transfers {
     }
 }
 
-/// Decides how a transfer goes on after its server has sent all that it has. Returns the next server,
-/// or gives up the maps that remain.
-fn server_for_the_rest(
-    cx: &Context,
-    entries: &mut EntriesTransfer,
-    server: &Path,
-    announcer: Option<Path>,
-) -> Option<Path> {
-    if let Some(announcer) = announcer.filter(|announcer| announcer.to != server.to) {
-        return Some(announcer);
-    }
-    // Under overload, the copies of other members may never be complete. The owner's map is.
+/// Gives up the maps that remain after the server has sent all that it has, except those that still
+/// have to arrive. Returns the owner of the first one: under overload, the copies of other members may
+/// never be complete.
+fn owner_of_the_rest(cx: &Context, entries: &mut EntriesTransfer, server: &Path) -> Option<Path> {
     entries.retain(|owner| {
         let is_incomplete = |member: &Member| {
             member.is_arriving() && member.progress().max_version < member.map().owner_version

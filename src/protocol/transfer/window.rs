@@ -174,10 +174,9 @@ impl Window {
         }
     }
 
-    /// Notes that the server wants a request again, with the token that it has sent.
+    /// Notes that a request won't be answered, although the server is there.
     pub(super) fn rejected(&mut self, cx: &mut Context, id: u32) {
-        self.answered(cx, id);
-        self.answer.is_refused = true;
+        self.answer.is_refused |= self.answered(cx, id);
     }
 
     /// Notes that the server has queued a request.
@@ -267,9 +266,9 @@ impl Window {
         self.attempts < MAX_ATTEMPTS
     }
 
-    /// Whether the server has neither the data nor a prospect of it.
-    pub(super) fn is_refused(&self) -> bool {
-        self.answer.is_refused && !self.answer.is_promised
+    /// Whether the server has sent all that it has, and promised nothing more.
+    pub(super) fn has_no_more(&self) -> bool {
+        self.is_complete() || self.answer.is_refused && !self.answer.is_promised
     }
 
     /// Whether the last attempt brought nothing.
