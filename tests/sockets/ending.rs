@@ -63,7 +63,8 @@ fn a_node_has_three_threads_until_it_is_dropped() {
     until("three threads", || node_threads() == three);
     let second = join(&first);
     all_alive(&[&first, &second]);
-    assert_eq!(node_threads().len(), 6);
+    // A thread gets its name only once it runs.
+    until("six threads", || node_threads().len() == 6);
     let clone = first.clone();
     drop(first);
     assert_eq!(node_threads().len(), 6, "a clone keeps the node running");
