@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grapevine::service::{Service, ServiceBuilder};
 use serde_json::Value;
 
-use crate::harness::{Gate, by, calm, echo, finds_offers, server, until, with_others};
+use crate::harness::{Gate, by, calm, echo, finds_offers, refused, server, until, with_others};
 
 fn caller(settings: ServiceBuilder) -> Service {
     settings.gossip(calm().zone("a")).start().unwrap()
@@ -45,6 +45,33 @@ fn calls_leave_the_zone_only_while_it_has_no_working_provider() {
 
     let _new = provider(&caller, "a3");
     until("the new provider is called", || called(&caller) == "a3");
+}
+
+/// Its late answers keep it from getting a backoff.
+#[test]
+fn calls_leave_the_zone_while_its_provider_answers_too_late() {
+    let _others = with_others();
+    let caller = caller(Service::builder());
+    let near = provider(&caller, "a1");
+    let gate = Gate::new(&near, "cmd:slow");
+    let _far = provider(&caller, "b1");
+    finds_offers(&caller, "cmd:who", 2);
+    finds_offers(&caller, "cmd:slow", 1);
+    assert_eq!(called(&caller), "a1");
+
+    until("a call leaves the zone", || {
+        for _ in 0..3 {
+            let late = refused(&caller.stats(), "late_response");
+            assert!(caller.act::<Value>("cmd:slow,timeout$:50").is_err());
+            until("it is answered", || {
+                gate.let_any_end();
+                refused(&caller.stats(), "late_response") > late
+            });
+        }
+        by(&caller.act::<Value>("cmd:who").unwrap()) == "b1"
+    });
+    until("calls stay in the zone again", || called(&caller) == "a1");
+    gate.open();
 }
 
 #[test]

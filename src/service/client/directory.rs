@@ -323,8 +323,8 @@ impl Directory {
         if best.is_empty() {
             return candidates().min_by_key(|provider| provider.back_off(now)).cloned();
         }
-        if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_near) {
-            best.retain(|provider| provider.is_near);
+        if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_preferred()) {
+            best.retain(|provider| provider.is_preferred());
         }
         let first = rng.usize(..best.len());
         // The second one differs from the first, if there are several.

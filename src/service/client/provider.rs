@@ -14,6 +14,8 @@ use crate::sync::{self, AtomicU64, Ordering};
 
 /// A connection with this many calls in flight is busy. Another one is opened, up to the limit.
 const BUSY: usize = 32;
+/// After this many timeouts in a row, a provider is no longer preferred for its zone.
+const MAX_TIMEOUTS: u64 = 3;
 /// The pause after a failed attempt to open an additional connection.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(1);
 /// The number of attempts for which a call waits, if each connection ends at once or the keys keep
@@ -34,7 +36,7 @@ pub(crate) struct Provider {
     /// Whether it is a node of the cluster.
     is_member: bool,
     /// Whether it is in the zone of this node.
-    pub(crate) is_near: bool,
+    is_near: bool,
     common: Arc<Common>,
     connections: Mutex<Connections>,
     /// Notified when an attempt to open a connection ends, and when the provider is retired.
@@ -42,6 +44,8 @@ pub(crate) struct Provider {
     health: Mutex<Health>,
     calls: AtomicU64,
     unanswered: AtomicU64,
+    /// The number of calls in a row that have timed out, here or at the provider.
+    timeouts: AtomicU64,
     in_flight: AtomicU64,
 }
 
@@ -90,6 +94,7 @@ impl Provider {
             health: Mutex::default(),
             calls: AtomicU64::new(0),
             unanswered: AtomicU64::new(0),
+            timeouts: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
         }
     }
@@ -137,8 +142,20 @@ impl Provider {
         reply
     }
 
+    /// Whether it is in the zone of this node, and answers in time. One that doesn't still gets a
+    /// share of the calls, so it can recover.
+    pub(crate) fn is_preferred(&self) -> bool {
+        self.is_near && read(&self.timeouts) < MAX_TIMEOUTS
+    }
+
     /// Begins or ends the back-off after the outcome of a call that was sent.
     fn learn(&self, reply: &Reply, sync: bool) {
+        match reply {
+            Reply::TimedOut | Reply::Silence => count(&self.timeouts),
+            Reply::Error(error) if error.says_timeout() => count(&self.timeouts),
+            Reply::Result(_) | Reply::Error(_) if sync => self.timeouts.store(0, Ordering::Relaxed),
+            _ => {}
+        }
         match reply {
             Reply::Result(_) | Reply::Error(_) | Reply::Dropped(_) if sync => self.reset_back_off(),
             Reply::Lost(_) | Reply::Silence => {

@@ -112,6 +112,11 @@ impl WireError {
         text_at(&self.error, "message")
     }
 
+    /// Returns whether the action did not end in time.
+    pub(crate) fn says_timeout(&self) -> bool {
+        text_at(&self.error, "code") == Some(code::TIMED_OUT)
+    }
+
     /// Returns whether no action was run because the connection must not be used any more.
     pub(crate) fn says_reconnect(&self) -> bool {
         self.is_not_run && text_at(&self.error, "code") == Some(code::RECONNECT)
