@@ -3,7 +3,7 @@
 use grapevine::internals::{Faults, Instant};
 use grapevine::{Config, Event, Peer};
 
-use crate::world::{World, distant, secs, shown};
+use crate::world::{World, distant, lossy, secs, shown};
 use crate::{check, sized};
 
 /// What the member with this number says about its zone.
@@ -99,6 +99,52 @@ fn change_crosses_to_each_region_directly() {
         let median = delays[delays.len() / 2];
         world.verdict(median < secs(0.28), format!("median delay {median:.0?} across regions"))
     });
+}
+
+/// Sent to each of 14 other zones, its changes would take more than twice the send budget.
+#[test]
+fn zones_do_not_overload_a_moderate_writer() {
+    check(|seed| {
+        let mut world = zoned(seed, 30, 15, |_, _| distant(0.01, 0.0));
+        let writer = world.nodes[3];
+        let mut overloaded = 0;
+        for write in 0..6_000 {
+            let key = format!("key{}", write % 50);
+            world.sim.set(writer, &key, &format!("{write:0200}")).unwrap();
+            world.sim.run_for(secs(0.005)).unwrap();
+            overloaded += usize::from(world.sim.node(writer).unwrap().stats().overloaded);
+        }
+        world.verdict(overloaded == 0, format!("overloaded at {overloaded} of 6,000 writes"))
+    });
+}
+
+/// Whatever the order of the zones on the rings, some choice of the hub leaves a zone without a
+/// working link of the mesh.
+#[test]
+fn changes_pass_through_a_hub_if_the_other_zones_cannot_reach_each_other() {
+    for hub in 0..5 {
+        check(|seed| {
+            let mut world = zoned(seed, 30, 5, |_, _| distant(0.01, 0.0));
+            let spokes = (0..5).filter(|site| *site != hub);
+            for (from, to) in
+                spokes.clone().flat_map(|from| spokes.clone().map(move |to| (from, to)))
+            {
+                if from != to {
+                    world.sim.connect_sites(from, to, lossy(1.0));
+                }
+            }
+            keep_busy(&mut world, 20);
+            let now = world.sim.now().as_micros();
+            let mut oldest = 0;
+            for reader in &world.nodes {
+                for owner in &world.nodes {
+                    let written = world.sim.get(*reader, *owner, "written").unwrap_or_default();
+                    oldest = oldest.max(now - written.parse().unwrap_or(0));
+                }
+            }
+            world.verdict(oldest < 4_000_000, format!("values are up to {oldest} µs old"))
+        });
+    }
 }
 
 #[test]

@@ -15,6 +15,8 @@ const WINDOW: usize = 32;
 /// This many rumors are acked at once. It is also the window before the first ack, because the
 /// address may be that of a victim.
 const ACKS: usize = 4;
+/// This many timeouts in a row are more than random loss.
+const BROKEN_AFTER: u32 = 3;
 /// After this many time-outs in a row, the waiting changes are left to anti-entropy.
 const MAX_TIMEOUTS: u32 = 5;
 /// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
@@ -41,6 +43,7 @@ struct Sent {
 pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) queue: Queue,
+    leads_to_another_zone: bool,
     /// The batch period of this node's maps. The neighbor may have another one.
     period: Duration,
     round_trip: RoundTrip,
@@ -66,6 +69,7 @@ impl Link {
         Link {
             peer,
             queue: Queue::default(),
+            leads_to_another_zone: cx.members.own_zone().is_some() && !cx.members.is_near(peer),
             period,
             round_trip: cx.round_trip,
             sent: VecDeque::new(),
@@ -102,6 +106,11 @@ impl Link {
     /// Whether the last rumor got no ack.
     pub(super) fn is_silent(&self) -> bool {
         self.timeouts > 0
+    }
+
+    /// Whether this is one of the few links between two zones, and it has stopped working.
+    pub(super) fn is_broken_bridge(&self) -> bool {
+        self.leads_to_another_zone && self.timeouts >= BROKEN_AFTER
     }
 
     /// Whether changes are made faster than this neighbour gets them.

@@ -114,9 +114,14 @@ impl Broadcast {
         self.maps.is_busy(now)
     }
 
-    /// Whether most neighbours do not answer.
+    /// Whether the mesh may not get changes to this node or its zone, or out of it.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.most_links(Link::is_silent)
+        self.most_links(Link::is_silent) || self.has_broken_bridge()
+    }
+
+    /// Whether a neighbor in another zone doesn't answer.
+    pub(super) fn has_broken_bridge(&self) -> bool {
+        self.links.iter().any(Link::is_broken_bridge)
     }
 
     /// Whether a rumor about a peer may be lost or late.

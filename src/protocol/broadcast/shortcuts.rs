@@ -1,6 +1,9 @@
 //! Shortcuts: rumors without acks to members that aren't neighbours. They only make changes arrive
 //! sooner, because the mesh delivers every change anyway.
 
+use std::time::Duration;
+
+use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::broadcast::queue::{Batch, Item, Queue};
 use crate::protocol::context::Context;
@@ -14,6 +17,14 @@ const MAX_ZONES: usize = 16;
 const CANDIDATES: usize = 48;
 /// To find random members in its zone, a node draws this many times as many as it needs.
 const DRAWS: usize = 4;
+/// Changes for other zones may use this share of the send budget, and a second's worth at once.
+const BUDGET_SHARE: f64 = 0.25;
+const BURST: Duration = Duration::from_secs(1);
+/// An owner that writes more leaves its changes to the mesh for this time. If it skipped only single
+/// batches, every zone would fetch them.
+const PAUSE: Duration = Duration::from_secs(10);
+/// About how many bytes a rumor takes besides its keys and values.
+const RUMOR_OVERHEAD: usize = 80;
 
 /// The changes that wait for a shortcut.
 #[derive(Debug)]
@@ -25,6 +36,9 @@ pub(super) struct Shortcuts {
     other_zones: Queue,
     /// `None` if this node has no zone.
     candidates: Option<Ring>,
+    /// The time by which the budget has covered all changes for other zones.
+    paid_at: Instant,
+    paused_until: Instant,
 }
 
 impl Shortcuts {
@@ -34,6 +48,8 @@ impl Shortcuts {
             random: Queue::default(),
             other_zones: Queue::default(),
             candidates: cx.members.own_zone().map(ring),
+            paid_at: Instant::ZERO,
+            paused_until: Instant::ZERO,
         }
     }
 
@@ -50,7 +66,8 @@ impl Shortcuts {
 
     /// Queues a change for the other zones, if it is one of this node's map.
     pub(super) fn add_if_own(&mut self, cx: &Context, item: Item) {
-        if self.candidates.is_some() && matches!(item, Item::Map(owner, _) if owner == cx.me()) {
+        let is_own = matches!(item, Item::Map(owner, _) if owner == cx.me());
+        if is_own && self.candidates.is_some() && cx.now >= self.paused_until {
             self.other_zones.add(item);
         }
     }
@@ -70,13 +87,25 @@ impl Shortcuts {
     ) -> usize {
         if self.random.is_empty() {
             let batch = std::mem::take(&mut self.other_zones).take(cx, true);
-            return send(cx, &batch, self.one_of_each_other_zone(cx), neighbours);
+            let receivers = self.one_of_each_other_zone(cx);
+            self.charge(cx, changed_bytes(cx, &batch).saturating_mul(receivers.len()));
+            return send(cx, &batch, receivers, neighbours);
         }
         // Records are urgent everywhere, and a node that is cut off needs any way out.
         let may_go_anywhere = self.candidates.is_none() || self.random.has_records() || is_cut_off;
         let batch = std::mem::take(&mut self.random).take(cx, true);
         let receivers = if may_go_anywhere { cx.sample(cx.config.fanout) } else { sample_near(cx) };
         send(cx, &batch, receivers, neighbours)
+    }
+
+    /// Counts bytes that go to other zones, and begins a pause if they are too many.
+    fn charge(&mut self, cx: &Context, bytes: usize) {
+        let periods = bytes as f64 / (cx.config.rumor_bytes as f64 * BUDGET_SHARE);
+        self.paid_at = self.paid_at.max(cx.now) + cx.config.budget_period().mul_f64(periods);
+        if self.paid_at - cx.now > BURST {
+            self.paid_at = cx.now;
+            self.paused_until = cx.now + PAUSE;
+        }
     }
 
     /// The result only changes with the members, so that the receivers see no gaps.
@@ -92,6 +121,19 @@ impl Shortcuts {
         }
         chosen
     }
+}
+
+/// The size of the changes of this node's map in a batch, including what a receiver has to fetch.
+fn changed_bytes(cx: &Context, batch: &Batch) -> usize {
+    let Some(Item::Map(_, from)) = batch.items.first() else { return 0 };
+    let mut bytes = RUMOR_OVERHEAD;
+    for (key, entry) in cx.members.own().map().after(*from) {
+        bytes += key.len() + if entry.is_renewal { 0 } else { entry.content.size() };
+        if bytes > cx.config.rumor_bytes {
+            break;
+        }
+    }
+    bytes
 }
 
 /// Draws up to `fanout` members in the zone of this node.

@@ -151,8 +151,11 @@ impl Core {
                 core.joiner.handle_interval(cx, core.observers.silent());
                 listing::settle_names(cx);
                 NameConflicts::handle_interval(cx);
-                let substitute =
-                    core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off());
+                let substitute = if core.broadcast.has_broken_bridge() {
+                    core.isolation.last_distant_sender()
+                } else {
+                    core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off())
+                };
                 core.anti_entropy.handle_interval(cx, substitute);
                 core.transfers.handle_interval(cx);
                 core.server.handle_interval(cx);

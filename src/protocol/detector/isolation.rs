@@ -19,6 +19,8 @@ const MAX_EXCUSE: u32 = 10;
 pub(crate) struct Isolation {
     /// The time and the sender of the last datagram.
     heard: Option<(Instant, Peer)>,
+    /// The last sender that is not in the zone of this node.
+    distant_sender: Option<Peer>,
     is_isolated: bool,
     /// The time at which all peers are reported as failed.
     deadline: Option<Instant>,
@@ -40,9 +42,17 @@ impl Isolation {
         self.heard.map(|(_, peer)| peer)
     }
 
+    /// The member outside this node's zone that is most likely to answer.
+    pub(crate) fn last_distant_sender(&self) -> Option<Peer> {
+        self.distant_sender
+    }
+
     /// Notes a datagram. Returns whether it ends an isolation.
     pub(crate) fn hear(&mut self, cx: &mut Context, sender: Peer) -> bool {
         (self.heard, self.deadline) = (Some((cx.awake, sender)), None);
+        if !cx.members.is_near(sender) {
+            self.distant_sender = Some(sender);
+        }
         if self.is_isolated {
             cx.out.events.push(Event::Reconnected);
             cx.out.log(Level::Info, format!("no longer isolated: {sender} is within reach"));
