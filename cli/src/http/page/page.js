@@ -105,7 +105,7 @@ function drawMembers() {
     if (sign.textContent !== SIGNS[member.state]) sign.textContent = SIGNS[member.state];
     const label = ['suspected', 'duplicate'].find((flag) => member[flag]) ?? member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
-    const zone = member.zone ? `${member.zone}, ` : '';
+    const zone = member.zone ? `zone ${member.zone}, ` : '';
     more.textContent = `${self}${zone}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
     button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;
     return item;
