@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::sim::{Engine, Faults, Scope};
 use crate::tests::common::{ms, secs};
-use crate::{Config, Error, Peer, Stats, Value};
+use crate::{Config, Error, Limits, Peer, Stats, Value};
 
 /// A settled cluster on a local network. The invariant checker would take too long here.
 fn cluster(size: usize, config: Config) -> (Engine, Vec<Peer>) {
@@ -207,6 +207,47 @@ fn write_loop_starves_none_of_its_keys_and_no_other_member() {
         assert!(step > Some(150), "{step:?}");
         assert!(sim.get(*node, nodes[1], "data/0").is_some());
     }
+}
+
+/// Each reader asks for dozens of values at once.
+#[test]
+fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
+    let (mut sim, nodes) = cluster(12, Config::default());
+    let age = |sim: &Engine, at: Peer, owner: Peer, key: &str| {
+        let written: u64 = sim.get(at, owner, key).unwrap().trim_matches('"').parse().unwrap();
+        Duration::from_micros(sim.now().as_micros() - written)
+    };
+    for second in 0..20 {
+        fill(&mut sim, nodes[0], 100, 3_000);
+        fill(&mut sim, nodes[1], 1, 2_000);
+        sim.set(nodes[0], "small", &sim.now().as_micros()).unwrap();
+        sim.run_for(secs(1)).unwrap();
+        for node in nodes.iter().filter(|_| second > 0) {
+            assert!(age(&sim, *node, nodes[0], "small") < secs(3));
+            assert!(age(&sim, *node, nodes[1], "data/0") < secs(3));
+        }
+    }
+    assert!(stats(&sim, nodes[0]).overloaded);
+}
+
+/// The tombstones are collected faster than readers can fetch the map, so their transfers start
+/// over again and again.
+#[test]
+fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
+    let limits = Limits { keys: 500, ..Limits::default() };
+    let (mut sim, nodes) = cluster(3, Config { rumor_bytes: 5_000, limits, ..Config::default() });
+    let writer = nodes[0];
+    for write in 0..30_000 {
+        sim.set(writer, &format!("job/{}", write + 50), &"x".repeat(100)).unwrap();
+        sim.delete(writer, &format!("job/{write}")).unwrap();
+        if write % 100 == 0 {
+            sim.set(writer, "status", &write).unwrap();
+            assert!(write == 0 || sim.get(nodes[1], writer, "status").is_some(), "write {write}");
+        }
+        sim.run_for(ms(2)).unwrap();
+    }
+    let Stats { bytes_sent, overloaded, .. } = stats(&sim, writer);
+    assert!(overloaded && bytes_sent < 60 * 10_000, "{bytes_sent} bytes in a minute");
 }
 
 #[test]

@@ -376,6 +376,17 @@ impl Map {
         }
     }
 
+    /// Drops the tombstones that a transfer hasn't confirmed yet. Readers don't notice that.
+    pub(crate) fn drop_stale_tombstones(&mut self) {
+        if self.stale == 0 {
+            return;
+        }
+        let stale = self.entries.iter().filter(|(_, entry)| entry.stale && entry.is_tombstone());
+        for key in stale.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
+            self.take(&key);
+        }
+    }
+
     /// Drops the tombstones with versions above `from` and up to `gc_version`. Entries that expired
     /// only by this node's clock are kept, so that a transfer does not restore their values.
     pub(crate) fn drop_tombstones(&mut self, from: u64, gc_version: u64) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerState};
 use crate::protocol::state::contact::Contact;
+use crate::protocol::state::entry::Entry;
 use crate::protocol::state::map::Map;
 use crate::protocol::state::member::Member;
 use crate::protocol::state::own::OwnMap;
@@ -61,6 +62,8 @@ pub struct Members {
     deadlines: BTreeSet<(Instant, Peer)>,
     /// The size of all copies together.
     copied_bytes: usize,
+    /// The number of entries in all copies together.
+    copied_entries: usize,
     /// The peers with large values that have not arrived.
     awaiting: BTreeSet<Peer>,
 }
@@ -82,6 +85,7 @@ struct Outline {
     hash: u64,
     deadline: Option<Instant>,
     bytes: usize,
+    entries: usize,
     is_awaiting: bool,
     is_arriving: bool,
 }
@@ -94,6 +98,7 @@ impl Outline {
             hash: slot.hash,
             deadline: map.next_deadline(),
             bytes: map.bytes(),
+            entries: map.len(),
             is_awaiting: !map.has_all_values(),
             is_arriving: slot.member.is_arriving() && slot.member.state() == PeerState::Alive,
         }
@@ -119,6 +124,7 @@ impl Members {
             fingerprint: 0,
             deadlines: BTreeSet::new(),
             copied_bytes: 0,
+            copied_entries: 0,
             awaiting: BTreeSet::new(),
         };
         members.own_changed();
@@ -405,6 +411,7 @@ impl Members {
     fn add(&mut self, peer: Peer, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_add(outline.hash);
         self.copied_bytes += outline.bytes;
+        self.copied_entries += outline.entries;
         self.deadlines.extend(outline.deadline.map(|deadline| (deadline, peer)));
         self.arriving.extend(outline.is_arriving.then_some(peer));
         self.awaiting.extend(outline.is_awaiting.then_some(peer));
@@ -413,6 +420,7 @@ impl Members {
     fn subtract(&mut self, peer: Peer, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_sub(outline.hash);
         self.copied_bytes -= outline.bytes;
+        self.copied_entries -= outline.entries;
         self.arriving.remove(&peer);
         self.awaiting.remove(&peer);
         if let Some(deadline) = outline.deadline {
@@ -460,6 +468,15 @@ impl Members {
     /// [`Limits`](crate::config::Limits).
     pub fn copied_bytes(&self) -> usize {
         self.copied_bytes
+    }
+
+    /// About how many bytes it takes to send all maps, including the map of this node.
+    pub fn bytes_on_the_wire(&self) -> usize {
+        /// An entry takes this much besides its key and value, counting its share of the headers.
+        const ENTRY_BYTES: usize = 12;
+        let entries = self.copied_entries + self.own.map().len();
+        let bytes = self.copied_bytes + self.own.map().bytes();
+        bytes.saturating_sub(entries * (Entry::OVERHEAD - ENTRY_BYTES))
     }
 }
 

@@ -363,8 +363,12 @@ impl Replica {
             None
         };
         if over.is_none() && full(&self.map).is_some() {
-            // Stale entries are dropped early, because a refused entry is not sent again.
-            self.drop_stale(Some(&*entry.key), changed);
+            // Stale entries are dropped early, because a refused entry is not sent again. Values go
+            // only if that is the last resort, because they may still be current.
+            self.map.drop_stale_tombstones();
+            if full(&self.map).is_some() {
+                self.drop_stale(Some(&*entry.key), changed);
+            }
             over = full(&self.map);
         }
         if let Some(reason) = over {

@@ -36,7 +36,7 @@ impl Budget {
         self.debt = (self.debt - repaid).max(0.0);
         let zones = if config.zone.is_some() { OTHER_ZONES } else { 0 };
         let copies = (RECEIVERS + config.fanout + zones).min(members.alive().len() + 1);
-        let held = members.copied_bytes() + members.own().map().bytes();
+        let held = members.bytes_on_the_wire();
         let allowance = held as f64 * copies as f64 + self.bytes_per_second * BURST.as_secs_f64();
         // Deleting a map must not leave a debt that blocks all answers until it is repaid.
         self.allowance = if self.debt > 0.0 { self.allowance.max(allowance) } else { allowance };

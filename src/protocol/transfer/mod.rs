@@ -378,6 +378,10 @@ impl Transfers {
             let helper = helpers.next(cx, announcer.to.into())?;
             return helpers::path_without_delay(cx, helper);
         }
+        if transfer.window.is_queued() && transfer.name().is_some() {
+            // Another member may have the value by now. The request keeps its place in the queue.
+            return cx.sample(1).pop().map(|peer| cx.path_to(peer));
+        }
         // After requests without an answer, other members are asked in turn: the owner, which has
         // everything, and random ones, so that not all ask it. A member that leaves stays until
         // others have its map.

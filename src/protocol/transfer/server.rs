@@ -19,9 +19,11 @@ use crate::protocol::wire::{
     Packer, Piece, UPDATE_ROOM,
 };
 
-/// The most values and snapshots that are kept for running transfers, and the most requests in each
-/// queue.
+/// The most values and snapshots that are kept for running transfers, and the most requests that wait
+/// for a value.
 pub(super) const MAX_KEPT: usize = 128;
+/// The most requests that wait for the send budget. One turn may have half of them.
+const MAX_QUEUED: usize = 2_048;
 /// They are dropped after this time without a request.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(10);
 /// Snapshots together may be as large as this many full maps.
@@ -55,9 +57,26 @@ struct WantedValue {
     ranges: Vec<Range<usize>>,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    owner: Option<Peer>,
+    is_value: bool,
+}
+
 impl Request {
     fn name(&self) -> Option<&Name> {
         if let Wanted::Value(wanted) = &self.wanted { Some(&wanted.name) } else { None }
+    }
+
+    /// Requests take turns by owner, and within that by kind, so that neither a write loop nor its
+    /// large values can crowd out other changes.
+    fn turn(&self) -> Turn {
+        match &self.wanted {
+            Wanted::Entries { digests, .. } => {
+                Turn { owner: digests.first().map(|digest| digest.owner), is_value: false }
+            }
+            Wanted::Value(wanted) => Turn { owner: Some(wanted.name.owner), is_value: true },
+        }
     }
 
     /// Whether both belong to the same transfer. A receiver has one at a time for each map, and for
@@ -84,9 +103,9 @@ pub(crate) struct Server {
     /// member in half a round trip.
     waiting: Vec<Request>,
     budget: Budget,
-    /// Requests that wait for the send budget. They take turns, so a write loop can't keep other
-    /// changes from being served.
+    /// Requests that wait for the send budget, the oldest first.
     queued: VecDeque<Request>,
+    last_turn: Turn,
     overloaded_until: Instant,
 }
 
@@ -181,7 +200,7 @@ impl Server {
             if available == 0 {
                 return;
             }
-            let Some(mut request) = self.queued.pop_front() else { return };
+            let Some(mut request) = self.take_next() else { return };
             let affordable = (available / usize::from(request.limit.size.max(1))).max(MIN_WINDOW);
             let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
             request.limit.datagrams = request.limit.datagrams.min(affordable);
@@ -189,6 +208,14 @@ impl Server {
             self.answer(cx, request);
             self.budget.spend_on_answer(cx.stats.bytes_sent - before);
         }
+    }
+
+    /// Takes the oldest request of the next turn out of the queue.
+    fn take_next(&mut self) -> Option<Request> {
+        let turns = self.queued.iter().map(Request::turn).enumerate();
+        let (index, turn) = turns.min_by_key(|(_, turn)| (*turn <= self.last_turn, *turn))?;
+        self.last_turn = turn;
+        self.queued.remove(index)
     }
 
     /// Answers a request now, or tells the sender that it has to wait for the send budget.
@@ -199,7 +226,9 @@ impl Server {
             return self.answer(cx, request);
         }
         let Request { path, id, .. } = request;
-        let is_full = self.queued.len() >= MAX_KEPT;
+        // A turn that has few requests finds room even when a write loop has filled the queue.
+        let same_turn = self.queued.iter().filter(|other| other.turn() == request.turn()).count();
+        let is_full = self.queued.len() + same_turn >= MAX_QUEUED;
         match earlier {
             Some(index) => self.queued[index] = request,
             // The sender will ask again.

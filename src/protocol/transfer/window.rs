@@ -233,7 +233,7 @@ impl Window {
     /// Adapts to the last answer, which has ended. Returns whether to try another request.
     pub(super) fn adapt(&mut self, cx: &mut Context) -> bool {
         let answer = &self.answer;
-        if answer.is_queued && answer.count == 0 {
+        if self.is_queued() {
             // The server is there, and just busy.
             self.in_flight = 0;
             return true;
@@ -269,6 +269,11 @@ impl Window {
     /// Whether the server has sent all that it has, and promised nothing more.
     pub(super) fn has_no_more(&self) -> bool {
         self.is_complete() || self.answer.is_refused && !self.answer.is_promised
+    }
+
+    /// Whether the last request is still waiting for the send budget of its server.
+    pub(super) fn is_queued(&self) -> bool {
+        self.answer.is_queued && self.answer.count == 0
     }
 
     /// Whether the last attempt brought nothing.

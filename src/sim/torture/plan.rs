@@ -109,6 +109,8 @@ pub struct WriteLoop {
     pub writes_per_tick: usize,
     /// The size of each value.
     pub value_bytes: usize,
+    /// Whether it also adds a new key and deletes an old one with every fourth write, like a queue.
+    pub has_queue: bool,
 }
 
 /// How a process ends.
@@ -523,11 +525,21 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
         FaultKind::Lies => return Fault::Lies,
         FaultKind::WriteLoop => {
             let value_bytes = pick(rng, [800, 3_000]);
-            return Fault::WriteLoop(WriteLoop { member, writes_per_tick: 40, value_bytes });
+            return Fault::WriteLoop(WriteLoop {
+                member,
+                writes_per_tick: 40,
+                value_bytes,
+                has_queue: rng.bool(),
+            });
         }
         FaultKind::SlowJoin => {
             let value_bytes = pick(rng, [800, 800, 1_500]);
-            return Fault::WriteLoop(WriteLoop { member, writes_per_tick: 10, value_bytes });
+            return Fault::WriteLoop(WriteLoop {
+                member,
+                writes_per_tick: 10,
+                value_bytes,
+                has_queue: false,
+            });
         }
         FaultKind::Distance => {
             let one_way = log_uniform(rng, millis(1), millis(150));

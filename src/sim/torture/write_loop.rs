@@ -34,11 +34,17 @@ impl Run<'_> {
 
     /// `step` is the number of writes so far.
     pub(super) fn continue_write_loop(&mut self, fault: usize, write_loop: WriteLoop, step: usize) {
-        let WriteLoop { member, writes_per_tick, value_bytes } = write_loop;
+        let WriteLoop { member, writes_per_tick, value_bytes, has_queue } = write_loop;
         if let Some(id) = self.awake(member) {
             for write in step..step + writes_per_tick {
                 let key = format!("{PREFIX}{}", write % KEYS);
-                let _ = self.processes[id].node.set(&key, &format!("{write:0value_bytes$}"));
+                let node = &self.processes[id].node;
+                let value = format!("{write:0value_bytes$}");
+                let _ = node.set(&key, &value);
+                if has_queue && write % 4 == 0 {
+                    let _ = node.set(&format!("queue/{}", write + KEYS), &value);
+                    let _ = node.delete(&format!("queue/{write}"));
+                }
             }
         }
         self.schedule(TICK, Action::Continue { fault, step: step + writes_per_tick });
@@ -56,7 +62,7 @@ impl Run<'_> {
         }
         let (per_second, held) = process.node.with_core(|core, _| {
             let config = core.config();
-            let held = core.members().copied_bytes() + core.members().own().map().bytes();
+            let held = core.members().bytes_on_the_wire();
             (config.rumor_bytes as f64 / config.budget_period().as_secs_f64(), held as f64)
         });
         let seconds = (self.now() - start.time).as_secs_f64();
