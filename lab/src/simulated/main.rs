@@ -27,9 +27,10 @@ struct Group {
     measure: fn() -> Outcome<Vec<Figure>>,
 }
 
-const GROUPS: [Group; 12] = [
+const GROUPS: [Group; 13] = [
     Group { name: "crash", measure: || crash(50, 20) },
     Group { name: "large", measure: || crash(5_000, 3) },
+    Group { name: "bad-crashes", measure: bad_crashes },
     Group { name: "loss", measure: loss },
     Group { name: "set", measure: set },
     Group { name: "value", measure: value },
@@ -116,23 +117,7 @@ fn crash(size: usize, crashes: usize) -> Outcome<Vec<Figure>> {
     let before = sent(&sim);
     sim.run_for(Duration::from_secs(30))?;
     let traffic = (sent(&sim) - before) as f64 / 30.0 / size as f64;
-    let mut times = Vec::new();
-    for (index, victim) in nodes.iter().enumerate().skip(1).step_by(size / crashes).take(crashes) {
-        sim.run_for(Duration::from_millis(1_000 + index as u64 * 37 % 1_000))?;
-        nodes.iter().for_each(|at| drop(sim.take_events(*at)));
-        sim.crash(*victim);
-        let start = sim.now();
-        sim.run_for(Duration::from_secs(10))?;
-        let mut last = start;
-        for at in nodes.iter().filter(|at| sim.node(**at).is_some()) {
-            let is_it =
-                |event: &Event| matches!(event, Event::PeerFailed { peer, .. } if peer == victim);
-            let noticed = sim.events(*at).iter().find(|(_, event)| is_it(event));
-            last = last.max(noticed.ok_or("a member has not reported the crash after 10 s")?.0);
-        }
-        times.push((last - start).as_secs_f64());
-    }
-    times.sort_unstable_by(f64::total_cmp);
+    let times = crash_one_by_one(&mut sim, &nodes, crashes)?;
     let median = times[times.len() / 2];
     Ok(vec![
         Figure::new(format!("{size} members, 1 s: idle traffic per member"), traffic, "B/s", 200.0),
@@ -149,6 +134,65 @@ fn crash(size: usize, crashes: usize) -> Outcome<Vec<Figure>> {
             3.0,
         ),
     ])
+}
+
+/// The time until all others report a crash, on bad networks and when many crash at once.
+fn bad_crashes() -> Outcome<Vec<Figure>> {
+    let mut figures = Vec::new();
+    for (how, faults, most) in [
+        ("10 % loss", network(Duration::ZERO, 0.1), 5.0),
+        ("30 % loss", network(Duration::ZERO, 0.3), 8.0),
+        ("100 ms round trip", network(Duration::from_millis(50), 0.0), 4.0),
+    ] {
+        let (mut sim, nodes) = cluster(1, 50, Config::default())?;
+        *sim.faults() = faults;
+        sim.run_for(Duration::from_secs(60))?;
+        let times = crash_one_by_one(&mut sim, &nodes, 20)?;
+        let what = format!("50 members, 1 s, {how}: crash known to all");
+        figures.push(Figure::new(format!("{what}, median of 20"), times[10], "s", most));
+        figures.push(Figure::new(format!("{what}, worst"), times[19], "s", most));
+    }
+    for (count, most) in [(25, 6.0), (45, 10.0)] {
+        let (mut sim, nodes) = cluster(1, 50, Config::default())?;
+        let time = time_to_detect(&mut sim, &nodes[..count])?;
+        let what = format!("50 members, 1 s: crash of {count} at once known to all");
+        figures.push(Figure::new(what, time, "s", most));
+    }
+    Ok(figures)
+}
+
+/// The seconds until all others report each of these crashes, the shortest first.
+fn crash_one_by_one(sim: &mut Engine, nodes: &[Peer], crashes: usize) -> Outcome<Vec<f64>> {
+    let mut times = Vec::new();
+    let victims = nodes.iter().enumerate().skip(1).step_by(nodes.len() / crashes).take(crashes);
+    for (index, victim) in victims {
+        sim.run_for(Duration::from_millis(1_000 + index as u64 * 37 % 1_000))?;
+        times.push(time_to_detect(sim, &[*victim])?);
+    }
+    times.sort_unstable_by(f64::total_cmp);
+    Ok(times)
+}
+
+/// Crashes these members, and returns the seconds until all others have reported all of them.
+fn time_to_detect(sim: &mut Engine, victims: &[Peer]) -> Outcome<f64> {
+    for at in sim.running() {
+        sim.take_events(at);
+    }
+    for victim in victims {
+        sim.crash(*victim);
+    }
+    let start = sim.now();
+    sim.run_for(Duration::from_secs(15))?;
+    let mut last = start;
+    for at in sim.running() {
+        for victim in victims {
+            let is_it =
+                |event: &Event| matches!(event, Event::PeerFailed { peer, .. } if peer == victim);
+            let noticed = sim.events(at).iter().find(|(_, event)| is_it(event));
+            last = last.max(noticed.ok_or("a member has not reported the crash after 15 s")?.0);
+        }
+    }
+    Ok((last - start).as_secs_f64())
 }
 
 /// Live members that are reported as failed on a lossy network.
