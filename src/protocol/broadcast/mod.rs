@@ -33,8 +33,7 @@ pub(super) use queue::Item;
 use queue::Queue;
 use shortcuts::Shortcuts;
 
-/// The time between two batches of records in a busy cluster. It is also the default for maps,
-/// unless the interval is short.
+/// The default time between two batches in a busy cluster, unless the interval is short.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
 
 /// Passes changes on to other members.
@@ -43,7 +42,7 @@ pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
     shortcuts: Shortcuts,
-    /// The batch period of maps without the setting. It also paces the announcements of a leave.
+    /// The default batch period. It paces records and the announcements of a leave.
     period: Duration,
     /// Records have a pace of their own, so that they do not wait in a busy cluster.
     records: Pacer,
@@ -63,7 +62,7 @@ impl Broadcast {
             links: Vec::new(),
             shortcuts: Shortcuts::new(cx),
             period,
-            records: Pacer::new(MAX_PERIOD),
+            records: Pacer::new(period),
             maps: Pacer::new(cx.config.batch_period.unwrap_or(period)),
             budget_at: Instant::ZERO,
             last_id: cx.rng.u16(..),
