@@ -128,9 +128,9 @@ pub struct Config {
     ///
     /// It covers rumors, and the entries and large values that other members fetch. Beyond it,
     /// owners take turns, overwritten values are skipped, and the node counts as
-    /// [overloaded](crate::stats::Stats::overloaded). Changes of membership and joins don't wait for
-    /// it. Neither does a bulk write, because a node may always send a few copies of its maps at
-    /// once.
+    /// [overloaded](crate::stats::Stats::overloaded). Changes of membership and joins don't wait
+    /// for it. Neither does a bulk write, because a node may always send a few copies of its maps
+    /// at once.
     pub rumor_bytes: usize,
     /// The limits of maps and queues.
     pub limits: Limits,

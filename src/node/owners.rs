@@ -52,7 +52,7 @@ impl Node {
     /// Like [`Node::owners`], but spreads the result over [zones](crate::config::Config::zone): no
     /// zone gets a second member before every zone has one, and so on. Use it to place replicas.
     ///
-    /// The first member is the same as that of `owners`. Members without a zone count as one zone.
+    /// `owners` returns the same first member. Members without a zone count as one zone.
     /// Every zone gets the same share of the replicas, so keep your zones about equally large: with
     /// three replicas in three zones, the only member of a zone holds every key.
     ///

@@ -1,4 +1,5 @@
-//! Joins with a large state, from far away and beside busy writers, and the send budget of transfers.
+//! Joins with a large state, from far away and beside busy writers, and the send budget of
+//! transfers.
 
 use std::time::Duration;
 

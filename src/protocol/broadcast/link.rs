@@ -22,8 +22,9 @@ const MAX_TIMEOUTS: u32 = 5;
 /// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
 /// twice in this time.
 const BACKLOG_AFTER: Duration = Duration::from_millis(500);
-/// How long an ack waits for the next batch, unless its rumor allows more. It doesn't shrink with the
-/// interval, because hosts that are short of CPU time would then repeat rumors that weren't lost.
+/// How long an ack waits for the next batch, unless its rumor allows more. It doesn't shrink with
+/// the interval, because hosts that are short of CPU time would then repeat rumors that weren't
+/// lost.
 const ACK_DELAY: Duration = Duration::from_millis(125);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);

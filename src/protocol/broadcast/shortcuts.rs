@@ -20,8 +20,8 @@ const DRAWS: usize = 4;
 /// Changes for other zones may use this share of the send budget, and a second's worth at once.
 const BUDGET_SHARE: f64 = 0.25;
 const BURST: Duration = Duration::from_secs(1);
-/// An owner that writes more leaves its changes to the mesh for this time. If it skipped only single
-/// batches, every zone would fetch them.
+/// An owner that writes more leaves its changes to the mesh for this time. If it skipped only
+/// single batches, every zone would fetch them.
 const PAUSE: Duration = Duration::from_secs(10);
 /// About how many bytes a rumor takes besides its keys and values.
 const RUMOR_OVERHEAD: usize = 80;

@@ -2,8 +2,8 @@
 //!
 //! The length of a suspicion depends on the estimate, but heartbeats are not answered, so they
 //! don't measure it. Without these probes, a quiet cluster would detect failures slowly for good
-//! after one period of congestion. A node with a zone needs them even in a busy cluster, because its
-//! neighbours are close by, and their acks say nothing about the other zones.
+//! after one period of congestion. A node with a zone needs them even in a busy cluster, because
+//! its neighbours are close by, and their acks say nothing about the other zones.
 
 use std::time::Duration;
 

@@ -16,8 +16,8 @@ const CHUNK: usize = 32;
 /// Cloning takes constant time. While a clone exists, a write copies the chunk that it changes, and
 /// the first write also copies the list of chunks.
 ///
-/// Adding or removing a chunk shifts the pointers to all later ones. That is cheap at the sizes that
-/// `Limits::keys` allows: a million keys take a few hundred kilobytes of pointers.
+/// Adding or removing a chunk shifts the pointers to all later ones. That is cheap at the sizes
+/// that `Limits::keys` allows: a million keys take a few hundred kilobytes of pointers.
 #[derive(Clone, Debug)]
 pub(super) struct SortedMap<K, V> {
     /// `None` until the first insertion. A chunk can be empty only if it is the only one.

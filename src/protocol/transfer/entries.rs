@@ -16,8 +16,8 @@ use crate::protocol::wire::{
 };
 use crate::stats::Refusal;
 
-/// The reorder buffer holds this many times `limits.transfer_datagrams`, so that a transfer keeps its
-/// pace while it repairs a loss.
+/// The reorder buffer holds this many times `limits.transfer_datagrams`, so that a transfer keeps
+/// its pace while it repairs a loss.
 const BUFFERED_WINDOWS: usize = 2;
 
 /// A delta in the reorder buffer: it arrived before those that it builds on.

@@ -241,7 +241,8 @@ impl Transfers {
             let index = self.find(piece.fragment.id)?;
             let transfer = &mut self.running[index];
             if transfer.asks_helper() {
-                // Even a promise is no use. The helper may be joining too, and waiting for this node.
+                // Even a promise is no use. The helper may be joining too, and waiting for this
+                // node.
                 transfer.window.rejected(cx, piece.fragment.id);
             } else {
                 transfer.window.refused(cx, &piece.fragment);
@@ -531,8 +532,8 @@ impl Transfers {
 }
 
 /// Gives up the maps that remain after the server has sent all that it has, except those that still
-/// have to arrive. Returns the owner of the first one: under overload, the copies of other members may
-/// never be complete.
+/// have to arrive. Returns the owner of the first one: under overload, the copies of other members
+/// may never be complete.
 fn owner_of_the_rest(cx: &Context, entries: &mut EntriesTransfer, server: &Path) -> Option<Path> {
     entries.retain(|owner| {
         let is_incomplete = |member: &Member| {

@@ -19,8 +19,8 @@ use crate::protocol::wire::{
     Packer, Piece, UPDATE_ROOM,
 };
 
-/// The most values and snapshots that are kept for running transfers, and the most requests that wait
-/// for a value.
+/// The most values and snapshots that are kept for running transfers, and the most requests that
+/// wait for a value.
 pub(super) const MAX_KEPT: usize = 128;
 /// The most requests that wait for the send budget. One turn may have half of them.
 const MAX_QUEUED: usize = 2_048;

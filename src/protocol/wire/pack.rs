@@ -75,8 +75,8 @@ impl Packer {
         self.put_from(copy, members.own().progress().generation, now, digest, used)
     }
 
-    /// [`Packer::put`] from a given copy, in the form that [`Members::map_to_serve`] returns. `base`
-    /// is the generation in the header.
+    /// [`Packer::put`] from a given copy, in the form that [`Members::map_to_serve`] returns.
+    /// `base` is the generation in the header.
     pub fn put_from(
         &mut self,
         (progress, map, last): (Progress, &Map, u64),

@@ -145,7 +145,7 @@ proptest! {
         }
         let rumor = Rumor { records: &records, deltas: &deltas, ..Rumor::default() };
         prop_assert_eq!(rumor.records(base).collect::<Result<Vec<_>, _>>(), Ok(given));
-        let message = DigestMessage { id: 1, limit: AnswerLimit::default(), wants_snapshot: false, digests: &asked };
+        let message = DigestMessage { digests: &asked, ..DigestMessage::default() };
         prop_assert_eq!(message.digests(base).collect::<Result<Vec<_>, _>>(), Ok(digests));
         let got: Vec<_> = rumor.deltas(base).map(|part| {
             let part = part.unwrap();
