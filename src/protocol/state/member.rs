@@ -237,7 +237,14 @@ impl Member {
     pub fn change_copy<R>(&mut self, change: impl FnOnce(&mut Replica) -> R) -> R {
         let mut copy =
             self.copy.take().unwrap_or_else(|| Box::new(Replica::empty(self.generation)));
+        let before = copy.progress();
         let result = change(&mut copy);
+        let after = copy.progress();
+        let has_missed_deletions = before.max_version.max(before.gc_version) < after.gc_version;
+        if self.is_arriving() && (has_missed_deletions || after.max_version < before.max_version) {
+            // The transfer has started over, and the copy no longer knows which values it lacked.
+            self.arriving = Some(NonZeroU64::MAX);
+        }
         self.keep(copy);
         result
     }
