@@ -107,10 +107,10 @@ fn main() -> ExitCode {
     match args[..] {
         [] => writes::table(TABLE),
         ["writes", ref rows @ ..] => writes::table(rows),
-        ["churn", ref rows @ ..] => rows.iter().for_each(|row| churn::run(Settings(row))),
-        ["outage", ref rows @ ..] => rows.iter().for_each(|row| outage::run(Settings(row))),
-        ["api", ref rows @ ..] => rows.iter().for_each(|row| api::calls(Settings(row))),
-        ["watch", ref rows @ ..] => rows.iter().for_each(|row| api::watch(Settings(row))),
+        ["churn", ref rows @ ..] => run_each(rows, churn::run),
+        ["outage", ref rows @ ..] => run_each(rows, outage::run),
+        ["api", ref rows @ ..] => run_each(rows, api::calls),
+        ["watch", ref rows @ ..] => run_each(rows, api::watch),
         ["readers", ref rows @ ..] => {
             for row in rows {
                 readers::run(Settings(row));
@@ -122,4 +122,10 @@ fn main() -> ExitCode {
         }
     }
     ExitCode::SUCCESS
+}
+
+fn run_each(rows: &[&str], measure: fn(Settings)) {
+    for row in rows {
+        measure(Settings(row));
+    }
 }

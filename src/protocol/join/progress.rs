@@ -266,7 +266,7 @@ impl Join {
             let advice = "wait for the network and DNS, or set `interface` or `advertise`";
             parts.push(format!("this node only has a provisional address ({advice})"));
         } else if let Some(peer) = over_limit(&cx.members) {
-            let advice = "raise them to those of the other members";
+            let advice = "raise them to match the other members";
             parts.push(format!("the keys of {peer} exceed the `limits` of this node ({advice})"));
         } else if self.is_searching() && cx.members.len() >= cx.config.limits.peers {
             parts.push("the cluster has more members than `limits.peers` allows".to_owned());
