@@ -381,11 +381,12 @@ impl Observers {
             let is_late = cx.awake >= self.timeouts.reports_at(observed);
             observed.probes =
                 Probes { last: cx.awake, count: count.saturating_add(1), unheard, ..probes };
-            if count == 1 {
-                observed.probes.asked_others = Some(cx.awake);
-            }
             let mut receivers = vec![peer];
-            if count > 0 {
+            let others_from = self.timeouts.asks_others_from(observed);
+            if count > 0 && cx.awake >= others_from {
+                if count == 1 || last < others_from {
+                    observed.probes.asked_others = Some(cx.awake);
+                }
                 receivers.extend(ring_around(cx, peer, cx.members.alive()).successors());
                 receivers.extend(cx.sample(RELAYS).into_iter().chain(observed.relay));
                 // Its answer shows that this node is not isolated, even if most members have
@@ -475,6 +476,14 @@ impl Timeouts {
         if is_confirmed && report > last { next_probe.min(report) } else { next_probe }
     }
 
+    /// The time from which other members are asked about a silent one.
+    ///
+    /// A member that has never answered gets a head start. While a cluster starts, observers change
+    /// all the time and answers are slow, and asking others would make them slower still.
+    fn asks_others_from(&self, observed: &Observed) -> Instant {
+        if observed.counter == 0 { observed.since + self.first / 3 } else { observed.since }
+    }
+
     /// A confirmed silence is reported so early that the suspicion ends when φ reaches the
     /// threshold.
     fn reports_at(&self, observed: &Observed) -> Instant {
@@ -484,5 +493,25 @@ impl Timeouts {
 
     fn fails_at(&self, observed: &Observed) -> Instant {
         observed.detector.suspect_at(&self.failure).unwrap_or(observed.since + self.first)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_that_has_never_answered_is_probed_directly_at_first() {
+        let cx = &mut Context::with_peers(20);
+        let mut observers = Observers::new(cx);
+        observers.observe(cx, cx.members.alive()[0]);
+        let datagrams_of_each_probe = [(); 5].map(|()| {
+            let before = cx.stats.datagrams_sent;
+            cx.awake = observers.next_deadline().unwrap();
+            observers.handle_deadline(cx, &mut Isolation::default());
+            cx.stats.datagrams_sent - before
+        });
+        assert_eq!(datagrams_of_each_probe[..4], [1; 4]);
+        assert!(datagrams_of_each_probe[4] > OBSERVERS as u64);
     }
 }
