@@ -17,6 +17,10 @@ use crate::protocol::state::{Members, Record};
 /// probes when a whole cluster starts, or when every member hears of one newcomer.
 const YOUNG_INTERVALS: u32 = 5;
 const MIN_YOUTH: Duration = Duration::from_secs(5);
+/// A large cluster takes longer to start, so its members count as young for longer. Otherwise each
+/// would begin to probe all others at the moment when it can least afford to.
+const START_PER_MEMBER: Duration = Duration::from_millis(250);
+const LONGEST_START: Duration = Duration::from_secs(30);
 /// A peer that has been alive for this many intervals has caught up, so its rumors are recent.
 const ESTABLISHED_INTERVALS: u32 = 3;
 
@@ -69,10 +73,28 @@ fn believe(cx: &mut Context, peer: Peer) {
 /// A generation is the time of a start. If the clocks differ, the member just gets probed.
 fn is_young(cx: &Context, record: &Record) -> bool {
     let age = Duration::from_millis(cx.wall_clock().abs_diff(record.progress.generation));
-    age <= MIN_YOUTH.max(cx.config.interval * YOUNG_INTERVALS)
+    let cluster_start = (START_PER_MEMBER * cx.members.alive().len() as u32).min(LONGEST_START);
+    age <= MIN_YOUTH.max(cx.config.interval * YOUNG_INTERVALS).max(cluster_start)
 }
 
 fn is_established(cx: &Context, peer: Peer) -> bool {
     let alive_for = cx.members.get(peer).map_or(Duration::ZERO, |member| cx.now - member.since());
     cx.members.is_listed_alive(peer) && alive_for >= cx.config.interval * ESTABLISHED_INTERVALS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_of_a_large_cluster_count_as_young_for_longer() {
+        let is_young_after = |seconds, peers| {
+            let mut cx = Context::with_peers(peers);
+            cx.now = cx.now + Duration::from_secs(seconds);
+            is_young(&cx, &cx.members.own_record())
+        };
+        assert!(!is_young_after(6, 16));
+        assert!(is_young_after(20, 100));
+        assert!(!is_young_after(31, 1_000));
+    }
 }
