@@ -66,10 +66,14 @@ impl Queue {
     }
 
     pub(super) fn add(&mut self, item: Item) {
+        let is_full = self.records.len() >= MAX_RECORDS;
         match item {
+            Item::Record(_) if is_full => {}
             Item::Record(peer) => {
-                self.records.extend((self.records.len() < MAX_RECORDS).then_some(peer))
+                self.records.insert(peer);
             }
+            // The first map of a member is of no use without its record.
+            Item::Map(owner, 0) if is_full && !self.records.contains(&owner) => {}
             Item::Map(owner, from) => {
                 self.maps.entry(owner).and_modify(|old| *old = from.min(*old)).or_insert(from);
             }
@@ -137,5 +141,20 @@ impl Queue {
             batch.items.push(Item::Map(owner, from));
         }
         fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_queue_drops_a_new_member_together_with_its_map() {
+        let mut queue = Queue::default();
+        for peer in Context::with_peers(600).members.alive() {
+            queue.add(Item::Record(*peer));
+            queue.add(Item::Map(*peer, 0));
+        }
+        assert_eq!(queue.maps(), MAX_RECORDS);
     }
 }

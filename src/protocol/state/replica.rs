@@ -20,7 +20,8 @@ use crate::value::Key;
 pub struct Replica {
     progress: Progress,
     map: Map,
-    skipped: Option<Skipped>,
+    /// Boxed, because few copies ever skip anything.
+    skipped: Option<Box<Skipped>>,
     /// Whether the map was fetched again because of entries over a limit.
     has_refetched: bool,
 }
@@ -65,8 +66,8 @@ impl Replica {
 
     /// The highest version that can be served to others.
     pub fn last_servable(&self) -> u64 {
-        let before = |skipped: Skipped| skipped.lowest.saturating_sub(1);
-        self.skipped.map_or(self.progress.max_version, |skipped| {
+        let before = |skipped: &Skipped| skipped.lowest.saturating_sub(1);
+        self.skipped.as_deref().map_or(self.progress.max_version, |skipped| {
             self.progress.max_version.min(before(skipped))
         })
     }
@@ -81,7 +82,7 @@ impl Replica {
     /// this number of bytes is free.
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
         !self.progress.in_transfer()
-            && self.skipped.is_none_or(|skipped| match skipped.lacking {
+            && self.skipped.as_ref().is_none_or(|skipped| match skipped.lacking {
                 // The skipped entries are over another limit. Fetching them again helps only if
                 // they were forged, so try it once.
                 0 => !self.has_refetched,
@@ -103,7 +104,7 @@ impl Replica {
     /// which has reached `max_version`, or because entries were skipped. The entries stay readable
     /// until the transfer ends.
     pub fn refetch(&mut self, max_version: u64) {
-        self.has_refetched |= self.skipped.is_some_and(|skipped| skipped.lacking == 0);
+        self.has_refetched |= self.skipped.as_ref().is_some_and(|skipped| skipped.lacking == 0);
         if self.sum().is_none() {
             self.map.mark_stale();
         } else {
@@ -432,11 +433,12 @@ impl Replica {
             Refusal::MemoryFull => entries.iter().map(bytes).fold(0, usize::saturating_add),
             _ => 0,
         };
-        let before = self.skipped.unwrap_or(Skipped { lowest: first.version, lacking });
-        self.skipped = Some(Skipped {
+        let before =
+            self.skipped.take().map_or(Skipped { lowest: first.version, lacking }, |old| *old);
+        self.skipped = Some(Box::new(Skipped {
             lowest: before.lowest.min(first.version),
             lacking: before.lacking.max(lacking),
-        });
+        }));
         for entry in entries {
             if let Some(Entry { content: Content::Value(_), .. }) = self.map.remove(&entry.key) {
                 changed(Change::Delete { key: entry.key.clone(), version: entry.version });
