@@ -4,6 +4,7 @@
 //! and [`Reader`] reads them until its end. So no forged count can make the decoder reserve memory.
 
 use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 
 use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
@@ -75,7 +76,9 @@ pub(crate) trait Write {
     fn put_bool(&mut self, value: bool);
 
     fn put_uints(&mut self, values: &[u64]) {
-        values.iter().for_each(|value| self.put_uint(*value));
+        for value in values {
+            self.put_uint(*value);
+        }
     }
 
     fn put_optional(&mut self, value: Option<u64>) {
@@ -97,6 +100,7 @@ impl Write for Vec<u8> {
     }
 
     fn put_int(&mut self, value: i64) {
+        // A number in this range is its own encoding.
         if (-32..128).contains(&value) {
             self.push(value as u8);
             return;
@@ -180,17 +184,22 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(self.take(len)?).map_err(|_| Malformed)
     }
 
-    /// Reads an array with at least `required` fields. `read` gets their number, and reads up to
-    /// `known` of them. Further ones are from a later version, and are skipped.
+    /// Reads an array. `known` goes from the number of required fields to the number that this
+    /// version knows. `read` gets the actual number, and reads the known fields. Further ones are
+    /// from a later version, and are skipped.
     pub(crate) fn array<T>(
         &mut self,
-        (required, known): (u32, u32),
+        known: RangeInclusive<u32>,
         read: impl FnOnce(&mut Self, u32) -> Result<T, Malformed>,
     ) -> Result<T, Malformed> {
-        let fields = rmp::decode::read_array_len(&mut self.rest).ok();
-        let fields = fields.filter(|fields| *fields >= required).ok_or(Malformed)?;
+        let fields = rmp::decode::read_array_len(&mut self.rest).map_err(|_| Malformed)?;
+        if fields < *known.start() {
+            return Err(Malformed);
+        }
         let item = read(self, fields)?;
-        (known..fields).try_for_each(|_| self.skip())?;
+        for _ in *known.end()..fields {
+            self.skip()?;
+        }
         Ok(item)
     }
 

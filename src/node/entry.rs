@@ -10,7 +10,7 @@ use crate::instant::Instant;
 use crate::member::{Name, Peer, milliseconds_if_any};
 use crate::node::backend::Backend;
 use crate::protocol::Core;
-use crate::protocol::state::{Entry, MapSnapshot};
+use crate::protocol::state::{Entry, MapSnapshot, ServedMap};
 use crate::value::{Key, Value, is_listed};
 
 /// A key of a member with its value, and what the node knows about them.
@@ -94,7 +94,7 @@ pub(super) struct MemberSnapshot<'a> {
 impl<'a> MemberSnapshot<'a> {
     /// Takes a snapshot of a member, whether that is alive or not.
     pub(super) fn of(node: &Core, now: Instant, peer: Peer, prefix: &'a str) -> Option<Self> {
-        let (progress, map, _) = node.members().map_to_serve(peer)?;
+        let ServedMap { progress, map, .. } = node.members().map_to_serve(peer)?;
         Some(MemberSnapshot {
             peer,
             name: node.members().name(peer),

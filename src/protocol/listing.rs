@@ -16,7 +16,7 @@ use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::incidents::Incident;
-use crate::protocol::state::{Change, Listed, Member, Members};
+use crate::protocol::state::{Change, Listed, Member, Members, ServedMap};
 
 /// A newcomer takes its name from a live member only after this many intervals. If it merely seems
 /// older because its clock is behind, it has found that out by then.
@@ -195,7 +195,7 @@ pub(super) fn report_own_entries_as_deleted(cx: &mut Context) {
 /// Reports every entry of a member as set. That includes values whose TTL has just ended, because
 /// the event for that is still to come.
 pub(super) fn report_entries(cx: &mut Context, peer: Peer) {
-    let Some((progress, map, _)) = cx.members.map_to_serve(peer) else { return };
+    let Some(ServedMap { progress, map, .. }) = cx.members.map_to_serve(peer) else { return };
     let name = cx.members.name(peer);
     for (key, entry, value) in map.readable("", Instant::ZERO) {
         let change = Change::Update {

@@ -11,7 +11,7 @@ use crate::member::Peer;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Change, Entry, Member, OwnMap, Replica};
+use crate::protocol::state::{Applied, Change, Entry, Map, Member, Members, OwnMap, Replica};
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
 use crate::value::{Key, NAME_KEY, Value};
 
@@ -23,18 +23,21 @@ pub(super) fn set(
     deadline: Option<Instant>,
 ) -> Result<u64, Error> {
     expire(cx);
-    let (limits, len) = (cx.config.limits, value.as_bytes().len());
+    let limits = cx.config.limits;
+    let len = value.as_bytes().len();
     check_entry(&limits, key, len)?;
-    let (keys, bytes) = cx.members.own().map().live_size_with(key, len);
-    if keys > limits.keys || bytes > limits.map_bytes {
-        let (keys, bytes) = cx.members.own().map().live_size();
-        return Err(Error::MapFull { keys, bytes });
+    let map = cx.members.own().map();
+    if map.live_size_with(key, len).exceeds(&limits) {
+        return Err(map_full(map));
     }
     // Tombstones may take as much space as the keys. The oldest are dropped early if there are
     // more. Members that have not received them then fetch the whole map.
-    while cx.members.own().is_full_with(key, len, &limits)
-        && cx.members.change_own(OwnMap::collect_half)
-    {}
+    while cx.members.own().is_full_with(key, len, &limits) {
+        let had_tombstones = cx.members.change_own(OwnMap::collect_half);
+        if !had_tombstones {
+            break;
+        }
+    }
     write(cx, |own, _| own.set(&key.into(), value, deadline));
     let version = cx.members.own().map().get(key).map_or(0, |entry| entry.version);
     // The deadline may have passed already.
@@ -52,15 +55,21 @@ fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
     Ok(())
 }
 
+fn map_full(map: &Map) -> Error {
+    let size = map.live_size();
+    Error::MapFull { keys: size.keys, bytes: size.bytes }
+}
+
 /// [`set_many`] for changes that all members receive at once.
 pub(super) fn update(
     cx: &mut Context,
     changes: BTreeMap<&str, Option<Value>>,
 ) -> Result<(), Error> {
-    let size = |(key, value): (&&str, &Option<Value>)| {
-        key.len() + value.as_ref().map_or(0, |value| value.as_bytes().len()) + UPDATE_ENTRY_BYTES
-    };
-    let len: usize = changes.iter().map(size).sum();
+    let mut len = 0;
+    for (key, value) in &changes {
+        let value_len = value.as_ref().map_or(0, |value| value.as_bytes().len());
+        len += key.len() + value_len + UPDATE_ENTRY_BYTES;
+    }
     if len > UPDATE_BYTES && changes.len() > 1 {
         return Err(Error::UpdateTooLarge { len, limit: UPDATE_BYTES });
     }
@@ -86,26 +95,33 @@ pub(super) fn set_many(
     changes: BTreeMap<&str, Option<Value>>,
 ) -> Result<(), Error> {
     expire(cx);
-    let (map, limits) = (cx.members.own().map(), cx.config.limits);
-    let (mut keys, mut bytes) = map.live_size();
+    let map = cx.members.own().map();
+    let limits = cx.config.limits;
+    let mut size = map.live_size();
     let mut deletions = Vec::new();
     let mut shrinking = Vec::new();
     let mut growing = Vec::new();
     for (key, new) in changes {
-        let size = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
-        new.iter().try_for_each(|new| check_entry(&limits, key, new.as_bytes().len()))?;
-        let old = map.get(key).and_then(|entry| entry.readable(cx.now)).map(size);
-        keys = keys + usize::from(new.is_some()) - usize::from(old.is_some());
-        bytes = bytes + new.as_ref().map_or(0, size) - old.unwrap_or(0);
-        match new {
-            None => deletions.push(key),
-            Some(value) if Some(size(&value)) > old => growing.push((key, value)),
-            Some(value) => shrinking.push((key, value)),
+        let bytes_of = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
+        let old_bytes = map.get(key).and_then(|entry| entry.readable(cx.now)).map(bytes_of);
+        if let Some(old_bytes) = old_bytes {
+            size.remove_entry(old_bytes);
+        }
+        let Some(value) = new else {
+            deletions.push(key);
+            continue;
+        };
+        check_entry(&limits, key, value.as_bytes().len())?;
+        let new_bytes = bytes_of(&value);
+        size.add_entry(new_bytes);
+        if new_bytes > old_bytes.unwrap_or(0) {
+            growing.push((key, value));
+        } else {
+            shrinking.push((key, value));
         }
     }
-    if keys > limits.keys || bytes > limits.map_bytes {
-        let (keys, bytes) = map.live_size();
-        return Err(Error::MapFull { keys, bytes });
+    if size.exceeds(&limits) {
+        return Err(map_full(map));
     }
     // In this order no step exceeds a limit. It also keeps tombstones from separating the values of
     // an update, which have to stay consecutive when the tombstones are collected.
@@ -121,10 +137,11 @@ pub(super) fn set_many(
 /// Deletes a key of this node, and returns the version of the deletion.
 pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
     expire(cx);
-    write(cx, |own, now| own.delete(now, key)).then(|| cx.members.own().progress().max_version)
+    let was_deleted = write(cx, |own, now| own.delete(now, key));
+    was_deleted.then_some(cx.members.own().progress().max_version)
 }
 
-/// Returns whether the map of this node has changed.
+/// Writes to the map of this node and publishes the change. Returns whether there was one.
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
@@ -141,7 +158,8 @@ pub(super) fn apply(
     age: Duration,
     is_recent: bool,
 ) -> Applied {
-    let (owner, delta, now) = (part.owner, &part.delta, cx.now);
+    let owner = part.owner;
+    let delta = &part.delta;
     // A new generation begins with a record.
     let member = cx.members.of_generation(owner, delta.generation);
     let Some(held) = member.map(|member| member.progress()) else { return Applied::Nothing };
@@ -149,22 +167,32 @@ pub(super) fn apply(
         // Most changes arrive twice.
         return Applied::Nothing;
     }
-    let (limits, mut refused) = (limits_for(cx, owner), Vec::new());
+    let now = cx.now;
+    let limits = limits_for(&cx.members, &cx.config.limits, owner);
+    let mut refused = Vec::new();
     let mut keys = std::mem::take(&mut cx.key_cache);
     let entries = part.entries.clone().flatten().map(|entry| entry.to_entry(age, &mut keys));
-    let (mut applied, mut has_all_values) = (Applied::Nothing, true);
+    let mut applied = Applied::Nothing;
+    let mut has_all_values = true;
     change_copy(cx, owner, |copy, changed| {
         applied = copy.apply(now, delta, entries, &limits, changed, |reason| refused.push(reason));
         has_all_values = copy.map().has_all_values();
     });
     cx.key_cache = keys;
-    refused.into_iter().for_each(|reason| cx.refuse(reason, source.to));
-    cx.stats.gaps += u64::from(applied == Applied::Gap);
-    if applied == Applied::Forward && is_recent {
-        cx.notify(Notice::MapChanged(owner, held.max_version));
+    for reason in refused {
+        cx.refuse(reason, source.to);
     }
-    if applied == Applied::Forward && !has_all_values {
-        cx.notify(Notice::MissingValues(owner, *source));
+    match applied {
+        Applied::Forward => {
+            if is_recent {
+                cx.notify(Notice::MapChanged(owner, held.max_version));
+            }
+            if !has_all_values {
+                cx.notify(Notice::MissingValues(owner, *source));
+            }
+        }
+        Applied::Gap => cx.stats.gaps += 1,
+        Applied::Nothing => {}
     }
     applied
 }
@@ -177,11 +205,15 @@ pub(super) fn store_value(
     key: &Key,
     entry: Entry,
 ) {
-    let (now, limits, mut refused) = (cx.now, limits_for(cx, owner), None);
+    let now = cx.now;
+    let limits = limits_for(&cx.members, &cx.config.limits, owner);
+    let mut refused = None;
     change_copy(cx, owner, |copy, changed| {
         copy.take_value(now, key, entry, &limits, changed, |reason| refused = Some(reason));
     });
-    refused.into_iter().for_each(|reason| cx.refuse(reason, from));
+    if let Some(reason) = refused {
+        cx.refuse(reason, from);
+    }
     cx.notify(Notice::ValueArrived(owner));
 }
 
@@ -196,7 +228,8 @@ pub(super) fn change_copy(
     });
 }
 
-/// Changes a peer with its map, and follows its name. `generation` is that of a restart.
+/// Changes a peer together with its map, and notices if that changes its name. If the change is a
+/// restart, `generation` is the new generation, which the events will carry.
 pub(super) fn change_member(
     cx: &mut Context,
     owner: Peer,
@@ -209,7 +242,9 @@ pub(super) fn change_member(
     let is_arriving = cx.members.change(owner, |member| {
         let generation = generation.unwrap_or(member.generation());
         change(member, &mut |change| {
-            is_name_affected |= &**change.key() == NAME_KEY;
+            if change.key().as_ref() == NAME_KEY {
+                is_name_affected = true;
+            }
             cx.out.events.push(listing::event_of(owner, &name, generation, cx.now, change));
         });
         member.is_arriving()
@@ -221,10 +256,10 @@ pub(super) fn change_member(
 }
 
 /// The limits of a copy. `total_bytes` is the part of the memory for all maps that it may use.
-fn limits_for(cx: &Context, owner: Peer) -> Limits {
-    let bytes = cx.members.get(owner).map_or(0, |member| member.map().bytes());
-    let left = cx.config.limits.total_bytes.saturating_sub(cx.members.copied_bytes());
-    Limits { total_bytes: bytes.saturating_add(left), ..cx.config.limits }
+fn limits_for(members: &Members, limits: &Limits, owner: Peer) -> Limits {
+    let used = members.get(owner).map_or(0, |member| member.map().bytes());
+    let free = limits.total_bytes.saturating_sub(members.copied_bytes());
+    Limits { total_bytes: used.saturating_add(free), ..*limits }
 }
 
 /// Whether less than an eighth of the memory for all maps would be free with this many bytes more.
@@ -237,7 +272,7 @@ pub(super) fn is_short_of_memory(cx: &Context, more: usize) -> bool {
 pub(super) fn next_deadline(cx: &Context) -> Option<Instant> {
     let copied = cx.members.next_deadline().map(|(deadline, _)| deadline);
     let own = cx.members.own().map().next_deadline();
-    [own, copied, next_collection(cx)].into_iter().flatten().min()
+    [own, copied, next_collection(cx.members.own(), cx.config.grace)].into_iter().flatten().min()
 }
 
 /// Ends the TTLs that are due in all maps, and drops old tombstones.
@@ -246,16 +281,22 @@ pub(super) fn expire(cx: &mut Context) {
     while cx.members.own().map().next_deadline().is_some_and(|deadline| deadline <= now) {
         write(cx, OwnMap::expire_next);
     }
-    while let Some((_, owner)) = cx.members.next_deadline().filter(|(due, _)| *due <= now) {
-        change_copy(cx, owner, |copy, changed| copy.expire_next(now).into_iter().for_each(changed));
+    while let Some((deadline, owner)) = cx.members.next_deadline()
+        && deadline <= now
+    {
+        change_copy(cx, owner, |copy, changed| {
+            if let Some(change) = copy.expire_next(now) {
+                changed(change);
+            }
+        });
     }
-    if next_collection(cx).is_some_and(|due| due <= now) {
+    if next_collection(cx.members.own(), cx.config.grace).is_some_and(|due| due <= now) {
         cx.members.change_own(|own| own.collect(now - cx.config.grace));
     }
 }
 
 /// Collections are rare, because each makes copies that are further behind fetch the whole map. So
 /// all tombstones older than the grace period are dropped together, once in a grace period.
-fn next_collection(cx: &Context) -> Option<Instant> {
-    cx.members.own().oldest_tombstone().map(|made| made + cx.config.grace * 2)
+fn next_collection(own: &OwnMap, grace: Duration) -> Option<Instant> {
+    own.oldest_tombstone().map(|made| made + grace * 2)
 }

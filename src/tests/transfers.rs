@@ -262,7 +262,7 @@ fn requested_range_may_end_before_it_starts() {
     for until in [1, 5, 6] {
         let mut digest = Digest { owner: peers[0], progress, until };
         let members = net.node(peers[0]).members();
-        assert_eq!(Packer::new(1_200, false).put(members, now, &mut digest, 0), Packed::All);
+        assert_eq!(Packer::for_answers(1_200).put(members, now, &mut digest, 0), Packed::All);
         assert_eq!(digest.progress.max_version, until.max(5));
     }
 }

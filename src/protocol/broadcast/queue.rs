@@ -99,7 +99,7 @@ impl Queue {
     /// record; other maps only `with_maps`.
     pub(super) fn take(&mut self, cx: &Context, with_maps: bool) -> Batch {
         let room = cx.room();
-        let packer = Packer::new(room, true);
+        let packer = Packer::for_rumors(room);
         let mut batch = Batch { items: Vec::new(), records: Vec::new(), packer };
         while let Some(peer) = self.records.first().copied() {
             let used = batch.records.len() + room_for_record(cx.members.zone(peer));
@@ -131,7 +131,7 @@ impl Queue {
     /// they exceed a whole one, the receiver fetches the rest.
     fn put_map(&mut self, cx: &Context, owner: Peer, used: usize, batch: &mut Batch) -> bool {
         let Some(from) = self.maps.get(&owner).copied() else { return true };
-        let mine = cx.members.map_to_serve(owner).map(|(progress, ..)| progress);
+        let mine = cx.members.map_to_serve(owner).map(|served| served.progress);
         let progress = Progress { max_version: from, ..mine.unwrap_or_default() };
         let is_first = used + batch.packer.deltas().len() == 0;
         let digest = &mut Digest { owner, progress, until: 0 };

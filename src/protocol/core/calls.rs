@@ -318,7 +318,7 @@ impl Core {
 
     /// The map of a member, which may be this node. `None` for an unknown one.
     pub fn map(&self, peer: Peer) -> Option<&Map> {
-        self.members().map_to_serve(peer).map(|(_, map, _)| map)
+        self.members().map_to_serve(peer).map(|served| served.map)
     }
 
     /// The state of a member with details. The member may be this node.

@@ -43,17 +43,21 @@ impl Window {
         let ahead = number.wrapping_sub(self.highest).cast_signed();
         if ahead > 0 {
             let ahead = ahead.cast_unsigned();
-            self.below = self.below.checked_shl(ahead).unwrap_or(0)
-                | 1_u32.checked_shl(ahead - 1).unwrap_or(0);
+            let shifted = self.below.checked_shl(ahead).unwrap_or(0);
+            self.below = shifted | bit_at(ahead);
             self.highest = number;
             return true;
         }
-        let back = ahead.unsigned_abs();
-        let bit = back.checked_sub(1).and_then(|place| 1_u32.checked_shl(place)).unwrap_or(0);
+        let bit = bit_at(ahead.unsigned_abs());
         let is_first = bit != 0 && self.below & bit == 0;
         self.below |= bit;
         is_first
     }
+}
+
+/// The bit for the number that is this far below the highest one, or 0 if it has no bit.
+fn bit_at(distance: u32) -> u32 {
+    if (1..=u32::BITS).contains(&distance) { 1 << (distance - 1) } else { 0 }
 }
 
 #[cfg(test)]

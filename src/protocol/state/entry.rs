@@ -61,8 +61,9 @@ pub struct Entry {
     /// Whether the entry is stale: it is from before a transfer of the whole map that has not
     /// confirmed it yet. It is readable, but not offered to other members.
     pub(crate) stale: bool,
-    /// Whether the entry before it had or announced the same value. Rumors then have only its id,
-    /// even after the value has expired here: whole values would keep a cluster overloaded.
+    /// Whether the previous entry of the key had or announced the same value. Rumors then carry
+    /// only the value's id, even after it has expired here, because resending whole values would
+    /// keep an overloaded cluster overloaded.
     pub(crate) is_renewal: bool,
     /// Whether the entry with the next version belongs to the same update. No delta ends between
     /// the two, so readers get both at once.
@@ -71,18 +72,25 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The memory that an entry takes beside its key and value, as limits count it.
+    /// The bytes that an entry counts toward the limits, in addition to its key and value.
     pub const OVERHEAD: usize = 200;
 
-    /// An entry that is confirmed.
+    /// Creates a confirmed entry.
     pub fn new(version: u64, content: Content, deadline: Option<Instant>) -> Self {
         let value_hash = match &content {
             Content::Value(value) => ValueId::of(value.as_bytes()).hash,
             Content::Awaited(id) => id.hash,
             Content::Deleted | Content::Expired => 0,
         };
-        let (stale, is_renewal, continues) = (false, false, false);
-        Entry { version, content, deadline, stale, is_renewal, continues, value_hash }
+        Entry {
+            version,
+            content,
+            deadline,
+            stale: false,
+            is_renewal: false,
+            continues: false,
+            value_hash,
+        }
     }
 
     /// The id of the value, whether it has arrived or not. Its size is 0 without a value.
@@ -127,16 +135,24 @@ impl Entry {
         hasher.write(key.as_bytes());
         // No key contains this byte, so it marks the end of the key.
         hasher.write_u8(0xff);
-        match &self.content {
-            Content::Value(_) | Content::Awaited(_) if self.deadline.is_none() => {
-                hasher.write_u8(1);
-                hasher.write(&self.value_hash.to_le_bytes());
-            }
-            _ => hasher.write_u8(if self.is_tombstone() { 0 } else { 2 }),
+        if self.is_tombstone() {
+            hasher.write_u8(0);
+        } else if self.deadline.is_none() {
+            hasher.write_u8(1);
+            hasher.write(&self.value_hash.to_le_bytes());
+        } else {
+            // The value is left out, because it is gone once the TTL has ended.
+            hasher.write_u8(2);
         }
         hasher.finish()
     }
 
+    /// Whether the entry holds a value, even one whose TTL has ended.
+    pub(super) fn has_value(&self) -> bool {
+        matches!(self.content, Content::Value(_))
+    }
+
+    /// The size of the entry, as the limits count it.
     pub(super) fn bytes(&self, key: &str) -> usize {
         key.len() + self.content.size() + Entry::OVERHEAD
     }

@@ -16,11 +16,15 @@ impl KeyCache {
     /// Returns the key with this text, and allocates it only if it isn't cached.
     pub fn get(&mut self, text: &str) -> Key {
         self.slots.resize(SLOTS, None);
-        // A collision only costs an allocation, so a weak hash will do.
-        let mix = |hash: usize, byte: u8| hash.wrapping_mul(31).wrapping_add(byte.into());
-        match &mut self.slots[text.bytes().fold(0, mix) % SLOTS] {
+        let slot = &mut self.slots[weak_hash(text) % SLOTS];
+        match slot {
             Some(key) if **key == *text => key.clone(),
-            slot => slot.insert(text.into()).clone(),
+            _ => slot.insert(text.into()).clone(),
         }
     }
+}
+
+/// A collision only costs an allocation, so a weak hash will do.
+fn weak_hash(text: &str) -> usize {
+    text.bytes().fold(0, |hash: usize, byte| hash.wrapping_mul(31).wrapping_add(byte.into()))
 }

@@ -1,5 +1,6 @@
 //! The entries of one owner, by key, version and deadline.
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
@@ -12,6 +13,43 @@ pub struct Awaited {
     pub entry: Entry,
     /// Values of the key with a higher version than this are newer than all that readers saw.
     pub after: u64,
+}
+
+/// The space that some entries take, as the limits count it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct MapSize {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+}
+
+impl MapSize {
+    const ZERO: MapSize = MapSize { keys: 0, bytes: 0 };
+
+    /// Counts an entry of this size.
+    pub(crate) fn add_entry(&mut self, bytes: usize) {
+        self.keys += 1;
+        self.bytes += bytes;
+    }
+
+    /// Stops counting an entry of this size.
+    pub(crate) fn remove_entry(&mut self, bytes: usize) {
+        self.keys -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// Whether the entries are too many or too large for one map.
+    pub(crate) fn exceeds(self, limits: &Limits) -> bool {
+        self.exceeds_maps(1, limits)
+    }
+
+    /// Whether the entries are too many or too large for this number of full maps.
+    pub(super) fn exceeds_maps(self, maps: usize, limits: &Limits) -> bool {
+        self.keys > maps * limits.keys || self.bytes > maps * limits.map_bytes
+    }
+
+    fn without(self, part: MapSize) -> MapSize {
+        MapSize { keys: self.keys - part.keys, bytes: self.bytes - part.bytes }
+    }
 }
 
 /// The entries of one owner with their indexes.
@@ -30,8 +68,8 @@ pub struct Map {
     bytes: usize,
     /// The number of entries with a value.
     values: usize,
-    /// The number and the size of the tombstones.
-    tombstones: (usize, usize),
+    tombstones: MapSize,
+    /// The number of stale entries.
     stale: usize,
     /// The sum (wrapping) of the hashes of all entries except stale ones.
     sum: u64,
@@ -52,7 +90,7 @@ impl Map {
         by_deadline: SortedMap::new(),
         bytes: 0,
         values: 0,
-        tombstones: (0, 0),
+        tombstones: MapSize::ZERO,
         stale: 0,
         sum: 0,
         has_stale_of_this_generation: false,
@@ -85,8 +123,8 @@ impl Map {
         MapSnapshot { entries: self.entries.clone(), prefix, now }
     }
 
-    /// The number of readable values, without those of reserved keys. It takes no pass over the
-    /// map, because programs ask for it often, and for every member.
+    /// The number of readable values, not counting reserved keys. It avoids a pass over the map,
+    /// because applications ask for it often, and for every member.
     pub fn listed_len(&self, now: Instant) -> usize {
         let overdue = self.by_deadline.keys().take_while(|(deadline, _)| *deadline <= now);
         self.values - overdue.count() - self.readable(RESERVED_PREFIX, now).count()
@@ -137,8 +175,7 @@ impl Map {
         if self.stale == 0 {
             return;
         }
-        let old = self.entries.iter().filter(|(_, entry)| entry.version == 0);
-        for key in old.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
+        for key in self.keys_where(|_, entry| entry.version == 0) {
             self.take(&key);
         }
     }
@@ -184,34 +221,39 @@ impl Map {
         self.by_deadline.first_key().map(|(deadline, _)| *deadline)
     }
 
-    /// The numbers of keys and bytes with this entry added. `held` is the result of [`Map::get`].
-    pub(crate) fn size_with(
-        &self,
-        key: &str,
-        held: Option<&Entry>,
-        value_bytes: usize,
-    ) -> (usize, usize) {
-        let replaced = held.into_iter().chain(self.awaits(key).map(|awaited| &awaited.entry));
-        let (old_keys, old_bytes) =
-            replaced.fold((0, 0), |(n, bytes), entry| (n + 1, bytes + entry.bytes(key)));
-        (
-            self.len() + 1 - old_keys,
-            self.bytes - old_bytes + key.len() + value_bytes + Entry::OVERHEAD,
-        )
+    /// The size that the map would have after a write to `key`. `held` is the result of
+    /// [`Map::get`].
+    pub(crate) fn size_with(&self, key: &str, held: Option<&Entry>, value_bytes: usize) -> MapSize {
+        let mut size = self.size();
+        size.add_entry(key.len() + value_bytes + Entry::OVERHEAD);
+        if let Some(held) = held {
+            size.remove_entry(held.bytes(key));
+        }
+        if let Some(awaited) = self.awaits(key) {
+            size.remove_entry(awaited.entry.bytes(key));
+        }
+        size
     }
 
-    /// The numbers of keys and bytes without the tombstones.
-    pub(crate) fn live_size(&self) -> (usize, usize) {
-        (self.len() - self.tombstones.0, self.bytes - self.tombstones.1)
+    /// The size of the map without its tombstones.
+    pub(crate) fn live_size(&self) -> MapSize {
+        self.size().without(self.tombstones)
     }
 
-    /// [`Map::live_size`] with this entry added.
-    pub(crate) fn live_size_with(&self, key: &str, value_bytes: usize) -> (usize, usize) {
+    /// The [`Map::live_size`] that the map would have after a write to `key`.
+    pub(crate) fn live_size_with(&self, key: &str, value_bytes: usize) -> MapSize {
         let held = self.get(key);
-        let (keys, bytes) = self.size_with(key, held, value_bytes);
-        let replaced = held.filter(|entry| entry.is_tombstone());
-        let replaced = replaced.map_or((0, 0), |entry| (1, entry.bytes(key)));
-        (keys + replaced.0 - self.tombstones.0, bytes + replaced.1 - self.tombstones.1)
+        let mut tombstones = self.tombstones;
+        if let Some(held) = held
+            && held.is_tombstone()
+        {
+            tombstones.remove_entry(held.bytes(key));
+        }
+        self.size_with(key, held, value_bytes).without(tombstones)
+    }
+
+    fn size(&self) -> MapSize {
+        MapSize { keys: self.len(), bytes: self.bytes }
     }
 
     /// Inserts an entry, and returns the one that it replaces.
@@ -224,8 +266,10 @@ impl Map {
 
     /// Makes the entries with versions in (from, to] one update.
     pub(crate) fn bind_together(&mut self, from: u64, to: u64) {
-        for (_, key) in self.by_version.iter_after(&from).take_while(|(version, _)| **version < to)
-        {
+        for (version, key) in self.by_version.iter_after(&from) {
+            if *version >= to {
+                break;
+            }
             if let Some(entry) = self.entries.get_mut(key) {
                 entry.continues = true;
             }
@@ -235,12 +279,11 @@ impl Map {
     /// Adds an entry whose value has not arrived. The old value stays readable until then.
     pub(crate) fn insert_awaited(&mut self, key: &Key, entry: Entry) {
         let after = self.awaits(key).map_or(entry.version.saturating_sub(1), |old| old.after);
-        match self.remove(key) {
-            Some(old) if matches!(old.content, Content::Value(_)) => {
-                self.put(key, Entry { stale: true, ..old });
-                self.replaced_later += 1;
-            }
-            _ => {}
+        if let Some(old) = self.remove(key)
+            && old.has_value()
+        {
+            self.put(key, Entry { stale: true, ..old });
+            self.replaced_later += 1;
         }
         self.bytes += entry.bytes(key);
         self.by_version.insert(entry.version, key.clone());
@@ -334,11 +377,13 @@ impl Map {
         }
         for key in keys {
             match self.entries.get_mut(&key) {
-                Some(entry) if matches!(entry.content, Content::Value(_)) => {
+                Some(entry) if entry.has_value() => {
                     entry.version = 0;
                     entry.stale = true;
                 }
-                _ => drop(self.remove(&key)),
+                _ => {
+                    self.remove(&key);
+                }
             }
         }
         self.drop_awaited();
@@ -367,9 +412,7 @@ impl Map {
             Some(kept) => **key == *kept,
             None => self.awaits(key).is_some(),
         };
-        let stale = self.entries.iter().filter(|(key, entry)| entry.stale && !is_kept(key));
-        let keys: Vec<Key> = stale.map(|(key, _)| key.clone()).collect();
-        for key in keys {
+        for key in self.keys_where(|key, entry| entry.stale && !is_kept(key)) {
             if let Some(entry) = self.take(&key) {
                 dropped(&key, &entry);
             }
@@ -381,8 +424,7 @@ impl Map {
         if self.stale == 0 {
             return;
         }
-        let stale = self.entries.iter().filter(|(_, entry)| entry.stale && entry.is_tombstone());
-        for key in stale.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
+        for key in self.keys_where(|_, entry| entry.stale && entry.is_tombstone()) {
             self.take(&key);
         }
     }
@@ -402,39 +444,50 @@ impl Map {
         }
     }
 
+    fn keys_where(&self, is_selected: impl Fn(&Key, &Entry) -> bool) -> Vec<Key> {
+        let selected = self.entries.iter().filter(|(key, entry)| is_selected(key, entry));
+        selected.map(|(key, _)| key.clone()).collect()
+    }
+
     fn index(&mut self, key: &Key, entry: &Entry) {
-        self.values += usize::from(matches!(entry.content, Content::Value(_)));
+        if entry.has_value() {
+            self.values += 1;
+            if let Some(deadline) = entry.deadline {
+                self.by_deadline.insert((deadline, key.clone()), ());
+            }
+        }
         if entry.stale {
             self.stale += 1;
-            self.has_stale_of_this_generation |= entry.version > 0;
+            if entry.version > 0 {
+                self.has_stale_of_this_generation = true;
+            }
         } else {
             self.by_version.insert(entry.version, key.clone());
             self.sum = self.sum.wrapping_add(entry.hash(key));
         }
-        if let (Some(deadline), Content::Value(_)) = (entry.deadline, &entry.content) {
-            self.by_deadline.insert((deadline, key.clone()), ());
-        }
         if entry.is_tombstone() {
-            self.tombstones.0 += 1;
-            self.tombstones.1 += entry.bytes(key);
+            self.tombstones.add_entry(entry.bytes(key));
         }
     }
 
     fn unindex(&mut self, key: &Key, entry: &Entry) {
-        self.values -= usize::from(matches!(entry.content, Content::Value(_)));
+        if entry.has_value() {
+            self.values -= 1;
+            if let Some(deadline) = entry.deadline {
+                self.by_deadline.remove(&(deadline, key.clone()));
+            }
+        }
         if entry.stale {
             self.stale -= 1;
-            self.has_stale_of_this_generation &= self.stale > 0;
+            if self.stale == 0 {
+                self.has_stale_of_this_generation = false;
+            }
         } else {
             self.by_version.remove(&entry.version);
             self.sum = self.sum.wrapping_sub(entry.hash(key));
         }
-        if let (Some(deadline), Content::Value(_)) = (entry.deadline, &entry.content) {
-            self.by_deadline.remove(&(deadline, key.clone()));
-        }
         if entry.is_tombstone() {
-            self.tombstones.0 -= 1;
-            self.tombstones.1 -= entry.bytes(key);
+            self.tombstones.remove_entry(entry.bytes(key));
         }
     }
 }
@@ -486,7 +539,8 @@ mod tests {
             assert_eq!(self.stale, self.entries.len() - confirmed().count());
             let tombstones = self.entries.iter().filter(|(_, entry)| entry.is_tombstone());
             let sizes = tombstones.map(|(key, entry)| entry.bytes(key));
-            assert_eq!(self.tombstones, sizes.fold((0, 0), |(n, sum), size| (n + 1, sum + size)));
+            let sizes: Vec<usize> = sizes.collect();
+            assert_eq!(self.tombstones, MapSize { keys: sizes.len(), bytes: sizes.iter().sum() });
             let replaced = self.awaited.keys().filter(|key| self.get(key).is_some());
             assert_eq!(self.replaced_later, replaced.count());
 

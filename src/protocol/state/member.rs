@@ -43,15 +43,16 @@ pub enum Listed {
 pub struct Member {
     generation: u64,
     status: Status,
-    /// The state that this node reports to the program instead of that of `status`, until the next
-    /// change or sign of life. Other members do not receive it.
+    /// Overrides the state in `status` for the application, until the next change or sign of life.
+    /// It is never sent to other members.
     reported: Option<PeerState>,
     software: Software,
     /// Boxed, so that a cluster without zones doesn't pay for them.
     zone: Option<Box<Zone>>,
     since: Instant,
-    /// `None` once the map of this generation has arrived. Before, the version up to which its
-    /// values have to arrive: the one at which the copy first had all entries.
+    /// `None` once the map of this generation has arrived. Until then, it is the version at which
+    /// the copy first had all entries, or `MAX` if it never had. Large values up to that version
+    /// still have to arrive.
     arriving: Option<NonZeroU64>,
     /// `None` for a copy that is complete and empty, at version 1.
     copy: Option<Box<Replica>>,
@@ -137,12 +138,18 @@ impl Member {
     pub fn name_in_map(&self, peer: Peer) -> Option<Name> {
         let version = self.progress().max_version;
         let is_complete = version >= self.map().owner_version.max(1);
-        if self.state() == PeerState::Forgotten || version < NAME_VERSION && !is_complete {
+        let may_lack_name = version < NAME_VERSION && !is_complete;
+        if self.state() == PeerState::Forgotten || may_lack_name {
             return None;
         }
-        let entry = self.map().get(NAME_KEY).filter(|entry| entry.version > 0);
-        let text = entry.and_then(|entry| entry.readable(Instant::ZERO)?.as_str());
-        Some(text.and_then(|text| Name::given(text).ok()).unwrap_or(peer.into()))
+        Some(self.given_name().unwrap_or(peer.into()))
+    }
+
+    /// The name in the map, unless it is invalid or left over from an earlier generation.
+    fn given_name(&self) -> Option<Name> {
+        let entry = self.map().get(NAME_KEY).filter(|entry| entry.version > 0)?;
+        let text = entry.readable(Instant::ZERO)?.as_str()?;
+        Name::given(text).ok()
     }
 
     /// Whether the map of this generation has not arrived yet.
@@ -154,12 +161,14 @@ impl Member {
     /// first had all entries do not count, or a busy owner would never arrive.
     pub fn finish_arrival(&mut self) -> bool {
         let Some(mut version) = self.arriving else { return false };
-        let (progress, map) = (self.progress(), self.map());
-        if progress.max_version >= map.owner_version && !progress.in_transfer() {
-            version = version.min(NonZeroU64::new(progress.max_version).unwrap_or(version));
+        let progress = self.progress();
+        let map = self.map();
+        let has_all_entries = progress.max_version >= map.owner_version && !progress.in_transfer();
+        if has_all_entries && let Some(reached) = NonZeroU64::new(progress.max_version) {
+            version = version.min(reached);
         }
         let has_arrived = version < NonZeroU64::MAX && !map.lacks_values_up_to(version.get());
-        self.arriving = (!has_arrived).then_some(version);
+        self.arriving = if has_arrived { None } else { Some(version) };
         has_arrived
     }
 
@@ -179,7 +188,7 @@ impl Member {
             self.since = now;
         }
         self.status = status;
-        self.reported = Some(state).filter(|state| *state != status.state());
+        self.reported = if state == status.state() { None } else { Some(state) };
         if state == PeerState::Forgotten {
             self.copy = None;
             self.named_in = 0;
@@ -241,16 +250,18 @@ impl Member {
         let result = change(&mut copy);
         let after = copy.progress();
         let has_missed_deletions = before.max_version.max(before.gc_version) < after.gc_version;
-        if self.is_arriving() && (has_missed_deletions || after.max_version < before.max_version) {
-            // The transfer has started over, and the copy no longer knows which values it lacked.
+        let has_started_over = has_missed_deletions || after.max_version < before.max_version;
+        if self.is_arriving() && has_started_over {
+            // The copy no longer knows which values it lacked.
             self.arriving = Some(NonZeroU64::MAX);
         }
         self.keep(copy);
         result
     }
 
+    /// Stores the copy, unless it is empty and needs no memory.
     fn keep(&mut self, copy: Box<Replica>) {
-        let is_plain = *copy == Replica::empty(self.generation);
-        self.copy = (!is_plain).then_some(copy);
+        let is_empty = *copy == Replica::empty(self.generation);
+        self.copy = if is_empty { None } else { Some(copy) };
     }
 }

@@ -32,6 +32,17 @@ impl Span {
     }
 }
 
+/// A map as this node can serve it to others.
+#[derive(Clone, Copy, Debug)]
+pub struct ServedMap<'a> {
+    /// How far the map is.
+    pub progress: Progress,
+    /// The entries.
+    pub map: &'a Map,
+    /// The highest version that can be served.
+    pub last: u64,
+}
+
 /// The records and maps of all members.
 ///
 /// It keeps a fingerprint: the sum (wrapping) of the [hashes](Record::hash) of the records of all
@@ -171,11 +182,10 @@ impl Members {
 
     /// The record of this node.
     pub fn own_record(&self) -> Record {
-        let (peer, status, software) = (self.me, self.status, Software::current());
         Record {
-            peer,
-            status,
-            software,
+            peer: self.me,
+            status: self.status,
+            software: Software::current(),
             progress: self.own.progress(),
             sum: Some(self.own.map().sum()),
             zone: self.own_zone,
@@ -190,7 +200,8 @@ impl Members {
 
     /// One peer.
     pub fn get(&self, peer: Peer) -> Option<&Member> {
-        Some(&self.peers[self.search(peer).ok()?].member)
+        let index = self.search(peer).ok()?;
+        Some(&self.peers[index].member)
     }
 
     /// The state of a peer, as this node reports it.
@@ -205,8 +216,11 @@ impl Members {
 
     /// A peer with this generation, unless it is forgotten.
     pub fn of_generation(&self, peer: Peer, generation: u64) -> Option<&Member> {
-        let member = self.get(peer).filter(|member| member.generation() == generation)?;
-        (member.state() != PeerState::Forgotten).then_some(member)
+        self.unless_forgotten(peer).filter(|member| member.generation() == generation)
+    }
+
+    fn unless_forgotten(&self, peer: Peer) -> Option<&Member> {
+        self.get(peer).filter(|member| member.state() != PeerState::Forgotten)
     }
 
     /// The index of a peer, or else the index at which it belongs.
@@ -238,14 +252,18 @@ impl Members {
         }
     }
 
-    /// The map of a member, which may be this node: how far it is, its entries, and the highest
-    /// version that can be served to others.
-    pub fn map_to_serve(&self, owner: Peer) -> Option<(Progress, &Map, u64)> {
+    /// The map of a member, which may be this node.
+    pub fn map_to_serve(&self, owner: Peer) -> Option<ServedMap<'_>> {
         if owner == self.me {
-            return Some((self.own.progress(), self.own.map(), self.own.progress().max_version));
+            let progress = self.own.progress();
+            return Some(ServedMap { progress, map: self.own.map(), last: progress.max_version });
         }
-        let member = self.get(owner).filter(|member| member.state() != PeerState::Forgotten);
-        member.map(|member| (member.progress(), member.map(), member.last_servable()))
+        let member = self.unless_forgotten(owner)?;
+        Some(ServedMap {
+            progress: member.progress(),
+            map: member.map(),
+            last: member.last_servable(),
+        })
     }
 
     /// The peers in this state, in the order in which they came into it.
@@ -259,7 +277,7 @@ impl Members {
         self.arriving.iter().copied().chain(only_doubted)
     }
 
-    /// The live peers that are only known from hearsay. A peer is doubted whenever it comes to life.
+    /// The live peers known only from hearsay. A peer is doubted whenever it comes to life.
     pub fn doubted(&self) -> impl Iterator<Item = Peer> + '_ {
         self.doubted.iter().copied()
     }
@@ -292,7 +310,8 @@ impl Members {
     /// Whether the application sees a member as alive under its name. It may be this node.
     pub fn is_listed_alive(&self, peer: Peer) -> bool {
         let listed = self.get(peer).map(Member::listed_state);
-        (peer == self.me || listed == Some(PeerState::Alive)) && !self.is_duplicate(peer)
+        let is_alive = peer == self.me || listed == Some(PeerState::Alive);
+        is_alive && !self.is_duplicate(peer)
     }
 
     /// The members that are [listed as alive](Members::is_listed_alive), in no order.
@@ -302,8 +321,13 @@ impl Members {
 
     /// The name of a member.
     pub fn name(&self, peer: Peer) -> Name {
-        let at = self.names.binary_search_by_key(&peer, |(peer, _)| *peer);
-        at.map_or(peer.into(), |at| self.names[at].1.clone())
+        match self.names.binary_search_by_key(&peer, |(peer, _)| *peer) {
+            Ok(index) => {
+                let (_, name) = &self.names[index];
+                name.clone()
+            }
+            Err(_) => peer.into(),
+        }
     }
 
     /// Changes the name of a member.
@@ -316,7 +340,8 @@ impl Members {
         if name.as_peer().is_none() {
             self.names.insert(at, (peer, name.clone()));
             let named = (name, peer);
-            self.by_name.insert(self.by_name.partition_point(|other| *other < named), named);
+            let index = self.by_name.partition_point(|other| *other < named);
+            self.by_name.insert(index, named);
         }
     }
 
@@ -349,11 +374,12 @@ impl Members {
 
     /// Whether a record shows a copy of this node's map that has all versions, and yet differs.
     pub fn is_wrong_copy(&self, record: &Record) -> bool {
-        (record.peer, record.progress) == (self.me, self.own.progress())
+        record.peer == self.me
+            && record.progress == self.own.progress()
             && record.sum != Some(self.own.map().sum())
     }
 
-    /// The peer that is removed for a new one at the limit.
+    /// The peer to remove when the table is full and a new peer needs the room.
     pub fn replaceable(&self) -> Option<Peer> {
         self.in_state(PeerState::Forgotten).iter().copied().chain(self.ended()).next()
     }
@@ -412,9 +438,15 @@ impl Members {
         self.fingerprint = self.fingerprint.wrapping_add(outline.hash);
         self.copied_bytes += outline.bytes;
         self.copied_entries += outline.entries;
-        self.deadlines.extend(outline.deadline.map(|deadline| (deadline, peer)));
-        self.arriving.extend(outline.is_arriving.then_some(peer));
-        self.awaiting.extend(outline.is_awaiting.then_some(peer));
+        if outline.is_arriving {
+            self.arriving.insert(peer);
+        }
+        if outline.is_awaiting {
+            self.awaiting.insert(peer);
+        }
+        if let Some(deadline) = outline.deadline {
+            self.deadlines.insert((deadline, peer));
+        }
     }
 
     fn subtract(&mut self, peer: Peer, outline: Outline) {
@@ -444,10 +476,12 @@ impl Members {
 
     /// The live members in a range with the hashes of their records, this node included.
     pub fn live(&self, span: Span) -> impl Iterator<Item = (Peer, u64)> + Clone + '_ {
-        let below = |slots: &[Slot], end: Peer| slots.partition_point(|slot| slot.peer < end);
-        let slots = &self.peers[below(&self.peers, span.from)..];
-        let slots = span.to.map_or(slots, |to| &slots[..below(slots, to)]);
-        let (lower, higher) = slots.split_at(below(slots, self.me));
+        let (_, mut slots) = split_before(&self.peers, span.from);
+        if let Some(to) = span.to {
+            slots = split_before(slots, to).0;
+        }
+        // This node has no slot, so it is spliced in at its place in the order.
+        let (lower, higher) = split_before(slots, self.me);
         let own = span.contains(self.me).then_some((self.me, self.own_hash));
         let hashed = |slot: &Slot| (slot.peer, slot.hash);
         let all = lower.iter().map(hashed).chain(own).chain(higher.iter().map(hashed));
@@ -478,6 +512,11 @@ impl Members {
         let bytes = self.copied_bytes + self.own.map().bytes();
         bytes.saturating_sub(entries * (Entry::OVERHEAD - ENTRY_BYTES))
     }
+}
+
+/// Splits sorted slots into those below `peer` and the rest.
+fn split_before(slots: &[Slot], peer: Peer) -> (&[Slot], &[Slot]) {
+    slots.split_at(slots.partition_point(|slot| slot.peer < peer))
 }
 
 fn set_membership(set: &mut BTreeSet<Peer>, peer: Peer, is_member: bool) {
@@ -515,7 +554,9 @@ mod tests {
 
     fn members(me: u16, others: &[u16]) -> Members {
         let mut members = Members::new(peer(me), None, OwnMap::new(1));
-        others.iter().for_each(|port| members.insert(Instant::ZERO, &record(*port, 1)));
+        for port in others {
+            members.insert(Instant::ZERO, &record(*port, 1));
+        }
         members
     }
 
@@ -548,7 +589,8 @@ mod tests {
 
     #[test]
     fn members_that_agree_have_the_same_fingerprint() {
-        let (a, mut b) = (members(1, &[2, 3]), members(2, &[1, 3]));
+        let a = members(1, &[2, 3]);
+        let mut b = members(2, &[1, 3]);
         assert_eq!(a.fingerprint(), b.fingerprint());
         b.change(peer(3), |member| {
             member.change_state(Instant::ZERO, Status::new(1, PeerState::Alive), PeerState::Alive)

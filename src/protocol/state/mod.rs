@@ -21,7 +21,7 @@ pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
 pub use map::{Awaited, Map, MapSnapshot};
 pub use member::{Listed, Member};
-pub use members::{Members, Span};
+pub use members::{Members, ServedMap, Span};
 pub use own::{Change, OwnMap};
 pub use progress::{Delta, DeltaEntry, Offer, Progress};
 pub use record::{PROTOCOL_VERSION, Record, Software, Status};

@@ -42,6 +42,14 @@ pub enum Change {
 }
 
 impl Change {
+    /// The change for an entry whose TTL has just ended, or `None` if readers never saw its value.
+    pub(super) fn expiry(key: Key, entry: Entry) -> Option<Change> {
+        match entry.content {
+            Content::Value(value) => Some(Change::Expire { key, value, version: entry.version }),
+            _ => None,
+        }
+    }
+
     /// The key that changed.
     pub fn key(&self) -> &Key {
         match self {
@@ -104,10 +112,10 @@ impl OwnMap {
 
     /// Sets a key. `None` if it has this value with this deadline already.
     pub fn set(&mut self, key: &Key, value: Value, deadline: Option<Instant>) -> Option<Change> {
-        if let Some(Entry { content: Content::Value(old), deadline: old_deadline, .. }) =
-            self.map.get(key)
-            && *old == value
-            && *old_deadline == deadline
+        if let Some(old) = self.map.get(key)
+            && let Content::Value(old_value) = &old.content
+            && *old_value == value
+            && old.deadline == deadline
         {
             return None;
         }
@@ -135,16 +143,22 @@ impl OwnMap {
         mut changed: impl FnMut(Change),
     ) {
         let mut deleted = Vec::new();
-        for key in keys.iter().map(|key| Key::from(*key)) {
-            match self.map.get(&key).map(|entry| (entry.version, entry.content.clone())) {
-                Some((version, _)) if version > from => {}
-                Some((_, Content::Value(value))) => {
+        for key in keys {
+            let key = Key::from(*key);
+            let Some(entry) = self.map.get(&key) else {
+                // A copy may still hold the key, for example from before a restart.
+                deleted.push((key, Content::Deleted));
+                continue;
+            };
+            if entry.version > from {
+                continue;
+            }
+            match entry.content.clone() {
+                Content::Value(value) => {
                     let version = self.write(&key, Content::Value(value.clone()), None);
                     changed(Change::Update { key, value, version, deadline: None });
                 }
-                Some((_, tombstone)) => deleted.push((key, tombstone)),
-                // A copy may still hold the key, for example from before a restart.
-                None => deleted.push((key, Content::Deleted)),
+                tombstone => deleted.push((key, tombstone)),
             }
         }
         // These come last, so that the values stay consecutive when tombstones are collected.
@@ -163,16 +177,13 @@ impl OwnMap {
     pub fn expire_next(&mut self, now: Instant) -> Option<Change> {
         let (key, old) = self.map.expire_next(now)?;
         self.bury(now, &key, Content::Expired);
-        match old.content {
-            Content::Value(value) => Some(Change::Expire { key, value, version: old.version }),
-            _ => None,
-        }
+        Change::expiry(key, old)
     }
 
     /// Drops the tombstones made at or before `before`. The highest of their versions becomes the
     /// GC version.
     pub fn collect(&mut self, before: Instant) {
-        let gc_version = self.gc_version;
+        let old_gc_version = self.gc_version;
         while let Some((made, version)) = self.tombstones.front() {
             if *made > before {
                 break;
@@ -180,21 +191,23 @@ impl OwnMap {
             self.gc_version = *version;
             self.tombstones.pop_front();
         }
-        self.map.drop_tombstones(gc_version, self.gc_version);
+        self.map.drop_tombstones(old_gc_version, self.gc_version);
     }
 
     /// Drops the older half of the tombstones, to make room for new keys. Returns whether there
     /// were any.
     pub fn collect_half(&mut self) -> bool {
-        let middle = self.tombstones.get(self.tombstones.len() / 2).map(|(made, _)| *made);
-        middle.inspect(|made| self.collect(*made)).is_some()
+        let middle = self.tombstones.len() / 2;
+        let Some(&(made, _)) = self.tombstones.get(middle) else { return false };
+        self.collect(made);
+        true
     }
 
     /// Whether one more entry would exceed the space for keys and tombstones. Tombstones may take
     /// as much space as the keys.
     pub fn is_full_with(&self, key: &str, value_bytes: usize, limits: &Limits) -> bool {
-        let (keys, bytes) = self.map.size_with(key, self.map.get(key), value_bytes);
-        keys > 2 * limits.keys || bytes > 2 * limits.map_bytes
+        let held = self.map.get(key);
+        self.map.size_with(key, held, value_bytes).exceeds_maps(2, limits)
     }
 
     /// When the oldest tombstone was made.
@@ -206,6 +219,7 @@ impl OwnMap {
         key.len() <= limits.key_bytes && !self.is_full_with(key, 0, limits)
     }
 
+    /// Writes a tombstone, and returns its version.
     fn bury(&mut self, now: Instant, key: &Key, content: Content) -> u64 {
         let version = self.write(key, content, None);
         self.tombstones.push_back((now, version));

@@ -50,10 +50,16 @@ impl Progress {
         if asker.in_transfer() && self.max_version < asker.gc_version {
             return None;
         }
-        if asker.max_version < self.gc_version && asker.gc_version < self.gc_version {
+        if asker.needs_whole_map(self.gc_version) {
             return Some(0);
         }
         (self.max_version > asker.max_version).then_some(asker.max_version)
+    }
+
+    /// Whether this copy may have missed deletions up to `gc_version`, and hasn't begun the
+    /// transfer that makes up for them (rule 2 of [`Progress::answer_from`]).
+    pub(super) fn needs_whole_map(&self, gc_version: u64) -> bool {
+        self.max_version < gc_version && self.gc_version < gc_version
     }
 
     /// Whether a copy with the progress `other` has anything that this one lacks.
@@ -71,8 +77,7 @@ pub struct Delta {
     pub from: u64,
     /// The copy then has all entries up to this version.
     pub to: u64,
-    /// The GC version of the sender, or that of the asker if it is higher and the sender has
-    /// reached it.
+    /// The sender's GC version, or the asker's if that is higher and the sender has reached it.
     pub gc_version: u64,
     /// A version that the owner is known to have reached. If it is above `to`, there are more
     /// entries to request. Until they arrive, keys may be missing, because the owner has
@@ -120,11 +125,7 @@ impl Progress {
     /// The version up to which this copy has the entries before `delta`. 0 if the delta belongs to
     /// a transfer of the whole map that has not begun here.
     pub fn start_for(&self, delta: &Delta) -> u64 {
-        if self.max_version < delta.gc_version && self.gc_version < delta.gc_version {
-            0
-        } else {
-            self.max_version
-        }
+        if self.needs_whole_map(delta.gc_version) { 0 } else { self.max_version }
     }
 
     /// [`Progress::answer_from`] for a copy that can serve versions up to `last`.

@@ -25,7 +25,8 @@ impl Status {
 
     /// Creates a status. An incarnation above the highest one counts as the highest.
     pub fn new(incarnation: u32, state: PeerState) -> Status {
-        Status(incarnation.min(Status::MAX_INCARNATION) << 2 | state as u32)
+        let incarnation = incarnation.min(Status::MAX_INCARNATION);
+        Status((incarnation << 2) | state as u32)
     }
 
     /// The incarnation: the number of false claims that the member has refuted.
@@ -128,12 +129,18 @@ impl Record {
         let Progress { generation, max_version, gc_version } = self.progress;
         let mut hasher = SipHasher13::new();
         hasher.write(&self.peer.to_wire());
-        let mut add = |numbers: &[u64]| {
-            numbers.iter().for_each(|number| hasher.write(&number.to_le_bytes()));
-            u64::from(hasher.finish() as u32)
-        };
-        let lower = add(&[generation, self.status.to_wire()]);
-        add(&[max_version, gc_version, self.sum.map_or(1 << 32, u64::from)]) << 32 | lower
+        hasher.write(&generation.to_le_bytes());
+        hasher.write(&self.status.to_wire().to_le_bytes());
+        let lower = hasher.finish() as u32;
+
+        // An incomplete copy gets a number that no sum can have.
+        let sum = self.sum.map_or(1 << 32, u64::from);
+        hasher.write(&max_version.to_le_bytes());
+        hasher.write(&gc_version.to_le_bytes());
+        hasher.write(&sum.to_le_bytes());
+        let upper = hasher.finish() as u32;
+
+        (u64::from(upper) << 32) | u64::from(lower)
     }
 }
 

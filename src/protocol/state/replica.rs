@@ -10,6 +10,13 @@ use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
 use crate::stats::Refusal;
 use crate::value::Key;
 
+/// The space that a complete copy may take, in full maps. Tombstones may take as much as the keys.
+const MAPS_AT_REST: usize = 2;
+/// The space that a copy may take while it catches up. It can hold entries that the owner has
+/// overwritten alongside later ones, and it keeps old values until the large ones that replace them
+/// have arrived.
+const MAPS_IN_TRANSIT: usize = 2 * MAPS_AT_REST;
+
 /// A copy of the map of a peer.
 ///
 /// The whole map is transferred again if the owner has restarted, or if this copy is below the
@@ -66,28 +73,31 @@ impl Replica {
 
     /// The highest version that can be served to others.
     pub fn last_servable(&self) -> u64 {
-        let before = |skipped: &Skipped| skipped.lowest.saturating_sub(1);
-        self.skipped.as_deref().map_or(self.progress.max_version, |skipped| {
-            self.progress.max_version.min(before(skipped))
-        })
+        match &self.skipped {
+            Some(skipped) => self.progress.max_version.min(skipped.lowest.saturating_sub(1)),
+            None => self.progress.max_version,
+        }
     }
 
     /// Whether entries were skipped because of a limit, and haven't arrived since.
     pub fn is_over_limit(&self) -> bool {
-        self.skipped.is_some() || self.has_refetched && self.sum().is_none()
+        self.skipped.is_some() || (self.has_refetched && self.sum().is_none())
     }
 
-    /// Whether this copy should be fetched again if it differs from that of the owner: nothing is
+    /// Whether this copy should be fetched again if it differs from the owner's map: nothing is
     /// on its way, and the entries that it has skipped may fit now. `has_memory` returns whether
     /// this number of bytes is free.
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
-        !self.progress.in_transfer()
-            && self.skipped.as_ref().is_none_or(|skipped| match skipped.lacking {
-                // The skipped entries are over another limit. Fetching them again helps only if
-                // they were forged, so try it once.
-                0 => !self.has_refetched,
-                bytes => has_memory(bytes),
-            })
+        if self.progress.in_transfer() {
+            return false;
+        }
+        match &self.skipped {
+            None => true,
+            // The skipped entries are over another limit. Fetching them again helps only if they
+            // were forged, so try it once.
+            Some(skipped) if skipped.lacking == 0 => !self.has_refetched,
+            Some(skipped) => has_memory(skipped.lacking),
+        }
     }
 
     /// The [sum](Map::sum) of a complete copy: one with all entries up to the version that the
@@ -100,11 +110,13 @@ impl Replica {
         is_complete.then(|| self.map.sum())
     }
 
-    /// Starts to fetch the map again from version 0, because it differs from that of the owner,
+    /// Starts to fetch the map again from version 0, because it differs from the owner's map,
     /// which has reached `max_version`, or because entries were skipped. The entries stay readable
     /// until the transfer ends.
     pub fn refetch(&mut self, max_version: u64) {
-        self.has_refetched |= self.skipped.as_ref().is_some_and(|skipped| skipped.lacking == 0);
+        if self.skipped.as_ref().is_some_and(|skipped| skipped.lacking == 0) {
+            self.has_refetched = true;
+        }
         if self.sum().is_none() {
             self.map.mark_stale();
         } else {
@@ -137,7 +149,7 @@ impl Replica {
     /// without a transfer.
     pub fn restart(&mut self, now: Instant, sent: &Progress, changed: impl FnMut(Change)) {
         self.begin_generation(sent.generation);
-        if (sent.max_version, sent.gc_version) == (1, 0) {
+        if sent.max_version == 1 && sent.gc_version == 0 {
             let generation = sent.generation;
             let start = Delta { generation, from: 0, to: 1, gc_version: 0, owner_version: 1 };
             self.apply(now, &start, std::iter::empty(), &Limits::default(), changed, |_| ());
@@ -161,6 +173,7 @@ impl Replica {
             other => return other,
         }
         let mut entries = entries.peekable();
+        // The entries of the current update so far. If one is over a limit, all are skipped.
         let mut update = Vec::new();
         let mut over_limit = None;
         while let Some(entry) = entries.next() {
@@ -173,10 +186,10 @@ impl Replica {
             if continues || !update.is_empty() {
                 update.push(entry.clone());
             }
-            self.take(now, entry, limits, &mut changed, &mut |reason| {
+            if let Err(reason) = self.take(now, entry, limits, &mut changed) {
                 over_limit = Some(reason);
                 refused(reason);
-            });
+            }
             if !continues {
                 if let Some(reason) = over_limit.take() {
                     self.skip(&update, reason, &mut changed);
@@ -203,23 +216,32 @@ impl Replica {
         mut refused: impl FnMut(Refusal),
     ) {
         let Some(Awaited { entry: latest, after }) = self.map.awaits(key) else { return };
-        let (key, Entry { version, deadline, .. }) = (key.clone(), fetched.clone());
-        if fetched.value_id() == latest.value_id() || version == latest.version {
-            let ttl = latest.deadline.map(|deadline| deadline - now);
-            let (version, content) = (latest.version, fetched.content);
-            let entry = DeltaEntry { key, version, content, ttl, continues: false };
-            return self.take(now, entry, limits, &mut changed, &mut refused);
+        let version = fetched.version;
+        let is_latest = fetched.value_id() == latest.value_id() || version == latest.version;
+        if is_latest {
+            let entry = DeltaEntry {
+                key: key.clone(),
+                version: latest.version,
+                content: fetched.content,
+                ttl: latest.deadline.map(|deadline| deadline - now),
+                continues: false,
+            };
+            if let Err(reason) = self.take(now, entry, limits, &mut changed) {
+                refused(reason);
+            }
+            return;
         }
-        let most = limits.total_bytes.min(limits.map_bytes.saturating_mul(4));
-        let fits =
-            self.map.len() < 4 * limits.keys && self.map.bytes() + fetched.bytes(&key) <= most;
-        if fits
-            && *after < version
-            && version < latest.version
+        let is_interim = *after < version && version < latest.version;
+        let max_bytes = limits.total_bytes.min(limits.map_bytes.saturating_mul(MAPS_IN_TRANSIT));
+        let fits = self.map.len() < MAPS_IN_TRANSIT * limits.keys
+            && self.map.bytes() + fetched.bytes(key) <= max_bytes;
+        if is_interim
+            && fits
             && let Some(value) = fetched.readable(now).cloned()
         {
-            self.map.insert_interim(&key, fetched);
-            changed(Change::Update { key, value, version, deadline });
+            let deadline = fetched.deadline;
+            self.map.insert_interim(key, fetched);
+            changed(Change::Update { key: key.clone(), value, version, deadline });
         }
     }
 
@@ -239,9 +261,9 @@ impl Replica {
     /// Adopts a higher GC version if this copy has reached it, and drops the tombstones up to
     /// there.
     pub fn adopt_gc_version(&mut self, generation: u64, gc_version: u64) {
-        let higher =
+        let is_higher =
             generation == self.progress.generation && gc_version > self.progress.gc_version;
-        if higher && self.progress.max_version >= gc_version {
+        if is_higher && self.progress.max_version >= gc_version {
             // Start at the old GC version. Otherwise many forged records, each with a slightly
             // higher one, would cost a pass over the whole map each.
             self.map.drop_tombstones(self.progress.gc_version, gc_version);
@@ -252,19 +274,14 @@ impl Replica {
     /// Hides one entry whose deadline has passed. Call it until it returns `None`.
     pub fn expire_next(&mut self, now: Instant) -> Option<Change> {
         let (key, old) = self.map.expire_next(now)?;
-        match old.content {
-            Content::Value(value) => Some(Change::Expire { key, value, version: old.version }),
-            _ => None,
-        }
+        Change::expiry(key, old)
     }
 
-    /// Returns whether a delta applies, and prepares the copy for its entries: starts a generation
-    /// or a transfer. The rules are those of [`Progress::answer_from`].
+    /// Returns whether a delta applies, by the rules of [`Progress::answer_from`]. If it does,
+    /// this prepares the copy for its entries, which may start a generation or a transfer.
     fn admit(&mut self, delta: &Delta) -> Applied {
-        if delta.generation < self.progress.generation
-            || delta.to < delta.from
-            || delta.owner_version < delta.to
-        {
+        let is_inconsistent = delta.to < delta.from || delta.owner_version < delta.to;
+        if is_inconsistent || delta.generation < self.progress.generation {
             return Applied::Nothing;
         }
         if delta.generation > self.progress.generation {
@@ -275,9 +292,7 @@ impl Replica {
         }
         // Rule 2: if `max_version` and `gc_version` are below the GC version of the delta, the
         // whole map is transferred. The GC version is adopted at once.
-        if self.progress.max_version < delta.gc_version
-            && self.progress.gc_version < delta.gc_version
-        {
+        if self.progress.needs_whole_map(delta.gc_version) {
             if delta.from != 0 {
                 return Applied::Gap;
             }
@@ -288,8 +303,8 @@ impl Replica {
         }
         // Rule 3: a copy in transfer accepts only deltas from copies that have reached its GC
         // version. Their `gc_version` shows it.
-        if delta.gc_version.max(delta.to) < self.progress.gc_version && self.progress.in_transfer()
-        {
+        let is_sender_behind = delta.gc_version.max(delta.to) < self.progress.gc_version;
+        if is_sender_behind && self.progress.in_transfer() {
             return Applied::Nothing;
         }
         if delta.from > self.progress.max_version {
@@ -303,10 +318,9 @@ impl Replica {
 
     /// Ends a transfer that is complete, and removes the entries that it did not confirm.
     fn settle(&mut self, changed: &mut impl FnMut(Change)) {
-        if self.progress.max_version >= self.map.owner_version
-            && !self.progress.in_transfer()
-            && self.map.has_unconfirmed()
-        {
+        let has_all_entries =
+            self.progress.max_version >= self.map.owner_version && !self.progress.in_transfer();
+        if has_all_entries && self.map.has_unconfirmed() {
             self.drop_stale(None, changed);
         }
     }
@@ -314,103 +328,113 @@ impl Replica {
     fn drop_stale(&mut self, only_kept: Option<&str>, changed: &mut impl FnMut(Change)) {
         let version = self.progress.max_version;
         self.map.drop_stale(only_kept, |key, entry| {
-            if matches!(entry.content, Content::Value(_)) {
+            if entry.has_value() {
                 changed(Change::Delete { key: key.clone(), version });
             }
         });
     }
 
+    /// Adds an entry to the copy, or skips it and returns the limit that it exceeds.
     fn take(
         &mut self,
         now: Instant,
         entry: DeltaEntry,
         limits: &Limits,
         changed: &mut impl FnMut(Change),
-        refused: &mut impl FnMut(Refusal),
-    ) {
+    ) -> Result<(), Refusal> {
         let held = self.map.get(&entry.key).cloned();
         let is_older = held.as_ref().is_some_and(|held| held.version > entry.version);
         if is_older && self.progress.max_version < self.map.owner_version {
             // The sender has an older entry of this key than the stale one here, so the owner has
             // overwritten it. Readers keep the stale one until the current entry arrives.
-            return;
+            return Ok(());
         }
-        let size = entry.content.size();
-        // The owner has dropped this tombstone already. It deletes the key here, and takes no
-        // space.
+        if let Err(reason) = self.make_room(&entry, held.as_ref(), limits, changed) {
+            self.skip(&[entry], reason, changed);
+            return Err(reason);
+        }
+        self.store(now, entry, held, changed);
+        Ok(())
+    }
+
+    /// Checks an entry against the limits, and drops stale entries if it doesn't fit otherwise.
+    /// `held` is the entry that it replaces.
+    fn make_room(
+        &mut self,
+        entry: &DeltaEntry,
+        held: Option<&Entry>,
+        limits: &Limits,
+        changed: &mut impl FnMut(Change),
+    ) -> Result<(), Refusal> {
+        if entry.key.len() > limits.key_bytes {
+            return Err(Refusal::KeyTooLong);
+        }
+        if entry.content.size() > limits.value_bytes {
+            return Err(Refusal::ValueTooLarge);
+        }
+        if self.is_collected(entry) || self.check_space(entry, held, limits).is_ok() {
+            return Ok(());
+        }
+        // Stale entries are dropped early, because a refused entry is not sent again. Values go
+        // only as a last resort, because they may still be current.
+        self.map.drop_stale_tombstones();
+        if self.check_space(entry, held, limits).is_ok() {
+            return Ok(());
+        }
+        self.drop_stale(Some(&*entry.key), changed);
+        self.check_space(entry, held, limits)
+    }
+
+    fn check_space(
+        &self,
+        entry: &DeltaEntry,
+        held: Option<&Entry>,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        let is_catching_up = entry.version < self.map.owner_version || !self.map.has_all_values();
+        let maps = if is_catching_up { MAPS_IN_TRANSIT } else { MAPS_AT_REST };
+        let size = self.map.size_with(&entry.key, held, entry.content.size());
+        if size.exceeds_maps(maps, limits) {
+            return Err(Refusal::MapFull);
+        }
+        if size.bytes > limits.total_bytes {
+            return Err(Refusal::MemoryFull);
+        }
+        Ok(())
+    }
+
+    /// Whether this is a tombstone that the owner has already dropped. It deletes the key here, and
+    /// takes no space.
+    fn is_collected(&self, entry: &DeltaEntry) -> bool {
         let is_tombstone =
             matches!(entry.content, Content::Deleted | Content::Expired) && entry.ttl.is_none();
-        let collected = is_tombstone && entry.version <= self.progress.gc_version;
-        // A copy that catches up may have entries that the owner has overwritten, together with
-        // later ones. It also keeps old values until the large ones that replace them have arrived.
-        // So it may need the space of two maps. In each map, tombstones take as much space as keys.
-        let on_the_way = entry.version < self.map.owner_version || !self.map.has_all_values();
-        let maps = if on_the_way { 4 } else { 2 };
-        let full = |map: &Map| {
-            let (keys, bytes) = map.size_with(&entry.key, held.as_ref(), size);
-            if collected {
-                None
-            } else if keys > maps * limits.keys || bytes > maps * limits.map_bytes {
-                Some(Refusal::MapFull)
-            } else {
-                (bytes > limits.total_bytes).then_some(Refusal::MemoryFull)
-            }
-        };
-        let mut over = if entry.key.len() > limits.key_bytes {
-            Some(Refusal::KeyTooLong)
-        } else if size > limits.value_bytes {
-            Some(Refusal::ValueTooLarge)
-        } else {
-            None
-        };
-        if over.is_none() && full(&self.map).is_some() {
-            // Stale entries are dropped early, because a refused entry is not sent again. Values go
-            // only if that is the last resort, because they may still be current.
-            self.map.drop_stale_tombstones();
-            if full(&self.map).is_some() {
-                self.drop_stale(Some(&*entry.key), changed);
-            }
-            over = full(&self.map);
-        }
-        if let Some(reason) = over {
-            refused(reason);
-            self.skip(&[entry], reason, changed);
-            return;
-        }
-        let DeltaEntry { key, version, mut content, ttl, continues } = entry;
-        let mut deadline = ttl.map(|ttl| now + ttl);
-        if let Some(held) =
-            held.as_ref().filter(|held| content == Content::Awaited(held.value_id()))
-        {
-            // The value is here already, for example because only its TTL has changed.
-            content = held.content.clone();
-        }
-        let old = held.filter(|old| old.version == version);
-        let confirms = old.is_some();
-        if let Some(old) = old {
-            // A transfer repeats this version. Its TTL is not extended, and an expired entry stays
-            // expired.
-            deadline = [deadline, old.deadline].into_iter().flatten().min();
-            if !matches!(old.content, Content::Value(_)) {
-                content = old.content;
-            }
-        }
-        if deadline.is_some_and(|deadline| deadline <= now) {
-            content = Content::Expired;
-        }
-        let new = Entry { continues, ..Entry::new(version, content, deadline) };
+        is_tombstone && entry.version <= self.progress.gc_version
+    }
+
+    /// Replaces `held` with an entry that is within the limits, and reports what readers see of it.
+    fn store(
+        &mut self,
+        now: Instant,
+        entry: DeltaEntry,
+        held: Option<Entry>,
+        changed: &mut impl FnMut(Change),
+    ) {
+        let is_collected = self.is_collected(&entry);
+        let confirms = held.as_ref().is_some_and(|held| held.version == entry.version);
+        let (key, new) = merge(now, entry, held);
         if matches!(new.content, Content::Awaited(_)) {
             self.map.insert_awaited(&key, new);
             return;
         }
+        let Entry { version, deadline, .. } = new;
         let old =
-            if collected { self.map.remove(&key) } else { self.map.insert(&key, new.clone()) };
+            if is_collected { self.map.remove(&key) } else { self.map.insert(&key, new.clone()) };
         let old_value = old.and_then(|old| match old.content {
             Content::Value(value) => Some((value, old.version)),
             _ => None,
         });
         match (new.content, old_value) {
-            (Content::Value(value), Some((old, ..))) if confirms && value == old => {}
+            (Content::Value(value), Some((old, _))) if confirms && value == old => {}
             // A different value with the same version is forged, but it is readable now.
             (Content::Value(value), _) => changed(Change::Update { key, value, version, deadline }),
             (Content::Expired, Some((value, version))) => {
@@ -433,16 +457,40 @@ impl Replica {
             Refusal::MemoryFull => entries.iter().map(bytes).fold(0, usize::saturating_add),
             _ => 0,
         };
-        let before =
-            self.skipped.take().map_or(Skipped { lowest: first.version, lacking }, |old| *old);
-        self.skipped = Some(Box::new(Skipped {
-            lowest: before.lowest.min(first.version),
-            lacking: before.lacking.max(lacking),
-        }));
+        let skipped = self
+            .skipped
+            .get_or_insert_with(|| Box::new(Skipped { lowest: first.version, lacking }));
+        skipped.lowest = skipped.lowest.min(first.version);
+        skipped.lacking = skipped.lacking.max(lacking);
         for entry in entries {
-            if let Some(Entry { content: Content::Value(_), .. }) = self.map.remove(&entry.key) {
+            let removed = self.map.remove(&entry.key);
+            if removed.is_some_and(|removed| removed.has_value()) {
                 changed(Change::Delete { key: entry.key.clone(), version: entry.version });
             }
         }
     }
+}
+
+/// Combines a received entry with what the copy already knows about its key.
+fn merge(now: Instant, received: DeltaEntry, held: Option<Entry>) -> (Key, Entry) {
+    let DeltaEntry { key, version, mut content, ttl, continues } = received;
+    let mut deadline = ttl.map(|ttl| now + ttl);
+    if let Some(held) = held {
+        if content == Content::Awaited(held.value_id()) {
+            // The value is here already, for example because only its TTL has changed.
+            content = held.content.clone();
+        }
+        if held.version == version {
+            // A transfer repeats this version. Its TTL is not extended, and an expired entry stays
+            // expired.
+            deadline = [deadline, held.deadline].into_iter().flatten().min();
+            if !held.has_value() {
+                content = held.content;
+            }
+        }
+    }
+    if deadline.is_some_and(|deadline| deadline <= now) {
+        content = Content::Expired;
+    }
+    (key, Entry { continues, ..Entry::new(version, content, deadline) })
 }

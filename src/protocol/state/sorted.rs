@@ -91,7 +91,11 @@ impl<K, V> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let place = self.search(key);
-        place.is_occupied.then(|| &self.chunks()[place.chunk][place.index].1)
+        if !place.is_occupied {
+            return None;
+        }
+        let (_, value) = &self.chunks()[place.chunk][place.index];
+        Some(value)
     }
 
     fn chunks(&self) -> &[Chunk<K, V>] {
@@ -102,6 +106,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        // The key belongs in the last chunk that starts at or below it, or else in the first one.
         let Some(later) = self.chunks().get(1..) else { return Place::default() };
         let chunk = later.partition_point(|chunk| chunk[0].0.borrow() <= key);
         match self.chunks()[chunk].binary_search_by(|(other, _)| other.borrow().cmp(key)) {
@@ -133,7 +138,8 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
             self.len += 1;
         }
         let chunks = self.chunks_mut();
-        if place.index == CHUNK && place.chunk + 1 == chunks.len() {
+        let follows_full_last_chunk = place.index == CHUNK && place.chunk + 1 == chunks.len();
+        if follows_full_last_chunk {
             // Keys that arrive in order leave full chunks behind.
             chunks.push(Arc::new(vec![(key, value)]));
             return;

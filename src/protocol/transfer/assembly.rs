@@ -35,10 +35,16 @@ impl Assembly {
     /// Adds a piece. Returns whether any of its bytes was missing.
     pub(super) fn put(&mut self, start: usize, piece: &[u8]) -> bool {
         let end = start.saturating_add(piece.len());
-        let around =
-            |gap: &Range<usize>| [gap.start..gap.end.min(start), gap.start.max(end)..gap.end];
-        let gaps: Vec<_> =
-            self.missing.iter().flat_map(around).filter(|gap| !gap.is_empty()).collect();
+        let mut gaps = Vec::new();
+        for gap in &self.missing {
+            let before_piece = gap.start..gap.end.min(start);
+            let after_piece = gap.start.max(end)..gap.end;
+            for rest in [before_piece, after_piece] {
+                if !rest.is_empty() {
+                    gaps.push(rest);
+                }
+            }
+        }
         if end > self.size || gaps == self.missing || gaps.len() > MAX_GAPS {
             return false;
         }

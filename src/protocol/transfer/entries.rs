@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 
+use crate::config::{Config, Limits};
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Delta, Progress, ValueId};
+use crate::protocol::state::{Applied, Delta, Members, Progress, ValueId};
 use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, Deltas, Digest, DigestMessage, Entries, Message, OwnerDelta, Piece,
@@ -99,35 +100,42 @@ impl EntriesTransfer {
 
     /// The number of datagrams to ask for: one for each missing version, but no more than can be
     /// buffered. A delta that doesn't fit would be dropped, and leave another gap.
-    pub(super) fn needed(&self, cx: &Context) -> usize {
-        let versions = self.wanted.iter().map(|wanted| {
-            wanted.goal.saturating_sub(progress(cx, wanted.owner).max_version).max(1)
-        });
-        let versions = usize::try_from(versions.fold(0, u64::saturating_add));
-        versions.unwrap_or(usize::MAX).min(self.buffer_room(cx))
+    pub(super) fn needed(&self, members: &Members, limits: &Limits) -> usize {
+        let mut versions: u64 = 0;
+        for wanted in &self.wanted {
+            let reached = progress(members, wanted.owner).max_version;
+            let missing = wanted.goal.saturating_sub(reached).max(1);
+            versions = versions.saturating_add(missing);
+        }
+        usize::try_from(versions).unwrap_or(usize::MAX).min(self.buffer_room(limits))
     }
 
-    fn buffer_room(&self, cx: &Context) -> usize {
-        (cx.config.limits.transfer_datagrams * BUFFERED_WINDOWS).saturating_sub(self.buffer.len())
+    fn buffer_room(&self, limits: &Limits) -> usize {
+        (limits.transfer_datagrams * BUFFERED_WINDOWS).saturating_sub(self.buffer.len())
     }
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
-        let mut digests = Vec::new();
-        for (n, owner) in self.owners().enumerate() {
-            let reserved = (self.wanted.len() - n + 1) * DIGEST_BYTES;
-            for digest in self.digests(owner, progress(cx, owner)) {
-                // If there are too many gaps, the last digest asks for everything after it.
-                let is_last = digests.len() + reserved > cx.room();
-                let until = if is_last { 0 } else { digest.until };
-                put_digest(&mut digests, &Digest { until, ..digest }, cx.generation());
-                if is_last {
-                    break;
-                }
-            }
-        }
+        let digests = self.encode_digests(&cx.members, cx.room(), cx.generation());
         let wants_snapshot = self.is_outpaced;
         let request = DigestMessage { id, limit, wants_snapshot, digests: &digests };
         cx.send(path, &Message::Digest(request));
+    }
+
+    /// Encodes the digests of all maps in `room` bytes. `base` is the generation in the header.
+    fn encode_digests(&self, members: &Members, room: usize, base: u64) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (index, owner) in self.owners().enumerate() {
+            let reserved = (self.wanted.len() - index + 1) * DIGEST_BYTES;
+            for digest in self.digests(owner, progress(members, owner)) {
+                if bytes.len() + reserved > room {
+                    // There are too many gaps, so the last digest asks for everything after it.
+                    put_digest(&mut bytes, &Digest { until: 0, ..digest }, base);
+                    break;
+                }
+                put_digest(&mut bytes, &digest, base);
+            }
+        }
+        bytes
     }
 
     /// The requests for all entries after `progress`, except those in the buffer.
@@ -138,14 +146,18 @@ impl EntriesTransfer {
             delta.generation == progress.generation && delta.from > progress.start_for(delta)
         });
         heads.sort_unstable_by_key(|delta| delta.from);
-        let (mut digests, mut has_last) = (Vec::new(), false);
+        let mut digests = Vec::new();
+        let mut has_last = false;
         for delta in heads {
             if delta.from > progress.start_for(&delta) {
                 digests.push(Digest { owner, progress, until: delta.from });
             }
-            (progress, has_last) = (delta.progress(), delta.to >= delta.owner_version);
+            progress = delta.progress();
+            has_last = delta.to >= delta.owner_version;
         }
-        digests.extend((!has_last).then_some(Digest { owner, progress, until: 0 }));
+        if !has_last {
+            digests.push(Digest { owner, progress, until: 0 });
+        }
         digests
     }
 
@@ -162,13 +174,7 @@ impl EntriesTransfer {
         if id.size > UPDATE_ROOM || piece.offset.saturating_add(piece.bytes.len()) > id.size {
             return Err(Refusal::Malformed);
         }
-        let index = self.partials.iter().position(|partial| partial.id == id);
-        let begun = index.and_then(|index| self.partials.remove(index));
-        let mut partial = begun.unwrap_or_else(|| Partial {
-            id,
-            assembly: Assembly::new(id.size),
-            arrived: cx.now,
-        });
+        let mut partial = self.take_partial(id, cx.now);
         partial.assembly.put(piece.offset, piece.bytes);
         if !partial.assembly.is_complete() {
             if self.partials.len() >= cx.config.limits.transfer_datagrams {
@@ -185,6 +191,16 @@ impl EntriesTransfer {
         Ok(self.put_all(cx, source, deltas, partial.arrived))
     }
 
+    /// Takes the incomplete delta with this id out of the queue, or begins a new one.
+    fn take_partial(&mut self, id: ValueId, now: Instant) -> Partial {
+        if let Some(index) = self.partials.iter().position(|partial| partial.id == id)
+            && let Some(partial) = self.partials.remove(index)
+        {
+            return partial;
+        }
+        Partial { id, assembly: Assembly::new(id.size), arrived: now }
+    }
+
     /// Applies or buffers deltas. Returns whether they had anything that was missing.
     pub(super) fn put_all(
         &mut self,
@@ -195,7 +211,9 @@ impl EntriesTransfer {
     ) -> bool {
         let mut is_useful = false;
         for part in deltas.flatten() {
-            is_useful |= self.put(cx, source, &part, arrived);
+            if self.put(cx, source, &part, arrived) {
+                is_useful = true;
+            }
         }
         is_useful
     }
@@ -207,51 +225,78 @@ impl EntriesTransfer {
         part: &OwnerDelta<'_>,
         arrived: Instant,
     ) -> bool {
-        let (owner, delta) = (part.owner, part.delta);
+        let owner = part.owner;
         let applied = maps::apply(cx, source, part, cx.now - arrived, self.is_recent);
-        if let Some(wanted) = self.wanted.iter_mut().find(|wanted| wanted.owner == owner) {
-            wanted.goal = delta.owner_version;
-            let first = *wanted.first.get_or_insert(delta);
-            // The copy has reached the version that it set out for, and is still not complete. Or
-            // the owner has dropped tombstones, which may start the transfer all over.
-            self.is_outpaced |= (first.owner_version..delta.owner_version).contains(&delta.to)
-                || delta.gc_version > first.gc_version;
-        }
+        self.follow_owner(owner, part.delta);
         if applied == Applied::Gap {
-            return self.keep(cx, part, arrived);
+            return self.keep(&cx.config, part, arrived);
         }
-        while let Some(Buffered { delta, entries, arrived, .. }) = self.next_buffered(cx, owner) {
-            let part = OwnerDelta { owner, delta, entries: Entries::new(&entries, delta.from) };
-            maps::apply(cx, source, &part, cx.now - arrived, self.is_recent);
-        }
-        let reached = progress(cx, owner).max_version;
-        self.wanted
-            .retain(|wanted| wanted.owner != owner || reached < wanted.goal.max(wanted.announced));
+        self.apply_buffered(cx, source, owner);
+        let reached = progress(&cx.members, owner).max_version;
+        self.wanted.retain(|wanted| {
+            let is_done = wanted.owner == owner && reached >= wanted.goal.max(wanted.announced);
+            !is_done
+        });
         applied == Applied::Forward
     }
 
-    fn keep(&mut self, cx: &Context, part: &OwnerDelta<'_>, arrived: Instant) -> bool {
-        let (owner, delta, entries) = (part.owner, part.delta, part.entries.as_bytes());
-        let is_new =
-            self.buffer.iter().all(|old| (old.owner, old.delta.from) != (owner, delta.from));
-        let fits =
-            self.buffer_room(cx) > 0 && entries.len() <= cx.config.max_datagram.max(UPDATE_ROOM);
-        if is_new && fits {
-            self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived });
+    /// Notes how far the owner of a map is, according to a delta.
+    fn follow_owner(&mut self, owner: Peer, delta: Delta) {
+        let Some(wanted) = self.wanted.iter_mut().find(|wanted| wanted.owner == owner) else {
+            return;
+        };
+        wanted.goal = delta.owner_version;
+        let first = wanted.first.get_or_insert(delta);
+        if is_outpaced(first, &delta) {
+            self.is_outpaced = true;
         }
-        is_new && fits
     }
 
-    fn next_buffered(&mut self, cx: &Context, owner: Peer) -> Option<Buffered> {
-        let held = progress(cx, owner);
+    /// Buffers a delta until those before it have arrived. Returns whether it was new and fit.
+    fn keep(&mut self, config: &Config, part: &OwnerDelta<'_>, arrived: Instant) -> bool {
+        let OwnerDelta { owner, delta, .. } = *part;
+        let entries = part.entries.as_bytes();
+        let is_repeated =
+            self.buffer.iter().any(|old| old.owner == owner && old.delta.from == delta.from);
+        let fits = self.buffer_room(&config.limits) > 0
+            && entries.len() <= config.max_datagram.max(UPDATE_ROOM);
+        if is_repeated || !fits {
+            return false;
+        }
+        self.buffer.push(Buffered { owner, delta, entries: entries.to_vec(), arrived });
+        true
+    }
+
+    /// Applies the buffered deltas of a map that no longer lie behind a gap.
+    fn apply_buffered(&mut self, cx: &mut Context, source: &Path, owner: Peer) {
+        while let Some(buffered) = self.next_buffered(&cx.members, owner) {
+            let entries = Entries::new(&buffered.entries, buffered.delta.from);
+            let part = OwnerDelta { owner, delta: buffered.delta, entries };
+            maps::apply(cx, source, &part, cx.now - buffered.arrived, self.is_recent);
+        }
+    }
+
+    fn next_buffered(&mut self, members: &Members, owner: Peer) -> Option<Buffered> {
+        let held = progress(members, owner);
         let is_next =
             |next: &Buffered| next.owner == owner && next.delta.from <= held.start_for(&next.delta);
-        self.buffer.iter().position(is_next).map(|index| self.buffer.swap_remove(index))
+        let index = self.buffer.iter().position(is_next)?;
+        Some(self.buffer.swap_remove(index))
     }
 }
 
-fn progress(cx: &Context, owner: Peer) -> Progress {
-    cx.members.get(owner).map_or(Progress::default(), |member| member.progress())
+fn progress(members: &Members, owner: Peer) -> Progress {
+    members.get(owner).map_or(Progress::default(), |member| member.progress())
+}
+
+/// Whether a delta shows that its map changes faster than it arrives. `first` is the first delta of
+/// the transfer.
+fn is_outpaced(first: &Delta, delta: &Delta) -> bool {
+    // The copy has reached the version that it set out for, and is still not complete.
+    let has_goal_moved = first.owner_version <= delta.to && delta.to < delta.owner_version;
+    // Dropping tombstones may start the transfer all over.
+    let has_dropped_tombstones = delta.gc_version > first.gc_version;
+    has_goal_moved || has_dropped_tombstones
 }
 
 #[cfg(test)]
@@ -285,15 +330,15 @@ mod tests {
     fn request_for_many_gaps_fits_into_a_small_datagram() {
         let cx = &mut Context::with_peers(1);
         let owner = cx.members.alive()[0];
-        let (path, mut transfer) =
-            (cx.path_to(owner), EntriesTransfer::new(vec![(owner, 9)], true));
+        let path = cx.path_to(owner);
+        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], true);
         for from in (10..9_000).step_by(10) {
             let delta =
                 Delta { generation: 1, from, to: from + 1, gc_version: 0, owner_version: 9_000 };
             let part = OwnerDelta { owner, delta, entries: Entries::new(&[], from) };
             transfer.put(cx, &path, &part, cx.now);
         }
-        assert_eq!(transfer.needed(cx), 0, "the buffer is full");
+        assert_eq!(transfer.needed(&cx.members, &cx.config.limits), 0, "the buffer is full");
         transfer.request(cx, &path, 1, AnswerLimit::default());
         let (_, datagram) = cx.out.datagrams().next().unwrap();
         assert!((900..=SAFE_DATAGRAM).contains(&datagram.len()), "{} bytes", datagram.len());

@@ -6,13 +6,16 @@
 
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
+use crate::protocol::state::Members;
 use crate::protocol::wire::{DigestMessage, Message};
 
 const HELPERS: usize = 5;
-/// A helper is passed over if it takes twice as long to answer as the fastest one, and this much.
+/// A helper is passed over if it takes over twice as long as the fastest one, plus this margin.
 const MARGIN: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -32,16 +35,28 @@ pub(super) struct Helpers {
 
 impl Helpers {
     /// The helper that gets the next request. `announcer` is known to have the data.
-    pub(super) fn next(&mut self, cx: &mut Context, announcer: Peer) -> Option<Peer> {
-        self.helpers.retain(|helper| cx.members.is_alive(helper.peer));
-        if self.helpers.is_empty() || cx.members.alive().len() != self.drawn_among {
-            self.draw(cx, announcer);
+    pub(super) fn next(
+        &mut self,
+        members: &Members,
+        rng: &mut Rng,
+        announcer: Peer,
+    ) -> Option<Peer> {
+        self.helpers.retain(|helper| members.is_alive(helper.peer));
+        if self.helpers.is_empty() || members.alive().len() != self.drawn_among {
+            self.draw(members, rng, announcer);
         }
-        let fastest = self.helpers.iter().filter_map(|helper| helper.response_time).min();
-        let limit = fastest.map(|fastest| fastest * 2 + MARGIN);
-        let is_fast = |helper: &&Helper| helper.response_time <= limit;
-        let count = self.helpers.iter().filter(is_fast).count();
-        let chosen = self.helpers.iter().filter(is_fast).nth(self.turn.checked_rem(count)?);
+        let fastest =
+            self.helpers.iter().filter_map(|helper| helper.response_time).min().unwrap_or_default();
+        // A helper that hasn't been measured yet gets its chance.
+        let mut fast = self
+            .helpers
+            .iter()
+            .filter(|helper| helper.response_time.is_none_or(|time| time <= fastest * 2 + MARGIN));
+        let count = fast.clone().count();
+        if count == 0 {
+            return None;
+        }
+        let chosen = fast.nth(self.turn % count);
         self.turn += 1;
         chosen.map(|helper| helper.peer)
     }
@@ -59,8 +74,7 @@ impl Helpers {
     }
 
     /// Fills up the helpers. The announcer comes first, so that a small state takes one request.
-    fn draw(&mut self, cx: &mut Context, announcer: Peer) {
-        let members = &cx.members;
+    fn draw(&mut self, members: &Members, rng: &mut Rng, announcer: Peer) {
         self.drawn_among = members.alive().len();
         let mut candidates = members.alive().to_vec();
         if candidates.iter().any(|peer| members.is_near(*peer)) {
@@ -70,7 +84,7 @@ impl Helpers {
         candidates.retain(|peer| self.helpers.iter().all(|helper| helper.peer != *peer));
         while self.helpers.len() < HELPERS && !candidates.is_empty() {
             let announcing = candidates.iter().position(|peer| *peer == announcer);
-            let index = announcing.unwrap_or_else(|| cx.rng.usize(..candidates.len()));
+            let index = announcing.unwrap_or_else(|| rng.usize(..candidates.len()));
             self.helpers.push(Helper { peer: candidates.swap_remove(index), response_time: None });
         }
     }

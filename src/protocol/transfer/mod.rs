@@ -15,10 +15,11 @@ mod window;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
-use crate::protocol::path::{Path, Sender};
+use crate::protocol::path::{Path, RoundTrip, Sender};
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
@@ -65,9 +66,55 @@ struct Transfer {
     since: Instant,
 }
 
+/// What a running transfer needs next.
+enum Step {
+    /// Its answer is still on the way.
+    Wait,
+    /// Its answer has ended or is overdue, so it needs another request.
+    Request,
+    /// Its server has no more, so it continues with this owner.
+    AskOwner(Path),
+    /// It has nothing left to fetch.
+    End,
+}
+
 impl Transfer {
+    /// The name of the value, or `None` for a transfer of entries.
     fn name(&self) -> Option<&Name> {
-        if let Target::Value(value) = &self.target { Some(&value.name) } else { None }
+        match &self.target {
+            Target::Value(value) => Some(&value.name),
+            Target::Entries(_) => None,
+        }
+    }
+
+    fn is_value(&self) -> bool {
+        matches!(self.target, Target::Value(_))
+    }
+
+    /// Stores or gives up what the last answer has settled, and decides what comes next.
+    fn review(&mut self, cx: &mut Context) -> Step {
+        let asks_helper = self.asks_helper();
+        let is_helper_exhausted = asks_helper && self.window.has_no_more();
+        let is_due = self.window.deadline() <= cx.now || is_helper_exhausted;
+        match &mut self.target {
+            Target::Entries(entries) => {
+                let is_server_exhausted = self.window.is_complete() && !asks_helper;
+                if is_server_exhausted {
+                    entries.retain(|owner| is_worth_asking(&cx.members, owner, &self.server));
+                }
+                let Some(owner) = entries.owners().next() else { return Step::End };
+                if is_server_exhausted {
+                    return Step::AskOwner(cx.path_to(owner));
+                }
+            }
+            Target::Value(value) => {
+                let may_finish = is_due || value.complete_version().is_some();
+                if may_finish && value.finish(cx, self.server.to) {
+                    return Step::End;
+                }
+            }
+        }
+        if is_due { Step::Request } else { Step::Wait }
     }
 
     /// Whether the last request went to a helper other than the announcer.
@@ -80,7 +127,7 @@ impl Transfer {
     }
 
     fn share(&self) -> Share {
-        if self.name().is_some() { Share::Values } else { Share::Entries }
+        if self.is_value() { Share::Values } else { Share::Entries }
     }
 
     /// The owner of the value, or of the first map.
@@ -100,7 +147,10 @@ impl Transfer {
     }
 
     fn has_entries_of(&self, owner: Peer) -> bool {
-        matches!(&self.target, Target::Entries(entries) if entries.owners().any(|its| its == owner))
+        match &self.target {
+            Target::Entries(entries) => entries.owners().any(|other| other == owner),
+            Target::Value(_) => false,
+        }
     }
 }
 
@@ -112,6 +162,13 @@ struct MissingEntries {
     progress: Progress,
     is_recent: bool,
     since: Instant,
+}
+
+impl MissingEntries {
+    /// Whether both can be fetched with one request.
+    fn is_like(&self, other: &MissingEntries) -> bool {
+        self.source.to == other.source.to && self.is_recent == other.is_recent
+    }
 }
 
 /// A map with large values that have not arrived.
@@ -151,21 +208,26 @@ impl Transfers {
         source: Path,
         is_recent: bool,
     ) {
-        if lacks(cx, owner, &progress) {
-            let new = MissingEntries { source, progress, is_recent, since: cx.now };
-            let missing = self.entries.entry(owner).or_insert(new);
-            if !progress.is_behind(&missing.progress) {
-                (missing.source, missing.progress) = (source, progress);
-            }
-            self.has_changed = true;
+        if !lacks(&cx.members, owner, &progress) {
+            return;
         }
+        let new = MissingEntries { source, progress, is_recent, since: cx.now };
+        let missing = self.entries.entry(owner).or_insert(new);
+        if !progress.is_behind(&missing.progress) {
+            missing.source = source;
+            missing.progress = progress;
+        }
+        self.has_changed = true;
     }
 
     /// Fetches the large values of a map from `source`.
     pub(super) fn fetch_values(&mut self, cx: &Context, owner: Peer, source: Path) {
         let new = || MissingValues { source, last: "".into(), since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
-        (missing.source, missing.since) = (source, missing.since.or(Some(cx.now)));
+        missing.source = source;
+        if missing.since.is_none() {
+            missing.since = Some(cx.now);
+        }
         self.queue(owner);
     }
 
@@ -192,9 +254,8 @@ impl Transfers {
 
     /// Whether entries are on their way that were missing at this time already.
     pub(super) fn is_fetching_since(&self, time: Instant) -> bool {
-        let running = self.running.iter().filter(|transfer| transfer.name().is_none());
-        let waiting = self.entries.values().map(|missing| missing.since);
-        running.map(|transfer| transfer.since).chain(waiting).any(|since| since <= time)
+        self.running.iter().any(|transfer| !transfer.is_value() && transfer.since <= time)
+            || self.entries.values().any(|missing| missing.since <= time)
     }
 
     /// Whether a snapshot of this map is on its way.
@@ -204,13 +265,15 @@ impl Transfers {
 
     /// The number of maps with missing entries or values.
     pub(super) fn backlog(&self) -> usize {
-        let running = self.running.iter().filter(|transfer| transfer.name().is_none());
+        let running = self.running.iter().filter(|transfer| !transfer.is_value());
         self.entries.len() + self.values.len() + running.count()
     }
 
     /// Refuses the answers that may have waited in the socket, because their TTLs are too long.
     pub(super) fn resume(&mut self) {
-        self.running.iter_mut().for_each(|transfer| transfer.window.cancel_requests());
+        for transfer in &mut self.running {
+            transfer.window.cancel_requests();
+        }
     }
 
     pub(super) fn handle_delta(
@@ -219,15 +282,20 @@ impl Transfers {
         sender: &Sender,
         message: &DeltaMessage<'_>,
     ) -> Result<(), Refusal> {
-        if message.fragment.end == End::Queued {
-            let index = self.find(message.fragment.id)?;
-            self.running[index].window.queued(cx, message.fragment.id);
+        let fragment = &message.fragment;
+        let index = self.find(fragment.id)?;
+        if fragment.end == End::Queued {
+            let window = &mut self.running[index].window;
+            measure_round_trip(cx, window, fragment.id);
+            window.queued(cx.now, &cx.round_trip, fragment.id);
             return Ok(());
         }
-        let Transfer { target, server, window, .. } = self.answered(cx, message.fragment.id)?;
+        self.note_lateness(cx.now, &cx.round_trip, &cx.members, index);
+        let Transfer { target, server, window, .. } = &mut self.running[index];
         let Target::Entries(entries) = target else { return Err(Refusal::Unsolicited) };
         let is_useful = entries.put_all(cx, server, message.deltas(sender.generation), cx.now);
-        window.arrived(cx, &message.fragment, sender.size, is_useful);
+        measure_round_trip(cx, window, fragment.id);
+        window.arrived(cx.now, &cx.round_trip, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -237,24 +305,28 @@ impl Transfers {
         sender: &Sender,
         piece: &Piece<'_>,
     ) -> Result<(), Refusal> {
+        let fragment = &piece.fragment;
+        let index = self.find(fragment.id)?;
         if piece.bytes.is_empty() {
-            let index = self.find(piece.fragment.id)?;
             let transfer = &mut self.running[index];
+            measure_round_trip(cx, &mut transfer.window, fragment.id);
             if transfer.asks_helper() {
                 // Even a promise is no use. The helper may be joining too, and waiting for this
                 // node.
-                transfer.window.rejected(cx, piece.fragment.id);
+                transfer.window.rejected(fragment.id);
             } else {
-                transfer.window.refused(cx, &piece.fragment);
+                transfer.window.refused(cx.now, &cx.round_trip, fragment);
             }
             return Ok(());
         }
-        let Transfer { target, server, window, .. } = self.answered(cx, piece.fragment.id)?;
+        self.note_lateness(cx.now, &cx.round_trip, &cx.members, index);
+        let Transfer { target, server, window, .. } = &mut self.running[index];
         let is_useful = match target {
             Target::Entries(entries) => entries.put_piece(cx, server, piece, sender.generation)?,
-            Target::Value(value) => value.put(cx, piece),
+            Target::Value(value) => value.put(cx.now, &cx.config.limits, piece),
         };
-        window.arrived(cx, &piece.fragment, sender.size, is_useful);
+        measure_round_trip(cx, window, fragment.id);
+        window.arrived(cx.now, &cx.round_trip, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -267,7 +339,8 @@ impl Transfers {
     ) -> Result<(), Refusal> {
         let index = self.find(id)?;
         let mut transfer = self.running.swap_remove(index);
-        transfer.window.rejected(cx, id);
+        measure_round_trip(cx, &mut transfer.window, id);
+        transfer.window.rejected(id);
         transfer.window.cancel_requests();
         self.go_on(cx, transfer, Some(cx.source(sender)));
         Ok(())
@@ -277,20 +350,31 @@ impl Transfers {
         self.running.iter().any(|transfer| transfer.name() == Some(name))
     }
 
+    /// The index of the running transfer that made this request.
     fn find(&self, id: u32) -> Result<usize, Refusal> {
-        self.running.iter().position(|its| its.window.has_request(id)).ok_or(Refusal::Unsolicited)
+        let index = self.running.iter().position(|transfer| transfer.window.has_request(id));
+        index.ok_or(Refusal::Unsolicited)
     }
 
-    /// The transfer for which data has arrived.
-    fn answered(&mut self, cx: &Context, id: u32) -> Result<&mut Transfer, Refusal> {
-        let index = self.find(id)?;
-        let transfer = &mut self.running[index];
-        let is_late = cx.now - transfer.since > BEHIND_AFTER + cx.round_trip.mean() * 4;
-        // A large state takes a while to fetch, but that is no overload.
-        if is_late && self.helpers.is_none() && !transfer.is_for_arrival(&cx.members) {
-            self.behind_until = cx.now + BEHIND_AFTER / 2;
+    /// Marks this node as behind if the data that is arriving for a transfer is long overdue.
+    fn note_lateness(
+        &mut self,
+        now: Instant,
+        round_trip: &RoundTrip,
+        members: &Members,
+        index: usize,
+    ) {
+        let transfer = &self.running[index];
+        let is_late = now - transfer.since > BEHIND_AFTER + round_trip.mean() * 4;
+        if is_late && !self.is_part_of_join(members, transfer) {
+            self.behind_until = now + BEHIND_AFTER / 2;
         }
-        Ok(transfer)
+    }
+
+    /// Whether this node or the owner is joining. A large state takes a while to fetch, but that is
+    /// not overload, because it needs only one copy of each map.
+    fn is_part_of_join(&self, members: &Members, transfer: &Transfer) -> bool {
+        self.helpers.is_some() || transfer.is_for_arrival(members)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -300,43 +384,41 @@ impl Transfers {
     /// Continues the transfers whose answers have ended or are overdue, and begins new ones.
     /// `is_joining` while this node is fetching the state of a cluster.
     pub(super) fn flush(&mut self, cx: &mut Context, is_joining: bool) {
-        if is_joining != self.helpers.is_some() {
-            self.helpers = is_joining.then(Helpers::default);
+        if !is_joining {
+            self.helpers = None;
+        } else if self.helpers.is_none() {
+            self.helpers = Some(Helpers::default());
         }
+        // Backward, because a transfer that continues moves to the end of the list.
         for index in (0..self.running.len()).rev() {
-            let asks_helper = self.running[index].asks_helper();
-            let Transfer { target, server, window, .. } = &mut self.running[index];
-            let is_due = window.deadline() <= cx.now || asks_helper && window.has_no_more();
-            let mut next_server = None;
-            let has_ended = match target {
-                Target::Entries(entries) => {
-                    if window.is_complete() && !asks_helper {
-                        next_server = owner_of_the_rest(cx, entries, server);
-                    }
-                    entries.owners().next().is_none()
-                }
-                Target::Value(value) => {
-                    (is_due || value.complete_version().is_some()) && value.finish(cx, server.to)
-                }
-            };
-            if has_ended {
+            self.advance(cx, index);
+        }
+        if std::mem::take(&mut self.has_changed) {
+            self.begin_entries(cx);
+            self.begin_values(cx);
+        }
+    }
+
+    fn advance(&mut self, cx: &mut Context, index: usize) {
+        match self.running[index].review(cx) {
+            Step::Wait => {}
+            Step::Request => {
+                let transfer = self.running.swap_remove(index);
+                self.go_on(cx, transfer, None);
+            }
+            Step::AskOwner(owner) => {
+                let mut transfer = self.running.swap_remove(index);
+                transfer.announcer = None;
+                self.go_on(cx, transfer, Some(owner));
+            }
+            Step::End => {
                 let mut transfer = self.running.swap_remove(index);
                 self.end_request(cx, &mut transfer);
                 self.last_window = Some(transfer.window.size());
                 if let Some(name) = transfer.name() {
                     self.queue(name.owner);
                 }
-            } else if is_due || next_server.is_some() {
-                let mut transfer = self.running.swap_remove(index);
-                if next_server.is_some() {
-                    transfer.announcer = None;
-                }
-                self.go_on(cx, transfer, next_server);
             }
-        }
-        if std::mem::take(&mut self.has_changed) {
-            self.begin_entries(cx);
-            self.begin_values(cx);
         }
     }
 
@@ -346,70 +428,68 @@ impl Transfers {
         if let Some(helpers) = &mut self.helpers {
             helpers.measured(transfer.server.to.into(), cx.now - transfer.window.requested());
         }
-        transfer.window.adapt(cx)
+        if transfer.window.has_timed_out() {
+            cx.stats.retries += 1;
+        }
+        transfer.window.adapt(&cx.round_trip, &cx.config.limits)
     }
 
     /// Requests what a transfer still lacks, from `server` if there is one.
     fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
-        if !self.end_request(cx, &mut transfer) {
-            transfer.name().and_then(|name| self.values.remove(&name.owner));
+        let is_worth_trying = self.end_request(cx, &mut transfer);
+        if !is_worth_trying {
+            if let Some(name) = transfer.name() {
+                self.values.remove(&name.owner);
+            }
             return;
         }
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
         }
-        let free = self.free(cx, transfer.share());
+        let free = self.free(&cx.config.limits, transfer.share());
         self.request(cx, transfer, free);
     }
 
     /// The server for the next request, if it should change.
     fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
-        let failures = transfer.window.failures();
-        if let Some(announcer) = transfer.announcer {
-            if failures.is_some() || transfer.window.has_no_more() {
-                if let Some(helpers) =
-                    self.helpers.as_mut().filter(|_| transfer.window.has_failed())
-                {
-                    helpers.remove(transfer.server.to.into());
-                }
-                return transfer.announcer.take();
+        let Some(announcer) = transfer.announcer else { return other_server(cx, transfer) };
+        let window = &transfer.window;
+        let should_ask_announcer = window.failures().is_some() || window.has_no_more();
+        if should_ask_announcer {
+            if window.has_failed()
+                && let Some(helpers) = &mut self.helpers
+            {
+                helpers.remove(transfer.server.to.into());
             }
-            // Only the present server has the snapshot.
-            let helpers = self.helpers.as_mut().filter(|_| !transfer.is_outpaced())?;
-            let helper = helpers.next(cx, announcer.to.into())?;
-            return helpers::path_without_delay(cx, helper);
+            transfer.announcer = None;
+            return Some(announcer);
         }
-        if transfer.window.is_queued() && transfer.name().is_some() {
-            // Another member may have the value by now. The request keeps its place in the queue.
-            return cx.sample(1).pop().map(|peer| cx.path_to(peer));
+        if transfer.is_outpaced() {
+            // Only the current server has the snapshot.
+            return None;
         }
-        // After requests without an answer, other members are asked in turn: the owner, which has
-        // everything, and random ones, so that not all ask it. A member that leaves stays until
-        // others have its map.
-        let is_owners_turn = failures? % 2 == 0;
-        let owner = transfer.owner().filter(|owner| {
-            matches!(cx.members.state(*owner), Some(PeerState::Alive | PeerState::Left))
-        });
-        let other = owner.filter(|_| is_owners_turn).or_else(|| cx.sample(1).pop());
-        other.map(|peer| cx.path_to(peer))
+        let helpers = self.helpers.as_mut()?;
+        let helper = helpers.next(&cx.members, &mut cx.rng, announcer.to.into())?;
+        helpers::path_without_delay(cx, helper)
     }
 
     /// Sends a request for at most `free` datagrams, or for the fewest that are of any use.
     fn request(&mut self, cx: &mut Context, mut transfer: Transfer, free: usize) {
-        // Joining doesn't wait for the send budget, because it needs only one copy of each map.
-        let is_exempt = self.helpers.is_some() || transfer.is_for_arrival(&cx.members);
+        // Joining doesn't wait for the send budget.
+        let is_exempt = self.is_part_of_join(&cx.members, &transfer);
         let Transfer { target, server, window, .. } = &mut transfer;
         match target {
             Target::Entries(entries) => {
+                let needed = entries.needed(&cx.members, &cx.config.limits);
                 // The server's datagrams may be small, and it sends an update whole or not at all.
-                let most = entries.needed(cx).min(free).max(UPDATE_DATAGRAMS);
-                let (id, limit) = window.request(cx, server.to.into(), most);
+                let most = needed.min(free).max(UPDATE_DATAGRAMS);
+                let (id, limit) = begin_request(cx, window, server.to.into(), most);
                 entries.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
             }
             Target::Value(value) => match value.complete_version() {
                 None => {
-                    let (id, limit) =
-                        window.request(cx, server.to.into(), value.needed(cx).min(free.max(1)));
+                    let most = value.needed(cx.room()).min(free.max(1));
+                    let (id, limit) = begin_request(cx, window, server.to.into(), most);
                     value.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
                 }
                 // The value waits for its entry. The next rumor usually brings it.
@@ -417,9 +497,10 @@ impl Transfers {
                     if window.has_failed() {
                         let Name { owner, generation, .. } = value.name;
                         let progress = Progress { generation, max_version, gc_version: 0 };
-                        self.fetch_entries(cx, owner, progress, *server, true);
+                        let is_recent = true;
+                        self.fetch_entries(cx, owner, progress, *server, is_recent);
                     }
-                    window.wait_for_data(cx);
+                    window.wait_for_data(cx.now, &cx.round_trip);
                 }
             },
         }
@@ -427,16 +508,17 @@ impl Transfers {
     }
 
     /// The number of further datagrams that may be in flight.
-    fn free(&self, cx: &Context, share: Share) -> usize {
-        let limit = cx.config.limits.transfer_datagrams;
+    fn free(&self, limits: &Limits, share: Share) -> usize {
+        let limit = limits.transfer_datagrams;
         let is_value = share == Share::Values;
-        let same = self.running.iter().filter(|transfer| transfer.name().is_some() == is_value);
-        if same.clone().count() >= MAX_TRANSFERS {
+        let same_kind = self.running.iter().filter(|transfer| transfer.is_value() == is_value);
+        if same_kind.clone().count() >= MAX_TRANSFERS {
             return 0;
         }
         let reserved = if share == Share::FirstEntries { limit / 8 } else { limit / 4 };
-        let free = limit.saturating_sub(in_flight(self.running.iter()));
-        free.min((limit - reserved).saturating_sub(in_flight(same)))
+        let free_in_total = limit.saturating_sub(in_flight(self.running.iter()));
+        let free_in_share = (limit - reserved).saturating_sub(in_flight(same_kind));
+        free_in_total.min(free_in_share)
     }
 
     fn first_window(&self) -> usize {
@@ -451,8 +533,12 @@ impl Transfers {
         };
         // Only the source can tell whether it has anything more, and usually it doesn't.
         let is_question = matches!(&target, Target::Entries(entries) if entries.is_open_ended());
-        let helpers = self.helpers.as_mut().filter(|_| !is_question);
-        let helper = helpers.and_then(|helpers| helpers.next(cx, source.to.into()));
+        let helper = match &mut self.helpers {
+            Some(helpers) if !is_question => {
+                helpers.next(&cx.members, &mut cx.rng, source.to.into())
+            }
+            _ => None,
+        };
         // A token may have arrived since the announcement.
         let source = if source.echo.is_some() { source } else { cx.path_to(source.to.into()) };
         let window = match target {
@@ -466,83 +552,136 @@ impl Transfers {
             window,
             since,
         };
-        self.request(cx, transfer, self.free(cx, share));
+        let free = self.free(&cx.config.limits, share);
+        self.request(cx, transfer, free);
     }
 
     /// Requests the maps that have waited longest, together with others of the same source.
     fn begin_entries(&mut self, cx: &mut Context) {
-        while self.free(cx, Share::FirstEntries) > 0 {
-            let is_running = |owner: Peer| self.running.iter().any(|its| its.has_entries_of(owner));
-            let ready = self.entries.iter().filter(|(owner, _)| !is_running(**owner));
-            let Some((oldest, &first)) = ready.clone().min_by_key(|(_, missing)| missing.since)
-            else {
-                return;
-            };
-            let is_alike = |other: &MissingEntries| {
-                (other.source.to, other.is_recent) == (first.source.to, first.is_recent)
-            };
-            let alike = ready.filter(|(owner, other)| *owner >= oldest && is_alike(other));
-            let owners = alike.map(|(owner, missing)| (*owner, missing.progress.max_version));
-            let mut owners: Vec<_> = owners.take(cx.room() / DIGEST_BYTES).collect();
+        while self.free(&cx.config.limits, Share::FirstEntries) > 0 {
+            let oldest = self.unrequested_entries().min_by_key(|(_, missing)| missing.since);
+            let Some((oldest_owner, &oldest)) = oldest else { return };
+            let mut owners: Vec<(Peer, u64)> = self
+                .unrequested_entries()
+                .filter(|(owner, missing)| *owner >= oldest_owner && missing.is_like(&oldest))
+                .map(|(owner, missing)| (owner, missing.progress.max_version))
+                .take(cx.room() / DIGEST_BYTES)
+                .collect();
+            // Rumors may have brought some of the entries while they were waiting.
             owners.retain(|(owner, _)| {
-                self.entries
-                    .remove(owner)
-                    .is_some_and(|missing| lacks(cx, *owner, &missing.progress))
+                let missing = self.entries.remove(owner);
+                missing.is_some_and(|missing| lacks(&cx.members, *owner, &missing.progress))
             });
             if !owners.is_empty() {
-                let target = Target::Entries(EntriesTransfer::new(owners, first.is_recent));
-                self.begin(cx, target, first.source, first.since);
+                let target = Target::Entries(EntriesTransfer::new(owners, oldest.is_recent));
+                self.begin(cx, target, oldest.source, oldest.since);
             }
         }
     }
 
-    /// Requests one value of each owner in turn. The values of one owner share two windows, because
-    /// they may all come over the same slow link.
+    /// The maps with missing entries for which no transfer is running.
+    fn unrequested_entries(&self) -> impl Iterator<Item = (Peer, &MissingEntries)> {
+        let is_running = |owner| self.running.iter().any(|transfer| transfer.has_entries_of(owner));
+        let all = self.entries.iter().map(|(owner, missing)| (*owner, missing));
+        all.filter(move |(owner, _)| !is_running(*owner))
+    }
+
+    /// Requests one value of each owner in turn.
     fn begin_values(&mut self, cx: &mut Context) {
-        while self.free(cx, Share::Values) >= MIN_WINDOW / 2
+        while self.free(&cx.config.limits, Share::Values) >= MIN_WINDOW / 2
             && let Some(owner) = self.turns.pop_front()
         {
-            let member = cx.members.get(owner).filter(|member| !member.map().has_all_values());
-            let window = self.first_window();
-            let Some((member, missing)) = member.zip(self.values.get_mut(&owner)) else {
-                self.values.remove(&owner);
-                continue;
-            };
-            let running = self
-                .running
-                .iter()
-                .filter(|its| its.name().is_some_and(|name| name.owner == owner));
-            let is_running =
-                |key: &Key| running.clone().flat_map(Transfer::name).any(|name| name.key == *key);
-            let next = member.map().awaited_after(&missing.last).find(|(key, _)| !is_running(key));
-            let Some((key, awaited)) = next else {
-                missing.since = None;
-                continue;
-            };
-            if in_flight(running) < 2 * window {
-                missing.last = key.clone();
-                let name = Name { owner, generation: member.generation(), key: key.clone() };
-                let value = ValueTransfer::new(name, awaited.entry.value_id(), awaited.after);
-                let (source, since) = (missing.source, missing.since.unwrap_or(cx.now));
-                self.begin(cx, Target::Value(value), source, since);
-                self.turns.push_back(owner);
-            }
+            self.begin_next_value(cx, owner);
         }
+    }
+
+    fn begin_next_value(&mut self, cx: &mut Context, owner: Peer) {
+        // The values of one owner share two windows, because they may all come over the same slow
+        // link.
+        let max_in_flight = 2 * self.first_window();
+        let member = cx.members.get(owner).filter(|member| !member.map().has_all_values());
+        let Some(member) = member else {
+            self.values.remove(&owner);
+            return;
+        };
+        let Some(missing) = self.values.get_mut(&owner) else { return };
+        let is_of_owner = |name: &Name| name.owner == owner;
+        let running =
+            self.running.iter().filter(|transfer| transfer.name().is_some_and(is_of_owner));
+        let is_running =
+            |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
+        let next = member.map().awaited_after(&missing.last).find(|(key, _)| !is_running(key));
+        let Some((key, awaited)) = next else {
+            missing.since = None;
+            return;
+        };
+        if in_flight(running) >= max_in_flight {
+            return;
+        }
+        missing.last = key.clone();
+        let name = Name { owner, generation: member.generation(), key: key.clone() };
+        let value = ValueTransfer::new(name, awaited.entry.value_id(), awaited.after);
+        let source = missing.source;
+        let since = missing.since.unwrap_or(cx.now);
+        self.begin(cx, Target::Value(value), source, since);
+        self.turns.push_back(owner);
     }
 }
 
-/// Gives up the maps that remain after the server has sent all that it has, except those that still
-/// have to arrive. Returns the owner of the first one: under overload, the copies of other members
-/// may never be complete.
-fn owner_of_the_rest(cx: &Context, entries: &mut EntriesTransfer, server: &Path) -> Option<Path> {
-    entries.retain(|owner| {
-        let is_incomplete = |member: &Member| {
-            member.is_arriving() && member.progress().max_version < member.map().owner_version
-        };
-        let can_be_asked = owner.addr() != server.to && cx.members.is_alive(owner);
-        can_be_asked && cx.members.get(owner).is_some_and(is_incomplete)
-    });
-    entries.owners().next().map(|owner| cx.path_to(owner))
+/// Begins a request for at most `most` datagrams. Returns its id and its limit.
+fn begin_request(
+    cx: &mut Context,
+    window: &mut Window,
+    server: Peer,
+    most: usize,
+) -> (u32, AnswerLimit) {
+    let id = cx.next_request();
+    window.request(cx.now, &cx.round_trip, id, server, most);
+    (id, window.answer_limit(cx.config.max_datagram))
+}
+
+/// Learns the round trip from the first answer to a request. Call it before passing the answer to
+/// the window, whose deadlines depend on the estimate.
+fn measure_round_trip(cx: &mut Context, window: &mut Window, id: u32) {
+    if let Some((server, sample)) = window.take_round_trip(cx.now, id) {
+        cx.note_round_trip(server, sample);
+    }
+}
+
+/// Another server for a transfer that doesn't use helpers, if its current one is busy or silent.
+fn other_server(cx: &mut Context, transfer: &Transfer) -> Option<Path> {
+    if transfer.window.is_queued() && transfer.is_value() {
+        // Another member may have the value by now. The request keeps its place in the queue.
+        return random_server(cx);
+    }
+    // After requests without an answer, other members are asked in turn: the owner, which has
+    // everything, and random ones, so that not all ask it. A member that leaves stays until others
+    // have its map.
+    let failures = transfer.window.failures()?;
+    let is_owners_turn = failures % 2 == 0;
+    if is_owners_turn
+        && let Some(owner) = transfer.owner()
+        && matches!(cx.members.state(owner), Some(PeerState::Alive | PeerState::Left))
+    {
+        return Some(cx.path_to(owner));
+    }
+    random_server(cx)
+}
+
+fn random_server(cx: &mut Context) -> Option<Path> {
+    let peer = cx.sample(1).pop()?;
+    Some(cx.path_to(peer))
+}
+
+/// Whether to ask an owner for the rest of its map, after `server` has sent all that it has. Only
+/// maps that still have to arrive are worth it: under overload, the copies of other members may
+/// never be complete.
+fn is_worth_asking(members: &Members, owner: Peer, server: &Path) -> bool {
+    let is_incomplete = |member: &Member| {
+        member.is_arriving() && member.progress().max_version < member.map().owner_version
+    };
+    let can_be_asked = owner.addr() != server.to && members.is_alive(owner);
+    can_be_asked && members.get(owner).is_some_and(is_incomplete)
 }
 
 fn is_arriving(members: &Members, owner: Peer) -> bool {
@@ -554,8 +693,8 @@ fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
 }
 
 /// Whether a copy with this progress has entries that are missing here.
-fn lacks(cx: &Context, owner: Peer, progress: &Progress) -> bool {
-    let member = cx.members.of_generation(owner, progress.generation);
+fn lacks(members: &Members, owner: Peer, progress: &Progress) -> bool {
+    let member = members.of_generation(owner, progress.generation);
     member.is_some_and(|member| member.progress().is_behind(progress))
 }
 
@@ -566,13 +705,17 @@ mod tests {
 
     #[test]
     fn large_values_leave_room_for_entries() {
-        let (cx, mut transfers) = (&mut Context::with_peers(1), Transfers::default());
+        let cx = &mut Context::with_peers(1);
+        let mut transfers = Transfers::default();
         let owner = cx.members.alive()[0];
-        while transfers.free(cx, Share::Values) > 0 {
+        while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = Name { owner, generation: 1, key: "large".into() };
             let value = ValueTransfer::new(name, ValueId { size: 60_000, hash: 1 }, 0);
             transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);
         }
-        assert_eq!(transfers.free(cx, Share::Entries), cx.config.limits.transfer_datagrams / 4);
+        assert_eq!(
+            transfers.free(&cx.config.limits, Share::Entries),
+            cx.config.limits.transfer_datagrams / 4
+        );
     }
 }

@@ -4,11 +4,14 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use fastrand::Rng;
+
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Content, Entry, Members, ValueId};
+use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
 use crate::protocol::transfer::Transfers;
 use crate::protocol::transfer::budget::Budget;
 use crate::protocol::transfer::snapshots::Snapshots;
@@ -24,7 +27,7 @@ use crate::protocol::wire::{
 pub(super) const MAX_KEPT: usize = 128;
 /// The most requests that wait for the send budget. One turn may have half of them.
 const MAX_QUEUED: usize = 2_048;
-/// They are dropped after this time without a request.
+/// Kept values, snapshots and waiting requests are dropped after this long without a request.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(10);
 /// Snapshots together may be as large as this many full maps.
 const SNAPSHOT_MAPS: usize = 4;
@@ -57,6 +60,15 @@ struct WantedValue {
     ranges: Vec<Range<usize>>,
 }
 
+/// A value that was served recently.
+#[derive(Debug)]
+struct ServedValue {
+    at: Instant,
+    name: Name,
+    entry: Entry,
+}
+
+/// A group of queued requests. The groups are served round-robin, in the order of this type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
     owner: Option<Peer>,
@@ -64,10 +76,6 @@ struct Turn {
 }
 
 impl Request {
-    fn name(&self) -> Option<&Name> {
-        if let Wanted::Value(wanted) = &self.wanted { Some(&wanted.name) } else { None }
-    }
-
     /// Requests take turns by owner, and within that by kind, so that neither a write loop nor its
     /// large values can crowd out other changes.
     fn turn(&self) -> Turn {
@@ -82,13 +90,17 @@ impl Request {
     /// Whether both belong to the same transfer. A receiver has one at a time for each map, and for
     /// each large value.
     fn repeats(&self, other: &Request) -> bool {
-        let is_same = match (&self.wanted, &other.wanted) {
-            (Wanted::Entries { digests, .. }, Wanted::Entries { digests: others, .. }) => digests
-                .first()
-                .is_some_and(|first| others.iter().any(|other| other.owner == first.owner)),
-            _ => self.name() == other.name(),
-        };
-        self.path.to == other.path.to && is_same
+        if self.path.to != other.path.to {
+            return false;
+        }
+        match (&self.wanted, &other.wanted) {
+            (Wanted::Entries { digests, .. }, Wanted::Entries { digests: others, .. }) => {
+                let Some(first) = digests.first() else { return false };
+                others.iter().any(|other| other.owner == first.owner)
+            }
+            (Wanted::Value(wanted), Wanted::Value(other)) => wanted.name == other.name,
+            _ => false,
+        }
     }
 }
 
@@ -97,7 +109,7 @@ impl Request {
 pub(crate) struct Server {
     /// The values that were served lately, the latest first. A transfer can finish although the
     /// owner has overwritten its value.
-    served: VecDeque<(Instant, Name, Entry)>,
+    served: VecDeque<ServedValue>,
     snapshots: Snapshots,
     /// Requests for values that this node is fetching itself. So a value crosses each further
     /// member in half a round trip.
@@ -150,8 +162,12 @@ impl Server {
     /// Answers the requests that have waited for a value of this owner.
     pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: Peer) {
         for request in std::mem::take(&mut self.waiting) {
-            let has_arrived = matches!(&request.wanted, Wanted::Value(wanted)
-                if wanted.name.owner == owner && self.find(&cx.members, wanted).is_some());
+            let has_arrived = match &request.wanted {
+                Wanted::Value(wanted) => {
+                    wanted.name.owner == owner && self.find(&cx.members, wanted).is_some()
+                }
+                Wanted::Entries { .. } => false,
+            };
             if has_arrived {
                 self.accept(cx, request);
             } else {
@@ -162,10 +178,10 @@ impl Server {
 
     pub(crate) fn handle_interval(&mut self, cx: &Context) {
         let now = cx.now;
-        self.served.retain(|(at, ..)| now - *at < KEPT_FOR);
+        self.served.retain(|served| now - served.at < KEPT_FOR);
         self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
         self.queued.retain(|request| now - request.arrived < KEPT_FOR);
-        self.trim_snapshots(cx);
+        self.trim_snapshots(now, &cx.config.limits);
     }
 
     /// The time that a writer should wait, if requests are waiting for the send budget.
@@ -187,7 +203,7 @@ impl Server {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.queued.front().map(|_| self.budget.available_at())
+        if self.queued.is_empty() { None } else { Some(self.budget.available_at()) }
     }
 
     /// Answers the queued requests that the send budget allows.
@@ -201,9 +217,7 @@ impl Server {
                 return;
             }
             let Some(mut request) = self.take_next() else { return };
-            let affordable = (available / usize::from(request.limit.size.max(1))).max(MIN_WINDOW);
-            let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
-            request.limit.datagrams = request.limit.datagrams.min(affordable);
+            request.limit = within_budget(request.limit, available);
             let before = cx.stats.bytes_sent;
             self.answer(cx, request);
             self.budget.spend_on_answer(cx.stats.bytes_sent - before);
@@ -213,7 +227,12 @@ impl Server {
     /// Takes the oldest request of the next turn out of the queue.
     fn take_next(&mut self) -> Option<Request> {
         let turns = self.queued.iter().map(Request::turn).enumerate();
-        let (index, turn) = turns.min_by_key(|(_, turn)| (*turn <= self.last_turn, *turn))?;
+        let later_turns = turns.clone().filter(|(_, turn)| *turn > self.last_turn);
+        let (index, turn) = match later_turns.min_by_key(|(_, turn)| *turn) {
+            Some(next) => next,
+            // The round is over, so the next one begins.
+            None => turns.min_by_key(|(_, turn)| *turn)?,
+        };
         self.last_turn = turn;
         self.queued.remove(index)
     }
@@ -222,8 +241,11 @@ impl Server {
     fn accept(&mut self, cx: &mut Context, request: Request) {
         let earlier = self.queued.iter().position(|other| request.repeats(other));
         if request.limit.is_exempt {
-            earlier.and_then(|index| self.queued.remove(index));
-            return self.answer(cx, request);
+            if let Some(index) = earlier {
+                self.queued.remove(index);
+            }
+            self.answer(cx, request);
+            return;
         }
         let Request { path, id, .. } = request;
         // A turn that has few requests finds room even when a write loop has filled the queue.
@@ -246,33 +268,48 @@ impl Server {
     fn answer(&mut self, cx: &mut Context, request: Request) {
         match &request.wanted {
             Wanted::Entries { digests, wants_snapshot } => {
+                let mut snapshots = None;
                 if *wants_snapshot {
-                    // The first request for each owner starts at the lowest version.
-                    for same_owner in digests.chunk_by(|a, b| a.owner == b.owner) {
-                        self.snapshots.prepare(
-                            &cx.members,
-                            cx.now,
-                            request.path.to,
-                            &same_owner[0],
-                        );
-                        self.trim_snapshots(cx);
-                    }
+                    self.prepare_snapshots(
+                        cx.now,
+                        &cx.members,
+                        &cx.config.limits,
+                        &request.path,
+                        digests,
+                    );
+                    snapshots = Some(&self.snapshots);
                 }
-                let snapshots = wants_snapshot.then_some(&self.snapshots);
                 send_entries(cx, &request, digests, snapshots);
             }
             Wanted::Value(wanted) => self.send_value(cx, &request, wanted),
         }
     }
 
-    fn trim_snapshots(&mut self, cx: &Context) {
-        self.snapshots.trim(cx.now, cx.config.limits.map_bytes.saturating_mul(SNAPSHOT_MAPS));
+    fn prepare_snapshots(
+        &mut self,
+        now: Instant,
+        members: &Members,
+        limits: &Limits,
+        receiver: &Path,
+        digests: &[Digest],
+    ) {
+        for same_owner in digests.chunk_by(|a, b| a.owner == b.owner) {
+            // The first digest of each owner starts at the lowest version.
+            self.snapshots.prepare(members, now, receiver.to, &same_owner[0]);
+            self.trim_snapshots(now, limits);
+        }
+    }
+
+    fn trim_snapshots(&mut self, now: Instant, limits: &Limits) {
+        self.snapshots.trim(now, limits.map_bytes.saturating_mul(SNAPSHOT_MAPS));
     }
 
     /// Sends the requested ranges of a value, or else the whole of a later one.
     fn send_value(&mut self, cx: &mut Context, request: &Request, wanted: &WantedValue) {
-        let entry = self.find(&cx.members, wanted).cloned();
-        let Some(entry @ Entry { content: Content::Value(bytes), .. }) = &entry else {
+        let Some(entry) = self.find(&cx.members, wanted).cloned() else {
+            return send_no_value(cx, request, wanted.value, End::Complete);
+        };
+        let Content::Value(bytes) = &entry.content else {
             return send_no_value(cx, request, wanted.value, End::Complete);
         };
         let value = entry.value_id();
@@ -283,41 +320,62 @@ impl Server {
         if ranges.is_empty() {
             ranges.push(0..value.size);
         }
-        let (datagrams, room) = answer_room(cx, request.limit);
+        let mut answer = Answer::new(cx, request);
+        let room = answer.room;
         let split = |range: Range<usize>| {
-            range.clone().step_by(room).zip(bytes.as_bytes()[range].chunks(room))
+            let offsets = range.clone().step_by(room);
+            offsets.zip(bytes.as_bytes()[range].chunks(room))
         };
         let mut pieces = ranges.into_iter().flat_map(split).peekable();
-        for sequence in 0..datagrams {
-            let Some((offset, bytes)) = pieces.next() else { break };
-            let end = end_of(pieces.peek().is_none(), sequence + 1 == datagrams);
-            let fragment = Fragment { id: request.id, sequence, end };
+        while answer.left > 0
+            && let Some((offset, bytes)) = pieces.next()
+        {
+            let is_complete = pieces.peek().is_none();
+            let fragment = answer.next_fragment(is_complete);
             let piece = Piece { fragment, value, version, ttl, offset, bytes };
             cx.send(&request.path, &Message::Piece(piece));
         }
-        self.served.retain(|(_, name, old)| (name, old.value_id()) != (&wanted.name, value));
-        self.served.push_front((cx.now, wanted.name.clone(), entry.clone()));
-        // Together they take no more memory than one map may.
-        let mut total = 0;
+        let served = ServedValue { at: cx.now, name: wanted.name.clone(), entry };
+        self.keep_served(served, &cx.config.limits);
+    }
+
+    /// Keeps a value for further requests. Together, these values take no more memory than one map.
+    fn keep_served(&mut self, new: ServedValue, limits: &Limits) {
+        let id = new.entry.value_id();
+        self.served.retain(|old| old.name != new.name || old.entry.value_id() != id);
+        self.served.push_front(new);
         self.served.truncate(MAX_KEPT);
-        self.served.retain(|(.., entry)| {
-            total += entry.content.size();
-            total <= cx.config.limits.map_bytes
+        let mut total = 0;
+        self.served.retain(|served| {
+            total += served.entry.content.size();
+            total <= limits.map_bytes
         });
     }
 
-    /// A value that the request accepts.
+    /// Finds the requested value, or else a later one that the request accepts.
     fn find<'a>(&'a self, members: &'a Members, wanted: &WantedValue) -> Option<&'a Entry> {
         let WantedValue { name, value, after, .. } = wanted;
-        let (progress, map, _) = members.map_to_serve(name.owner)?;
-        let present = map
+        let ServedMap { progress, map, .. } = members.map_to_serve(name.owner)?;
+        let current = map
             .get(&name.key)
             .filter(|entry| entry.content.size() > 0 && progress.generation == name.generation);
-        let served = self.served.iter().filter(|(_, other, _)| other == name);
-        let mut entries = present.into_iter().chain(served.map(|(.., entry)| entry));
-        let requested = entries.find(|entry| entry.value_id() == *value);
-        requested.or(present.filter(|entry| entry.version > *after))
+        if current.is_some_and(|entry| entry.value_id() == *value) {
+            return current;
+        }
+        for served in &self.served {
+            if served.name == *name && served.entry.value_id() == *value {
+                return Some(&served.entry);
+            }
+        }
+        current.filter(|entry| entry.version > *after)
     }
+}
+
+/// Lowers a limit to the datagrams that `available` bytes pay for, but not below the least window.
+fn within_budget(limit: AnswerLimit, available: usize) -> AnswerLimit {
+    let affordable = (available / usize::from(limit.size.max(1))).max(MIN_WINDOW);
+    let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
+    AnswerLimit { datagrams: limit.datagrams.min(affordable), ..limit }
 }
 
 fn send_no_value(cx: &mut Context, request: &Request, value: ValueId, end: End) {
@@ -332,20 +390,22 @@ fn send_entries(
     digests: &[Digest],
     snapshots: Option<&Snapshots>,
 ) {
-    let put = |packer: &mut Packer, cx: &Context, digest: &mut Digest| match snapshots
-        .and_then(|snapshots| snapshots.get(request.path.to, digest))
-    {
-        Some(snapshot) => packer.put_from(snapshot, cx.generation(), cx.now, digest, 0),
-        None => packer.put(&cx.members, cx.now, digest, 0),
+    let now = cx.now;
+    let base = cx.generation();
+    let put = |packer: &mut Packer, members: &Members, digest: &mut Digest| {
+        let snapshot = snapshots.and_then(|snapshots| snapshots.get(request.path.to, digest));
+        match snapshot {
+            Some(snapshot) => packer.put_from(snapshot, base, now, digest, 0),
+            None => packer.put(members, now, digest, 0),
+        }
     };
-    let mut digests = in_serving_order(cx, digests);
-    let (left, room) = answer_room(cx, request.limit);
-    let mut answer = Answer { path: request.path, id: request.id, sequence: 0, left, room };
-    let mut packer = Packer::new(room, false);
+    let mut digests = in_serving_order(&cx.members, &mut cx.rng, digests);
+    let mut answer = Answer::new(cx, request);
+    let mut packer = Packer::for_answers(answer.room);
     while answer.left > 0 {
         packer.clear();
         while let Some(digest) = digests.front_mut()
-            && put(&mut packer, cx, digest) == Packed::All
+            && put(&mut packer, &cx.members, digest) == Packed::All
         {
             digests.pop_front();
         }
@@ -353,8 +413,8 @@ fn send_entries(
             && let Some(digest) = digests.front_mut()
         {
             // The next update doesn't fit into an empty datagram.
-            let mut larger = Packer::new(UPDATE_ROOM, false);
-            if put(&mut larger, cx, digest) == Packed::All {
+            let mut larger = Packer::for_answers(UPDATE_ROOM);
+            if put(&mut larger, &cx.members, digest) == Packed::All {
                 digests.pop_front();
             }
             answer.send_in_pieces(cx, larger.deltas(), digests.is_empty());
@@ -369,24 +429,31 @@ fn send_entries(
 ///
 /// Scuttlebutt serves the deepest map first (van Renesse et al. 2008, section 3.2), but it has a
 /// single message per round. Here the receiver asks again until it has everything.
-fn in_serving_order(cx: &mut Context, digests: &[Digest]) -> VecDeque<Digest> {
+fn in_serving_order(members: &Members, rng: &mut Rng, digests: &[Digest]) -> VecDeque<Digest> {
+    struct Ranked {
+        rank: usize,
+        tiebreaker: u64,
+        digest: Digest,
+    }
+
     let mut ranked = Vec::new();
-    for digest in digests {
-        if let Some((progress, map, _)) = cx.members.map_to_serve(digest.owner)
-            && let Some(from) = progress.answer_from(&digest.progress)
-        {
-            let is_gap = digest.until != 0;
-            let rank = if is_gap { 0 } else { 1 + map.after(from).take(COUNTED_ENTRIES).count() };
+    for &digest in digests {
+        let Some(served) = members.map_to_serve(digest.owner) else { continue };
+        let Some(from) = served.progress.answer_from(&digest.progress) else { continue };
+        let is_gap = digest.until != 0;
+        if is_gap {
             // The gaps of one map are served in their order.
-            let tie = if is_gap { digest.until } else { cx.rng.u64(..) };
-            ranked.push(((rank, tie), *digest));
+            ranked.push(Ranked { rank: 0, tiebreaker: digest.until, digest });
+        } else {
+            let missing = served.map.after(from).take(COUNTED_ENTRIES).count();
+            ranked.push(Ranked { rank: 1 + missing, tiebreaker: rng.u64(..), digest });
         }
     }
-    ranked.sort_unstable_by_key(|(key, _)| *key);
-    ranked.into_iter().map(|(_, digest)| digest).collect()
+    ranked.sort_unstable_by_key(|ranked| (ranked.rank, ranked.tiebreaker));
+    ranked.into_iter().map(|ranked| ranked.digest).collect()
 }
 
-/// The answer to a request for entries, while it is being sent.
+/// The answer to a request, while it is being sent.
 struct Answer {
     path: Path,
     id: u32,
@@ -398,6 +465,16 @@ struct Answer {
 }
 
 impl Answer {
+    fn new(cx: &Context, request: &Request) -> Answer {
+        Answer {
+            path: request.path,
+            id: request.id,
+            sequence: 0,
+            left: request.limit.datagrams.min(cx.config.limits.transfer_datagrams as u16),
+            room: cx.room_in(request.limit.size.into()).max(1),
+        }
+    }
+
     /// Sends deltas in one datagram. `is_complete` if nothing that was requested remains.
     fn send(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
         let fragment = self.next_fragment(is_complete);
@@ -410,10 +487,13 @@ impl Answer {
         let pieces = deltas.chunks(self.room);
         if deltas.is_empty() || pieces.len() > self.left.into() {
             self.left = 1;
-            return self.send(cx, &[], false);
+            let is_complete = false;
+            self.send(cx, &[], is_complete);
+            return;
         }
         let value = ValueId::of(deltas);
-        for (offset, bytes) in (0..).step_by(self.room).zip(pieces) {
+        for (index, bytes) in pieces.enumerate() {
+            let offset = index * self.room;
             let is_last = offset + bytes.len() == deltas.len();
             let fragment = self.next_fragment(is_complete && is_last);
             let piece = Piece { fragment, value, version: 0, ttl: None, offset, bytes };
@@ -422,24 +502,16 @@ impl Answer {
     }
 
     fn next_fragment(&mut self, is_complete: bool) -> Fragment {
-        let end = end_of(is_complete, self.left == 1);
+        let end = if is_complete {
+            End::Complete
+        } else if self.left == 1 {
+            End::LimitReached
+        } else {
+            End::No
+        };
         let fragment = Fragment { id: self.id, sequence: self.sequence, end };
         self.sequence += 1;
         self.left = if is_complete { 0 } else { self.left - 1 };
         fragment
-    }
-}
-
-/// The number of datagrams that may answer a request, and the room in each.
-fn answer_room(cx: &Context, limit: AnswerLimit) -> (u16, usize) {
-    let datagrams = limit.datagrams.min(cx.config.limits.transfer_datagrams as u16);
-    (datagrams, cx.room_in(limit.size.into()).max(1))
-}
-
-fn end_of(is_complete: bool, is_last: bool) -> End {
-    match (is_complete, is_last) {
-        (true, _) => End::Complete,
-        (false, true) => End::LimitReached,
-        (false, false) => End::No,
     }
 }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::state::{Map, Members, Progress};
+use crate::protocol::state::{Map, Members, Progress, ServedMap};
 use crate::protocol::transfer::server::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::wire::Digest;
 
@@ -41,9 +41,9 @@ impl Snapshots {
         digest: &Digest,
     ) {
         let owner = digest.owner;
-        let index = self.0.iter().position(|its| its.is_for(receiver, owner));
+        let index = self.0.iter().position(|snapshot| snapshot.is_for(receiver, owner));
         let earlier = index.and_then(|index| self.0.remove(index));
-        let Some((progress, map, last)) = members.map_to_serve(owner) else { return };
+        let Some(ServedMap { progress, map, last }) = members.map_to_serve(owner) else { return };
         let is_usable = |earlier: &Snapshot| {
             let start = earlier.progress.answer_up_to(earlier.last, &digest.progress);
             earlier.progress.generation == progress.generation
@@ -58,17 +58,17 @@ impl Snapshots {
         }
     }
 
-    /// The snapshot that answers a request, in the form that [`Members::map_to_serve`] returns.
-    pub(super) fn get(
-        &self,
-        receiver: SocketAddr,
-        digest: &Digest,
-    ) -> Option<(Progress, &Map, u64)> {
-        let snapshot = self.0.iter().find(|its| its.is_for(receiver, digest.owner))?;
+    /// The snapshot that answers a request.
+    pub(super) fn get(&self, receiver: SocketAddr, digest: &Digest) -> Option<ServedMap<'_>> {
+        let snapshot = self.0.iter().find(|snapshot| snapshot.is_for(receiver, digest.owner))?;
         let start = snapshot.progress.answer_up_to(snapshot.last, &digest.progress);
         // Answering from an earlier version would pass off the missing entries as overwritten.
         let has_all = start.is_none_or(|start| start >= snapshot.from);
-        has_all.then_some((snapshot.progress, &snapshot.map, snapshot.last))
+        has_all.then_some(ServedMap {
+            progress: snapshot.progress,
+            map: &snapshot.map,
+            last: snapshot.last,
+        })
     }
 
     /// Drops the snapshots that are no longer used, and those beyond `max_bytes`.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::context::Context;
@@ -40,9 +41,9 @@ impl ValueTransfer {
         ValueTransfer { name, value, version, deadline: None, assembly: Assembly::new(value.size) }
     }
 
-    /// The number of datagrams that the rest takes.
-    pub(super) fn needed(&self, cx: &Context) -> usize {
-        self.assembly.missing().iter().map(|range| range.len().div_ceil(cx.room())).sum()
+    /// The number of datagrams that the rest takes, if each has `room` bytes.
+    pub(super) fn needed(&self, room: usize) -> usize {
+        self.assembly.missing().iter().map(|range| range.len().div_ceil(room)).sum()
     }
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
@@ -52,21 +53,30 @@ impl ValueTransfer {
         for range in self.assembly.missing().iter().take(most) {
             put_range(&mut ranges, range);
         }
-        let (value, after, ranges) = (self.value, self.version, &ranges[..]);
-        let fetch = Fetch { id, limit, owner, generation, key, value, after, ranges };
+        let fetch = Fetch {
+            id,
+            limit,
+            owner,
+            generation,
+            key,
+            value: self.value,
+            after: self.version,
+            ranges: &ranges,
+        };
         cx.send(path, &Message::Fetch(fetch));
     }
 
     /// Adds a piece. Returns whether any of its bytes was missing.
-    pub(super) fn put(&mut self, cx: &Context, piece: &Piece<'_>) -> bool {
+    pub(super) fn put(&mut self, now: Instant, limits: &Limits, piece: &Piece<'_>) -> bool {
         let end = piece.offset.saturating_add(piece.bytes.len());
         let is_usable = piece.value == self.value || piece.version > self.version;
-        if !is_usable || end > piece.value.size || piece.value.size > cx.config.limits.value_bytes {
+        let fits = end <= piece.value.size && piece.value.size <= limits.value_bytes;
+        if !is_usable || !fits {
             return false;
         }
         if piece.value != self.value || !self.assembly.has_begun() {
             *self = ValueTransfer::new(self.name.clone(), piece.value, piece.version);
-            self.deadline = piece.ttl.map(|ttl| cx.now + ttl);
+            self.deadline = piece.ttl.map(|ttl| now + ttl);
         }
         self.assembly.put(piece.offset, piece.bytes)
     }

@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::context::Context;
+use crate::protocol::path::RoundTrip;
 use crate::protocol::wire::{AnswerLimit, End, Fragment, SAFE_DATAGRAM};
 
 /// The largest first window in datagrams: about 64 kB, so that most values need one round trip.
@@ -74,6 +75,52 @@ struct Answer {
     is_queued: bool,
 }
 
+impl Answer {
+    /// Whether the last datagram has arrived, and all before it.
+    fn is_whole(&self) -> bool {
+        self.end.is_some() && self.count == self.sent
+    }
+
+    /// Counts a datagram of `size` bytes. The request allowed `allowed` datagrams.
+    fn add(&mut self, now: Instant, fragment: &Fragment, size: usize, allowed: usize) {
+        let first = *self.first.get_or_insert(now);
+        if (1..=allowed / 2).contains(&self.count) {
+            self.pace = (now - first) / self.count as u32;
+        }
+        self.count += 1;
+        self.sent = self.sent.max(usize::from(fragment.sequence) + 1).max(self.count);
+        if size > SAFE_DATAGRAM {
+            self.has_large = true;
+        }
+        if self.end.is_none() && fragment.end != End::No {
+            self.end = Some(fragment.end);
+        }
+    }
+
+    /// The time at which to stop waiting for the rest, if a datagram has arrived `now`.
+    fn deadline(&self, now: Instant, round_trip: &RoundTrip) -> Instant {
+        let reordering = (round_trip.mean() / 4).max(MIN_REORDERING);
+        if self.is_whole() && self.is_useful {
+            now
+        } else if self.end.is_some() {
+            now + reordering
+        } else if self.count > 1 {
+            // An answer is sent all at once, so the rest follows at the same pace or is lost.
+            now + reordering + self.pace * 2 + MAX_STALL
+        } else {
+            now + round_trip.timeout()
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Request {
+    id: u32,
+    server: Peer,
+    /// When the request was sent. The first answer takes this, to measure the round trip.
+    sent: Option<Instant>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Window {
     size: usize,
@@ -83,9 +130,8 @@ pub(super) struct Window {
     mtu: Mtu,
     /// The number of requests in a row that brought nothing.
     attempts: u32,
-    /// The ids of the requests, the last one first. They have their times and servers until they
-    /// are answered.
-    requests: VecDeque<(u32, Option<(Instant, Peer)>)>,
+    /// The requests whose answers are still accepted, the latest first.
+    requests: VecDeque<Request>,
     requested: Instant,
     answer: Answer,
     deadline: Instant,
@@ -118,7 +164,7 @@ impl Window {
     }
 
     pub(super) fn has_request(&self, id: u32) -> bool {
-        self.requests.iter().any(|(other, _)| *other == id)
+        self.requests.iter().any(|request| request.id == id)
     }
 
     /// Refuses the answers to all requests so far.
@@ -126,149 +172,181 @@ impl Window {
         self.requests.clear();
     }
 
-    /// Begins a request for at most this number of datagrams. Returns its id and its limit.
+    /// Begins a request for at most `most` datagrams.
     pub(super) fn request(
         &mut self,
-        cx: &mut Context,
+        now: Instant,
+        round_trip: &RoundTrip,
+        id: u32,
         server: Peer,
         most: usize,
-    ) -> (u32, AnswerLimit) {
-        let id = cx.next_request();
+    ) {
         self.requests.truncate(MAX_ATTEMPTS as usize);
-        self.requests.push_front((id, Some((cx.now, server))));
-        (self.in_flight, self.answer) = (self.size.min(most), Answer::default());
-        self.requested = cx.now;
-        self.wait(cx, Duration::ZERO);
-        let size = if self.mtu == Mtu::Large { usize::MAX } else { SAFE_DATAGRAM };
-        let size = size.min(cx.config.max_datagram) as u16;
-        (id, AnswerLimit { datagrams: self.in_flight as u16, size, is_exempt: false })
+        self.requests.push_front(Request { id, server, sent: Some(now) });
+        self.in_flight = self.size.min(most);
+        self.answer = Answer::default();
+        self.requested = now;
+        self.wait(now, round_trip.timeout());
+    }
+
+    /// The datagrams that may answer the last request.
+    pub(super) fn answer_limit(&self, max_datagram: usize) -> AnswerLimit {
+        let size =
+            if self.mtu == Mtu::Large { max_datagram } else { SAFE_DATAGRAM.min(max_datagram) };
+        AnswerLimit { datagrams: self.in_flight as u16, size: size as u16, is_exempt: false }
     }
 
     /// Each attempt waits longer than the one before, up to four times as long as the first.
-    fn wait(&mut self, cx: &Context, more: Duration) {
-        self.deadline = cx.now + (cx.round_trip.timeout() + more) * (self.attempts + 1).min(4);
+    fn wait(&mut self, now: Instant, timeout: Duration) {
+        let backoff = (self.attempts + 1).min(4);
+        self.deadline = now + timeout * backoff;
     }
 
     /// Waits for data that will come without another request.
-    pub(super) fn wait_for_data(&mut self, cx: &Context) {
+    pub(super) fn wait_for_data(&mut self, now: Instant, round_trip: &RoundTrip) {
         self.answer = Answer { is_promised: true, ..Answer::default() };
-        self.wait(cx, UPSTREAM_DELAY);
+        self.wait(now, round_trip.timeout() + UPSTREAM_DELAY);
     }
 
-    /// Notes any answer to a request. Returns whether that was the last request.
-    fn answered(&mut self, cx: &mut Context, id: u32) -> bool {
-        let request = self.requests.iter_mut().find(|(other, _)| *other == id);
-        if let Some((sent, server)) = request.and_then(|(_, sent)| sent.take()) {
-            cx.note_round_trip(server, cx.now - sent);
-        }
-        self.requests.front().is_some_and(|(last, _)| *last == id)
+    /// Returns the server of a request and the time since it was sent, but only for the first
+    /// answer to it.
+    pub(super) fn take_round_trip(&mut self, now: Instant, id: u32) -> Option<(Peer, Duration)> {
+        let request = self.requests.iter_mut().find(|request| request.id == id)?;
+        let sent = request.sent.take()?;
+        Some((request.server, now - sent))
+    }
+
+    fn is_last_request(&self, id: u32) -> bool {
+        self.requests.front().is_some_and(|request| request.id == id)
+    }
+
+    /// Whether this is the last request, and no data has arrived for it.
+    fn awaits_data(&self, id: u32) -> bool {
+        self.is_last_request(id) && self.answer.count == 0
     }
 
     /// Notes that the server does not have the value. It may promise to send it later.
-    pub(super) fn refused(&mut self, cx: &mut Context, fragment: &Fragment) {
-        if self.answered(cx, fragment.id) && self.answer.count == 0 && !self.answer.is_refused {
+    pub(super) fn refused(&mut self, now: Instant, round_trip: &RoundTrip, fragment: &Fragment) {
+        if self.awaits_data(fragment.id) && !self.answer.is_refused {
             if fragment.end == End::No {
-                self.wait_for_data(cx);
+                self.wait_for_data(now, round_trip);
             }
             self.answer.is_refused = true;
         }
     }
 
     /// Notes that a request won't be answered, although the server is there.
-    pub(super) fn rejected(&mut self, cx: &mut Context, id: u32) {
-        self.answer.is_refused |= self.answered(cx, id);
-    }
-
-    /// Notes that the server has queued a request.
-    pub(super) fn queued(&mut self, cx: &mut Context, id: u32) {
-        if self.answered(cx, id) && self.answer.count == 0 && !self.answer.is_queued {
-            self.answer.is_queued = true;
-            self.wait(cx, QUEUE_DELAY);
+    pub(super) fn rejected(&mut self, id: u32) {
+        if self.is_last_request(id) {
+            self.answer.is_refused = true;
         }
     }
 
-    /// Notes a datagram of an answer, with its size.
+    /// Notes that the server has queued a request.
+    pub(super) fn queued(&mut self, now: Instant, round_trip: &RoundTrip, id: u32) {
+        if self.awaits_data(id) && !self.answer.is_queued {
+            self.answer.is_queued = true;
+            self.wait(now, round_trip.timeout() + QUEUE_DELAY);
+        }
+    }
+
+    /// Notes a datagram of an answer, with its size. `is_useful` if it had anything that was
+    /// missing.
     pub(super) fn arrived(
         &mut self,
-        cx: &mut Context,
+        now: Instant,
+        round_trip: &RoundTrip,
         fragment: &Fragment,
         size: usize,
         is_useful: bool,
     ) {
-        self.answer.is_useful |= is_useful;
-        if !self.answered(cx, fragment.id) {
-            self.answer.stragglers += 1;
-            if is_useful && self.answer.count == 0 {
-                // The last answer is behind this one on a slow link. Another request would only
-                // make the queue longer.
-                let waited = cx.now - self.requested;
-                self.deadline = self.deadline.max(cx.now + waited.min(MAX_OCCUPANCY));
-            }
+        if is_useful {
+            self.answer.is_useful = true;
+        }
+        if self.is_last_request(fragment.id) {
+            self.answer.add(now, fragment, size, self.in_flight);
+            self.deadline = self.answer.deadline(now, round_trip);
             return;
         }
-        let answer = &mut self.answer;
-        let first = *answer.first.get_or_insert(cx.now);
-        if (1..=self.in_flight / 2).contains(&answer.count) {
-            answer.pace = (cx.now - first) / answer.count as u32;
+        self.answer.stragglers += 1;
+        if is_useful && self.answer.count == 0 {
+            // The last answer is behind this one on a slow link. Another request would only make
+            // the queue longer.
+            let waited = now - self.requested;
+            self.deadline = self.deadline.max(now + waited.min(MAX_OCCUPANCY));
         }
-        answer.count += 1;
-        answer.sent = answer.sent.max(usize::from(fragment.sequence) + 1).max(answer.count);
-        answer.has_large |= size > SAFE_DATAGRAM;
-        answer.end = answer.end.or(Some(fragment.end).filter(|end| *end != End::No));
-        let reordering = (cx.round_trip.mean() / 4).max(MIN_REORDERING);
-        self.deadline = match answer.end {
-            Some(_) if answer.count == answer.sent && answer.is_useful => cx.now,
-            Some(_) => cx.now + reordering,
-            // An answer is sent all at once, so the rest follows at the same pace or is lost.
-            None if answer.count > 1 => cx.now + reordering + answer.pace * 2 + MAX_STALL,
-            None => cx.now + cx.round_trip.timeout(),
-        };
     }
 
     /// Whether the whole answer has arrived, and the server has no more.
     pub(super) fn is_complete(&self) -> bool {
-        self.answer.end == Some(End::Complete) && self.answer.count == self.answer.sent
+        self.answer.is_whole() && self.answer.end == Some(End::Complete)
+    }
+
+    /// Whether any of the last answer is missing, and the server hasn't said that it comes later.
+    pub(super) fn has_timed_out(&self) -> bool {
+        !self.answer.is_whole() && !self.answer.is_promised && !self.is_queued()
     }
 
     /// Adapts to the last answer, which has ended. Returns whether to try another request.
-    pub(super) fn adapt(&mut self, cx: &mut Context) -> bool {
-        let answer = &self.answer;
+    pub(super) fn adapt(&mut self, round_trip: &RoundTrip, limits: &Limits) -> bool {
+        self.in_flight = 0;
         if self.is_queued() {
             // The server is there, and just busy.
-            self.in_flight = 0;
             return true;
         }
-        self.attempts = if answer.is_useful { 0 } else { self.attempts + 1 };
-        let is_whole = answer.count == answer.sent && answer.end.is_some();
+        self.attempts = if self.answer.is_useful { 0 } else { self.attempts + 1 };
+        self.mtu = self.next_mtu();
+        self.size = self.next_size(limits).min(self.link_limit(round_trip)).max(MIN_WINDOW);
+        self.attempts < MAX_ATTEMPTS
+    }
+
+    /// A single silence more likely means that the request was lost, so it takes two to react.
+    fn has_failed_twice(&self) -> bool {
+        self.attempts > 1 && !self.answer.is_promised && !self.answer.is_refused
+    }
+
+    fn next_mtu(&self) -> Mtu {
+        let answer = &self.answer;
+        let has_lost_large = if answer.count == 0 {
+            self.has_failed_twice()
+        } else {
+            !answer.is_whole() && !answer.has_large
+        };
+        match self.mtu {
+            Mtu::Unknown if answer.end == Some(End::LimitReached) => Mtu::Large,
+            Mtu::Large if has_lost_large => Mtu::Small,
+            mtu => mtu,
+        }
+    }
+
+    /// The size of the window that the losses of the last answer call for.
+    fn next_size(&self, limits: &Limits) -> usize {
+        let answer = &self.answer;
         // About as many datagrams of this answer are only late as there were of the last one.
         let lost = (answer.sent - answer.count).saturating_sub(answer.stragglers);
-        cx.stats.retries += u64::from(!is_whole && !answer.is_promised);
-        // A single silence more likely means that the request was lost.
-        let has_failed_twice = self.attempts > 1 && !answer.is_promised && !answer.is_refused;
-        let has_lost_large = answer.count > 0 && !is_whole && !answer.has_large;
-        self.mtu = match self.mtu {
-            Mtu::Unknown if answer.end == Some(End::LimitReached) => Mtu::Large,
-            Mtu::Large if has_lost_large || has_failed_twice && answer.count == 0 => Mtu::Small,
-            mtu => mtu,
-        };
-        let occupancy = (cx.round_trip.mean() * 2).clamp(OCCUPANCY, self.max_occupancy);
-        let link_limit = (occupancy.as_nanos() / answer.pace.as_nanos().max(1)) as usize;
-        let size = if has_failed_twice || lost > (answer.sent / MUCH_LOSS).max(1) {
+        let has_much_loss = lost > (answer.sent / MUCH_LOSS).max(1);
+        let has_little_loss = lost <= answer.sent / LITTLE_LOSS;
+        if has_much_loss || self.has_failed_twice() {
             self.size / 2
-        } else if lost <= answer.sent / LITTLE_LOSS && answer.count > 1 {
-            let limit = cx.config.limits.transfer_datagrams;
-            self.size.max((answer.count * GROWTH).min(limit - limit / 4))
+        } else if has_little_loss && answer.count > 1 {
+            let largest = limits.transfer_datagrams - limits.transfer_datagrams / 4;
+            let grown = (answer.count * GROWTH).min(largest);
+            self.size.max(grown)
         } else {
             self.size
-        };
-        self.size = size.min(link_limit).max(MIN_WINDOW);
-        self.in_flight = 0;
-        self.attempts < MAX_ATTEMPTS
+        }
+    }
+
+    /// The number of datagrams that the link carries in the time that an answer may occupy it.
+    fn link_limit(&self, round_trip: &RoundTrip) -> usize {
+        let occupancy = (round_trip.mean() * 2).clamp(OCCUPANCY, self.max_occupancy);
+        (occupancy.as_nanos() / self.answer.pace.as_nanos().max(1)) as usize
     }
 
     /// Whether the server has sent all that it has, and promised nothing more.
     pub(super) fn has_no_more(&self) -> bool {
-        self.is_complete() || self.answer.is_refused && !self.answer.is_promised
+        let is_refused_for_good = self.answer.is_refused && !self.answer.is_promised;
+        self.is_complete() || is_refused_for_good
     }
 
     /// Whether the last request is still waiting for the send budget of its server.
@@ -291,22 +369,27 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::context::Context;
+    use crate::protocol::transfer::{begin_request, measure_round_trip};
 
     /// Makes a request whose answer loses so many datagrams, and has this gap between the others.
     fn round(cx: &mut Context, window: &mut Window, lost: u16, gap_ms: u64) -> (u16, u16) {
-        let (id, AnswerLimit { datagrams, size, .. }) = window.request(cx, cx.me(), 192);
+        let (id, AnswerLimit { datagrams, size, .. }) = begin_request(cx, window, cx.me(), 192);
         for sequence in lost..datagrams {
             cx.now = cx.now + Duration::from_millis(gap_ms);
             let end = if sequence + 1 == datagrams { End::LimitReached } else { End::No };
-            window.arrived(cx, &Fragment { id, sequence, end }, size.into(), true);
+            measure_round_trip(cx, window, id);
+            let fragment = Fragment { id, sequence, end };
+            window.arrived(cx.now, &cx.round_trip, &fragment, size.into(), true);
         }
-        assert!(window.adapt(cx));
+        assert!(window.adapt(&cx.round_trip, &cx.config.limits));
         (datagrams, size)
     }
 
     #[test]
     fn window_grows_without_loss_and_shrinks_after_losses_and_on_a_slow_link() {
-        let (cx, window) = (&mut Context::with_peers(0), &mut Window::new(16));
+        let cx = &mut Context::with_peers(0);
+        let window = &mut Window::new(16);
         let rounds = [(0, 0), (0, 0), (1, 0), (50, 0), (0, 5), (0, 5)];
         let sizes = rounds.map(|(lost, gap)| round(cx, window, lost, gap).0);
         assert_eq!(sizes, [16, 64, 192, 192, 96, 10]);
@@ -314,7 +397,8 @@ mod tests {
 
     #[test]
     fn long_transfer_uses_large_datagrams_until_all_of_them_get_lost_twice() {
-        let (cx, window) = (&mut Context::with_peers(0), &mut Window::new(16));
+        let cx = &mut Context::with_peers(0);
+        let window = &mut Window::new(16);
         let sizes =
             [0, 3, u16::MAX, 0, u16::MAX, u16::MAX, 0, 0].map(|lost| round(cx, window, lost, 0).1);
         assert_eq!(sizes, [1_152, 1_400, 1_400, 1_400, 1_400, 1_400, 1_152, 1_152]);
@@ -322,11 +406,15 @@ mod tests {
 
     #[test]
     fn requests_without_an_answer_end_and_late_answers_count() {
-        let (cx, window) = (&mut Context::with_peers(0), &mut Window::new(16));
-        let (first, _) = window.request(cx, cx.me(), 16);
-        let repeated =
-            (0..100).map_while(|_| window.adapt(cx).then(|| window.request(cx, cx.me(), 16)));
-        assert_eq!(repeated.count(), 9);
+        let cx = &mut Context::with_peers(0);
+        let window = &mut Window::new(16);
+        let (first, _) = begin_request(cx, window, cx.me(), 16);
+        let mut repeated = 0;
+        while repeated < 100 && window.adapt(&cx.round_trip, &cx.config.limits) {
+            begin_request(cx, window, cx.me(), 16);
+            repeated += 1;
+        }
+        assert_eq!(repeated, 9);
         assert!(window.has_request(first));
     }
 }

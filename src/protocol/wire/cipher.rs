@@ -31,10 +31,11 @@ impl Keys {
         let keys = keyring.keys().map(|key| {
             let head = [&MAGIC[..], &[PROTOCOL_VERSION, key.id().on_the_wire()]].concat();
             let cipher = XChaCha20Poly1305::new(key.for_datagrams().into());
-            Arc::new(Key { id: key.id(), cipher, associated: [&head, cluster.as_bytes()].concat() })
+            let associated = [&head, cluster.as_bytes()].concat();
+            Arc::new(Key { id: key.id(), cipher, associated })
         });
         let keys = keys.collect();
-        // Without optimisation, a cipher is built on the stack, and leaves a copy there.
+        // Without optimization, a cipher is built on the stack, and leaves a copy there.
         overwrite_the_stack();
         Keys { keys, encryption: keyring.encryption() }
     }
@@ -54,11 +55,8 @@ impl Keys {
     }
 
     pub(super) fn seal(&self, datagram: &[u8], nonce: &[u8; NONCE_BYTES], out: &mut Vec<u8>) {
-        let Some(((head, body), key)) =
-            datagram.split_at_checked(HEAD_BYTES).zip(self.keys.first())
-        else {
-            return;
-        };
+        let Some(key) = self.keys.first() else { return };
+        let Some((head, body)) = datagram.split_at_checked(HEAD_BYTES) else { return };
         out.extend_from_slice(head);
         out.extend_from_slice(nonce);
         let start = out.len();
@@ -77,15 +75,16 @@ impl Keys {
         datagram: &[u8],
         buffer: &'a mut Vec<u8>,
     ) -> Result<(&'a [u8], usize), Refusal> {
-        let parts = datagram[HEAD_BYTES..].split_first_chunk::<NONCE_BYTES>();
-        let parts = parts.and_then(|(nonce, sealed)| {
-            sealed.split_last_chunk::<TAG_BYTES>().map(|(body, tag)| (nonce, body, tag))
-        });
-        let (nonce, body, tag) = parts.ok_or(Refusal::UnknownProtocol)?;
+        let (nonce, sealed) = datagram[HEAD_BYTES..]
+            .split_first_chunk::<NONCE_BYTES>()
+            .ok_or(Refusal::UnknownProtocol)?;
+        let (body, tag) = sealed.split_last_chunk::<TAG_BYTES>().ok_or(Refusal::UnknownProtocol)?;
         let mut refusal = Refusal::UnknownKey;
-        for (n, key) in
-            self.keys.iter().enumerate().filter(|(_, key)| key.id.on_the_wire() == key_id)
-        {
+        // Several keys can share an id on the wire, so all of them are tried.
+        for (index, key) in self.keys.iter().enumerate() {
+            if key.id.on_the_wire() != key_id {
+                continue;
+            }
             refusal = Refusal::AuthenticationFailed;
             buffer.clear();
             buffer.extend_from_slice(body);
@@ -96,7 +95,7 @@ impl Keys {
                 tag.into(),
             );
             if opened.is_ok() {
-                return Ok((buffer, n));
+                return Ok((buffer, index));
             }
         }
         Err(refusal)

@@ -9,6 +9,9 @@ use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, KeyCache, ValueI
 use crate::protocol::wire::records::{millis, read_peer, reads};
 use crate::value::{Key, Value};
 
+/// The bit in the flags of an entry that says that the next entry belongs to the same update.
+const CONTINUES: u64 = 1;
+
 /// Appends the delta of one owner. `previous` is the owner of the delta before it, `entries` was
 /// filled by [`put_entry`], and `base` is the generation in the header of the message.
 pub fn put_delta(
@@ -18,9 +21,9 @@ pub fn put_delta(
     entries: &[u8],
     base: u64,
 ) {
-    let last = [delta.to - delta.from, delta.gc_version, delta.owner_version - delta.to];
-    let last = without_defaults(&last, &[1, 0, 0]);
-    out.put_array(4 + last.len());
+    let optional = [delta.to - delta.from, delta.gc_version, delta.owner_version - delta.to];
+    let optional = without_defaults(&optional, &[1, 0, 0]);
+    out.put_array(4 + optional.len());
     match previous.and_then(|previous| previous.difference(owner)) {
         Some(difference) => out.put_uint(difference.into()),
         None => out.put_bin(&owner.to_wire()),
@@ -28,13 +31,15 @@ pub fn put_delta(
     out.put_int(delta.generation.wrapping_sub(base).cast_signed());
     out.put_uint(delta.from);
     out.put_bin(entries);
-    out.put_uints(last);
+    out.put_uints(optional);
 }
 
 /// Leaves out the fields at the end that have their default values.
 fn without_defaults<'a, T: PartialEq>(fields: &'a [T], defaults: &[T]) -> &'a [T] {
-    let last = fields.iter().zip(defaults).rposition(|(field, default)| field != default);
-    &fields[..last.map_or(0, |last| last + 1)]
+    match fields.iter().zip(defaults).rposition(|(field, default)| field != default) {
+        Some(last) => &fields[..=last],
+        None => &[],
+    }
 }
 
 /// The largest size of a delta without its entries.
@@ -57,11 +62,16 @@ pub fn put_entry(
         Content::Value(value) if is_whole => WireContent::Value(value.as_bytes()),
         _ => WireContent::Awaited(entry.value_id()),
     };
-    let hash = matches!(content, WireContent::Awaited(_)).then(|| entry.value_id().hash);
-    let (step, ttl) = (entry.version.saturating_sub(previous), entry.ttl(now).map(millis));
-    let last = [Some(step), ttl, hash, entry.continues.then_some(1)];
-    let last = without_defaults(&last, &[Some(1), None, None, None]);
-    out.put_array(2 + last.len());
+    let step = entry.version.saturating_sub(previous);
+    let ttl = entry.ttl(now).map(millis);
+    let hash = match content {
+        WireContent::Awaited(id) => Some(id.hash),
+        _ => None,
+    };
+    let flags = entry.continues.then_some(CONTINUES);
+    let optional = [Some(step), ttl, hash, flags];
+    let optional = without_defaults(&optional, &[Some(1), None, None, None]);
+    out.put_array(2 + optional.len());
     out.put_str(key);
     match content {
         WireContent::Value(bytes) => out.put_bin(bytes),
@@ -69,7 +79,9 @@ pub fn put_entry(
         WireContent::Deleted => out.put_nil(),
         WireContent::Expired => out.put_bool(true),
     }
-    last.iter().for_each(|field| out.put_optional(*field));
+    for field in optional {
+        out.put_optional(*field);
+    }
 }
 
 /// The largest size of an entry without key and value: array 1, lengths 3 each, version and TTL 9
@@ -102,11 +114,14 @@ impl<'a> Deltas<'a> {
 
     /// Whether all deltas and entries can be read.
     pub fn are_well_formed(&self) -> bool {
-        self.clone().all(|part| part.is_ok_and(|mut part| part.entries.all(|entry| entry.is_ok())))
+        self.clone().all(|part| match part {
+            Ok(mut part) => part.entries.all(|entry| entry.is_ok()),
+            Err(Malformed) => false,
+        })
     }
 
     fn read(&mut self) -> Result<OwnerDelta<'a>, Malformed> {
-        self.reader.array((4, 7), |reader, fields| {
+        self.reader.array(4..=7, |reader, fields| {
             let owner = match self.previous {
                 Some(previous) if !reader.at_bin() => previous.with_difference(reader.uint()?),
                 _ => read_peer(reader)?,
@@ -115,10 +130,11 @@ impl<'a> Deltas<'a> {
             let generation = self.base.wrapping_add(reader.int()?.cast_unsigned());
             let from: u64 = reader.uint()?;
             let entries = Entries::new(reader.bin()?, from);
-            let mut field = |n, default| if n < fields { reader.uint() } else { Ok(default) };
-            let to = from.checked_add(field(4, 1)?).ok_or(Malformed)?;
-            let gc_version = field(5, 0)?;
-            let owner_version = to.checked_add(field(6, 0)?).ok_or(Malformed)?;
+            let versions = if fields > 4 { reader.uint()? } else { 1 };
+            let gc_version = if fields > 5 { reader.uint()? } else { 0 };
+            let versions_ahead = if fields > 6 { reader.uint()? } else { 0 };
+            let to = from.checked_add(versions).ok_or(Malformed)?;
+            let owner_version = to.checked_add(versions_ahead).ok_or(Malformed)?;
             let delta = Delta { generation, from, to, gc_version, owner_version };
             Ok(OwnerDelta { owner, delta, entries })
         })
@@ -189,7 +205,7 @@ impl<'a> Entries<'a> {
     }
 
     fn read(&mut self) -> Result<WireEntry<'a>, Malformed> {
-        self.reader.array((2, 6), |reader, fields| {
+        self.reader.array(2..=6, |reader, fields| {
             let key = reader.str()?;
             let mut content = if reader.nil() {
                 WireContent::Deleted
@@ -200,15 +216,24 @@ impl<'a> Entries<'a> {
             } else {
                 WireContent::Awaited(ValueId { size: reader.uint()?, hash: 0 })
             };
-            let mut field = |n| if n < fields { reader.optional() } else { Ok(None) };
-            let (step, ttl, hash) = (field(2)?.unwrap_or(1), field(3)?, field(4)?);
-            let continues = field(5)?.is_some_and(|flags: u64| flags & 1 == 1);
+            let mut field =
+                |index| if index < fields { reader.optional::<u64>() } else { Ok(None) };
+            let step = field(2)?.unwrap_or(1);
+            let ttl = field(3)?.map(Duration::from_millis);
+            let hash = field(4)?;
+            let flags = field(5)?.unwrap_or(0);
             if let WireContent::Awaited(id) = &mut content {
-                id.hash = hash.filter(|_| id.size > 0).ok_or(Malformed)?;
+                if id.size == 0 {
+                    return Err(Malformed);
+                }
+                id.hash = hash.ok_or(Malformed)?;
             }
-            let version = self.previous.checked_add(step).filter(|_| step > 0).ok_or(Malformed)?;
+            if step == 0 {
+                return Err(Malformed);
+            }
+            let version = self.previous.checked_add(step).ok_or(Malformed)?;
             self.previous = version;
-            Ok(WireEntry { key, version, ttl: ttl.map(Duration::from_millis), content, continues })
+            Ok(WireEntry { key, version, ttl, content, continues: flags & CONTINUES != 0 })
         })
     }
 }

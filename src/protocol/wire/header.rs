@@ -69,14 +69,24 @@ impl Header<'_> {
     }
 }
 
-/// Opens a datagram, and decrypts it into `buffer` if necessary. Returns the kind of the message,
-/// the header, the message, and the index of the key. Without a buffer, only plain datagrams are
-/// accepted.
+/// A datagram whose envelope and header have been read.
+pub(super) struct Unwrapped<'a> {
+    /// The kind of the message.
+    pub(super) kind: u64,
+    pub(super) header: Header<'a>,
+    /// The fields of the message.
+    pub(super) body: Reader<'a>,
+    /// The index of the key that decrypted it. `None` for a plain datagram.
+    pub(super) key: Option<usize>,
+}
+
+/// Opens a datagram, and decrypts it into `buffer` if necessary. Without a buffer, only plain
+/// datagrams are accepted.
 pub(super) fn open<'a>(
     datagram: &'a [u8],
     seal: &Seal,
     buffer: Option<&'a mut Vec<u8>>,
-) -> Result<(u64, Header<'a>, Reader<'a>, Option<usize>), Refusal> {
+) -> Result<Unwrapped<'a>, Refusal> {
     if datagram.len() < ENVELOPE_BYTES || datagram[..2] != MAGIC {
         return Err(Refusal::UnknownProtocol);
     }
@@ -88,14 +98,15 @@ pub(super) fn open<'a>(
         NO_KEY if seal.takes_plain() => (check(datagram)?, None),
         NO_KEY => return Err(Refusal::Unencrypted),
         _ => {
-            let (body, key) = seal.open(key_id, datagram, buffer.ok_or(Refusal::UnknownKey)?)?;
+            let buffer = buffer.ok_or(Refusal::UnknownKey)?;
+            let (body, key) = seal.open(key_id, datagram, buffer)?;
             (body, Some(key))
         }
     };
     let mut reader = Reader::new(body);
     let (kind, header) =
         read_header(&mut reader, key_id).map_err(|Malformed| Refusal::Malformed)?;
-    Ok((kind, header, reader, key))
+    Ok(Unwrapped { kind, header, body: reader, key })
 }
 
 /// The hash of a generation of a node, for [`Header::receiver`]. It is never 0.
@@ -119,13 +130,18 @@ fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u64, Header<'
         sender: read_peer(reader)?,
         generation: reader.uint()?,
         receiver: reader.uint()?,
-        echo: read_optional(reader)?,
-        token: read_optional(reader)?,
+        echo: read_token(reader)?,
+        token: read_token(reader)?,
     };
-    // The tag has authenticated the cluster already.
-    if key_id != NO_KEY && !header.cluster.is_empty() { Err(Malformed) } else { Ok((kind, header)) }
+    // An encrypted datagram doesn't name its cluster, because the tag authenticates it.
+    if key_id != NO_KEY && !header.cluster.is_empty() {
+        return Err(Malformed);
+    }
+    Ok((kind, header))
 }
 
-fn read_optional(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
-    reader.optional()?.map(|token| NonZeroU32::new(token).ok_or(Malformed)).transpose()
+fn read_token(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
+    let Some(number) = reader.optional()? else { return Ok(None) };
+    let token = NonZeroU32::new(number).ok_or(Malformed)?;
+    Ok(Some(token))
 }

@@ -6,7 +6,7 @@ use crate::member::Peer;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
-use crate::protocol::wire::header::{Header, open};
+use crate::protocol::wire::header::{Header, Unwrapped, open};
 use crate::protocol::wire::records::{
     Acks, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary, read_peer,
 };
@@ -16,6 +16,12 @@ use crate::stats::Refusal;
 /// The size of the fields of any message without its sequences, acks and key, at most. A fetch has
 /// the most: id 5, limit 7, owner 20, two numbers and a hash 27, size 5, two lengths 6.
 pub const FIELD_BYTES: usize = 70;
+
+// The bits in the flags of a heartbeat.
+const HEARTBEAT_JOINING: u64 = 1;
+const HEARTBEAT_ANSWER: u64 = 2;
+// The lowest bit in the flags of a rumor. The four bits above it hold `Rumor::ack_tenths`.
+const RUMOR_BEHIND: u64 = 1;
 
 /// Sent to the observers of a member once in an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +97,7 @@ pub struct RecordsMessage<'a> {
 pub struct Compare<'a> {
     /// Rises with each request of a generation.
     pub id: u32,
-    /// The start of the range. `None` for that of all addresses.
+    /// The start of the range. `None` starts at the lowest address.
     pub from: Option<Peer>,
     /// The sums or records of the sender, for each part of the range.
     pub parts: &'a [u8],
@@ -235,7 +241,8 @@ impl<'a> Message<'a> {
     /// Appends the datagram to `out`. One with a key id is [sealed](Seal::seal) before it is sent.
     pub fn encode(&self, header: &Header<'_>, out: &mut Vec<u8>) {
         let start = out.len();
-        header.begin(self.kind().0, out);
+        let (kind, _) = self.kind();
+        header.begin(kind, out);
         match *self {
             Message::Heartbeat(Heartbeat {
                 counter,
@@ -244,7 +251,7 @@ impl<'a> Message<'a> {
                 is_joining,
                 is_answer,
             }) => {
-                let flags = u64::from(is_joining) | u64::from(is_answer) << 1;
+                let flags = flag(HEARTBEAT_JOINING, is_joining) | flag(HEARTBEAT_ANSWER, is_answer);
                 out.put_uints(&[counter, status.to_wire(), fingerprint, flags]);
             }
             Message::Probe(Probe { peer }) => out.put_bin(&peer.to_wire()),
@@ -253,9 +260,11 @@ impl<'a> Message<'a> {
                 out.put_uints(&[counter, millis(age)]);
             }
             Message::Rumor(Rumor { id, is_behind, ack_tenths, acks, records, deltas }) => {
-                let flags = u64::from(is_behind) | u64::from(ack_tenths) << 1;
+                let flags = flag(RUMOR_BEHIND, is_behind) | (u64::from(ack_tenths) << 1);
                 out.put_uints(&[id.into(), flags]);
-                [acks, records, deltas].into_iter().for_each(|sequence| out.put_bin(sequence));
+                out.put_bin(acks);
+                out.put_bin(records);
+                out.put_bin(deltas);
             }
             Message::Records(RecordsMessage { records }) => out.put_bin(records),
             Message::Compare(Compare { id, from, parts }) => {
@@ -301,8 +310,8 @@ impl<'a> Message<'a> {
     /// The reason why the datagram cannot be used.
     #[cfg(any(all(test, not(shuttle)), feature = "sim", fuzzing))]
     pub fn decode(datagram: &'a [u8]) -> Result<(Header<'a>, Message<'a>), Refusal> {
-        let (kind, header, reader, _) = open(datagram, &Seal::NONE, None)?;
-        Message::read(kind, reader).map(|message| (header, message))
+        let Unwrapped { kind, header, body, .. } = open(datagram, &Seal::NONE, None)?;
+        Ok((header, Message::read(kind, body)?))
     }
 
     /// Decodes a datagram that `seal` accepts. An encrypted one is decrypted into `buffer`.
@@ -314,8 +323,9 @@ impl<'a> Message<'a> {
         seal: &Seal,
         buffer: &'a mut Vec<u8>,
     ) -> Result<Opened<'a>, Refusal> {
-        let (kind, header, reader, key) = open(datagram, seal, Some(buffer))?;
-        Message::read(kind, reader).map(|message| Opened { header, message, key })
+        let Unwrapped { kind, header, body, key } = open(datagram, seal, Some(buffer))?;
+        let message = Message::read(kind, body)?;
+        Ok(Opened { header, message, key })
     }
 
     /// Reads the fields that this version knows. Further ones are from a later version.
@@ -369,7 +379,8 @@ impl<'a> Message<'a> {
     /// The name of the kind in lower case, for logs.
     #[cfg(any(all(test, not(shuttle)), feature = "sim"))]
     pub fn name(&self) -> &'static str {
-        self.kind().1
+        let (_, name) = self.kind();
+        name
     }
 
     /// The number of the kind in the header, and its name.
@@ -393,26 +404,29 @@ impl<'a> Message<'a> {
 
 impl Heartbeat {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (counter, status) = (reader.uint()?, reader.uint()?);
-        let status = Status::from_wire(status).ok_or(Malformed)?;
-        let (fingerprint, flags) = (reader.uint()?, reader.uint::<u64>()?);
-        let (is_joining, is_answer) = (flags & 1 != 0, flags & 2 != 0);
+        let counter = reader.uint()?;
+        let status = Status::from_wire(reader.uint()?).ok_or(Malformed)?;
+        let fingerprint = reader.uint()?;
+        let flags: u64 = reader.uint()?;
+        let is_joining = flags & HEARTBEAT_JOINING != 0;
+        let is_answer = flags & HEARTBEAT_ANSWER != 0;
         Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
     }
 }
 
 impl Ping {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let id = reader.uint()?;
-        let flags: u64 = reader.uint()?;
-        Ok(Ping { id, is_answer: flags & 1 != 0 })
+        Ok(Ping { id: reader.uint()?, is_answer: read_flag(reader)? })
     }
 }
 
 impl Report {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (peer, counter) = (read_peer(reader)?, reader.uint()?);
-        Ok(Report { peer, counter, age: Duration::from_millis(reader.uint()?) })
+        Ok(Report {
+            peer: read_peer(reader)?,
+            counter: reader.uint()?,
+            age: Duration::from_millis(reader.uint()?),
+        })
     }
 }
 
@@ -435,10 +449,14 @@ impl<'a> Rumor<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let id = reader.uint()?;
         let flags: u64 = reader.uint()?;
-        let is_behind = flags & 1 != 0;
-        let ack_tenths = (flags >> 1 & 0b1111) as u8;
-        let (acks, records, deltas) = (reader.bin()?, reader.bin()?, reader.bin()?);
-        Ok(Rumor { id, is_behind, ack_tenths, acks, records, deltas })
+        Ok(Rumor {
+            id,
+            is_behind: flags & RUMOR_BEHIND != 0,
+            ack_tenths: ((flags >> 1) & 0b1111) as u8,
+            acks: reader.bin()?,
+            records: reader.bin()?,
+            deltas: reader.bin()?,
+        })
     }
 }
 
@@ -494,10 +512,16 @@ impl<'a> Fetch<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (id, limit, owner) = (reader.uint()?, AnswerLimit::read(reader)?, read_peer(reader)?);
-        let (generation, key) = (reader.uint()?, reader.str()?);
-        let (value, after) = (read_value_id(reader)?, reader.uint()?);
-        Ok(Fetch { id, limit, owner, generation, key, value, after, ranges: reader.bin()? })
+        Ok(Fetch {
+            id: reader.uint()?,
+            limit: AnswerLimit::read(reader)?,
+            owner: read_peer(reader)?,
+            generation: reader.uint()?,
+            key: reader.str()?,
+            value: read_value_id(reader)?,
+            after: reader.uint()?,
+            ranges: reader.bin()?,
+        })
     }
 }
 
@@ -534,7 +558,8 @@ impl Fragment {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (id, sequence) = (reader.uint()?, reader.uint()?);
+        let id = reader.uint()?;
+        let sequence = reader.uint()?;
         let end = match reader.uint::<u8>()? {
             0 => End::No,
             1 => End::Complete,
@@ -544,6 +569,10 @@ impl Fragment {
         };
         Ok(Fragment { id, sequence, end })
     }
+}
+
+fn flag(bit: u64, is_set: bool) -> u64 {
+    if is_set { bit } else { 0 }
 }
 
 /// Reads bit 0 of an integer. Later versions may use the other bits.

@@ -1,4 +1,4 @@
-//! Replaces `keys.rs` without the feature `encryption`. There are no keys, so this type has no
+//! Replaces `cipher.rs` without the feature `encryption`. There are no keys, so this type has no
 //! values.
 
 use crate::stats::Refusal;

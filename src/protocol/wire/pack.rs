@@ -2,9 +2,10 @@
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::state::{Map, Members, Offer, Progress};
+use crate::protocol::state::{Entry, Members, Offer, ServedMap};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;
+use crate::value::Key;
 
 /// The largest size of an update. It fits into a datagram that passes any path.
 pub const UPDATE_BYTES: usize = 800;
@@ -28,7 +29,10 @@ pub enum Packed {
     Cut,
 }
 
-/// Collects the deltas of one datagram after the other.
+/// Collects deltas, for one datagram at a time.
+///
+/// If a value doesn't fit, only its id is sent. A delta never contains a part of an update, so with
+/// less room than [`UPDATE_ROOM`], the packer may be unable to get past one.
 #[derive(Debug)]
 pub struct Packer {
     deltas: Vec<u8>,
@@ -39,16 +43,17 @@ pub struct Packer {
 }
 
 impl Packer {
-    /// Creates a packer for datagrams with `room` bytes. Of a value that does not fit, only the id
-    /// is sent.
+    /// Creates a packer for answers to requests, with `room` bytes in each datagram.
+    pub fn for_answers(room: usize) -> Self {
+        Packer { deltas: Vec::new(), entries: Vec::new(), previous: None, room, is_rumor: false }
+    }
+
+    /// Creates a packer for rumors, with `room` bytes in each datagram.
     ///
-    /// A rumor also has only the id of a renewed value. It has a part of a delta only if the whole
-    /// would not fit into any datagram.
-    ///
-    /// A delta never contains a part of an update. With less than [`UPDATE_ROOM`], the packer may
-    /// therefore be unable to get past one.
-    pub fn new(room: usize, is_rumor: bool) -> Self {
-        Packer { deltas: Vec::new(), entries: Vec::new(), previous: None, room, is_rumor }
+    /// A rumor carries only the id of a renewed value. It carries a part of a delta only if the
+    /// whole delta would not fit into any datagram.
+    pub fn for_rumors(room: usize) -> Self {
+        Packer { is_rumor: true, ..Packer::for_answers(room) }
     }
 
     /// The deltas so far.
@@ -75,75 +80,130 @@ impl Packer {
         self.put_from(copy, members.own().progress().generation, now, digest, used)
     }
 
-    /// [`Packer::put`] from a given copy, in the form that [`Members::map_to_serve`] returns.
-    /// `base` is the generation in the header.
+    /// [`Packer::put`] from a given copy of the map. `base` is the generation in the header.
     pub fn put_from(
         &mut self,
-        (progress, map, last): (Progress, &Map, u64),
+        copy: ServedMap<'_>,
         base: u64,
         now: Instant,
         digest: &mut Digest,
         used: usize,
     ) -> Packed {
-        let Some(mut previous) = progress.answer_up_to(last, &digest.progress) else {
+        let ServedMap { progress, map, last } = copy;
+        let Some(from) = progress.answer_up_to(last, &digest.progress) else {
             return Packed::All;
         };
         let used = used + self.deltas.len();
         let Some(space) = self.room.checked_sub(used + DELTA_HEAD_BYTES) else {
             return Packed::Cut;
         };
-        let has_values = self.is_rumor && previous > 1;
         let until = if digest.until == 0 { u64::MAX } else { digest.until };
         self.entries.clear();
-        // The last place at which the delta may end, and the size of the entries before it.
-        let mut boundary = previous;
-        let mut boundary_bytes = 0;
-        let mut continues = false;
-        let mut is_cut = false;
-        let offer = progress.offer(map, last, &digest.progress, |key, entry| {
-            let before = self.entries.len();
-            let follows = continues && entry.version == previous + 1;
-            continues = entry.continues;
-            if !follows {
-                boundary = previous;
-                boundary_bytes = before;
-                if entry.version > until {
-                    return false;
-                }
-            }
-            let size = entry.content.size();
-            let needed = DELTA_HEAD_BYTES + ENTRY_HEAD_BYTES + key.len() + size;
-            let is_whole = if follows || continues {
-                // Sent as an id, the value would arrive later than the rest of its update.
-                needed <= self.room.max(UPDATE_ROOM)
-            } else {
-                let is_known = has_values && entry.is_renewal && size > SMALL_VALUE;
-                needed <= self.room && !is_known
-            };
-            put_entry(&mut self.entries, key, entry, previous, now, is_whole || size == 0);
-            previous = entry.version;
-            is_cut = self.entries.len() > space;
-            if is_cut {
-                self.entries.truncate(before);
-            }
-            !is_cut
-        });
+        let mut writer = EntryWriter {
+            out: &mut self.entries,
+            now,
+            room: self.room,
+            space,
+            until,
+            receiver_has_values: self.is_rumor && from > 1,
+            previous: from,
+            previous_continues: false,
+            boundary: Boundary { version: from, bytes: 0 },
+            is_full: false,
+        };
+        let offer =
+            progress.offer(map, last, &digest.progress, |key, entry| writer.put(key, entry));
         let Some(Offer { mut delta, cut }) = offer else { return Packed::All };
-        // No owner writes an update this large. It is split, or it would block all later entries.
-        let is_forged = used + boundary_bytes == 0 && self.room >= UPDATE_ROOM;
-        if is_cut && !is_forged {
-            self.entries.truncate(boundary_bytes);
-            delta.to = boundary;
-        }
-        if is_cut && if self.is_rumor { used > 0 } else { delta.to == delta.from } {
-            return Packed::Cut;
-        }
-        if cut.is_some() && !is_cut {
+        let EntryWriter { boundary, is_full, .. } = writer;
+        if is_full {
+            // No owner writes an update this large. It is split, or it would block all later
+            // entries.
+            let is_forged = used + boundary.bytes == 0 && self.room >= UPDATE_ROOM;
+            if !is_forged {
+                self.entries.truncate(boundary.bytes);
+                delta.to = boundary.version;
+            }
+            let needs_next_datagram = if self.is_rumor { used > 0 } else { delta.to == delta.from };
+            if needs_next_datagram {
+                return Packed::Cut;
+            }
+        } else if cut.is_some() {
+            // The next entry lies beyond the requested range, so the delta covers all of the range.
             delta.to = until.max(delta.to);
         }
-        let owners = (self.previous.replace(digest.owner), digest.owner);
-        put_delta(&mut self.deltas, owners, &delta, &self.entries, base);
+        put_delta(&mut self.deltas, (self.previous, digest.owner), &delta, &self.entries, base);
+        self.previous = Some(digest.owner);
         digest.progress = delta.progress();
-        if is_cut { Packed::Cut } else { Packed::All }
+        if is_full { Packed::Cut } else { Packed::All }
+    }
+}
+
+/// Encodes the entries of one delta, until the datagram is full or the requested range ends.
+struct EntryWriter<'a> {
+    out: &'a mut Vec<u8>,
+    now: Instant,
+    /// The room in an empty datagram.
+    room: usize,
+    /// The room that this datagram has left for entries.
+    space: usize,
+    /// The highest requested version.
+    until: u64,
+    /// Whether the receiver can be expected to have the values that are renewed.
+    receiver_has_values: bool,
+    /// The version of the previous entry.
+    previous: u64,
+    /// Whether the update of the previous entry continues with the next version.
+    previous_continues: bool,
+    /// The last place at which the delta may end.
+    boundary: Boundary,
+    is_full: bool,
+}
+
+/// A place between two updates.
+#[derive(Clone, Copy)]
+struct Boundary {
+    /// The version of the entry before it.
+    version: u64,
+    /// The size of the entries before it.
+    bytes: usize,
+}
+
+impl EntryWriter<'_> {
+    /// Appends an entry. Returns `false` if it doesn't fit, or wasn't requested.
+    fn put(&mut self, key: &Key, entry: &Entry) -> bool {
+        let before = self.out.len();
+        let follows = self.previous_continues && entry.version == self.previous + 1;
+        if !follows {
+            self.boundary = Boundary { version: self.previous, bytes: before };
+            if entry.version > self.until {
+                return false;
+            }
+        }
+        let is_in_update = follows || entry.continues;
+        let is_whole = self.sends_whole_value(key, entry, is_in_update);
+        put_entry(self.out, key, entry, self.previous, self.now, is_whole);
+        if self.out.len() > self.space {
+            self.out.truncate(before);
+            self.is_full = true;
+            return false;
+        }
+        self.previous = entry.version;
+        self.previous_continues = entry.continues;
+        true
+    }
+
+    /// Whether to send the value itself, rather than its id.
+    fn sends_whole_value(&self, key: &Key, entry: &Entry, is_in_update: bool) -> bool {
+        let size = entry.content.size();
+        if size == 0 {
+            return true;
+        }
+        let needed = DELTA_HEAD_BYTES + ENTRY_HEAD_BYTES + key.len() + size;
+        if is_in_update {
+            // Sent as an id, the value would arrive later than the rest of its update.
+            return needed <= self.room.max(UPDATE_ROOM);
+        }
+        let is_known = self.receiver_has_values && entry.is_renewal && size > SMALL_VALUE;
+        needed <= self.room && !is_known
     }
 }

@@ -14,7 +14,8 @@ pub fn put_record(out: &mut Vec<u8>, record: &Record, base: u64) {
     let Software { version: [major, minor, patch], protocols } = software;
     out.put_array(if zone.is_some() { 10 } else { 9 });
     put_owner(out, peer, progress.generation, base);
-    out.put_uints(&[status.to_wire(), u32::from_be_bytes([0, major, minor, patch]).into()]);
+    out.put_uint(status.to_wire());
+    out.put_uint(u32::from_be_bytes([0, major, minor, patch]).into());
     out.put_uints(&protocols.map(u64::from));
     out.put_uints(&[progress.max_version, progress.gc_version]);
     out.put_optional(sum.map(u64::from));
@@ -45,7 +46,7 @@ impl<'a> Records<'a> {
     }
 
     fn read(&mut self) -> Result<Record, Malformed> {
-        self.reader.array((9, 10), |reader, fields| {
+        self.reader.array(9..=10, |reader, fields| {
             let (peer, generation) = read_owner(reader, self.base)?;
             let status = Status::from_wire(reader.uint()?).ok_or(Malformed)?;
             let [0, major, minor, patch] = reader.uint::<u32>()?.to_be_bytes() else {
@@ -57,8 +58,7 @@ impl<'a> Records<'a> {
                 Progress { generation, max_version: reader.uint()?, gc_version: reader.uint()? };
             let sum = reader.optional()?;
             let has_zone = fields > 9 && !reader.nil();
-            let zone =
-                if has_zone { Some(Zone::new(reader.str()?).ok_or(Malformed)?) } else { None };
+            let zone = if has_zone { Some(read_zone(reader)?) } else { None };
             Ok(Record { peer, status, software, progress, sum, zone })
         })
     }
@@ -128,8 +128,13 @@ impl<'a> Ranges<'a> {
     }
 
     fn read(&mut self) -> Result<Range<usize>, Malformed> {
-        let (start, len): (usize, usize) = (self.reader.uint()?, self.reader.uint()?);
-        Ok(start..start.checked_add(len).filter(|_| len > 0).ok_or(Malformed)?)
+        let start: usize = self.reader.uint()?;
+        let len: usize = self.reader.uint()?;
+        if len == 0 {
+            return Err(Malformed);
+        }
+        let end = start.checked_add(len).ok_or(Malformed)?;
+        Ok(start..end)
     }
 }
 
@@ -146,7 +151,9 @@ pub struct Acks<'a> {
 
 impl Acks<'_> {
     fn read(&mut self) -> Result<(u16, Duration), Malformed> {
-        Ok((self.reader.uint()?, Duration::from_millis(self.reader.uint()?)))
+        let id = self.reader.uint()?;
+        let delay = Duration::from_millis(self.reader.uint()?);
+        Ok((id, delay))
     }
 }
 
@@ -210,18 +217,25 @@ impl<'a> Parts<'a> {
     /// Whether all parts can be read, and all records are in order and within their part.
     pub fn are_well_formed(&self) -> bool {
         self.clone().all(|part| match part {
-            Ok((span, Part::Records(records))) => {
-                let mut last = None;
-                records.clone().all(|record| {
-                    let is_next = record
-                        .is_ok_and(|record| span.contains(record.peer) && last < Some(record.peer));
-                    last = record.ok().map(|record| record.peer);
-                    is_next
-                })
-            }
-            part => part.is_ok(),
+            Ok((span, Part::Records(records))) => are_sorted_within(span, records),
+            Ok(_) => true,
+            Err(Malformed) => false,
         })
     }
+}
+
+/// Whether all records can be read, lie within the span, and have rising addresses.
+fn are_sorted_within(span: Span, records: Records<'_>) -> bool {
+    let mut previous = None;
+    for record in records {
+        let Ok(Record { peer, .. }) = record else { return false };
+        let is_in_order = previous.is_none_or(|previous| previous < peer);
+        if !is_in_order || !span.contains(peer) {
+            return false;
+        }
+        previous = Some(peer);
+    }
+    true
 }
 
 /// Implements an iterator for a reader: it returns `Err` for the first malformed item, and then
@@ -253,7 +267,7 @@ reads!(Digests, Digest);
 reads!(Ranges, Range<usize>);
 reads!(Parts, (Span, Part<'a>));
 
-/// Appends the start or end of a range. `None` stands for that of all addresses.
+/// Appends the start or end of a range. `None` leaves the range open on that side.
 pub(super) fn put_boundary(out: &mut Vec<u8>, boundary: Option<Peer>) {
     match boundary {
         Some(peer) => out.put_bin(&peer.to_wire()),
@@ -267,6 +281,10 @@ pub(super) fn read_boundary(reader: &mut Reader<'_>) -> Result<Option<Peer>, Mal
 
 pub(super) fn read_peer(reader: &mut Reader<'_>) -> Result<Peer, Malformed> {
     Peer::from_wire(reader.bin()?).ok_or(Malformed)
+}
+
+fn read_zone(reader: &mut Reader<'_>) -> Result<Zone, Malformed> {
+    Zone::new(reader.str()?).ok_or(Malformed)
 }
 
 fn put_owner(out: &mut Vec<u8>, owner: Peer, generation: u64, base: u64) {

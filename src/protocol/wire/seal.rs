@@ -47,8 +47,7 @@ impl Seal {
         datagram: &[u8],
         buffer: &'a mut Vec<u8>,
     ) -> Result<(&'a [u8], usize), Refusal> {
-        self.keys
-            .as_ref()
-            .map_or(Err(Refusal::UnknownKey), |keys| keys.open(key_id, datagram, buffer))
+        let keys = self.keys.as_ref().ok_or(Refusal::UnknownKey)?;
+        keys.open(key_id, datagram, buffer)
     }
 }
