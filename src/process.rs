@@ -54,8 +54,12 @@ pub(crate) fn spawn(
 ) -> io::Result<JoinHandle<()>> {
     // Boxed, so that the code that starts a thread is compiled only once.
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
-    let (mut thread, mut started) = (Some((builder, work)), None);
-    let mut start = || started = thread.take().map(|(builder, work)| builder.spawn(work));
+    // The hook takes an `FnMut`, but the thread can start only once.
+    let mut unstarted = Some((builder, work));
+    let mut started = None;
+    let mut start = || {
+        started = unstarted.take().map(|(builder, work)| builder.spawn(work));
+    };
     match SPAWN_HOOK.get() {
         Some(hook) => hook(&mut start),
         None => start(),
@@ -84,11 +88,14 @@ static SOCKET_WORDS: AtomicUsize = AtomicUsize::new(0);
 /// It neither locks nor allocates, so it is safe in a handler of `pthread_atfork`.
 #[cfg(all(unix, feature = "service"))]
 pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
-    for (word, first) in
-        SOCKETS[..SOCKET_WORDS.load(Ordering::SeqCst)].iter().zip((0..).step_by(32))
-    {
+    let words = &SOCKETS[..SOCKET_WORDS.load(Ordering::SeqCst)];
+    for (index, word) in words.iter().enumerate() {
         let bits = word.swap(0, Ordering::SeqCst);
-        (0..32).filter(|bit| bits >> bit & 1 == 1).for_each(|bit| close(first + bit));
+        for bit in 0..32 {
+            if bits & (1 << bit) != 0 {
+                close((index * 32 + bit) as std::os::fd::RawFd);
+            }
+        }
     }
 }
 
@@ -111,13 +118,15 @@ impl<S: Socket> Unshared<S> {
     #[cfg(unix)]
     fn mark(&self, is_open: bool) {
         let descriptor = self.0.as_raw_fd() as usize;
-        let (index, bit) = (descriptor / 32, 1 << (descriptor % 32));
+        let index = descriptor / 32;
+        let bit = 1 << (descriptor % 32);
         let Some(word) = SOCKETS.get(index) else { return };
         SOCKET_WORDS.fetch_max(index + 1, Ordering::SeqCst);
-        match is_open {
-            true => word.fetch_or(bit, Ordering::SeqCst),
-            false => word.fetch_and(!bit, Ordering::SeqCst),
-        };
+        if is_open {
+            word.fetch_or(bit, Ordering::SeqCst);
+        } else {
+            word.fetch_and(!bit, Ordering::SeqCst);
+        }
     }
 
     #[cfg(not(unix))]
@@ -154,7 +163,8 @@ mod tests {
                 1_000_003
             }
         }
-        let (socket, word) = (Unshared::new(Fake), || SOCKETS[31_250].load(Ordering::SeqCst));
+        let socket = Unshared::new(Fake);
+        let word = || SOCKETS[31_250].load(Ordering::SeqCst);
         assert_eq!(word(), 1 << 3);
         drop(socket);
         assert_eq!(word(), 0);

@@ -10,7 +10,7 @@ use strum::{IntoStaticStr, VariantArray};
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The datagram is not of this protocol.
+    /// The datagram doesn't belong to this protocol.
     UnknownProtocol,
     /// The checksum does not match: the datagram was corrupted.
     Checksum,
@@ -42,7 +42,7 @@ pub enum Refusal {
     BadAddress,
     /// The message claims a change of this node's own map.
     OwnState,
-    /// The generation of a member is more than 278 years above that of this node.
+    /// The generation of a member is more than 278 years ahead of this node's.
     FutureGeneration,
     /// A new peer was not added, because [`Limits::peers`](crate::config::Limits::peers) is reached
     /// and all known peers are alive.
@@ -73,7 +73,8 @@ impl Refusal {
         self.into()
     }
 
-    /// Whether this is usual while members join, restart or lose datagrams, and no sign of a fault.
+    /// Whether this is normal while members join, restart or lose datagrams, rather than a sign of
+    /// a fault.
     pub fn is_usual(self) -> bool {
         matches!(
             self,
@@ -193,7 +194,7 @@ pub struct Stats {
     pub encrypted_received: u64,
     /// The number of datagrams that the transport could not send.
     pub send_errors: u64,
-    /// The number of errors of the transport while receiving.
+    /// The number of errors that the transport returned while receiving.
     pub receive_errors: u64,
     /// The number of datagrams that the kernel dropped because the receive buffer was full. `None`
     /// if that is unknown.
@@ -220,7 +221,7 @@ pub struct Stats {
     pub events_missed: u64,
     /// The current number of members whose changes wait here, to be sent or fetched.
     pub backlog: usize,
-    /// Whether members write more than this node or its neighbours can pass on. Changes then arrive
+    /// Whether members write more than this node or its neighbors can pass on. Changes then arrive
     /// late, and overwritten values are skipped.
     pub overloaded: bool,
     /// Whether this node is [isolated](crate::event::Event::Isolated), or all its peers have

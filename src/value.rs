@@ -57,11 +57,11 @@ impl Value {
     pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
         let mut bytes = Vec::new();
         msgpack::write_named(&mut bytes, value).map_err(Error::Encode)?;
-        if msgpack::may_be_too_deep(&bytes) {
-            msgpack::read_all::<IgnoredAny>(&bytes).map_err(|_| {
-                let problem = "it is nested too deeply; the maximum is 63 levels of lists and maps";
-                Error::Encode(problem.to_owned())
-            })?;
+        let is_too_deep =
+            msgpack::may_be_too_deep(&bytes) && msgpack::read_all::<IgnoredAny>(&bytes).is_err();
+        if is_too_deep {
+            let problem = "it is nested too deeply; the maximum is 63 levels of lists and maps";
+            return Err(Error::Encode(problem.to_owned()));
         }
         Ok(Value(bytes.into()))
     }
@@ -92,7 +92,8 @@ impl Value {
     /// Returns the text if the value is a string.
     pub fn as_str(&self) -> Option<&str> {
         let mut reader = msgpack::Reader::new(&self.0);
-        reader.str().ok().filter(|_| reader.is_empty())
+        let text = reader.str().ok()?;
+        reader.is_empty().then_some(text)
     }
 
     fn to_json(&self) -> Json {
@@ -123,7 +124,8 @@ impl Serialize for Value {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
-        Value::encode(&JsonSeed::default().deserialize(deserializer)?).map_err(de::Error::custom)
+        let json = JsonSeed::default().deserialize(deserializer)?;
+        Value::encode(&json).map_err(de::Error::custom)
     }
 }
 
@@ -149,7 +151,6 @@ fn as_map<S: Serializer>(pairs: &[(String, Json)], serializer: S) -> Result<S::O
 
 impl fmt::Display for Json {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let comma = |n| if n > 0 { "," } else { "" };
         match self {
             Json::Bool(value) => write!(f, "{value}"),
             Json::Signed(value) => write!(f, "{value}"),
@@ -160,16 +161,20 @@ impl fmt::Display for Json {
             Json::Text(text) => write_quoted(f, text),
             Json::List(items) => {
                 f.write_char('[')?;
-                items
-                    .iter()
-                    .enumerate()
-                    .try_for_each(|(n, item)| write!(f, "{}{item}", comma(n)))?;
+                for (index, item) in items.iter().enumerate() {
+                    if index > 0 {
+                        f.write_char(',')?;
+                    }
+                    write!(f, "{item}")?;
+                }
                 f.write_char(']')
             }
             Json::Map(pairs) => {
                 f.write_char('{')?;
-                for (n, (key, value)) in pairs.iter().enumerate() {
-                    f.write_str(comma(n))?;
+                for (index, (key, value)) in pairs.iter().enumerate() {
+                    if index > 0 {
+                        f.write_char(',')?;
+                    }
                     write_quoted(f, key)?;
                     write!(f, ":{value}")?;
                 }
@@ -181,11 +186,13 @@ impl fmt::Display for Json {
 
 fn write_quoted(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
     f.write_char('"')?;
-    text.chars().try_for_each(|c| match c {
-        '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default()),
-        c if c.is_control() => write!(f, "\\u{:04x}", u32::from(c)),
-        c => f.write_char(c),
-    })?;
+    for c in text.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
+            c if c.is_control() => write!(f, "\\u{:04x}", u32::from(c))?,
+            c => f.write_char(c)?,
+        }
+    }
     f.write_char('"')
 }
 
@@ -264,7 +271,10 @@ impl<'de> Visitor<'de> for JsonSeed {
     fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
         let mut pairs = Vec::new();
         while let Some(key) = items.next_key_seed(JsonSeed { keys: self.keys + 1 })? {
-            let key = if let Json::Text(text) = key { text } else { key.to_string() };
+            let key = match key {
+                Json::Text(text) => text,
+                other => other.to_string(),
+            };
             pairs.push((key, items.next_value_seed(self)?));
         }
         Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::Map(pairs) })

@@ -18,10 +18,13 @@ impl Zone {
 
     /// Returns the zone with this name, or `None` if the name is invalid.
     pub fn new(name: &str) -> Option<Zone> {
-        let mut bytes = [0; Zone::MAX_BYTES];
-        bytes.get_mut(..name.len())?.copy_from_slice(name.as_bytes());
+        if name.len() > Zone::MAX_BYTES || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return None;
+        }
         let len = NonZeroU8::new(name.len() as u8)?;
-        name.bytes().all(|byte| byte.is_ascii_graphic()).then_some(Zone { len, bytes })
+        let mut bytes = [0; Zone::MAX_BYTES];
+        bytes[..name.len()].copy_from_slice(name.as_bytes());
+        Some(Zone { len, bytes })
     }
 
     /// The name of the zone.

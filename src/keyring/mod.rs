@@ -173,7 +173,7 @@ impl Keyring {
     }
 }
 
-/// The use of a key by a node.
+/// How a node uses one of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SecretKeyInfo {
@@ -196,7 +196,8 @@ mod tests {
 
     #[test]
     fn key_is_replaced_in_three_steps() {
-        let (old, new) = (key(1), key(2));
+        let old = key(1);
+        let new = key(2);
         let mut ring = Keyring::new(old.clone());
         assert!(ring.add(new.clone()).unwrap());
         assert!(!ring.add(new.clone()).unwrap());

@@ -110,7 +110,8 @@ impl SecretKey {
 /// HKDF with SHA-256 (RFC 5869), without a salt: one derived key for each purpose.
 fn derive(secret: &mut Secret) {
     // `expand` cannot fail for these sizes. If it did, the derived keys would still be secret.
-    (*secret.datagrams, *secret.services) = (*secret.key, *secret.key);
+    *secret.datagrams = *secret.key;
+    *secret.services = *secret.key;
     let derivation = Hkdf::<Sha256>::new(None, &*secret.key);
     let uses: [(&str, &mut [u8]); 3] = [
         ("grapevine 1 datagrams", &mut *secret.datagrams),
@@ -190,16 +191,13 @@ impl FromStr for KeyId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<KeyId, Error> {
-        let digits = Some(text)
-            .filter(|text| text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        let number = digits.and_then(|digits| u32::from_str_radix(digits, 16).ok());
+        let is_hex = text.len() == 8 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        if is_hex && let Ok(number) = u32::from_str_radix(text, 16) {
+            return Ok(KeyId(number.to_be_bytes()));
+        }
         // The error must not contain the text, which may be a key by mistake.
-        let problem = || {
-            Error::Keyring(
-                "invalid key id; expected eight hexadecimal digits, like 0a1b2c3d".to_owned(),
-            )
-        };
-        number.map(|number| KeyId(number.to_be_bytes())).ok_or_else(problem)
+        let problem = "invalid key id; expected eight hexadecimal digits, like 0a1b2c3d";
+        Err(Error::Keyring(problem.to_owned()))
     }
 }
 
@@ -234,7 +232,8 @@ mod tests {
 
     #[test]
     fn derived_keys_differ() {
-        let (one, other) = (key(1), key(2));
+        let one = key(1);
+        let other = key(2);
         assert_ne!(one.id(), other.id());
         assert_ne!(one.for_datagrams(), other.for_datagrams());
         let parts = [&*one.0.key, &*one.0.datagrams, &*one.0.services];

@@ -86,32 +86,42 @@ struct Seen {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Stamp(Option<Changed>);
 
-/// The device, the inode, the length, and the times of the last change of the content (mtime) and
-/// of the metadata (ctime). The ctime also changes with the permissions. The inode identifies a
-/// replaced file, even if its times are equal.
+/// The parts of the metadata that show a change of the file.
 #[cfg(unix)]
-type Changed = (u64, u64, u64, [i64; 4]);
+#[derive(Clone, Debug, PartialEq)]
+struct Changed {
+    device: u64,
+    /// Identifies a replaced file, even if its times are equal.
+    inode: u64,
+    len: u64,
+    /// The last change of the content, in seconds and nanoseconds.
+    mtime: (i64, i64),
+    /// The last change of the metadata, which includes the permissions.
+    ctime: (i64, i64),
+}
+
 #[cfg(not(unix))]
-type Changed = (u64, Option<Duration>);
+#[derive(Clone, Debug, PartialEq)]
+struct Changed {
+    len: u64,
+    modified: Option<std::time::SystemTime>,
+}
 
 #[cfg(unix)]
 fn changed(metadata: &fs::Metadata) -> Changed {
     use std::os::unix::fs::MetadataExt;
-    (
-        metadata.dev(),
-        metadata.ino(),
-        metadata.len(),
-        [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()],
-    )
+    Changed {
+        device: metadata.dev(),
+        inode: metadata.ino(),
+        len: metadata.len(),
+        mtime: (metadata.mtime(), metadata.mtime_nsec()),
+        ctime: (metadata.ctime(), metadata.ctime_nsec()),
+    }
 }
 
 #[cfg(not(unix))]
 fn changed(metadata: &fs::Metadata) -> Changed {
-    let since = metadata
-        .modified()
-        .ok()
-        .and_then(|modified| modified.duration_since(std::time::UNIX_EPOCH).ok());
-    (metadata.len(), since)
+    Changed { len: metadata.len(), modified: metadata.modified().ok() }
 }
 
 impl Stamp {
@@ -127,7 +137,7 @@ impl KeyFileWatch {
         interval: Duration,
     ) -> Result<KeyFileWatch, Error> {
         let interval = interval.max(MIN_INTERVAL);
-        // A daemon may change its working folder later.
+        // A daemon may change its working directory later.
         let file = std::path::absolute(file.path()).map_or(file, KeyFile::new);
         let taken = Some(Stamp::of(&file));
         node.set_keyring(Some(file.load()?))?;
@@ -139,23 +149,18 @@ impl KeyFileWatch {
             stopped,
             seen: Mutex::new(seen),
         });
-        let (node, watched, watched_node) = (node.downgrade(), shared.clone(), node.downgrade());
-        let body = move || {
-            while watched.stopped.recv_timeout(interval).is_err_and(|error| error.is_timeout())
-                && !watched.ended.load(Ordering::SeqCst)
-            {
-                let Some(node) = watched_node.upgrade() else { return };
-                let update = || node.check().and_then(|()| watched.update(&node));
-                // The watch continues after a panic of a logger.
-                if matches!(catch_unwind(AssertUnwindSafe(update)), Ok(Err(_))) {
-                    return;
-                }
-            }
-        };
+        let thread_shared = shared.clone();
+        let thread_node = node.downgrade();
+        let body = move || thread_shared.follow(&thread_node, interval);
         let thread =
             thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
         let thread = process::spawn(thread, body).map_err(Error::Thread)?;
-        Ok(KeyFileWatch { node, shared, thread: Some(thread), process: std::process::id() })
+        Ok(KeyFileWatch {
+            node: node.downgrade(),
+            shared,
+            thread: Some(thread),
+            process: std::process::id(),
+        })
     }
 
     /// Returns the key file.
@@ -198,9 +203,8 @@ impl KeyFileWatch {
         let _locked = shared.file.lock()?;
         shared.take_change(&node, &mut seen)?;
         if let Some(problem) = &seen.problem {
-            return Err(shared
-                .file
-                .wrong(format!("{problem}; repair the file before you change keys")));
+            let problem = format!("{problem}; repair the file before you change keys");
+            return Err(shared.file.wrong(problem));
         }
         let before = node.keyring();
         let mut keyring = before.clone();
@@ -218,6 +222,26 @@ impl KeyFileWatch {
 }
 
 impl Shared {
+    /// Checks the file once per `interval`, until the watch ends or the node stops.
+    fn follow(&self, node: &WeakNode, interval: Duration) {
+        loop {
+            let is_due = self.stopped.recv_timeout(interval).is_err_and(|error| error.is_timeout());
+            if !is_due || self.ended.load(Ordering::SeqCst) {
+                return;
+            }
+            let Some(node) = node.upgrade() else { return };
+            let update = || {
+                node.check()?;
+                self.update(&node)
+            };
+            // The watch continues after a logger has panicked.
+            let has_stopped = matches!(catch_unwind(AssertUnwindSafe(update)), Ok(Err(_)));
+            if has_stopped {
+                return;
+            }
+        }
+    }
+
     /// Applies the changes that another program has written since the last check.
     fn take_change(&self, node: &Node, seen: &mut Seen) -> Result<(), Error> {
         let now = Stamp::of(&self.file);
@@ -257,22 +281,27 @@ impl Shared {
         }
         let loaded = self.file.load();
         seen.taken = loaded.is_ok().then_some(now);
-        let (problem, taken_in) = match loaded {
-            Ok(keyring) => (None, node.set_keyring(Some(keyring))),
-            Err(Error::KeyFile { problem, .. }) => (Some(problem), Ok(())),
-            Err(error) => (Some(error.to_string()), Ok(())),
-        };
-        let before = std::mem::replace(&mut seen.problem, problem.clone());
-        drop(seen);
-        let shown = self.file.path().display();
-        match (before, problem) {
-            (before, Some(problem)) if before.as_ref() != Some(&problem) => {
-                log::warn!("cannot use key file {shown}, keeping the current keys: {problem}");
-            }
-            (Some(_), None) => log::info!("key file {shown} is valid again"),
-            _ => {}
+        let mut result = Ok(());
+        let mut problem = None;
+        match loaded {
+            Ok(keyring) => result = node.set_keyring(Some(keyring)),
+            Err(Error::KeyFile { problem: text, .. }) => problem = Some(text),
+            Err(error) => problem = Some(error.to_string()),
         }
-        taken_in
+        let has_news = seen.problem != problem;
+        seen.problem = problem.clone();
+        // A logger may run any code, so it must not run under the lock.
+        drop(seen);
+        if has_news {
+            let path = self.file.path().display();
+            match problem {
+                Some(problem) => {
+                    log::warn!("cannot use key file {path}, keeping the current keys: {problem}");
+                }
+                None => log::info!("key file {path} is valid again"),
+            }
+        }
+        result
     }
 }
 
@@ -292,8 +321,8 @@ impl Drop for KeyFileWatch {
         self.shared.ended.store(true, Ordering::SeqCst);
         self.shared.stopped.end();
         // A logger may drop the watch on this thread, which must not join itself.
-        if let Some(thread) =
-            self.thread.take().filter(|thread| thread.thread().id() != thread::current().id())
+        if let Some(thread) = self.thread.take()
+            && thread.thread().id() != thread::current().id()
         {
             let _ = thread.join();
         }
@@ -307,8 +336,8 @@ mod tests {
 
     #[test]
     fn dropping_a_watch_ends_its_thread() {
-        let folder = tempfile::TempDir::new().unwrap();
-        let file = KeyFile::new(folder.path().join("keys"));
+        let directory = tempfile::TempDir::new().unwrap();
+        let file = KeyFile::new(directory.path().join("keys"));
         file.create(&Keyring::new(SecretKey::generate().unwrap())).unwrap();
         let node = Node::builder().start().unwrap();
         let watch = file.watch(&node, Duration::from_secs(3600)).unwrap();

@@ -105,12 +105,17 @@ impl Watch {
         }
         let start = sync::now();
         loop {
-            match (self.try_recv(), timeout.saturating_sub(sync::now() - start)) {
-                (Ok(change), _) => return Ok(change),
-                (Err(TryRecvError::Disconnected), _) => return Err(RecvTimeoutError::Disconnected),
-                (_, Duration::ZERO) => return Err(RecvTimeoutError::Timeout),
-                (_, left) => self.update(&self.events.recv_timeout(left)?),
+            match self.try_recv() {
+                Ok(change) => return Ok(change),
+                Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) => {}
             }
+            let left = timeout.saturating_sub(sync::now() - start);
+            if left.is_zero() {
+                return Err(RecvTimeoutError::Timeout);
+            }
+            let event = self.events.recv_timeout(left)?;
+            self.update(&event);
         }
     }
 
@@ -136,21 +141,21 @@ impl Watch {
                 break;
             }
         }
-        self.next_found().ok_or_else(|| {
-            // The descriptor is still readable, so later events would not wake an edge-triggered
-            // loop.
-            self.events.wake_again();
-            TryRecvError::Empty
-        })
+        if let Some(change) = self.next_found() {
+            return Ok(change);
+        }
+        // The descriptor is still readable, so later events would not wake an edge-triggered loop.
+        self.events.wake_again();
+        Err(TryRecvError::Empty)
     }
 
-    /// Waits for one change after the other, until the node has stopped.
+    /// Waits for each change in turn, until the node has stopped.
     pub fn iter(&self) -> impl Iterator<Item = Change> + '_ {
         std::iter::from_fn(|| self.recv())
     }
 
     /// Adds a file descriptor that is readable while changes wait, and after the node has stopped.
-    /// It may also be readable when there are none, because they cancelled each other out.
+    /// It may also be readable when there are none, because they canceled each other out.
     ///
     /// # Errors
     /// Those of the system, if the process has too many open files.
@@ -171,33 +176,34 @@ impl Watch {
 
     /// Searches again for the entries that an event is about.
     fn update(&self, event: &Event) {
-        let Some(node) = self.node.upgrade() else { return };
-        let view = &mut *self.view.lock();
-        let (reported, found) = match (event.peer(), event.key()) {
+        let Some(backend) = self.node.upgrade() else { return };
+        let mut view = self.view.lock();
+        match (event.peer(), event.key()) {
             (Some(peer), Some(key)) => {
-                let found = node.read(|node, now| {
-                    let is_alive = node.members().is_listed_alive(peer);
-                    PeerEntry::read(node, now, peer, key).filter(|_| is_alive)
+                let found = backend.read(|core, now| {
+                    if !core.members().is_listed_alive(peer) {
+                        return None;
+                    }
+                    PeerEntry::read(core, now, peer, key)
                 });
-                (vec![(peer, key.into())], found.into_iter().collect())
+                view.compare(vec![(peer, key.into())], found.into_iter().collect());
             }
             (Some(peer), None) => {
-                let snapshot = node.read_in_turn(|node, now| {
-                    MemberSnapshot::if_alive(node, now, peer, &self.prefix)
+                let snapshot = backend.read_in_turn(|core, now| {
+                    MemberSnapshot::if_alive(core, now, peer, &self.prefix)
                 });
-                (
-                    view.reported_of(peer),
-                    snapshot.iter().flat_map(MemberSnapshot::entries).collect(),
-                )
+                let found = snapshot.iter().flat_map(MemberSnapshot::entries).collect();
+                let reported = view.reported_of(peer);
+                view.compare(reported, found);
             }
             _ if matches!(event, Event::Missed { .. }) => {
                 self.events.skip_waiting();
-                let found = entry::find(&node, &self.prefix);
-                (view.reported.keys().cloned().collect(), found)
+                let found = entry::find(&backend, &self.prefix);
+                let reported = view.reported.keys().cloned().collect();
+                view.compare(reported, found);
             }
-            _ => return,
-        };
-        view.compare(reported, found);
+            _ => {}
+        }
     }
 }
 
@@ -253,12 +259,19 @@ impl View {
     /// event about that may still be waiting, but a table by name or by address needs to hear of
     /// the old member's end first.
     fn make_room_for(&mut self, entry: &PeerEntry) {
-        let moved = self.holders.get(&entry.name).copied().filter(|peer| *peer != entry.peer);
+        let old_holder = self.holders.get(&entry.name).copied().filter(|peer| *peer != entry.peer);
         let is_renamed = self.first_of(entry.peer).is_some_and(|old| old.name != entry.name);
-        for peer in moved.into_iter().chain(is_renamed.then_some(entry.peer)) {
-            for id in self.reported_of(peer) {
-                self.remove(&id);
-            }
+        if let Some(old_holder) = old_holder {
+            self.remove_all_of(old_holder);
+        }
+        if is_renamed {
+            self.remove_all_of(entry.peer);
+        }
+    }
+
+    fn remove_all_of(&mut self, peer: Peer) {
+        for id in self.reported_of(peer) {
+            self.remove(&id);
         }
     }
 
@@ -309,7 +322,9 @@ mod tests {
 
     #[test]
     fn each_difference_is_one_change() {
-        let (a, b, c) = (entry(1, "a", 1), entry(1, "b", 1), entry(2, "a", 1));
+        let a = entry(1, "a", 1);
+        let b = entry(1, "b", 1);
+        let c = entry(2, "a", 1);
         let new = entry(1, "a", 2);
         assert_eq!(
             changes(&[], &[a.clone(), c.clone()]),
@@ -352,7 +367,9 @@ mod tests {
 
     #[test]
     fn entries_of_other_members_are_not_compared() {
-        let (a, b, c) = (entry(1, "a", 1), entry(2, "b", 1), entry(3, "c", 1));
+        let a = entry(1, "a", 1);
+        let b = entry(2, "b", 1);
+        let c = entry(3, "c", 1);
         let mut view = View::default();
         view.compare(Vec::new(), vec![a, b.clone(), c]);
         view.changes.clear();

@@ -42,7 +42,9 @@ pub(crate) fn address(
     }
     if addr.ip().is_unspecified() && bound.ip().is_unspecified() {
         let chooser = Chooser::start(config, bound, addr.port(), remembered)?;
-        return Ok((chooser.addr, chooser.has_seeds().then_some(chooser)));
+        let addr = chooser.addr;
+        let may_change = chooser.has_seeds();
+        return Ok((addr, may_change.then_some(chooser)));
     }
     if config.interface.is_some() {
         let problem = "it chooses among all addresses; set `bind` to 0.0.0.0 or [::], and leave \
@@ -195,7 +197,8 @@ impl Chooser {
         if let Some(ip) = self.choice.ip() {
             self.addr.set_ip(ip);
         }
-        if matches!(self.choice, Choice::Only(_)) && self.interface.is_none() && self.is_offline() {
+        let is_guess = matches!(self.choice, Choice::Only(_)) && self.interface.is_none();
+        if is_guess && self.is_offline() {
             self.choice = Choice::Open;
         }
     }
@@ -204,8 +207,9 @@ impl Chooser {
     /// then belong to a container bridge, which was up before the real network.
     fn is_offline(&self) -> bool {
         let anywhere = ANYWHERE.map(|addr| Seed::new(addr.to_owned()));
-        self.seeds.iter().chain(&self.extra_seeds).any(|seed| !seed.is_this_host)
-            && routes_to(&anywhere, self.bound).is_empty()
+        let has_remote_seed =
+            self.seeds.iter().chain(&self.extra_seeds).any(|seed| !seed.is_this_host);
+        has_remote_seed && routes_to(&anywhere, self.bound).is_empty()
     }
 
     /// Resolves all hostnames in parallel, until a route to a seed is known or the time is up.
@@ -348,7 +352,9 @@ fn routes_to(seeds: &[Seed], bound: SocketAddr) -> Vec<IpAddr> {
     let mut routes = Vec::new();
     for seed in seeds.iter().filter(|seed| is_local_cluster || !seed.is_loopback()) {
         for addr in seed.addrs.iter().filter(|addr| can_send(bound, addr.ip())) {
-            routes.extend(route_to(*addr));
+            if let Some(source) = route_to(*addr) {
+                routes.push(source);
+            }
         }
     }
     routes
@@ -380,7 +386,10 @@ fn choose(
         return only(selected).map_or(Choice::Open, Choice::Only);
     }
     let current = current.filter(|ip| routes.contains(ip));
-    only(routes).or(current).map_or(Choice::Ambiguous, Choice::Routed)
+    match only(routes).or(current) {
+        Some(ip) => Choice::Routed(ip),
+        None => Choice::Ambiguous,
+    }
 }
 
 /// The addresses that match the setting `interface`, or all public ones without it.
@@ -407,8 +416,11 @@ fn may_get_an_address(interface: &str) -> bool {
     // Only this table of Linux also lists the interfaces that have no address.
     let table = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
     let mut rows = table.lines().filter_map(|line| line.split_once(':'));
+    if rows.any(|(name, _)| name.trim() == interface) {
+        return true;
+    }
     let listed = if_addrs::get_if_addrs().unwrap_or_default();
-    rows.any(|(name, _)| name.trim() == interface) || listed.iter().any(|it| it.name == interface)
+    listed.iter().any(|other| other.name == interface)
 }
 
 /// The error for a host whose address the user has to choose.
@@ -433,18 +445,20 @@ fn list(candidates: &[Candidate]) -> String {
     texts.join(", ")
 }
 
-/// The only address of IPv4, or else the only one of IPv6.
+/// The only IPv4 address. If there is none, the only IPv6 address.
 fn only(mut ips: Vec<IpAddr>) -> Option<IpAddr> {
     if ips.iter().any(IpAddr::is_ipv4) {
         ips.retain(IpAddr::is_ipv4);
     }
-    ips.first().copied().filter(|first| ips.iter().all(|ip| ip == first))
+    let first = *ips.first()?;
+    let are_all_equal = ips.iter().all(|ip| *ip == first);
+    are_all_equal.then_some(first)
 }
 
-/// `subnet` is like `10.0.0.0/8`.
+/// Whether `ip` is in a subnet that is written like `10.0.0.0/8`.
 fn is_in_subnet(ip: IpAddr, subnet: &str) -> bool {
     let Some((network, length)) = subnet.split_once('/') else { return false };
-    let common = match (ip, network.parse()) {
+    let common_bits = match (ip, network.parse()) {
         (IpAddr::V4(ip), Ok(IpAddr::V4(network))) => {
             (ip.to_bits() ^ network.to_bits()).leading_zeros()
         }
@@ -453,7 +467,7 @@ fn is_in_subnet(ip: IpAddr, subnet: &str) -> bool {
         }
         _ => return false,
     };
-    length.parse().is_ok_and(|length: u32| length <= common)
+    length.parse().is_ok_and(|length: u32| length <= common_bits)
 }
 
 #[cfg(all(test, not(shuttle)))]

@@ -12,6 +12,7 @@ pub(crate) mod subscription;
 mod tests;
 pub mod transport;
 
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant as Clock};
@@ -30,10 +31,10 @@ pub(crate) use shared::Shared;
 const MAX_DATAGRAM: usize = 65_535;
 /// The core takes about 20 KiB, or 40 KiB in debug builds; the rest is for loggers.
 const STACK_BYTES: usize = 256 << 10;
-/// So many receive errors in a row mean that the socket is broken. Fewer may each be about one
-/// peer: systems report in many ways that a datagram did not arrive.
+/// This many receive errors in a row mean that the socket is broken. Fewer may each be about one
+/// peer, because systems report in many ways that a datagram did not arrive.
 const ERRORS_IN_A_ROW: u64 = if cfg!(shuttle) { 2 } else { 256 };
-/// The back-off after the first such row. It doubles with each further one, up to `MAX_BACKOFF`.
+/// The backoff after the first such series. It doubles with each further one, up to `MAX_BACKOFF`.
 const FIRST_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The shortest time between two log lines about the same problem.
@@ -83,19 +84,18 @@ pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> 
 fn receive(shared: &Arc<Shared>) {
     let mut out = Output::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
-    let (mut errors, mut backoff) = (0, FIRST_BACKOFF);
-    let mut last_log: Option<Clock> = None;
+    let mut errors = ReceiveErrors::new();
     while !shared.is_stopped() {
         let asked = shared.drain.asked();
         let received = shared.transport.receive(&mut buffer);
         if received.is_ok() {
-            (errors, backoff) = (0, FIRST_BACKOFF);
+            errors.reset();
         }
         match received {
             Ok(Some((len, from))) => {
                 shared.review_address();
-                shared.act(&mut out, |node, now, out| {
-                    node.handle_datagram(now, from, &buffer[..len], out)
+                shared.act(&mut out, |core, now, out| {
+                    core.handle_datagram(now, from, &buffer[..len], out)
                 });
             }
             // The detector made a request to drain the socket during this call, so datagrams may
@@ -104,44 +104,79 @@ fn receive(shared: &Arc<Shared>) {
             Ok(None) => shared.drain.answer(asked),
             Err(error) => {
                 shared.receive_errors.fetch_add(1, Ordering::Relaxed);
-                errors += 1;
-                if errors % ERRORS_IN_A_ROW != 0 {
-                    continue;
+                if let Some(backoff) = errors.note(&error) {
+                    shared.receive_again.wait(backoff);
                 }
-                if last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
-                    last_log = Some(sync::now());
-                    log::warn!("cannot receive datagrams: {error}; will retry");
-                }
-                shared.receive_again.wait(backoff);
-                backoff = (backoff * 2).min(MAX_BACKOFF);
             }
         }
     }
 }
 
+/// The errors of the receiver since it last succeeded.
+struct ReceiveErrors {
+    count: u64,
+    backoff: Duration,
+    last_log: Option<Clock>,
+}
+
+impl ReceiveErrors {
+    fn new() -> Self {
+        ReceiveErrors { count: 0, backoff: FIRST_BACKOFF, last_log: None }
+    }
+
+    fn reset(&mut self) {
+        self.count = 0;
+        self.backoff = FIRST_BACKOFF;
+    }
+
+    /// Counts an error. If the socket seems broken, logs that and returns how long to wait.
+    fn note(&mut self, error: &io::Error) -> Option<Duration> {
+        self.count += 1;
+        if !self.count.is_multiple_of(ERRORS_IN_A_ROW) {
+            return None;
+        }
+        if self.last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
+            self.last_log = Some(sync::now());
+            log::warn!("cannot receive datagrams: {error}; will retry");
+        }
+        let backoff = self.backoff;
+        self.backoff = (backoff * 2).min(MAX_BACKOFF);
+        Some(backoff)
+    }
+}
+
 /// The gossip thread: heartbeats, rumors, repeated requests.
 fn gossip(shared: &Arc<Shared>) {
-    run_at_deadlines(shared, &shared.gossip, Core::next_gossip, Core::gossip);
+    let mut out = Output::new();
+    while sleep_until_due(shared, &shared.gossip, Core::next_gossip) {
+        shared.review_address();
+        shared.act(&mut out, Core::gossip);
+    }
 }
 
 /// The detector thread: probes and failures, expired keys, forgotten peers.
 fn detect(shared: &Arc<Shared>) {
-    run_at_deadlines(shared, &shared.detect, Core::next_detect, Core::detect);
+    let mut out = Output::new();
+    while sleep_until_due(shared, &shared.detect, Core::next_detect) {
+        let suspects_a_peer = shared.act(&mut out, Core::suspects);
+        if suspects_a_peer {
+            drain(shared);
+            if shared.has_lost_datagrams() {
+                shared.act(&mut out, |core, _, _| core.probe_again());
+            }
+        }
+        shared.act(&mut out, Core::detect);
+    }
 }
 
-fn run_at_deadlines(
-    shared: &Arc<Shared>,
-    alarm: &Alarm,
-    next: impl Fn(&Core) -> Instant,
-    mut work: impl FnMut(&mut Core, Instant, &mut Output),
-) {
-    let mut out = Output::new();
-    let is_detector = std::ptr::eq(alarm, &shared.detect);
+/// Sleeps until the deadline that `next` reads from the core. Returns `false` if the node stops
+/// first.
+fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: fn(&Core) -> Instant) -> bool {
     loop {
         // Publish the wake-up time before reading the deadline, so that a concurrent change wakes
         // this thread.
         alarm.sleeps_until.store(u64::MAX, Ordering::SeqCst);
-        let (due, interval) = shared.read(|node, _| (next(node), node.config().interval));
+        let (due, interval) = shared.read(|core, _| (next(core), core.config().interval));
         alarm.sleeps_until.store(due.as_micros(), Ordering::SeqCst);
         let wait = due - shared.now();
         if !wait.is_zero() {
@@ -150,21 +185,11 @@ fn run_at_deadlines(
             alarm.wait(wait.min(interval));
         }
         if shared.is_stopped() {
-            return;
+            return false;
         }
-        if shared.now() < due {
-            continue;
+        if shared.now() >= due {
+            return true;
         }
-        if is_detector && shared.act(&mut out, Core::suspects) {
-            drain(shared);
-            if shared.has_lost_datagrams() {
-                shared.act(&mut out, |node, _, _| node.probe_again());
-            }
-        }
-        if !is_detector {
-            shared.review_address();
-        }
-        shared.act(&mut out, &mut work);
     }
 }
 

@@ -93,7 +93,8 @@ fn pair() -> io::Result<(Socket, Socket)> {
 /// A connected socket receives only from its peer.
 #[cfg(not(unix))]
 fn pair() -> io::Result<(Socket, Socket)> {
-    let (reader, writer) = (Socket::bind("127.0.0.1:0")?, Socket::bind("127.0.0.1:0")?);
+    let reader = Socket::bind("127.0.0.1:0")?;
+    let writer = Socket::bind("127.0.0.1:0")?;
     reader.connect(writer.local_addr()?)?;
     writer.connect(reader.local_addr()?)?;
     Ok((reader, writer))
@@ -123,7 +124,8 @@ impl Readiness {
     }
 
     pub(crate) fn set(&self) {
-        if !self.is_set.swap(true, Ordering::SeqCst) {
+        let was_set = self.is_set.swap(true, Ordering::SeqCst);
+        if !was_set {
             // A full buffer is readable already.
             let _ = self.writer.send(&[1]);
         }

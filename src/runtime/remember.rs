@@ -44,7 +44,8 @@ impl Recalled {
 
     pub(crate) fn hand_to(self, core: &mut Core) {
         let Some(file) = core.config().remember.clone() else { return };
-        if let Some(problem) = self.problem.or(core.recall(&self.text).err()) {
+        let recalled = core.recall(&self.text);
+        if let Some(problem) = self.problem.or(recalled.err()) {
             log::warn!("ignoring the remembered peers in {}: {problem}", file.display());
         }
     }
@@ -64,12 +65,20 @@ pub(super) fn keep(shared: &Arc<Shared>) {
         if let Some(text) = text.filter(|text| text.lines().count() > 1)
             && written.as_ref() != Some(&text)
         {
-            let result = write(&file, &text);
-            if let (Err(error), false) = (&result, has_warned) {
-                log::warn!("cannot write the peers to {}: {error}; will retry", file.display());
+            match write(&file, &text) {
+                Ok(()) => {
+                    written = Some(text);
+                    has_warned = false;
+                }
+                Err(error) => {
+                    if !has_warned {
+                        let file = file.display();
+                        log::warn!("cannot write the peers to {file}: {error}; will retry");
+                    }
+                    written = None;
+                    has_warned = true;
+                }
             }
-            has_warned = result.is_err();
-            written = result.is_ok().then_some(text);
         }
         if has_stopped {
             return;
@@ -99,7 +108,9 @@ fn write(file: &Path, text: &str) -> io::Result<()> {
     let mut out = File::create_new(&temporary)?;
     out.write_all(text.as_bytes())?;
     out.sync_all()?;
-    fs::rename(&temporary, file).inspect_err(|_| {
+    let renamed = fs::rename(&temporary, file);
+    if renamed.is_err() {
         let _ = fs::remove_file(&temporary);
-    })
+    }
+    renamed
 }

@@ -82,7 +82,7 @@ impl Shared {
             self.review_address_for(name, addrs);
         }
         let result = result.as_deref().map_err(String::as_str);
-        self.act(&mut Output::new(), |node, now, out| node.seed_resolved(now, name, result, out));
+        self.act(&mut Output::new(), |core, now, out| core.seed_resolved(now, name, result, out));
     }
 }
 
@@ -97,5 +97,6 @@ fn look_up(
         done(name, result);
     };
     let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
-    process::spawn(thread.stack_size(STACK_BYTES), resolve).map(drop)
+    process::spawn(thread.stack_size(STACK_BYTES), resolve)?;
+    Ok(())
 }

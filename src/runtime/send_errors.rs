@@ -1,4 +1,4 @@
-//! Errors of sending. A single one is usual, and a series has a cause that the user can remove.
+//! Send errors. A single one is normal, but a series has a cause that the user can fix.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -11,21 +11,30 @@ const LASTING: Duration = Duration::from_secs(3);
 /// A series ends after this time without an error.
 const CALM: Duration = Duration::from_secs(10);
 
-/// The present series of errors.
+/// The times of the first and the last error of a series.
+#[derive(Clone, Copy, Debug)]
+struct Series {
+    first: Instant,
+    last: Instant,
+}
+
+/// The current series of errors.
 #[derive(Debug, Default)]
 pub(super) struct SendErrors {
-    /// The times of the first error and the last one.
-    series: Option<(Instant, Instant)>,
+    series: Option<Series>,
     logged: Option<Instant>,
 }
 
 impl SendErrors {
     /// Notes an error. Returns whether it should be logged.
     pub(super) fn is_lasting(&mut self, now: Instant) -> bool {
-        let series = self.series.filter(|(_, last)| now - *last < CALM);
-        let first = series.map_or(now, |(first, _)| first);
-        self.series = Some((first, now));
-        let is_due = now - first >= LASTING && self.logged.is_none_or(|at| now - at >= LOG_PAUSE);
+        let first = match self.series {
+            Some(series) if now - series.last < CALM => series.first,
+            _ => now,
+        };
+        self.series = Some(Series { first, last: now });
+        let was_just_logged = self.logged.is_some_and(|at| now - at < LOG_PAUSE);
+        let is_due = now - first >= LASTING && !was_just_logged;
         if is_due {
             self.logged = Some(now);
         }

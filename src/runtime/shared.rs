@@ -17,17 +17,19 @@ use crate::stats::Stats;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 
 pub(crate) struct Shared {
-    node: Mutex<Core>,
-    /// Held during a long read. Locked before `node`.
+    core: Mutex<Core>,
+    /// Held during a long read. Locked before `core`.
     reader_turn: Mutex<()>,
     pub(crate) subscribers: Arc<Mutex<Subscribers>>,
+    /// Counts changes, so that `wait_until` can tell whether it has missed one.
     changes: Mutex<u64>,
     changed: Condvar,
+    /// The number of calls in `wait_until`. Without any, changes aren't counted.
     pub(super) waiters: AtomicU64,
     pub(super) transport: Arc<dyn Transport>,
     /// The names of seeds that threads are resolving.
     pub(super) resolving: Mutex<Vec<String>>,
-    /// `None` if the address of the node can never change. Locked before `node`.
+    /// `None` if the address of the node can never change. Locked before `core`.
     pub(super) chooser: Option<Mutex<Chooser>>,
     /// The uptime of the machine at the start of the node's clock.
     start: OnceLock<Duration>,
@@ -38,7 +40,7 @@ pub(crate) struct Shared {
     pub(super) gossip: Alarm,
     pub(super) detect: Alarm,
     pub(super) drain: Drain,
-    /// Ends the back-off after a receive error when the node stops.
+    /// Ends the backoff after a receive error when the node stops.
     pub(super) receive_again: Alarm,
     /// The number of dropped datagrams at the last suspicion.
     dropped: AtomicU64,
@@ -111,7 +113,11 @@ impl Drain {
     pub(super) fn wait(&self, request: u64, timeout: Duration) {
         let deadline = sync::now() + timeout;
         let mut answered = self.answered.lock();
-        while *answered < request && !self.answer.wait_until(&mut answered, deadline).timed_out() {}
+        while *answered < request {
+            if self.answer.wait_until(&mut answered, deadline).timed_out() {
+                return;
+            }
+        }
     }
 }
 
@@ -133,14 +139,14 @@ impl Drop for Waiter<'_> {
 
 impl Shared {
     pub(crate) fn new(
-        node: Core,
+        core: Core,
         transport: Arc<dyn Transport>,
         chooser: Option<Chooser>,
     ) -> Arc<Shared> {
         Arc::new(Shared {
             resolving: Mutex::default(),
             chooser: chooser.map(Mutex::new),
-            node: Mutex::new(node),
+            core: Mutex::new(core),
             reader_turn: Mutex::default(),
             subscribers: Arc::default(),
             changes: Mutex::new(0),
@@ -170,8 +176,10 @@ impl Shared {
 
     /// The time on the node's clock.
     pub(crate) fn now(&self) -> Instant {
-        let since = |start: &Duration| sync::uptime().saturating_sub(*start);
-        Instant::ZERO + self.start.get().map_or(Duration::ZERO, since)
+        match self.start.get() {
+            Some(start) => Instant::ZERO + sync::uptime().saturating_sub(*start),
+            None => Instant::ZERO,
+        }
     }
 
     /// Whether the system has dropped datagrams that arrived here since the last call.
@@ -182,8 +190,8 @@ impl Shared {
 
     /// Calls `read` with the core, under the lock.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
-        let node = self.node.lock();
-        read(&node, self.now())
+        let core = self.core.lock();
+        read(&core, self.now())
     }
 
     /// [`Shared::read`] for reads that take more than a few microseconds.
@@ -193,9 +201,9 @@ impl Shared {
     /// waits for only one.
     pub(crate) fn read_in_turn<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
         let _turn = self.reader_turn.lock();
-        let node = self.node.lock();
-        let result = read(&node, self.now());
-        MutexGuard::unlock_fair(node);
+        let core = self.core.lock();
+        let result = read(&core, self.now());
+        MutexGuard::unlock_fair(core);
         result
     }
 
@@ -207,33 +215,47 @@ impl Shared {
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> R {
         out.clear();
-        let mut node = self.node.lock();
-        let result = call(&mut node, self.now(), out);
-        self.deliver(node, out);
+        let mut core = self.core.lock();
+        let result = call(&mut core, self.now(), out);
+        self.deliver(core, out);
         result
     }
 
     /// Publishes the events, unlocks the core, and does the rest. It is separate from `act`, which
     /// is compiled once for each caller.
-    fn deliver(self: &Arc<Self>, node: MutexGuard<'_, Core>, out: &mut Output) {
+    fn deliver(self: &Arc<Self>, core: MutexGuard<'_, Core>, out: &mut Output) {
         if !out.events.is_empty() {
             let mut subscribers = self.subscribers.lock();
             for event in &out.events {
                 subscribers.publish(event);
             }
         }
-        let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
-        let leaving = node.has_left();
-        drop(node);
-        if leaving || out.join_has_ended || out.ping_was_answered {
+        let next_gossip = core.next_gossip();
+        let next_detect = core.next_detect();
+        let has_left = core.has_left();
+        drop(core);
+        if has_left || out.join_has_ended || out.ping_was_answered {
             // `Node::leave`, `Node::join` and `Node::ping` wait for changes that are not events.
             self.notify();
         }
-        if out.is_empty() {
-            self.gossip.set(next_gossip);
-            self.detect.set(next_detect);
-            return;
+        self.send_datagrams(out);
+        self.gossip.set(next_gossip);
+        self.detect.set(next_detect);
+        if !out.events.is_empty() {
+            self.notify();
         }
+        for line in &out.log {
+            log::log!(line.level, "{}", line.text);
+        }
+        for event in &out.events {
+            log_peer_state(event);
+        }
+        for name in &out.resolve {
+            self.resolve(name);
+        }
+    }
+
+    fn send_datagrams(&self, out: &mut Output) {
         #[cfg(feature = "encryption")]
         if let Err(error) = out.seal(sync::random) {
             // Nothing is sent without encryption.
@@ -248,16 +270,6 @@ impl Shared {
                 self.send_failed(to, &error);
             }
         }
-        self.gossip.set(next_gossip);
-        self.detect.set(next_detect);
-        if !out.events.is_empty() {
-            self.notify();
-        }
-        for line in &out.log {
-            log::log!(line.level, "{}", line.text);
-        }
-        out.events.iter().for_each(log_peer_state);
-        out.resolve.iter().for_each(|name| self.resolve(name));
     }
 
     fn send_failed(&self, to: SocketAddr, error: &io::Error) {
@@ -267,12 +279,12 @@ impl Shared {
         if is_lasting {
             log::warn!("cannot send datagrams, the last one to {to}: {problem}; will keep trying");
         }
-        self.node.lock().send_failed(to, problem);
+        self.core.lock().send_failed(to, problem);
     }
 
     /// The counters of the core, together with those of the threads and the transport.
     pub(crate) fn stats(&self) -> Stats {
-        let mut stats = self.node.lock().stats();
+        let mut stats = self.core.lock().stats();
         stats.send_errors = self.send_errors.load(Ordering::Relaxed);
         stats.receive_errors = self.receive_errors.load(Ordering::Relaxed);
         stats.dropped_by_kernel = self.transport.dropped();
@@ -292,22 +304,24 @@ impl Shared {
         loop {
             let seen = *self.changes.lock();
             if condition() {
-                break true;
+                return true;
             }
             let mut changes = self.changes.lock();
             if *changes == seen {
                 if self.is_stopped() {
-                    break false;
+                    return false;
                 }
                 match deadline {
-                    Some(deadline) => drop(self.changed.wait_until(&mut changes, deadline)),
+                    Some(deadline) => {
+                        self.changed.wait_until(&mut changes, deadline);
+                    }
                     None => self.changed.wait(&mut changes),
                 }
             }
             drop(changes);
             // Check the time after every change: a busy node may never let the wait time out.
             if deadline.is_some_and(|deadline| deadline <= sync::now()) {
-                break condition();
+                return condition();
             }
         }
     }
@@ -335,17 +349,22 @@ impl Shared {
             // A thread that is missing here may have held a lock.
             return Err(Error::Forked);
         }
-        match (*self.panicked.lock(), self.is_stopped()) {
-            (Some(name), _) => Err(Error::ThreadPanicked(name)),
-            (None, true) => Err(Error::Stopped),
-            (None, false) => Ok(()),
+        // `stop` holds this lock while it sets the flag, so the two are consistent.
+        let panicked = self.panicked.lock();
+        if let Some(name) = *panicked {
+            return Err(Error::ThreadPanicked(name));
         }
+        if self.is_stopped() {
+            return Err(Error::Stopped);
+        }
+        Ok(())
     }
 
     /// Stops the threads, the subscriptions and the waiting calls. Further calls have no effect.
     pub(crate) fn stop(&self, panicked: Option<&'static str>) {
         let mut reason = self.panicked.lock();
-        if self.stop.swap(true, Ordering::SeqCst) {
+        let was_stopped = self.stop.swap(true, Ordering::SeqCst);
+        if was_stopped {
             return;
         }
         *reason = panicked;

@@ -82,15 +82,13 @@ impl<E: Published> Subscribers<E> {
         let readiness = SharedReadiness::default();
         let mut subscribers = this.lock();
         if !subscribers.closed {
-            let (receiver, missed, readiness) =
-                (receiver.clone(), missed.clone(), readiness.clone());
             subscribers.list.push(Subscriber {
                 filter,
                 capacity,
                 sender,
-                receiver,
-                missed,
-                readiness,
+                receiver: receiver.clone(),
+                missed: missed.clone(),
+                readiness: readiness.clone(),
             });
         }
         Subscription {
@@ -119,7 +117,9 @@ impl<E: Published> Subscribers<E> {
                 }
             }
             let _ = subscriber.sender.try_send(event.clone());
-            subscriber.readiness.get().iter().for_each(|readiness| readiness.set());
+            if let Some(readiness) = subscriber.readiness.get() {
+                readiness.set();
+            }
         }
     }
 
@@ -138,7 +138,9 @@ impl<E: Published> Subscribers<E> {
         for Subscriber { sender, readiness, .. } in self.list.drain(..) {
             // An event loop that wakes up must find the channel disconnected.
             drop(sender);
-            readiness.get().iter().for_each(|readiness| readiness.set());
+            if let Some(readiness) = readiness.get() {
+                readiness.set();
+            }
         }
     }
 }
@@ -182,13 +184,17 @@ impl<E: Published> Subscription<E> {
     /// # Errors
     /// `Timeout`, or `Disconnected` after the last event.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<E, RecvTimeoutError> {
-        self.simulate(timeout, || self.try_recv()).unwrap_or_else(|| {
-            // `try_recv` also resets the descriptor.
-            self.try_recv().or_else(|_| {
-                let began = crate::sync::now();
-                let left = || timeout.saturating_sub(crate::sync::now() - began);
-                self.next(|| self.receiver.recv_timeout(left()))
-            })
+        if let Some(found) = self.simulate(timeout, || self.try_recv()) {
+            return found;
+        }
+        // `try_recv` also resets the descriptor.
+        if let Ok(event) = self.try_recv() {
+            return Ok(event);
+        }
+        let began = crate::sync::now();
+        self.next(|| {
+            let left = timeout.saturating_sub(crate::sync::now() - began);
+            self.receiver.recv_timeout(left)
         })
     }
 
@@ -198,7 +204,9 @@ impl<E: Published> Subscription<E> {
     /// `Empty`, or `Disconnected` after the last event.
     pub fn try_recv(&self) -> Result<E, TryRecvError> {
         let mut found = self.next(|| self.receiver.try_recv());
-        if let (Err(TryRecvError::Empty), Some(readiness)) = (&found, self.readiness.get()) {
+        if matches!(found, Err(TryRecvError::Empty))
+            && let Some(readiness) = self.readiness.get()
+        {
             readiness.clear();
             found = self.next(|| self.receiver.try_recv());
             if !matches!(found, Err(TryRecvError::Empty)) {
@@ -253,13 +261,15 @@ impl<E: Published> Subscription<E> {
         timeout: Duration,
         mut poll: impl FnMut() -> Result<T, TryRecvError>,
     ) -> Option<Result<T, RecvTimeoutError>> {
+        let run_until = self.virtual_time.as_ref()?;
         let mut found = Err(RecvTimeoutError::Timeout);
-        self.virtual_time.as_ref()?(timeout, &mut || match poll() {
-            Err(TryRecvError::Empty) => false,
-            polled => {
-                found = polled.map_err(|_| RecvTimeoutError::Disconnected);
-                true
-            }
+        run_until(timeout, &mut || {
+            found = match poll() {
+                Ok(item) => Ok(item),
+                Err(TryRecvError::Disconnected) => Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) => return false,
+            };
+            true
         });
         Some(found)
     }
@@ -284,10 +294,14 @@ impl<E: Published> Subscription<E> {
     /// Call it after [`Event::Missed`], before you read the whole state again. A queue that stays
     /// full overflows again with the next event.
     pub fn skip_waiting(&self) -> u64 {
-        let older = std::iter::from_fn(|| {
-            (self.receiver.len() > 1).then(|| self.receiver.try_recv().ok())?
-        });
-        let skipped = older.take(self.receiver.len()).count() as u64;
+        let mut skipped = 0;
+        // The loop is bounded, or a busy publisher could keep it from ending.
+        for _ in 0..self.receiver.len() {
+            if self.receiver.len() <= 1 || self.receiver.try_recv().is_err() {
+                break;
+            }
+            skipped += 1;
+        }
         if let Some(subscribers) = self.subscribers.upgrade() {
             subscribers.lock().missed += skipped;
         }

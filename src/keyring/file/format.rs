@@ -1,6 +1,8 @@
 //! The format of key files. Errors contain line numbers, but no part of the text, which may be a
 //! key.
 
+use std::str::FromStr;
+
 use zeroize::Zeroizing;
 
 use crate::keyring::{Encryption, Keyring, MAX_KEYS, SecretKey};
@@ -15,57 +17,91 @@ const ENCRYPTION: &[u8] = b"encryption";
 const HEAD_BYTES: usize = 256;
 const LINE_BYTES: usize = 64;
 
+/// Some editors begin a file with this.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
 /// Parses a key file. The error describes the first problem.
 pub(super) fn read(text: &[u8]) -> Result<Keyring, String> {
-    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-    let mut keys: Vec<(usize, SecretKey)> = Vec::new();
-    let mut encryption: Option<(usize, Encryption)> = None;
-    for (n, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        let line = line.split(|byte| *byte == b'#').next().unwrap_or_default().trim_ascii();
+    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+    let mut parser = Parser::default();
+    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        let line = without_comment(line).trim_ascii();
         if line.is_empty() {
             continue;
         }
-        if let Some(mode) = mode(line) {
-            if let Some((before, _)) = encryption {
-                return Err(format!(
-                    "line {n} repeats `encryption` of line {before}; remove one of them"
-                ));
-            }
-            let mode = std::str::from_utf8(mode).ok().and_then(|mode| mode.parse().ok());
-            encryption = Some((
-                n,
-                mode.ok_or_else(|| {
-                    format!("line {n}: `encryption` must be followed by accept, send or require")
-                })?,
-            ));
-            continue;
+        match mode(line) {
+            Some(mode) => parser.set_encryption(index + 1, mode)?,
+            None => parser.add_key(index + 1, line)?,
         }
-        let key: Option<SecretKey> =
-            std::str::from_utf8(line).ok().and_then(|line| line.parse().ok());
-        let key = key.ok_or_else(|| {
-            format!(
-                "line {n} is not a key; expected 32 bytes in base64 (44 characters), \
-                 as `grapevine keygen` prints them; comments start with #"
-            )
-        })?;
-        if let Some((before, _)) = keys.iter().find(|(_, other)| *other == key) {
-            return Err(format!("line {n} repeats the key of line {before}; remove one of them"));
-        }
-        if keys.len() >= MAX_KEYS {
-            return Err(format!(
-                "line {n} is one key too many; the maximum is {MAX_KEYS}, so remove an unused one"
-            ));
-        }
-        keys.push((n, key));
     }
-    let mut keys = keys.into_iter().map(|(_, key)| key);
-    let first = keys
-        .next()
-        .ok_or_else(|| "there is no key in the file; add one with `grapevine keygen`".to_owned())?;
-    let mut keyring = Keyring::new(first)
-        .with_encryption(encryption.map_or(Encryption::Require, |(_, mode)| mode));
-    keys.try_for_each(|key| keyring.add(key).map(drop)).map_err(|error| error.to_string())?;
-    Ok(keyring)
+    parser.into_keyring()
+}
+
+/// The content of a key file so far. Each item has its line number, for error messages.
+#[derive(Default)]
+struct Parser {
+    keys: Vec<(usize, SecretKey)>,
+    encryption: Option<(usize, Encryption)>,
+}
+
+impl Parser {
+    fn set_encryption(&mut self, line: usize, text: &[u8]) -> Result<(), String> {
+        if let Some((before, _)) = self.encryption {
+            return Err(format!(
+                "line {line} repeats `encryption` of line {before}; remove one of them"
+            ));
+        }
+        let Some(mode) = parse_bytes(text) else {
+            return Err(format!(
+                "line {line}: `encryption` must be followed by accept, send or require"
+            ));
+        };
+        self.encryption = Some((line, mode));
+        Ok(())
+    }
+
+    fn add_key(&mut self, line: usize, text: &[u8]) -> Result<(), String> {
+        let Some(key) = parse_bytes::<SecretKey>(text) else {
+            return Err(format!(
+                "line {line} is not a key; expected 32 bytes in base64 (44 characters), \
+                 as `grapevine keygen` prints them; comments start with #"
+            ));
+        };
+        if let Some((before, _)) = self.keys.iter().find(|(_, other)| *other == key) {
+            return Err(format!(
+                "line {line} repeats the key of line {before}; remove one of them"
+            ));
+        }
+        if self.keys.len() >= MAX_KEYS {
+            return Err(format!(
+                "line {line} is one key too many; the maximum is {MAX_KEYS}, so remove an unused \
+                 one"
+            ));
+        }
+        self.keys.push((line, key));
+        Ok(())
+    }
+
+    fn into_keyring(self) -> Result<Keyring, String> {
+        let mut keys = self.keys.into_iter().map(|(_, key)| key);
+        let Some(primary) = keys.next() else {
+            return Err("there is no key in the file; add one with `grapevine keygen`".to_owned());
+        };
+        let encryption = self.encryption.map_or(Encryption::Require, |(_, mode)| mode);
+        let mut keyring = Keyring::new(primary).with_encryption(encryption);
+        for key in keys {
+            keyring.add(key).map_err(|error| error.to_string())?;
+        }
+        Ok(keyring)
+    }
+}
+
+fn without_comment(line: &[u8]) -> &[u8] {
+    line.split(|byte| *byte == b'#').next().unwrap_or_default()
+}
+
+fn parse_bytes<T: FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// The rest of a line that starts with the word `encryption`.
@@ -128,7 +164,8 @@ mod tests {
 
     #[test]
     fn a_file_may_be_written_by_hand() {
-        let (one, two) = (text(1), text(2));
+        let one = text(1);
+        let two = text(2);
         let mut both = Keyring::new(key(1));
         both.add(key(2)).unwrap();
         let sending = both.clone().with_encryption(Encryption::Send);
@@ -148,7 +185,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_line() {
-        let (one, two) = (text(1), text(2));
+        let one = text(1);
+        let two = text(2);
         for nothing in ["", "\n\n", "# only this\n", "encryption send\n"] {
             assert!(problem(nothing).starts_with("there is no key in the file; "), "{nothing}");
         }

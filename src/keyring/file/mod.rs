@@ -84,7 +84,8 @@ impl KeyFile {
     /// # Errors
     /// [`Error::KeyFile`] if the file cannot be written. It is then unchanged.
     pub fn save(&self, keyring: &Keyring) -> Result<(), Error> {
-        self.replace(keyring).map(drop)
+        self.replace(keyring)?;
+        Ok(())
     }
 
     /// Creates the file with these keys. Only the owner has access to it.
@@ -92,19 +93,19 @@ impl KeyFile {
     /// # Errors
     /// [`Error::KeyFile`] if the file exists or cannot be written.
     pub fn create(&self, keyring: &Keyring) -> Result<(), Error> {
-        let written = write_new(&self.path, keyring);
-        written.map(drop).map_err(|error| match error.kind() {
-            io::ErrorKind::AlreadyExists => {
-                self.wrong("the file exists; choose another path, or remove it first")
+        match write_new(&self.path, keyring) {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Err(self.wrong("the file exists; choose another path, or remove it first"))
             }
-            _ => self.wrong(format!("cannot write the file: {error}")),
-        })
+            Err(error) => Err(self.wrong(format!("cannot write the file: {error}"))),
+        }
     }
 
     /// Keeps other programs that change the file waiting until the result is dropped.
     ///
     /// The lock is not on the file, because each change replaces it. Other users who can read the
-    /// folder may hold the lock, so there is a time-out.
+    /// directory may hold the lock, so there is a timeout.
     pub(crate) fn lock(&self) -> Result<File, Error> {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let cannot = |problem: &dyn Display| self.wrong(format!("cannot lock the file: {problem}"));
@@ -126,20 +127,23 @@ impl KeyFile {
     pub(crate) fn replace(&self, keyring: &Keyring) -> Result<File, Error> {
         let cannot = |error: io::Error| self.wrong(format!("cannot write the file: {error}"));
         let path = match fs::canonicalize(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(cannot(error)),
-            path => path.unwrap_or_else(|_| self.path.clone()),
+            Ok(path) => path,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.path.clone(),
+            Err(error) => return Err(cannot(error)),
         };
         let mut name = path.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{:016x}", sync::unpredictable()));
-        let beside = path.with_file_name(name);
-        let file = write_new(&beside, keyring).map_err(cannot)?;
-        fs::rename(&beside, &path).map_err(|error| {
-            let _ = fs::remove_file(&beside);
-            cannot(error)
-        })?;
+        let temporary = path.with_file_name(name);
+        let file = write_new(&temporary, keyring).map_err(cannot)?;
+        if let Err(error) = fs::rename(&temporary, &path) {
+            let _ = fs::remove_file(&temporary);
+            return Err(cannot(error));
+        }
         // The rename must survive a power failure.
-        if let Some(folder) = path.parent() {
-            let _ = File::open(folder).and_then(|folder| folder.sync_all());
+        if let Some(parent) = path.parent()
+            && let Ok(directory) = File::open(parent)
+        {
+            let _ = directory.sync_all();
         }
         Ok(file)
     }
@@ -179,13 +183,16 @@ impl KeyFile {
     }
 }
 
-/// Opens the folder of a key file.
+/// Opens the directory of a key file.
 #[cfg(unix)]
 fn open_lock(path: &Path) -> io::Result<File> {
-    File::open(path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+    match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => File::open(directory),
+        _ => File::open("."),
+    }
 }
 
-/// Windows cannot lock a folder, so this opens `NAME.lock` beside the key file.
+/// Windows cannot lock a directory, so this opens `NAME.lock` beside the key file.
 #[cfg(not(unix))]
 fn open_lock(path: &Path) -> io::Result<File> {
     let mut name = path.as_os_str().to_owned();
@@ -204,7 +211,8 @@ fn check(metadata: &Metadata) -> Result<(), String> {
         let mode = metadata.mode() & 0o7777;
         // Kubernetes and systemd provide secrets as files of root that a group may read.
         let permitted = if metadata.uid() == 0 { 0o740 } else { 0o700 };
-        if mode & 0o777 & !permitted != 0 {
+        let excess = mode & 0o777 & !permitted;
+        if excess != 0 {
             return Err(format!(
                 "other users have access to the file (mode {mode:04o}); run `chmod 600` on it"
             ));
@@ -227,7 +235,10 @@ fn write_new(path: &Path, keyring: &Keyring) -> io::Result<File> {
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.open(path)?;
     let written = file.write_all(format::write(keyring).as_bytes()).and_then(|()| file.sync_all());
-    written.map(|()| file).inspect_err(|_| {
+    if let Err(error) = written {
+        drop(file);
         let _ = fs::remove_file(path);
-    })
+        return Err(error);
+    }
+    Ok(file)
 }

@@ -58,25 +58,17 @@ impl UdpTransport {
         socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let local = socket.local_addr()?;
-        let has_ipv6_loopback = || UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
-        let loopback = match local.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            // Containers often have no `::1`, even if they can bind `[::]`.
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) if has_ipv6_loopback() => {
-                IpAddr::V6(Ipv6Addr::LOCALHOST)
-            }
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => IpAddr::V4(Ipv4Addr::LOCALHOST),
-            ip => ip,
-        };
+        let loopback = SocketAddr::new(loopback_for(local.ip()), local.port());
         let inode = inode(&socket);
-        Ok(UdpTransport {
-            socket,
-            local,
-            loopback: SocketAddr::new(loopback, local.port()),
-            dual_stack,
-            inode,
-            source: Mutex::new(None),
-        })
+        Ok(UdpTransport { socket, local, loopback, dual_stack, inode, source: Mutex::new(None) })
+    }
+
+    /// The address to send from, or `None` to let the system choose.
+    fn source_for(&self, to: SocketAddr) -> Option<IpAddr> {
+        let source = (*self.source.lock())?;
+        let is_alike =
+            source.is_ipv4() == to.is_ipv4() && source.is_loopback() == to.ip().is_loopback();
+        if is_alike && to != self.loopback { Some(source) } else { None }
     }
 }
 
@@ -90,23 +82,26 @@ impl Transport for UdpTransport {
     }
 
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
-        let is_alike =
-            |ip: &IpAddr| (ip.is_ipv4(), ip.is_loopback()) == (to.is_ipv4(), to.ip().is_loopback());
-        let source = self.source.lock().filter(|ip| is_alike(ip) && to != self.loopback);
+        let source = self.source_for(to);
         let to = match to {
             SocketAddr::V4(v4) if self.dual_stack => {
                 SocketAddr::new(v4.ip().to_ipv6_mapped().into(), v4.port())
             }
             other => other,
         };
-        let Some(source) = source else { return self.socket.send_to(datagram, to).map(drop) };
-        send_from(&self.socket, source, to, datagram).map(drop).inspect_err(|error| {
+        let Some(source) = source else {
+            self.socket.send_to(datagram, to)?;
+            return Ok(());
+        };
+        if let Err(error) = send_from(&self.socket, source, to, datagram) {
             // The host may have lost that address. The error tells the operator, and from another
             // address the members still hear this node.
             if error.kind() != io::ErrorKind::WouldBlock {
                 let _ = self.socket.send_to(datagram, to);
             }
-        })
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// Sends from `ip` if this host has it. Otherwise the system chooses among the addresses of the
@@ -118,29 +113,18 @@ impl Transport for UdpTransport {
 
     fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
         loop {
-            return match self.socket.recv_from(buffer) {
-                Ok((0, from)) if canonical(from) == self.loopback => Ok(None),
-                Ok((len, from)) => Ok(Some((len, canonical(from)))),
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
-                    ) =>
-                {
-                    Ok(None)
-                }
-                // A signal interrupted the call. On Windows, a datagram to a closed port makes the
-                // next call fail.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::Interrupted | io::ErrorKind::ConnectionReset
-                    ) =>
-                {
-                    continue;
-                }
-                Err(error) => Err(error),
-            };
+            match self.socket.recv_from(buffer) {
+                // `interrupt` sent this.
+                Ok((0, from)) if canonical(from) == self.loopback => return Ok(None),
+                Ok((len, from)) => return Ok(Some((len, canonical(from)))),
+                Err(error) => match error.kind() {
+                    io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => return Ok(None),
+                    // A signal interrupted the call. On Windows, a datagram to a closed port makes
+                    // the next call fail.
+                    io::ErrorKind::Interrupted | io::ErrorKind::ConnectionReset => {}
+                    _ => return Err(error),
+                },
+            }
         }
     }
 
@@ -162,30 +146,58 @@ impl Transport for UdpTransport {
     }
 }
 
+/// The address at which a socket that is bound to `ip` reaches itself.
+fn loopback_for(ip: IpAddr) -> IpAddr {
+    if !ip.is_unspecified() {
+        return ip;
+    }
+    // Containers often have no `::1`, even if they can bind `[::]`.
+    let can_use_ipv6 = ip.is_ipv6() && UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+    if can_use_ipv6 { Ipv6Addr::LOCALHOST.into() } else { Ipv4Addr::LOCALHOST.into() }
+}
+
 /// Asks for ever smaller receive buffers until one is granted. Linux lowers a size that is too
 /// large, but BSD refuses it.
-fn enlarge(now: usize, mut resize: impl FnMut(usize) -> io::Result<()>) {
-    let sizes = std::iter::successors(Some(RECEIVE_BUFFER_BYTES), |bytes| Some(bytes / 4 * 3));
-    sizes.take_while(|bytes| *bytes > now).any(|bytes| resize(bytes).is_ok());
+fn enlarge(current: usize, mut resize: impl FnMut(usize) -> io::Result<()>) {
+    let mut bytes = RECEIVE_BUFFER_BYTES;
+    while bytes > current && resize(bytes).is_err() {
+        bytes = bytes / 4 * 3;
+    }
 }
 
 /// Sends with the control message `IP_PKTINFO` or `IPV6_PKTINFO`; see ip(7) and cmsg(3).
 #[cfg(target_os = "linux")]
 fn send_from(socket: &UdpSocket, source: IpAddr, to: SocketAddr, data: &[u8]) -> io::Result<usize> {
+    const IPPROTO_IP: i32 = 0;
+    const IP_PKTINFO: i32 = 8;
+    const IPPROTO_IPV6: i32 = 41;
+    const IPV6_PKTINFO: i32 = 50;
+    // The header of a control message is its length in one word, its level and its type.
     const WORD: usize = size_of::<usize>();
     const HEAD: usize = WORD + 8;
+
     let mut control = [0; HEAD + 24];
-    // The level, the type, the size of the content, and the place of the address in it.
-    let (level, kind, size, place, ip): (i32, i32, _, _, &[u8]) = match source {
-        IpAddr::V4(ip) => (0, 8, 12, 4, &ip.octets()),
-        IpAddr::V6(ip) => (41, 50, 20, 0, &ip.octets()),
+    let (head, content) = control.split_at_mut(HEAD);
+    let (level, kind, content_bytes) = match source {
+        IpAddr::V4(ip) => {
+            // `in_pktinfo`: an interface, the source address and the destination address.
+            content[4..8].copy_from_slice(&ip.octets());
+            (IPPROTO_IP, IP_PKTINFO, 12)
+        }
+        IpAddr::V6(ip) => {
+            // `in6_pktinfo`: the source address and an interface.
+            content[..16].copy_from_slice(&ip.octets());
+            (IPPROTO_IPV6, IPV6_PKTINFO, 20)
+        }
     };
-    control[..WORD].copy_from_slice(&(HEAD + size).to_ne_bytes());
-    control[WORD..][..4].copy_from_slice(&level.to_ne_bytes());
-    control[WORD + 4..][..4].copy_from_slice(&kind.to_ne_bytes());
-    control[HEAD + place..][..ip.len()].copy_from_slice(ip);
-    let (to, buffers) = (to.into(), [io::IoSlice::new(data)]);
-    let control = &control[..(HEAD + size).next_multiple_of(WORD)];
+    let len = HEAD + content_bytes;
+    head[..WORD].copy_from_slice(&len.to_ne_bytes());
+    head[WORD..WORD + 4].copy_from_slice(&level.to_ne_bytes());
+    head[WORD + 4..].copy_from_slice(&kind.to_ne_bytes());
+
+    let to = to.into();
+    let buffers = [io::IoSlice::new(data)];
+    let control = &control[..len.next_multiple_of(WORD)];
     let message =
         socket2::MsgHdr::new().with_addr(&to).with_buffers(&buffers).with_control(control);
     socket2::SockRef::from(socket).sendmsg(&message, 0)
@@ -270,7 +282,7 @@ mod tests {
         let start = std::time::Instant::now();
         socket.interrupt();
         assert!(socket.receive(&mut [0; 16]).unwrap().is_none());
-        assert!(start.elapsed() < RECEIVE_TIMEOUT, "it was a time-out");
+        assert!(start.elapsed() < RECEIVE_TIMEOUT, "it was a timeout");
     }
 
     #[test]
@@ -289,7 +301,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn socket_for_all_addresses_sends_from_the_chosen_one() {
-        let (receiver, source) = (bound("127.0.0.1:0"), IpAddr::from([127, 0, 0, 9]));
+        let receiver = bound("127.0.0.1:0");
+        let source = IpAddr::from([127, 0, 0, 9]);
         for addr in ["0.0.0.0:0", "[::]:0"] {
             if addr == "[::]:0" && skip::without_ipv6_sockets() {
                 return;

@@ -73,12 +73,14 @@ impl<T> Receiver<T> {
             if let Some(value) = state.queue.pop_front() {
                 return Ok(value);
             }
-            if !state.has_sender || deadline.is_some_and(|deadline| deadline <= now()) {
-                let timeout = state.has_sender.then_some(RecvTimeoutError::Timeout);
-                return Err(timeout.unwrap_or(RecvTimeoutError::Disconnected));
+            if !state.has_sender {
+                return Err(RecvTimeoutError::Disconnected);
             }
             match deadline {
-                Some(deadline) => drop(self.0.arrived.wait_until(&mut state, deadline)),
+                Some(deadline) if deadline <= now() => return Err(RecvTimeoutError::Timeout),
+                Some(deadline) => {
+                    self.0.arrived.wait_until(&mut state, deadline);
+                }
                 None => self.0.arrived.wait(&mut state),
             }
         }

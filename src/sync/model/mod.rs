@@ -97,8 +97,9 @@ pub(crate) mod thread {
                 move || {
                     body();
                     RUNNING.with_borrow_mut(|running| {
-                        let place = running.iter().position(|other| *other == name);
-                        place.map(|place| running.swap_remove(place))
+                        if let Some(index) = running.iter().position(|other| *other == name) {
+                            running.swap_remove(index);
+                        }
                     });
                 },
             )
