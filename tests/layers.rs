@@ -43,7 +43,7 @@ fn check(file: &str, prefix: &str) {
 fn modules_use_only_lower_layers() {
     check("src/lib.rs", "crate::");
     check("src/protocol/mod.rs", "crate::protocol::");
-    check("cli/src/lib.rs", "crate::");
+    check("crates/cli/src/lib.rs", "crate::");
 }
 
 /// The client and the server of services share state, so their folders use each other.

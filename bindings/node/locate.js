@@ -1,5 +1,5 @@
 'use strict'
-// Finds the program, and the control socket of a running agent. See cli/src/place.rs.
+// Finds the program, and the control socket of a running agent. See crates/cli/src/place.rs.
 
 const { existsSync, lstatSync } = require('node:fs')
 const { connect, isIP } = require('node:net')

@@ -24,7 +24,7 @@ struct Row {
 }
 
 fn rows(part: &str) -> Vec<Row> {
-    let table: Value = include_str!("../../../tests/front_ends.json").parse().unwrap();
+    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
     serde_json::from_value(table[part].clone()).unwrap()
 }
 
