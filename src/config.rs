@@ -334,7 +334,7 @@ impl Config {
 }
 
 /// Resolves the address of a setting.
-pub(crate) fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
+pub fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
     match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
         Ok(Some(addr)) => Ok(addr),
         Ok(None) => Err("the host name does not resolve to an address".to_owned()),
@@ -343,7 +343,7 @@ pub(crate) fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
 }
 
 /// Adds `port` to a host name or an IP address that has none.
-pub(crate) fn with_port(host: &str, port: u16) -> String {
+pub fn with_port(host: &str, port: u16) -> String {
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
     match bare.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, port).to_string(),
@@ -386,7 +386,7 @@ fn in_range<T: Copy + Display + PartialOrd>(
 }
 
 /// The limit in bytes, or all memory that this system can address.
-pub(crate) fn at_most(limit: u64) -> usize {
+pub fn at_most(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 

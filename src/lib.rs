@@ -29,7 +29,7 @@
 //! - `encryption` (default): pre-shared keys, in the module `keyring`.
 //! - `service`: call actions on other nodes, in the module `service`. It also has `host`, for
 //!   bindings to other languages.
-//! - `settings`: all settings by name, in the module `settings`, and `Deserialize` for [`Config`].
+//! - `settings`: all settings by name, in the module `settings`.
 //! - `sim`: test your own code on a simulated cluster, in the module `sim`.
 //!
 //! # Papers
@@ -63,6 +63,8 @@ mod config;
 mod protocol;
 mod runtime;
 mod node;
+#[doc(hidden)]
+pub mod support;
 // On top.
 #[cfg(all(feature = "service", not(all(test, shuttle))))]
 pub mod json;
@@ -82,9 +84,9 @@ pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
 pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState, whole_milliseconds};
-pub use node::{Builder, Change, Health, Node, PeerEntry, Watch};
+pub use node::{Builder, Change, Extension, Health, Node, PeerEntry, Watch};
 #[cfg(feature = "encryption")]
-pub use node::{KeyFileWatch, KeyUsage};
+pub use node::{KeyFileWatch, KeyUsage, KeyringReader};
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::{Published, Subscription};
 pub use runtime::transport;

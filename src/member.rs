@@ -216,9 +216,10 @@ impl Name {
         if let Form::Given(text) = &self.0 { Some(text) } else { None }
     }
 
-    /// The weight of this member for a key, in rendezvous hashing (Thaler, Ravishankar, "Using
-    /// name-based mappings to increase hit rates", 1998). It is the same in all releases.
-    pub(crate) fn weight(&self, key: &[u8]) -> u64 {
+    /// Returns the weight of this member for a key, in rendezvous hashing (Thaler, Ravishankar,
+    /// "Using name-based mappings to increase hit rates", 1998). The member with the highest weight
+    /// [owns](crate::node::Node::owners) the key. The result is the same in all releases.
+    pub fn weight(&self, key: &[u8]) -> u64 {
         let mut hasher = SipHasher13::new();
         hasher.write(&(key.len() as u64).to_le_bytes());
         hasher.write(key);
@@ -384,10 +385,7 @@ pub struct PeerInfo {
 }
 
 /// Writes a duration in milliseconds, rounded up.
-pub(crate) fn milliseconds<S: Serializer>(
-    time: &Duration,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
+pub fn milliseconds<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_u64(whole_milliseconds(*time))
 }
 

@@ -19,7 +19,6 @@ static SPAWN_HOOK: OnceLock<SpawnHook> = OnceLock::new();
 ///
 /// A thread inherits the signal mask. So a hook that blocks all signals meanwhile keeps the signals
 /// of the program on its own threads.
-#[cfg(feature = "service")]
 pub fn set_spawn_hook(hook: SpawnHook) {
     SPAWN_HOOK.get_or_init(|| hook);
 }
@@ -48,10 +47,7 @@ pub(crate) fn spawn_counted(
 }
 
 /// Starts a thread.
-pub(crate) fn spawn(
-    builder: Builder,
-    work: impl FnOnce() + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
+pub fn spawn(builder: Builder, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     // Boxed, so that the code that starts a thread is compiled only once.
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
     // The hook takes an `FnMut`, but the thread can start only once.
@@ -86,7 +82,7 @@ static SOCKET_WORDS: AtomicUsize = AtomicUsize::new(0);
 ///
 /// Call it only in the child, right after the fork, and never drop the nodes of the parent there.
 /// It neither locks nor allocates, so it is safe in a handler of `pthread_atfork`.
-#[cfg(all(unix, feature = "service"))]
+#[cfg(unix)]
 pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
     let words = &SOCKETS[..SOCKET_WORDS.load(Ordering::SeqCst)];
     for (index, word) in words.iter().enumerate() {
@@ -101,7 +97,7 @@ pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
 
 /// A socket that forked children should not keep.
 #[derive(Debug)]
-pub(crate) struct Unshared<S: Socket>(S);
+pub struct Unshared<S: Socket>(S);
 
 #[cfg(unix)]
 pub(crate) use std::os::fd::AsRawFd as Socket;
@@ -109,7 +105,8 @@ pub(crate) use std::os::fd::AsRawFd as Socket;
 pub(crate) use std::os::windows::io::AsRawSocket as Socket;
 
 impl<S: Socket> Unshared<S> {
-    pub(crate) fn new(socket: S) -> Self {
+    /// Marks the socket until it is dropped.
+    pub fn new(socket: S) -> Self {
         let socket = Unshared(socket);
         socket.mark(true);
         socket

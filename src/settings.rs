@@ -24,12 +24,9 @@ use serde::{Deserialize, Deserializer};
 
 use crate::config::{Config, DEFAULT_PORT, resolve, with_port};
 use crate::error::Error;
-use crate::instant::Instant;
 use crate::keyring::KeyFile;
 use crate::node::{Builder, KeyFileWatch};
-use crate::protocol::Core;
-use crate::service::builder::port_above;
-use crate::service::{Pattern, Service, ServiceBuilder, ServiceConfig};
+use crate::service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
 use crate::value::{Json, JsonSeed, Value};
 
 /// The time between two checks of the key file.
@@ -227,19 +224,8 @@ impl Settings {
         if let Some(listen) = self.service.listen.filter(|_| !self.has_bind) {
             self.node.bind = port_above(listen)?;
         }
-        self.node.validate()?;
+        self.node.check()?;
         self.service.validate()?;
-        // A core without threads knows best which keys fit into its map.
-        let config = Config { initial: Vec::new(), ..self.node.clone() };
-        let me = SocketAddr::from(([127, 0, 0, 1], 1)).into();
-        let mut core = Core::new(config, me, Instant::ZERO, 1, 0)?;
-        for (key, value) in &self.node.initial {
-            let set = core.set(Instant::ZERO, key, value.clone(), None, &mut Default::default());
-            set.map_err(|error| Error::Config {
-                setting: "set",
-                problem: format!("{key}=…: {error}"),
-            })?;
-        }
         Ok(self)
     }
 
@@ -282,18 +268,6 @@ impl<'de> Deserialize<'de> for Settings {
         let (mut settings, json) =
             (Settings::default(), JsonSeed::default().deserialize(deserializer)?);
         settings.set_json("", json).and_then(|()| settings.complete()).map_err(de::Error::custom)
-    }
-}
-
-/// Has the form of [`Settings`]. Those of a service are refused, and a key file is read once.
-impl<'de> Deserialize<'de> for Config {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
-        let Settings { node, service, key_file, .. } = Settings::deserialize(deserializer)?;
-        if service != ServiceConfig::default() {
-            return Err(de::Error::custom("a node alone has no settings of a service"));
-        }
-        let keyring = key_file.map(|file| file.load()).transpose().map_err(de::Error::custom)?;
-        Ok(Config { keyring, ..node })
     }
 }
 
@@ -415,7 +389,7 @@ mod tests {
 
     #[test]
     fn settings_are_read_from_nested_maps() {
-        let config: Config = serde_json::from_value(json!({
+        let Settings { node: config, .. } = serde_json::from_value(json!({
             "seed": ["a:1", "b:2"],
             "interval": "200ms",
             "limits": {"keys": 5},
@@ -428,8 +402,8 @@ mod tests {
         let mut initial: Vec<_> = config.initial.iter().map(|(_, its)| its.to_string()).collect();
         initial.sort();
         assert_eq!(initial, ["\"80\"", "80"]);
-        for wrong in [json!({"fanout": 17}), json!({"fanuot": 1}), json!({"workers": 1})] {
-            assert!(serde_json::from_value::<Config>(wrong).is_err());
+        for wrong in [json!({"fanout": 17}), json!({"fanuot": 1})] {
+            assert!(serde_json::from_value::<Settings>(wrong).is_err());
         }
     }
 

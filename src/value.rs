@@ -21,6 +21,9 @@ pub(crate) const RESERVED_PREFIX: &str = "grapevine/";
 /// The reserved key that has the name of a member.
 pub(crate) const NAME_KEY: &str = "grapevine/name";
 
+/// The reserved key under which a node publishes the ids of its pre-shared keys.
+pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";
+
 /// Whether entries and events of this key are reported to a program that selects `prefix`.
 ///
 /// Reserved keys are left out unless the prefix names them, like dot files.
@@ -132,7 +135,8 @@ impl<'de> Deserialize<'de> for Value {
 /// Any data, in the types of JSON. Unlike the `Value` of serde_json, it gives no key a meaning.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub(crate) enum Json {
+#[allow(missing_docs, reason = "the variants are the types of JSON")]
+pub enum Json {
     Null,
     Bool(bool),
     Signed(i64),
@@ -198,7 +202,7 @@ fn write_quoted(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
 
 /// Reads any data as [`Json`].
 #[derive(Clone, Copy, Default)]
-pub(crate) struct JsonSeed {
+pub struct JsonSeed {
     /// The number of map keys around this value.
     keys: usize,
 }

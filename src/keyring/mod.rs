@@ -4,10 +4,9 @@
 //! without a reply. `docs/SECURITY.md` describes what an attacker can still do.
 
 pub(crate) mod file;
-mod secret;
+pub(crate) mod secret;
 
 pub use file::{KeyFile, parse};
-pub(crate) use secret::overwrite_the_stack;
 pub use secret::{KeyId, SecretKey};
 
 use crate::error::Error;

@@ -100,9 +100,9 @@ impl SecretKey {
         &self.0.datagrams
     }
 
-    /// The pre-shared key of service connections.
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    pub(crate) fn for_services(&self) -> &[u8; KEY_BYTES] {
+    /// Returns the key that is derived from this one for the connections of services. It reveals
+    /// nothing about the key for datagrams, but must be kept just as secret.
+    pub fn for_services(&self) -> &[u8; KEY_BYTES] {
         &self.0.services
     }
 }
@@ -125,7 +125,7 @@ fn derive(secret: &mut Secret) {
 
 /// Overwrites the copies of the key that hashing leaves on the stack.
 #[inline(never)]
-pub(crate) fn overwrite_the_stack() {
+pub fn overwrite_the_stack() {
     let mut below = [0_u8; STACK_BYTES];
     below.zeroize();
 }
@@ -174,9 +174,9 @@ impl fmt::Display for SecretKey {
 }
 
 impl KeyId {
-    /// The id in datagrams, where 0 means no encryption. Several keys of a keyring may have the
-    /// same one.
-    pub(crate) fn on_the_wire(self) -> u8 {
+    /// Returns the single byte that identifies the key in datagrams and handshakes. It is never 0,
+    /// which means no encryption. Several keys of a keyring may share the same byte.
+    pub fn on_the_wire(self) -> u8 {
         self.0[0].max(1)
     }
 }

@@ -11,10 +11,12 @@ use serde::Serialize;
 use crate::config::DetectorConfig;
 use crate::config::{Config, Limits, resolve};
 use crate::error::Error;
+use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::node::Node;
 use crate::process;
+use crate::protocol::{Core, Output};
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::value::Value;
 
@@ -43,7 +45,7 @@ pub struct Builder {
     config: Config,
     transport: Option<Arc<dyn Transport>>,
     /// Whether the program has chosen the address.
-    pub(crate) has_bind: bool,
+    has_bind: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
 }
@@ -52,6 +54,28 @@ impl Node {
     /// Creates a builder with the default settings.
     pub fn builder() -> Builder {
         Builder::default()
+    }
+}
+
+impl Config {
+    /// Checks the settings and the [initial keys](Config::initial) without starting a node.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for the first invalid setting or key.
+    pub fn check(&self) -> Result<(), Error> {
+        self.validate()?;
+        // A core without threads knows best which keys fit into its map.
+        let config = Config { initial: Vec::new(), ..self.clone() };
+        let me = SocketAddr::from(([127, 0, 0, 1], 1)).into();
+        let mut core = Core::new(config, me, Instant::ZERO, 1, 0)?;
+        for (key, value) in &self.initial {
+            let set = core.set(Instant::ZERO, key, value.clone(), None, &mut Output::new());
+            set.map_err(|error| Error::Config {
+                setting: "set",
+                problem: format!("{key}=…: {error}"),
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -197,6 +221,12 @@ impl Builder {
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
         self.transport = Some(transport);
         self
+    }
+
+    /// Returns whether an address was chosen, with [`Builder::bind`] or as part of a [`Config`]. A
+    /// library that starts the node for an application can supply its own default otherwise.
+    pub fn has_bind(&self) -> bool {
+        self.has_bind
     }
 
     /// Returns the settings, or the first invalid one.

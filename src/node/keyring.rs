@@ -1,7 +1,7 @@
 //! Methods that read and change the keyring of the node.
 
 use std::collections::BTreeMap;
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,16 +14,14 @@ use crate::member::{Name, Peer};
 use crate::node::Node;
 use crate::protocol::{Core, Output};
 use crate::sync::{self, AtomicU64, Mutex, Ordering};
-use crate::value::Value;
+use crate::value::{KEYRING_KEY, Value};
 
-/// The reserved key under which a node publishes the ids of its keys.
-const KEY: &str = "grapevine/keyring";
 /// The time in which a step that another member has just taken is known here.
 const SPREADING_TIME: Duration = Duration::from_secs(1);
 /// The most members that an error names.
 const NAMED: usize = 10;
 
-/// The value of the key [`KEY`]. A node without keys has the default.
+/// The value of the key [`KEYRING_KEY`]. A node without keys has the default.
 #[derive(Default, Serialize, Deserialize)]
 struct KeyIds {
     /// The primary key first.
@@ -40,7 +38,7 @@ impl KeyIds {
     }
 
     fn of_member(core: &Core, now: Instant, peer: Peer) -> KeyIds {
-        let value = core.map(peer).and_then(|map| map.get(KEY)?.readable(now));
+        let value = core.map(peer).and_then(|map| map.get(KEYRING_KEY)?.readable(now));
         value.and_then(|value| value.decode().ok()).unwrap_or_default()
     }
 
@@ -68,8 +66,10 @@ pub struct KeyUsage {
 /// Publishes the ids of the keys of this node.
 pub(super) fn publish(core: &mut Core, now: Instant, out: &mut Output) {
     let published = match core.keyring().map(|keyring| Value::encode(&KeyIds::of(Some(keyring)))) {
-        Some(value) => value.and_then(|value| core.set_any(now, KEY, value, None, out)).map(drop),
-        None => core.delete_any(now, KEY, out).map(drop),
+        Some(value) => {
+            value.and_then(|value| core.set_any(now, KEYRING_KEY, value, None, out)).map(drop)
+        }
+        None => core.delete_any(now, KEYRING_KEY, out).map(drop),
     };
     if let Err(error) = published {
         out.log(log::Level::Warn, format!("cannot publish the ids of the keys: {error}"));
@@ -100,37 +100,48 @@ fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<Strin
     }
 }
 
-/// The current keyring of a node, for the connections of services.
+/// Follows the keyring of a node, so that you can encrypt your own connections with the keys of the
+/// cluster. [`Node::keyring_reader`] returns it.
 ///
-/// It can be read without the lock of the node, and does not keep the node running.
-pub(crate) struct KeyWatch {
-    /// Rises with every change.
+/// It never waits for the node's lock, and doesn't keep the node running.
+#[derive(Clone)]
+pub struct KeyringReader(Arc<VersionedKeyring>);
+
+struct VersionedKeyring {
     version: AtomicU64,
     keyring: Mutex<Option<Keyring>>,
 }
 
-impl KeyWatch {
-    pub(super) fn new(keyring: Option<Keyring>) -> KeyWatch {
-        KeyWatch { version: AtomicU64::new(0), keyring: Mutex::new(keyring) }
+impl KeyringReader {
+    /// Returns a number that increases with every change of the keyring. It is cheap enough to
+    /// check for each message.
+    ///
+    /// Read the version before the keyring, so that you don't miss a change.
+    pub fn version(&self) -> u64 {
+        self.0.version.load(Ordering::SeqCst)
+    }
+
+    /// Returns the current keyring, or `None` if encryption is off.
+    pub fn keyring(&self) -> Option<Keyring> {
+        self.0.keyring.lock().clone()
+    }
+
+    pub(super) fn new(keyring: Option<Keyring>) -> KeyringReader {
+        let first = VersionedKeyring { version: AtomicU64::new(0), keyring: Mutex::new(keyring) };
+        KeyringReader(Arc::new(first))
     }
 
     /// The caller holds the lock of the node. Concurrent changes then take effect here in the same
     /// order as in the core.
     fn set(&self, keyring: Option<Keyring>) {
-        *self.keyring.lock() = keyring;
-        self.version.fetch_add(1, Ordering::SeqCst);
+        *self.0.keyring.lock() = keyring;
+        self.0.version.fetch_add(1, Ordering::SeqCst);
     }
 }
 
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-impl KeyWatch {
-    /// Read the version before the keyring, so that no change is missed.
-    pub(crate) fn version(&self) -> u64 {
-        self.version.load(Ordering::SeqCst)
-    }
-
-    pub(crate) fn keyring(&self) -> Option<Keyring> {
-        self.keyring.lock().clone()
+impl fmt::Debug for KeyringReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyringReader").field("version", &self.version()).finish_non_exhaustive()
     }
 }
 
@@ -218,9 +229,22 @@ impl Node {
         self.with_core(|node, _| node.secret_keys().collect())
     }
 
-    /// Returns the keyring for connections of services, and the name of the cluster.
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    pub(crate) fn watch_keys(&self) -> (Arc<KeyWatch>, String) {
-        (self.inner.keys.clone(), self.with_core(|node, _| node.config().cluster.clone()))
+    /// Returns a handle that follows the keyring of this node as it changes.
+    ///
+    /// ```
+    /// use grapevine::Node;
+    /// use grapevine::keyring::{Keyring, SecretKey};
+    ///
+    /// let node = Node::builder().start()?;
+    /// let reader = node.keyring_reader();
+    /// let before = reader.version();
+    ///
+    /// node.set_keyring(Some(Keyring::new(SecretKey::generate()?)))?;
+    /// assert!(reader.version() > before);
+    /// assert_eq!(reader.keyring(), node.keyring());
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn keyring_reader(&self) -> KeyringReader {
+        self.inner.keys.clone()
     }
 }

@@ -109,25 +109,28 @@ fn write(node: &Node) -> String {
 }
 
 /// Formats a label. The value may contain any characters.
-pub(crate) fn label(name: &str, value: impl Display) -> String {
+pub fn label(name: &str, value: impl Display) -> String {
     let value = value.to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!("{{{name}=\"{value}\"}}")
 }
 
+/// Metrics in the text format, as far as they have been written.
 #[derive(Default)]
-pub(crate) struct Text(pub(crate) String);
+pub struct Text(pub String);
 
 impl Text {
-    pub(crate) fn head(&mut self, name: &str, kind: &str, help: &str) {
+    /// Writes the help text and the type of a metric.
+    pub fn head(&mut self, name: &str, kind: &str, help: &str) {
         let _ = write!(self.0, "# HELP grapevine_{name} {help}\n# TYPE grapevine_{name} {kind}\n");
     }
 
-    pub(crate) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
+    /// Writes one metric without labels.
+    pub fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
         self.family(name, kind, help, [(String::new(), value)]);
     }
 
     /// Writes one metric with several labels.
-    pub(crate) fn family<V: Display>(
+    pub fn family<V: Display>(
         &mut self,
         name: &str,
         kind: &str,

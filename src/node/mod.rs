@@ -3,6 +3,7 @@
 pub(crate) mod backend;
 pub(crate) mod builder;
 pub(crate) mod entry;
+mod extension;
 #[cfg(feature = "encryption")]
 mod key_file;
 #[cfg(feature = "encryption")]
@@ -19,13 +20,12 @@ mod writing;
 
 pub use builder::Builder;
 pub use entry::PeerEntry;
+pub use extension::Extension;
 pub use health::Health;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
 #[cfg(feature = "encryption")]
-pub use keyring::KeyUsage;
-#[cfg(all(feature = "encryption", feature = "service", not(all(test, shuttle))))]
-pub(crate) use keyring::KeyWatch;
+pub use keyring::{KeyUsage, KeyringReader};
 pub use watch::{Change, Watch};
 
 use std::net::SocketAddr;
@@ -45,10 +45,6 @@ use crate::runtime::{self, Shared};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-use crate::sync::{AtomicBool, Ordering};
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-use crate::value::Value;
 
 /// A running node.
 ///
@@ -93,10 +89,8 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_ids: OnceLock<Vec<ThreadId>>,
     #[cfg(feature = "encryption")]
-    keys: Arc<keyring::KeyWatch>,
-    /// Whether a service publishes its actions under the reserved key of this node.
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    has_service: AtomicBool,
+    keys: KeyringReader,
+    claims: extension::Claims,
 }
 
 impl Node {
@@ -149,9 +143,8 @@ impl Node {
             threads: Mutex::default(),
             thread_ids: OnceLock::new(),
             #[cfg(feature = "encryption")]
-            keys: Arc::new(keyring::KeyWatch::new(backend.read(|core, _| core.keyring().cloned()))),
-            #[cfg(all(feature = "service", not(all(test, shuttle))))]
-            has_service: AtomicBool::new(false),
+            keys: KeyringReader::new(backend.read(|core, _| core.keyring().cloned())),
+            claims: extension::Claims::default(),
             backend: Arc::new(backend),
         };
         Node { inner: Arc::new(inner) }
@@ -185,26 +178,6 @@ impl Node {
     /// It may rise later, if peers remember a higher generation from before a restart.
     pub fn generation(&self) -> u64 {
         self.with_core(|node, _| node.generation())
-    }
-
-    /// Reserves the right to publish the actions of a service. `false` if another service has it.
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    pub(crate) fn take_service_place(&self) -> bool {
-        !self.inner.has_service.swap(true, Ordering::SeqCst)
-    }
-
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    pub(crate) fn leave_service_place(&self) {
-        self.inner.has_service.store(false, Ordering::SeqCst);
-    }
-
-    /// Sets or deletes a reserved key.
-    #[cfg(all(feature = "service", not(all(test, shuttle))))]
-    pub(crate) fn publish(&self, key: &str, value: Option<Value>) -> Result<(), Error> {
-        self.write(|node, now, out| match value {
-            Some(value) => node.set_any(now, key, value, None, out).map(drop),
-            None => node.delete_any(now, key, out).map(drop),
-        })
     }
 
     /// Removes a peer that is not alive, together with its map, from all members.

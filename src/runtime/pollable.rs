@@ -39,7 +39,9 @@ pub struct Pollable<S> {
 }
 
 impl<S> Pollable<S> {
-    pub(crate) fn new(source: S, readiness: Arc<Readiness>) -> Self {
+    /// For the sources of `grapevine-service` and `grapevine-embed`. Not public API.
+    #[doc(hidden)]
+    pub fn new(source: S, readiness: Arc<Readiness>) -> Self {
         Pollable { source, readiness }
     }
 }
@@ -105,7 +107,7 @@ fn pair() -> io::Result<(Socket, Socket)> {
 /// An edge-triggered loop is woken only when the flag goes from clear to set. A source must
 /// therefore call [`clear`](Readiness::clear) whenever it tells its reader that it is empty.
 #[derive(Debug)]
-pub(crate) struct Readiness {
+pub struct Readiness {
     reader: Socket,
     writer: Socket,
     /// Avoids a system call for each event but the first.
@@ -114,7 +116,7 @@ pub(crate) struct Readiness {
 
 impl Readiness {
     /// Creates a pair that is readable.
-    pub(crate) fn new() -> io::Result<Readiness> {
+    pub fn new() -> io::Result<Readiness> {
         let (reader, writer) = pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
@@ -123,7 +125,8 @@ impl Readiness {
         Ok(readiness)
     }
 
-    pub(crate) fn set(&self) {
+    /// Makes the descriptor readable.
+    pub fn set(&self) {
         let was_set = self.is_set.swap(true, Ordering::SeqCst);
         if !was_set {
             // A full buffer is readable already.
@@ -133,7 +136,7 @@ impl Readiness {
 
     /// Afterward, check the queue again or call `set`, because an event that arrived just before
     /// found the flag still set and woke nobody.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         while self.reader.recv(&mut [0]).is_ok() {}
         self.is_set.store(false, Ordering::SeqCst);
     }

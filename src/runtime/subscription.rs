@@ -44,7 +44,7 @@ impl Published for Event {
 
 /// All subscriptions to one source of events.
 #[derive(Debug)]
-pub(crate) struct Subscribers<E: Published = Event> {
+pub struct Subscribers<E: Published = Event> {
     list: Vec<Subscriber<E>>,
     missed: u64,
     closed: bool,
@@ -71,7 +71,8 @@ impl<E: Published> Default for Subscribers<E> {
 }
 
 impl<E: Published> Subscribers<E> {
-    pub(crate) fn subscribe(
+    /// Adds a subscription in which up to `capacity` events can wait.
+    pub fn subscribe(
         this: &Arc<Mutex<Self>>,
         filter: E::Filter,
         capacity: usize,
@@ -103,7 +104,7 @@ impl<E: Published> Subscribers<E> {
     }
 
     /// Sends an event to the subscribers that select it. A full queue loses its oldest event.
-    pub(crate) fn publish(&mut self, event: &E) {
+    pub fn publish(&mut self, event: &E) {
         for subscriber in &self.list {
             if !event.passes(&subscriber.filter) {
                 continue;
@@ -128,13 +129,13 @@ impl<E: Published> Subscribers<E> {
     }
 
     /// Ends all subscriptions, and accepts no further ones.
-    pub(crate) fn close(&mut self) {
+    pub fn close(&mut self) {
         self.closed = true;
         self.end_all();
     }
 
     /// Ends all subscriptions. Events that are already queued can still be read.
-    pub(crate) fn end_all(&mut self) {
+    pub fn end_all(&mut self) {
         for Subscriber { sender, readiness, .. } in self.list.drain(..) {
             // An event loop that wakes up must find the channel disconnected.
             drop(sender);

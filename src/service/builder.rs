@@ -200,7 +200,7 @@ impl ServiceBuilder {
         }
         self.config.validate()?;
         let mut gossip = self.gossip.unwrap_or_default();
-        if let Some(listen) = self.config.listen.filter(|_| !gossip.has_bind) {
+        if let Some(listen) = self.config.listen.filter(|_| !gossip.has_bind()) {
             gossip = gossip.bind(port_above(listen)?);
         }
         // Bind first. If that fails, no peer should have seen the node.
@@ -224,8 +224,12 @@ impl ServiceBuilder {
     }
 }
 
-/// Returns the gossip port of a service: the next one, as in seneca-gossip.
-pub(crate) fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
+/// Returns the default gossip address for a service that listens at `listen`: the next port, as in
+/// seneca-gossip. Port 0 stays 0.
+///
+/// # Errors
+/// [`Error::Config`] for port 65535.
+pub fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
     if listen.port() == 0 {
         return Ok(listen);
     }

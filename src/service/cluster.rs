@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use crate::error::Error;
 use crate::event::{Event, EventFilter, EventKind};
-use crate::node::Node;
+use crate::node::{Extension, Node};
 use crate::runtime::subscription::Subscription;
-use crate::service::client::directory::{Advertisement, KEY, PATTERNS};
+use crate::service::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::service::config::{ServiceConfig, config};
 use crate::service::pattern::Pattern;
 use crate::service::shared::Shared;
@@ -23,17 +23,18 @@ pub(super) fn publish(shared: &Shared) -> Result<(), Error> {
         );
         return Err(config("pattern", problem));
     }
-    let value = match patterns.is_empty() {
-        true => None,
-        false => Some(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?),
-    };
-    shared.node.publish(KEY, value)
+    let extension = shared.extension.lock();
+    let Some(extension) = extension.as_ref() else { return Ok(()) };
+    if patterns.is_empty() {
+        return extension.delete();
+    }
+    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?)
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.
-pub(super) fn take_place(node: &Node) -> Result<(), Error> {
-    if node.take_service_place() {
-        return Ok(());
+pub(super) fn take_place(node: &Node) -> Result<Extension, Error> {
+    if let Some(extension) = node.extension(EXTENSION) {
+        return Ok(extension);
     }
     let problem = "another service accepts calls on this node; start a node for each service";
     Err(config("node", problem.to_owned()))

@@ -92,10 +92,8 @@ impl Service {
     ) -> Result<Service, Error> {
         let listens = bound.servers.iter().find(|server| !server.is_plain);
         let addr = listens.map(|server| cluster::configured(&config, server.bound));
-        if addr.is_some() {
-            cluster::take_place(node)?;
-        }
-        let shared = Arc::new(Shared::new(node.clone(), addr, config));
+        let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
+        let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
         let watched = shared.clone();
         let events = node.subscribe_to(cluster::membership());
         if let Err(error) = threads::spawn("directory", move || cluster::watch(&events, &watched)) {
@@ -469,7 +467,7 @@ pub(super) fn remove_action(shared: &Shared, pattern: &Pattern) -> Result<bool, 
 }
 
 fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
-    if shared.node.threads().is_some_and(|threads| threads.is_forked()) {
+    if matches!(shared.node.check(), Err(Error::Forked)) {
         // The sockets are shared with the process in which the service runs.
         return;
     }
@@ -478,9 +476,8 @@ fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
         return;
     }
     shared.withdraw();
-    if shared.addr.is_some() {
-        shared.node.leave_service_place();
-    }
+    // Another service may now accept calls on this node.
+    *shared.extension.lock() = None;
     drop(publishing);
     // Refuse the waiting calls while the connections are open, so that they move to other
     // providers.

@@ -51,11 +51,11 @@ mod server;
 // The whole.
 mod cluster;
 mod handle;
-pub(crate) mod builder;
+mod builder;
 mod inbox;
 mod metrics;
 
-pub use builder::ServiceBuilder;
+pub use builder::{ServiceBuilder, port_above};
 pub use client::call::{Call, CallOptions};
 pub use client::directory::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use crate::node::Node;
-use crate::service::client::directory::{Directory, KEY};
+use crate::node::{Extension, Node};
+use crate::service::client::directory::Directory;
 use crate::service::config::ServiceConfig;
 use crate::service::error::ActError;
 use crate::service::lock::Mutex;
@@ -25,6 +25,9 @@ use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bound
 
 pub(crate) struct Shared {
     pub(super) node: Node,
+    /// The reserved key under which the actions are published. `None` if the service does not
+    /// listen, or is closed.
+    pub(super) extension: Mutex<Option<Extension>>,
     /// The address for calls from other nodes. `None` if the service does not listen. An
     /// unspecified IP address stands for the address of the node, which may still change.
     pub(super) addr: Option<SocketAddr>,
@@ -77,7 +80,12 @@ impl Drop for Pending {
 }
 
 impl Shared {
-    pub(super) fn new(node: Node, addr: Option<SocketAddr>, config: ServiceConfig) -> Shared {
+    pub(super) fn new(
+        node: Node,
+        extension: Option<Extension>,
+        addr: Option<SocketAddr>,
+        config: ServiceConfig,
+    ) -> Shared {
         let (counters, keys) = (Arc::new(Counters::default()), Keys::of(&node));
         let began = (sync::now(), sync::wall_clock());
         let (name, process, version) =
@@ -86,6 +94,7 @@ impl Shared {
         let unsent = MemoryBudget::new(config.buffered_bytes);
         Shared {
             node,
+            extension: Mutex::new(extension),
             addr,
             instance: format!("{name}/{}/{process}/grapevine-{version}/-", began.1),
             actions: Actions::default(),
@@ -125,9 +134,9 @@ impl Shared {
     /// Publishes that this service offers no actions any more.
     pub(super) fn withdraw(&self) {
         self.withdrawn.store(true, Ordering::SeqCst);
-        if self.addr.is_some() {
+        if let Some(extension) = self.extension.lock().as_ref() {
             // This fails only if the node has stopped, which withdraws the actions as well.
-            let _ = self.node.publish(KEY, None);
+            let _ = extension.delete();
         }
     }
 

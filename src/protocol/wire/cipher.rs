@@ -5,7 +5,8 @@ use std::sync::Arc;
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 
-use crate::keyring::{Encryption, KeyId, Keyring, overwrite_the_stack};
+use crate::keyring::secret::overwrite_the_stack;
+use crate::keyring::{Encryption, KeyId, Keyring};
 use crate::protocol::wire::envelope::{
     HEAD_BYTES, MAGIC, NO_KEY, NONCE_BYTES, PROTOCOL_VERSION, TAG_BYTES,
 };

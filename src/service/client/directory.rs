@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 
-use crate::member::{Name, Peer};
+use crate::member::{Name, Peer, PeerInfo, PeerState};
 use crate::node::Node;
 use crate::runtime::subscription::{Published, Subscribers, Subscription};
 use crate::service::client::connection::{Common, Retired};
@@ -26,6 +26,8 @@ use crate::service::threads::{self, CLOSING_TIME};
 use crate::sync::{self, AtomicBool, Ordering};
 use crate::value::Value;
 
+/// The name of the [extension](Node::extension) that owns [`KEY`].
+pub(crate) const EXTENSION: &str = "service";
 /// The reserved key under which a node publishes its actions.
 pub(crate) const KEY: &str = "grapevine/service";
 /// The number of patterns that one node can publish.
@@ -214,8 +216,7 @@ impl Directory {
 
     /// Reads the actions of all nodes.
     pub(crate) fn refresh_all(&self, node: &Node) {
-        let mut peers: Vec<Peer> =
-            node.with_core(|core, _| core.peers().map(|(peer, _)| peer).collect());
+        let mut peers: Vec<Peer> = node.peers().iter().map(|info| info.peer).collect();
         let is_node = |source: &Source| match source {
             Source::Node(peer) => Some(*peer),
             Source::Client(_) => None,
@@ -230,10 +231,10 @@ impl Directory {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
-        let live = node.with_core(|core, _| {
-            let member = core.members().get(peer).filter(|_| core.members().is_listed_alive(peer));
-            member.map(|member| (member.generation(), core.members().is_near(peer)))
-        });
+        let live = node
+            .peer_info(peer)
+            .filter(|info| info.state == PeerState::Alive && !info.duplicate && !info.is_self)
+            .map(|info| (info.generation, is_in_own_zone(node, &info)));
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
         if state.closed {
@@ -425,6 +426,10 @@ impl Directory {
         self.changed.notify_all();
         known.values().for_each(|known| known.provider.close());
     }
+}
+
+fn is_in_own_zone(node: &Node, member: &PeerInfo) -> bool {
+    member.zone.is_some() && node.peer_info(node.peer()).is_some_and(|me| me.zone == member.zone)
 }
 
 /// Decodes and validates the actions that a node publishes.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
-use crate::keyring::overwrite_the_stack;
 use crate::service::net::encryption::{Answer, MESSAGE_BYTES};
+use crate::support::overwrite_the_stack;
 
 /// Nodes have no keys of their own: the pre-shared key proves the membership. It is mixed in first,
 /// so that the first message is already authenticated.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::keyring::{Encryption, KeyId, Keyring, SecretKey};
-use crate::node::{KeyWatch, Node};
+use crate::node::{KeyringReader, Node};
 use crate::service::net::encryption::{
     Answer, Hello, MAGIC, MESSAGE_BYTES, PREAMBLE_BYTES, Refused, noise,
 };
@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 /// The current keys of the node, and the name of its cluster.
 #[derive(Clone)]
 pub(crate) struct Keys {
-    watch: Arc<KeyWatch>,
+    watch: KeyringReader,
     cluster: Arc<str>,
 }
 
@@ -35,8 +35,7 @@ pub(crate) struct Initiator {
 
 impl Keys {
     pub(crate) fn of(node: &Node) -> Keys {
-        let (watch, cluster) = node.watch_keys();
-        Keys { watch, cluster: cluster.into() }
+        Keys { watch: node.keyring_reader(), cluster: node.cluster().into() }
     }
 
     /// Returns the version of the keys. It rises with each change.

@@ -1,0 +1,93 @@
+//! Reserved keys for libraries that are built on top of a node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use crate::error::Error;
+use crate::node::Node;
+use crate::sync::Mutex;
+use crate::value::{KEYRING_KEY, NAME_KEY, RESERVED_PREFIX, Value};
+
+/// The exclusive right to write one reserved key of a node. [`Node::extension`] returns it.
+///
+/// It keeps the node running. Dropping it lets another extension claim the key, but doesn't delete
+/// the value.
+#[derive(Debug)]
+pub struct Extension {
+    node: Node,
+    key: Arc<str>,
+}
+
+/// The keys that extensions have claimed.
+///
+/// A claim ends when its [`Extension`] drops the key. That takes no lock, so it is safe in a forked
+/// child.
+#[derive(Default)]
+pub(super) struct Claims(Mutex<BTreeMap<String, Weak<str>>>);
+
+impl Node {
+    /// Claims the reserved key `grapevine/NAME`, for a library that is built on top of this node.
+    ///
+    /// The application can't overwrite a reserved key, and sees it only if it asks for the prefix
+    /// `grapevine/`. The crate `grapevine-service` publishes its actions this way.
+    ///
+    /// Returns `None` if another [`Extension`] holds the key, or if the node itself uses it.
+    ///
+    /// ```
+    /// use grapevine::{Node, Value};
+    ///
+    /// let node = Node::builder().start()?;
+    /// let cache = node.extension("cache").expect("no other extension has this name");
+    /// cache.set(Value::encode("10.0.0.7:11211")?)?;
+    ///
+    /// assert!(node.get(node.peer(), "grapevine/cache").is_some());
+    /// assert!(node.extension("cache").is_none());
+    /// assert!(node.extension("keyring").is_none());
+    ///
+    /// drop(cache);
+    /// assert!(node.extension("cache").is_some());
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn extension(&self, name: &str) -> Option<Extension> {
+        let key = format!("{RESERVED_PREFIX}{name}");
+        if key == NAME_KEY || key == KEYRING_KEY {
+            return None;
+        }
+        let key = self.inner.claims.claim(key)?;
+        Some(Extension { node: self.clone(), key })
+    }
+}
+
+impl Extension {
+    /// Sets the value of the key.
+    ///
+    /// # Errors
+    /// [`Error::KeyTooLong`], [`Error::ValueTooLarge`] and [`Error::MapFull`]. [`Error::Stopped`]
+    /// or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn set(&self, value: Value) -> Result<(), Error> {
+        self.node.write(|core, now, out| core.set_any(now, &self.key, value, None, out))?;
+        Ok(())
+    }
+
+    /// Deletes the value of the key, if there is one.
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn delete(&self) -> Result<(), Error> {
+        self.node.write(|core, now, out| core.delete_any(now, &self.key, out))?;
+        Ok(())
+    }
+}
+
+impl Claims {
+    fn claim(&self, key: String) -> Option<Arc<str>> {
+        let mut claims = self.0.lock();
+        claims.retain(|_, holder| holder.strong_count() > 0);
+        if claims.contains_key(&key) {
+            return None;
+        }
+        let claimed = Arc::from(key.as_str());
+        claims.insert(key, Arc::downgrade(&claimed));
+        Some(claimed)
+    }
+}

@@ -1,0 +1,33 @@
+//! Plumbing that this crate shares with `grapevine-service` and `grapevine-embed`.
+//!
+//! **This is not public API.** Any release may change it, which is why those crates depend on an
+//! exact version of this one. Nothing here gives access to the state of a [`Node`](crate::Node).
+
+// Parsing and checking settings.
+pub use crate::config::{at_most, resolve, with_port};
+// Wiping keys.
+#[cfg(feature = "encryption")]
+pub use crate::keyring::secret::overwrite_the_stack;
+// Durations in JSON.
+pub use crate::member::{milliseconds, whole_milliseconds};
+// Prometheus' text format.
+pub use crate::node::metrics::{Text, label};
+// Threads and sockets are tracked per process, so that a forked child can be handled.
+#[cfg(unix)]
+pub use crate::process::take_inherited_sockets;
+pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, spawn};
+// Bounded event queues, and their file descriptors.
+pub use crate::runtime::pollable::Readiness;
+pub use crate::runtime::subscription::{Published, Subscribers};
+// Reading any serde data as JSON.
+pub use crate::value::{Json, JsonSeed};
+
+/// Returns the wall clock, in milliseconds since 1970.
+pub fn wall_clock() -> u64 {
+    crate::sync::wall_clock()
+}
+
+/// Returns a random number that is hard to guess, but not suitable as a key.
+pub fn unpredictable() -> u64 {
+    crate::sync::unpredictable()
+}
