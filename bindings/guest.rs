@@ -32,7 +32,7 @@ mod system {
     use super::{FORKS, Ordering};
 
     pub(super) fn prepare() {
-        grapevine::host::set_spawn_hook(with_signals_blocked);
+        grapevine_embed::host::set_spawn_hook(with_signals_blocked);
         // SAFETY: the handler neither locks nor allocates.
         unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
     }
@@ -40,7 +40,7 @@ mod system {
     extern "C" fn in_child() {
         FORKS.fetch_add(1, Ordering::Relaxed);
         // SAFETY: the owners of these descriptors are never used or dropped in this process.
-        grapevine::host::take_inherited_sockets(|socket| _ = unsafe { libc::close(socket) });
+        grapevine_embed::host::take_inherited_sockets(|socket| _ = unsafe { libc::close(socket) });
     }
 
     /// The new thread inherits the mask, so the signal handlers of the host run on its own threads.

@@ -27,10 +27,9 @@
 //!
 //! # Features
 //! - `encryption` (default): pre-shared keys, in the module `keyring`.
-//! - `service`: call actions on other nodes, in the module `service`. It also has `host`, for
-//!   bindings to other languages.
-//! - `settings`: all settings by name, in the module `settings`.
 //! - `sim`: test your own code on a simulated cluster, in the module `sim`.
+//!
+//! To call actions on other nodes, add the crate `grapevine-service`.
 //!
 //! # Papers
 //! - van Renesse, Dumitriu, Gough, Thomas: "Efficient Reconciliation and Flow Control for
@@ -66,14 +65,6 @@ mod node;
 #[doc(hidden)]
 pub mod support;
 // On top.
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-pub mod json;
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-pub mod host;
-#[cfg(all(feature = "service", not(all(test, shuttle))))]
-pub mod service;
-#[cfg(all(feature = "settings", not(all(test, shuttle))))]
-pub mod settings;
 #[cfg(any(feature = "sim", all(test, not(shuttle))))]
 pub mod sim;
 #[cfg(all(test, not(shuttle)))]
@@ -83,12 +74,12 @@ pub use config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
 pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState, whole_milliseconds};
+pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState};
 pub use node::{Builder, Change, Extension, Health, Node, PeerEntry, Watch};
 #[cfg(feature = "encryption")]
 pub use node::{KeyFileWatch, KeyUsage, KeyringReader};
 pub use runtime::pollable::Pollable;
-pub use runtime::subscription::{Published, Subscription};
+pub use runtime::subscription::Subscription;
 pub use runtime::transport;
 pub use stats::{Refusal, Refused, Stats};
 pub use value::{Key, Value};
@@ -108,6 +99,13 @@ pub mod internals {
     pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
     pub use crate::sim::{DnsFaults, Faults, Scope, internals::*};
     pub use crate::zone::Zone;
+
+    /// Moves a node that is still joining to another address, as a change of the network would.
+    pub fn change_address(node: &crate::Node, new: crate::Peer) {
+        if let Some(threads) = node.threads() {
+            threads.act(&mut Output::new(), |core, now, out| core.change_address(now, new, out));
+        }
+    }
 }
 
 /// Compiles the program in the README.
@@ -119,8 +117,3 @@ struct Readme;
 #[cfg(all(doctest, feature = "encryption", feature = "sim"))]
 #[doc = include_str!("../docs/RECIPES.md")]
 struct Recipes;
-
-/// Compiles the programs in the guide to services.
-#[cfg(all(doctest, feature = "service"))]
-#[doc = include_str!("../docs/SERVICES.md")]
-struct Services;

@@ -53,8 +53,7 @@ fn every_statement_has_a_row() {
 #[test]
 fn every_rule_and_test_in_the_rows_exists() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let code =
-        ["src", "tests", "crates/cli/tests", "bindings/c/tests"].map(|it| code(&root.join(it)));
+    let code = ["src", "tests", "crates", "bindings/c/tests"].map(|it| code(&root.join(it)));
     let code = code.concat();
     for name in rows().into_iter().flat_map(|(_, names)| names) {
         let is_rule = name.starts_with(char::is_uppercase);

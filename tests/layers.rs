@@ -49,7 +49,7 @@ fn modules_use_only_lower_layers() {
 /// The client and the server of services share state, so their folders use each other.
 #[test]
 fn files_of_services_form_no_cycle() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/service");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/service/src");
     let list = |folder: &Path| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let is_split = |path: &Path| ["client", "server", "seneca"].iter().any(|it| path.ends_with(it));
     let paths = list(&root).flat_map(|path| match is_split(&path) {
@@ -58,9 +58,10 @@ fn files_of_services_form_no_cycle() {
     });
     let module = |path: std::path::PathBuf| {
         let name = path.strip_prefix(&root).unwrap().with_extension("");
-        (format!("crate::service::{}", name.display()).replace(['/', '\\'], "::"), code(&path))
+        (format!("crate::{}", name.display()).replace(['/', '\\'], "::"), code(&path))
     };
-    let mut left: Vec<_> = paths.filter(|path| !path.ends_with("mod.rs")).map(module).collect();
+    let is_parent = |path: &Path| path.ends_with("mod.rs") || path.ends_with("lib.rs");
+    let mut left: Vec<_> = paths.filter(|path| !is_parent(path)).map(module).collect();
     assert!(left.len() > 20, "too few files were found");
     while !left.is_empty() {
         let uses_another = |(name, code): &(String, String)| {

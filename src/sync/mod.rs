@@ -17,8 +17,6 @@ mod system {
     pub(crate) use portable_atomic::AtomicU64;
 
     pub(crate) use crossbeam_channel::{Receiver, Sender, unbounded};
-    #[cfg(feature = "service")]
-    pub(crate) use crossbeam_channel::{bounded, select};
     pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard};
 
     use std::hash::{BuildHasher, Hasher, RandomState};

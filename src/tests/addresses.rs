@@ -60,26 +60,6 @@ fn name_and_entries_follow_the_address() {
 }
 
 #[test]
-#[cfg(feature = "service")]
-fn service_publishes_the_new_address() {
-    use crate::service::{Service, ServiceConfig};
-
-    let (node, _seed) = joining_node();
-    let config = ServiceConfig { listen: "0.0.0.0:0".parse().ok(), ..ServiceConfig::default() };
-    let service = Service::start(config, &node).unwrap();
-    service.add("cmd:echo", |message: serde_json::Value| Ok(message)).unwrap();
-
-    change_address(&node, peer("127.0.0.2:9000"));
-    let expected = format!("127.0.0.2:{}", service.local_addr().unwrap().port());
-    let is_published = |node: &Node| {
-        let entry = node.entry(node.peer(), "grapevine/service").unwrap();
-        entry.decode::<serde_json::Value>().unwrap()["addr"] == expected
-    };
-    assert!(node.wait_until(secs(10), is_published));
-    assert_eq!(service.services()[0].addr, expected);
-}
-
-#[test]
 fn address_is_final_once_the_node_has_joined() {
     let mut core = core_at("10.0.0.1:9000", &[]);
     core.change_address(Instant::ZERO, peer("10.0.0.2:9000"), &mut Output::new());

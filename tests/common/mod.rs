@@ -1,6 +1,8 @@
 //! Helpers that the integration tests share.
 #![allow(dead_code)] // Each test program uses only a part.
 
+#[cfg(target_os = "linux")]
+pub mod event_loop;
 pub mod skip;
 
 use std::thread;

@@ -1,5 +1,5 @@
 // Records the results of Seneca's own packages for patterns, messages and relaxed JSON. Tests of
-// src/service compare their results with these.
+// crates/service compare their results with these.
 //
 //   npm install --prefix 3 seneca@3.38.0
 //   npm install --prefix 0 seneca@0.9.3
@@ -156,6 +156,7 @@ function read(jsonic, text) {
 
 const jsonic = [...new Set(TEXTS)].map((text) => [text, read(jsonic3, text), read(jsonic0, text)])
 
-const write = (name, lines) => fs.writeFileSync(path.join(__dirname, name), lines.map((line) => JSON.stringify(line) + '\n').join(''))
+const recorded = path.join(__dirname, '../../crates/service/tests/recorded')
+const write = (name, lines) => fs.writeFileSync(path.join(recorded, name), lines.map((line) => JSON.stringify(line) + '\n').join(''))
 write('patrun.jsonl', patrun)
 write('jsonic.jsonl', jsonic)

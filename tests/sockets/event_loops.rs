@@ -1,94 +1,17 @@
-//! Every kind of descriptor in an `epoll` loop, both edge-triggered and level-triggered.
+//! Watches and subscriptions in an `epoll` loop, both edge-triggered and level-triggered.
 //!
 //! The loops do only what the documentation of `Pollable` asks for: after each wake-up, they read
 //! until they get an error.
 
 use std::collections::BTreeMap;
-use std::mem::MaybeUninit;
-#[cfg(feature = "service")]
-use std::os::fd::AsRawFd;
-use std::os::fd::{AsFd, OwnedFd};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::{Change, Event, EventFilter, Limits, Node, TryRecvError};
-#[cfg(feature = "service")]
-use grapevine::{RecvTimeoutError, host::Task};
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 
+use crate::common::event_loop::{EDGE, EventLoop, ROUNDS, drain, for_each_seed};
 use crate::{LONG, quick, with_others};
-
-const EDGE: EventFlags = EventFlags::IN.union(EventFlags::ET);
-const LEVEL: EventFlags = EventFlags::IN;
-const SEEDS: u64 = 10;
-const ROUNDS: u32 = 20;
-
-struct EventLoop(OwnedFd);
-
-impl EventLoop {
-    fn new(source: impl AsFd, trigger: EventFlags) -> EventLoop {
-        let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
-        epoll::add(&epoll, source, EventData::new_u64(0), trigger).unwrap();
-        EventLoop(epoll)
-    }
-
-    fn wakes_within(&self, timeout: Duration) -> bool {
-        let mut ready = [MaybeUninit::uninit()];
-        let timeout = timeout.try_into().unwrap();
-        let wait = || Ok(!epoll::wait(&self.0, &mut ready, Some(&timeout))?.0.is_empty());
-        rustix::io::retry_on_intr(wait).unwrap()
-    }
-
-    /// Calls `drain` after each wake-up, until it returns `true`.
-    fn run(&self, what: &str, mut drain: impl FnMut() -> bool) {
-        let deadline = Instant::now() + LONG;
-        loop {
-            assert!(self.wakes_within(LONG), "{what}: the loop never wakes up again");
-            if drain() {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{what}: the loop spins");
-        }
-    }
-
-    /// Checks that the wake-ups end once nothing new arrives.
-    fn settle(&self, what: &str, mut drain: impl FnMut()) {
-        for _ in 0..10 {
-            if !self.wakes_within(Duration::ZERO) {
-                return;
-            }
-            drain();
-        }
-        panic!("{what}: the idle loop spins");
-    }
-}
-
-/// Reads until the first error. The bindings read with a timeout of zero instead of `try_recv`, so
-/// this mixes the two.
-macro_rules! drain {
-    ($source:expr, $rng:expr) => {{
-        let mut items = Vec::new();
-        while let Some(item) = match $rng.u8(..8) {
-            0 => $source.recv_timeout(Duration::from_micros(50)).ok(),
-            1..4 => $source.recv_timeout(Duration::ZERO).ok(),
-            _ => $source.try_recv().ok(),
-        } {
-            items.push(item);
-        }
-        items
-    }};
-}
-
-/// Runs a scenario with each seed and each trigger. Its last argument describes the run.
-fn for_each_seed(scenario: impl Fn(&mut Rng, EventFlags, &str)) {
-    let _others = with_others();
-    for seed in 0..SEEDS {
-        for trigger in [EDGE, LEVEL] {
-            scenario(&mut Rng::with_seed(seed), trigger, &format!("seed {seed}, {trigger:?}"));
-        }
-    }
-}
 
 fn node_with_queues_of(events: usize) -> Node {
     let mut limits = Limits::default();
@@ -158,6 +81,7 @@ fn watch_wakes_an_edge_triggered_loop_after_an_overflow_that_changes_nothing() {
 
 #[test]
 fn watch_delivers_every_change_and_its_end() {
+    let _others = with_others();
     for_each_seed(|rng, trigger, what| {
         let node = node_with_queues_of(rng.usize(1..10));
         let watch = node.watch("k/").pollable().unwrap();
@@ -187,6 +111,7 @@ fn watch_delivers_every_change_and_its_end() {
 
 #[test]
 fn subscription_delivers_the_latest_event_and_its_end() {
+    let _others = with_others();
     for_each_seed(|rng, trigger, what| {
         let node = node_with_queues_of(rng.usize(1..10));
         let filter = EventFilter::all().key_prefix("k/");
@@ -213,122 +138,4 @@ fn subscription_delivers_the_latest_event_and_its_end() {
             events.try_recv() == Err(TryRecvError::Disconnected)
         });
     });
-}
-
-#[cfg(feature = "service")]
-#[test]
-fn task_delivers_its_result() {
-    for_each_seed(|rng, trigger, what| {
-        let work = Duration::from_micros(rng.u64(..500));
-        let task = Task::start(move || thread::sleep(work)).unwrap();
-        assert_eq!(task.as_raw_fd(), task.as_fd().as_raw_fd());
-        assert!(EventLoop::new(&task, trigger).wakes_within(LONG), "{what}");
-        assert_eq!(task.recv_timeout(Duration::ZERO), Ok(()), "{what}");
-        assert_eq!(task.recv_timeout(Duration::ZERO), Err(RecvTimeoutError::Disconnected));
-    });
-}
-
-#[cfg(feature = "service")]
-#[test]
-fn inbox_delivers_every_call_and_its_end() {
-    use grapevine::service::Service;
-
-    for_each_seed(|rng, trigger, what| {
-        let service = Service::builder().start().unwrap();
-        let inbox = service.inbox(rng.usize(1..4)).pollable().unwrap();
-        inbox.add("cmd:echo", None).unwrap();
-        let event_loop = EventLoop::new(&inbox, trigger);
-        let answer_all = || loop {
-            match inbox.recv_timeout(Duration::ZERO) {
-                Ok(call) => _ = inbox.answer(call.context.id(), Ok(call.message)),
-                Err(error) => return error,
-            }
-        };
-        event_loop.settle(what, || _ = answer_all());
-
-        let make_calls = |mut rng: Rng| {
-            for _ in 0..ROUNDS {
-                // Some calls expire before they are read, which empties the queue from outside.
-                let is_impatient = rng.bool();
-                let timeout = if is_impatient { Duration::from_micros(50) } else { LONG };
-                let outcome = service.call("cmd:echo").timeout(timeout).send::<serde_json::Value>();
-                if let Err(error) = outcome {
-                    assert!(is_impatient || error.code() == "overloaded", "{what}: {error}");
-                }
-            }
-        };
-        let callers = [rng.fork(), rng.fork(), rng.fork()];
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                thread::scope(|scope| {
-                    for rng in callers {
-                        scope.spawn(|| make_calls(rng));
-                    }
-                });
-                service.close();
-            });
-            event_loop.run(what, || answer_all() == RecvTimeoutError::Disconnected);
-        });
-    });
-}
-
-#[cfg(feature = "service")]
-#[test]
-fn service_events_deliver_every_offer_and_their_end() {
-    use grapevine::service::{Service, ServiceEvent};
-
-    let _others = with_others();
-    for trigger in [EDGE, LEVEL] {
-        let provider = Service::builder().listen("127.0.0.1:0").start().unwrap();
-        let observer = Service::builder().start().unwrap();
-        observer.node().join_seeds([provider.node().peer()], LONG).unwrap();
-        let events = observer.subscribe().pollable().unwrap();
-        let event_loop = EventLoop::new(&events, trigger);
-        let mut reader = Rng::with_seed(0);
-        for count in 1..=5 {
-            provider.add(format!("cmd:{count}"), |message: serde_json::Value| Ok(message)).unwrap();
-            let is_latest = |event: &ServiceEvent| {
-                matches!(event, ServiceEvent::Offered(info) | ServiceEvent::Changed(info)
-                    if info.patterns.len() == count)
-            };
-            event_loop.run("an offer", || drain!(events, reader).iter().any(is_latest));
-            event_loop.settle("after an offer", || _ = drain!(events, reader));
-        }
-
-        observer.close();
-        event_loop.run("the end", || {
-            drain!(events, reader);
-            matches!(events.try_recv(), Err(TryRecvError::Disconnected))
-        });
-    }
-}
-
-#[cfg(feature = "service")]
-#[test]
-fn log_delivers_the_latest_line_and_its_end() {
-    use grapevine::host::take_log;
-
-    // The log belongs to the whole process.
-    let _alone = crate::PROCESS.write();
-    for trigger in [EDGE, LEVEL] {
-        let lines = take_log(log::LevelFilter::Error).pollable().unwrap();
-        let event_loop = EventLoop::new(&lines, trigger);
-        let mut rng = Rng::with_seed(0);
-        for _ in 0..ROUNDS {
-            let count = rng.usize(..3_000);
-            thread::scope(|scope| {
-                scope.spawn(|| {
-                    for _ in 0..count {
-                        log::error!("filler");
-                    }
-                    log::error!("last");
-                });
-                event_loop.run("a line", || drain!(lines, rng).iter().any(|it| it.text == "last"));
-            });
-            event_loop.settle("after a line", || _ = drain!(lines, rng));
-        }
-
-        take_log(log::LevelFilter::Off);
-        event_loop.run("the end", || matches!(lines.try_recv(), Err(TryRecvError::Disconnected)));
-    }
 }

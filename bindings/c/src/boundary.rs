@@ -5,8 +5,8 @@ use std::ffi::{CStr, CString, c_char, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use grapevine::service::ActError;
 use grapevine::{Error, RecvTimeoutError};
+use grapevine_service::ActError;
 
 use crate::system::{cancellation_point, without_cancellation};
 

@@ -3,9 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::host::Task;
-use grapevine::service::{self, ActError, CallOptions};
-use grapevine::{Pollable, RecvTimeoutError, json};
+use grapevine::{Pollable, RecvTimeoutError};
+use grapevine_embed::host::Task;
+use grapevine_service::{self as service, ActError, CallOptions, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, duration, optional, received, run, text, wait};

@@ -3,7 +3,8 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::{Event, EventFilter, EventKind, Pollable, Subscription, whole_milliseconds};
+use grapevine::{Event, EventFilter, EventKind, Pollable, Subscription};
+use grapevine_embed::whole_milliseconds;
 
 use crate::boundary::{received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};

@@ -3,7 +3,8 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use grapevine::{Name, Node, Peer, PeerEntry, PeerInfo, PeerState, Value, whole_milliseconds};
+use grapevine::{Name, Node, Peer, PeerEntry, PeerInfo, PeerState, Value};
+use grapevine_embed::{value_from_json, whole_milliseconds};
 
 use crate::boundary::{Problem, duration, optional, run, text, texts};
 use crate::handles::borrow;
@@ -64,7 +65,7 @@ pub unsafe extern "C" fn gv_set_json(
     ttl: u64,
 ) -> c_int {
     // SAFETY: the promises of the header.
-    run(|| unsafe { set(node, key, Value::from_json(text("json", json)?)?, ttl) })
+    run(|| unsafe { set(node, key, value_from_json(text("json", json)?)?, ttl) })
 }
 
 unsafe fn set(
@@ -89,7 +90,7 @@ pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_
         while !changes.is_null()
             && let Some(key) = item(2 * list.len())?
         {
-            list.push((key, item(2 * list.len() + 1)?.map(Value::from_json).transpose()?));
+            list.push((key, item(2 * list.len() + 1)?.map(value_from_json).transpose()?));
         }
         node.node().update(list)?;
         Ok(0)

@@ -5,10 +5,10 @@ use std::ffi::{CString, c_char, c_int};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::host::Task;
-use grapevine::service::Service;
-use grapevine::settings::Settings;
 use grapevine::{Error, KeyFileWatch, Node, Pollable};
+use grapevine_embed::host::Task;
+use grapevine_embed::settings::Settings;
+use grapevine_service::Service;
 
 use crate::boundary::{Problem, duration, keep, received, run, text, texts, wait};
 use crate::handles::{Handle, borrow, free, give};

@@ -3,8 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::service::{Failure, Inbox};
-use grapevine::{Pollable, json, whole_milliseconds};
+use grapevine::Pollable;
+use grapevine_embed::whole_milliseconds;
+use grapevine_service::{Failure, Inbox, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, optional, received, run, text, wait};

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use grapevine::host::{self, LogLine, Task};
 use grapevine::{Error, Pollable, Subscription};
+use grapevine_embed::host::{self, LogLine, Task};
 use log::LevelFilter;
 
 use crate::boundary::{Problem, received, run, wait};
@@ -103,7 +103,12 @@ pub extern "C" fn gv_end_log(log: *mut gv_log) {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_stats(node: *mut gv_node) -> *mut c_char {
-    run(|| string(&serde_json::to_string(&borrow(node)?.service.all_stats()).unwrap_or_default()))
+    run(|| {
+        string(
+            &serde_json::to_string(&grapevine_embed::all_stats(&borrow(node)?.service))
+                .unwrap_or_default(),
+        )
+    })
 }
 
 #[unsafe(no_mangle)]

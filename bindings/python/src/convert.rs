@@ -1,7 +1,7 @@
 //! Errors and data between Rust and Python.
 
-use grapevine::service::ActError;
 use grapevine::{PeerEntry, Value};
+use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyString, PyTuple};

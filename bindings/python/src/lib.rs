@@ -18,7 +18,7 @@ mod source;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use grapevine::settings::Setting;
+use grapevine_embed::settings::Setting;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
@@ -34,12 +34,12 @@ fn is_duration(setting: &str) -> bool {
 
 #[pyfunction]
 fn take_log(debug: bool) -> Result<Source> {
-    if grapevine::host::has_lost_threads() {
+    if grapevine_embed::host::has_lost_threads() {
         return Err(grapevine::Error::Forked.into());
     }
     guest::prepare();
     let level = if debug { LevelFilter::Debug } else { LevelFilter::Info };
-    Ok(Source::new(Kind::Log(grapevine::host::take_log(level).pollable()?)))
+    Ok(Source::new(Kind::Log(grapevine_embed::host::take_log(level).pollable()?)))
 }
 
 #[pyfunction]

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use grapevine::service::{self, ActError, CallOptions, Service};
-use grapevine::settings::Settings;
-use grapevine::{EventFilter, KeyFileWatch, Name, Value, json};
+use grapevine::{EventFilter, KeyFileWatch, Name};
+use grapevine_embed::settings::Settings;
+use grapevine_embed::value_from_json;
+use grapevine_service::{self as service, ActError, CallOptions, Service, json};
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
 
@@ -56,14 +57,14 @@ impl Member {
     }
 
     fn set(&self, key: &str, value: &str, ttl: Option<u64>) -> Result<()> {
-        let (value, ttl) = (Value::from_json(value)?, ttl.map(Duration::from_millis));
+        let (value, ttl) = (value_from_json(value)?, ttl.map(Duration::from_millis));
         Ok(self.with(|it| it.node().set_value(key, value, ttl))?.map(drop)?)
     }
 
     fn update(&self, changes: Vec<(String, Option<String>)>) -> Result<()> {
         let mut values = Vec::new();
         for (key, value) in &changes {
-            values.push((&**key, value.as_deref().map(Value::from_json).transpose()?));
+            values.push((&**key, value.as_deref().map(value_from_json).transpose()?));
         }
         Ok(self.with(|it| it.node().update(values))?.map(drop)?)
     }
@@ -108,7 +109,7 @@ impl Member {
     }
 
     fn stats(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        plain(py, &self.with(Service::all_stats)?)
+        plain(py, &self.with(grapevine_embed::all_stats)?)
     }
 
     /// The health, and whether the node is ready.

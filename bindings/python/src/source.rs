@@ -3,9 +3,9 @@
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
-use grapevine::host::{LogLine, Task};
-use grapevine::service::{Failure, Inbox};
-use grapevine::{Pollable, RecvTimeoutError, Subscription, Watch, json};
+use grapevine::{Pollable, RecvTimeoutError, Subscription, Watch};
+use grapevine_embed::host::{LogLine, Task};
+use grapevine_service::{Failure, Inbox, json};
 use pyo3::prelude::*;
 
 use crate::convert::{Problem, Result, loads, plain};

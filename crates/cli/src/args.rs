@@ -11,7 +11,7 @@ use clap::{
     ValueHint,
 };
 use clap_complete::Shell;
-use grapevine::settings::{Setting, Settings};
+use grapevine_embed::settings::{Setting, Settings};
 use log::LevelFilter;
 
 use crate::place;

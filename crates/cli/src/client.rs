@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use crate::failure::Failure;
 use crate::lines::{Line, Lines};
 use crate::place;
-use grapevine::json;
+use grapevine_service::json;
 
 /// How long to wait for a reply. An agent usually replies within milliseconds, but while it is
 /// joining, it holds a request for up to 10 s.

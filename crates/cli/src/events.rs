@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Select, TryRecvError};
-use grapevine::service::{Service, ServiceEvent};
 use grapevine::{Event, Subscription};
+use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 
 use crate::protocol::EventLine;

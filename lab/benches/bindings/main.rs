@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use grapevine::Node;
-use grapevine::service::{Failure, Service};
+use grapevine_service::{Failure, Service};
 use serde_json::Value;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{mem, thread};
 
-use grapevine::service::{Service, ServiceConfig};
+use grapevine_service::{Service, ServiceConfig};
 use parking_lot::{Condvar, Mutex};
 
 use crate::{Outcome, ours};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::service::{Failure, Service};
 use grapevine::{Builder, Node};
+use grapevine_service::{Failure, Service};
 use serde::{Deserialize, Serialize};
 
 use crate::Outcome;

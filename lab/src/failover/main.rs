@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
 use grapevine::Node;
-use grapevine::service::Service;
+use grapevine_service::Service;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use grapevine::service::{self, ActError, ServiceInfo};
-use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Value, Watch, json};
+use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Watch};
+use grapevine_embed::value_from_json;
+use grapevine_service::{self as service, ActError, ServiceInfo, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -215,7 +216,8 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "withdraw" => return fields_of(name, fields).map(Asked::Withdraw),
         "stats" => {
             fields_of::<Nothing>(name, fields)?;
-            let stats = serde_json::value::to_raw_value(&agent.service.all_stats());
+            let stats =
+                serde_json::value::to_raw_value(&grapevine_embed::all_stats(&agent.service));
             Reply::Stats { stats: stats.unwrap_or_default() }
         }
         "health" => {
@@ -352,12 +354,12 @@ impl Members {
 }
 
 fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
-    let (value, ttl) = (Value::from_json(value.get())?, ttl_ms.map(Duration::from_millis));
+    let (value, ttl) = (value_from_json(value.get())?, ttl_ms.map(Duration::from_millis));
     Ok(Reply::Version { version: node.set_value(&key, value, ttl)? })
 }
 
 fn update(node: &Node, Update { set, delete }: Update) -> Result<Reply, Problem> {
-    let values = set.iter().map(|(key, value)| Ok((&**key, Some(Value::from_json(value.get())?))));
+    let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     node.update(delete.iter().map(|key| (&**key, None)).chain(values))?;
     Ok(Reply::Done {})

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use grapevine::service::{self, CallOptions, Context, Message};
+use grapevine_service::{self as service, CallOptions, Context, Message};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -11,8 +11,8 @@ use std::path::Path;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use grapevine::settings::{Setting, Settings};
 use grapevine::{Node, Value};
+use grapevine_embed::settings::{Setting, Settings};
 use toml::de::{DeTable, DeValue};
 
 use crate::args::{AgentArgs, Args};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use grapevine::service::{Context, Inbox};
+use grapevine_service::{Context, Inbox};
 
 /// With so many calls, those that have timed out in an inbox are removed.
 const TIDY_AT: usize = 1_024;

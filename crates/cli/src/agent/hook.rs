@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
-use grapevine::service::Service;
 use grapevine::{EventFilter, EventKind, Node};
+use grapevine_service::Service;
 
 use crate::agent::Agent;
 use crate::agent::shell::{self, FINISH_TIME, Groups};

@@ -26,9 +26,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
-use grapevine::service::Service;
-use grapevine::settings::Settings;
 use grapevine::{Builder, Error, EventFilter, Node};
+use grapevine_embed::settings::Settings;
+use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -46,7 +46,6 @@ use crate::logging;
 use crate::place;
 use crate::plain;
 use crate::protocol::{EventLine, Ready, line};
-use grapevine::json;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
 /// a process after 30 s.

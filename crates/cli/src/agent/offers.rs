@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use grapevine::service::{Failure, Inbox, Pattern, ServiceConfig};
-use grapevine::{Value, whole_milliseconds};
+use grapevine::Value;
+use grapevine_embed::whole_milliseconds;
+use grapevine_service::{Failure, Inbox, Pattern, ServiceConfig};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Error;
-use grapevine::service::{self, Context, Pattern, Service};
+use grapevine_service::{self as service, Context, Pattern, Service};
 use serde_json::json;
 use serde_json::value::RawValue;
 

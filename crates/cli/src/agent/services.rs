@@ -3,8 +3,8 @@
 use std::fs;
 use std::net::{TcpListener, ToSocketAddrs};
 
-use grapevine::service::{Service, ServiceConfig};
 use grapevine::{Error, Node};
+use grapevine_service::{Service, ServiceConfig};
 
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;

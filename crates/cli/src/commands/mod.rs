@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::lines::wait_for_hang_up;
 use crate::plain::{self, printable, printable_json};
 use crate::table::{self, Cell};
-use grapevine::whole_milliseconds;
+use grapevine_embed::whole_milliseconds;
 
 /// Wider than any terminal, so nothing is cut.
 const ANY_WIDTH: usize = usize::MAX;
@@ -105,7 +105,7 @@ fn nothing(_: &Map<String, Value>) -> Vec<String> {
 }
 
 fn value_of(text: &str) -> Result<Value, Failure> {
-    Ok(serde_json::to_value(grapevine::Value::from_text(text)?).unwrap_or_default())
+    Ok(serde_json::to_value(grapevine_embed::value_from_text(text)?).unwrap_or_default())
 }
 
 fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), Failure> {

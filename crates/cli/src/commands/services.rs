@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::service::{self, ServiceConfig};
+use grapevine_service::{self as service, ServiceConfig, json};
 use serde_json::{Map, Value};
 
 use super::{aligned, counters, heading, json as shown_json, print};
@@ -11,8 +11,7 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::plain::{self, printable};
 use crate::table::Cell;
-use grapevine::json;
-use grapevine::whole_milliseconds;
+use grapevine_embed::whole_milliseconds;
 
 /// The members that offer actions, with one pattern per line.
 pub fn list(reply: &Map<String, Value>) -> Vec<String> {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use crossbeam_channel::never;
-use grapevine::service::{Service, ServiceEvent};
 use grapevine::{Event, EventKind, Name};
+use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -69,7 +69,7 @@ impl History {
         }
         queue.push_back(Recorded {
             number: self.last,
-            time: UNIX_EPOCH.elapsed().map_or(0, grapevine::whole_milliseconds),
+            time: UNIX_EPOCH.elapsed().map_or(0, grapevine_embed::whole_milliseconds),
             event,
             name,
             text,

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::service::{Pattern, Service};
 use grapevine::{Health, Name, Peer, PeerEntry, PeerInfo, Value};
+use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;

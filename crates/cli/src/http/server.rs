@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Error;
-use grapevine::service::Service;
+use grapevine_service::Service;
 use parking_lot::Mutex;
 
 use crate::http::pages::{Pages, Response};

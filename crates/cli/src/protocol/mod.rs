@@ -6,8 +6,8 @@ pub mod services;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use grapevine::service::{IncomingCall, ServiceEvent};
 use grapevine::{Error, Event, Health, Key, Name, Node, Peer, PeerEntry, PeerInfo, Value};
+use grapevine_service::{IncomingCall, ServiceEvent};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;

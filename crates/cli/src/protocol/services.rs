@@ -1,7 +1,7 @@
 //! Services in the line protocol.
 
 use grapevine::Error;
-use grapevine::service::{ActError, ServiceInfo};
+use grapevine_service::{ActError, ServiceInfo};
 use serde::Serialize;
 
 use super::Problem;

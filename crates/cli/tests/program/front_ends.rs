@@ -1,8 +1,8 @@
 //! Runs the table `tests/front_ends.json` through the library and the program.
 
-use grapevine::service::{Message, Service};
-use grapevine::settings::Settings;
-use grapevine::{Node, json};
+use grapevine::Node;
+use grapevine_embed::settings::Settings;
+use grapevine_service::{Message, Service, json};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ struct Row {
 }
 
 fn rows(part: &str) -> Vec<Row> {
-    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
+    let table: Value = include_str!("../front_ends.json").parse().unwrap();
     serde_json::from_value(table[part].clone()).unwrap()
 }
 
@@ -58,7 +58,7 @@ fn values_mean_the_same() {
     let (node, agent) = (Node::builder().start().unwrap(), Agent::start(&[]));
     let mut talk = agent.connect();
     for row in rows("values") {
-        node.set("k", &grapevine::Value::from_json(&row.json).unwrap()).unwrap();
+        node.set("k", &grapevine_embed::value_from_json(&row.json).unwrap()).unwrap();
         talk.send(format!("{{\"do\": \"set\", \"key\": \"k\", \"value\": {}}}\n", row.json));
         assert_eq!(talk.reply()["ok"], true, "{row:?}");
         assert_both_have(&row, &node, &agent);

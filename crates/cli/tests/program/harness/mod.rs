@@ -3,10 +3,10 @@
 
 pub mod agent;
 pub mod conversation;
-#[path = "../../../../../tests/common/memory.rs"]
+#[path = "../../common/memory.rs"]
 pub mod memory;
 pub mod process;
-#[path = "../../../../../tests/common/skip.rs"]
+#[path = "../../common/skip.rs"]
 pub mod skip;
 
 use std::path::Path;

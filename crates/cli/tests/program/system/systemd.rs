@@ -69,7 +69,7 @@ fn environment_file_contains_every_variable() {
         .filter_map(|rest| rest.split('=').next())
         .collect::<BTreeSet<_>>();
     assert!(variables.contains("GRAPEVINE_BIND"), "{help}");
-    let file = include_str!("../../../../../packaging/systemd/grapevine.env");
+    let file = include_str!("../../systemd/grapevine.env");
     assert_eq!(settings(file), variables);
     for option in help.split("[env: ").skip(1) {
         let (name, rest) = option.split_once("=] ").unwrap_or((option, ""));
@@ -77,7 +77,7 @@ fn environment_file_contains_every_variable() {
         let line = format!("#{name}={}\n", default.split_once(']').unwrap().0);
         assert!(file.contains(&line), "{line}");
     }
-    let unit = include_str!("../../../../../packaging/systemd/grapevine.service");
+    let unit = include_str!("../../systemd/grapevine.service");
     assert!(
         unit.contains("\nStartLimitIntervalSec=0\n"),
         "systemd must not give up if the address appears late"

@@ -1,0 +1,73 @@
+//! A blocking call on a thread of its own.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
+use grapevine::Pollable;
+use grapevine::support::{self, Readiness};
+
+/// The most tasks of a process.
+const MAX_TASKS: usize = 1_024;
+/// Enough for the deepest message that is permitted, in a build without optimisation.
+const STACK_BYTES: usize = 512 << 10;
+
+static TASKS: AtomicUsize = AtomicUsize::new(0);
+
+/// A blocking call that runs in the background, for event loops. Its descriptor becomes readable
+/// when the call has ended. Dropping the task does not end the call.
+///
+/// ```
+/// use grapevine_embed::host::Task;
+/// use std::time::Duration;
+///
+/// let node = grapevine::Node::builder().start()?;
+/// let joining = Task::start(move || node.join(Duration::from_secs(10)))?;
+/// // Usually an event loop waits for the descriptor of `joining` first.
+/// joining.recv_timeout(Duration::MAX)??;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct Task<R>(Receiver<R>);
+
+/// Counts a task, and reports its end even after a panic.
+struct Running(Arc<Readiness>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        TASKS.fetch_sub(1, Ordering::SeqCst);
+        self.0.set();
+    }
+}
+
+impl<R: Send + 'static> Task<R> {
+    /// Starts `call`.
+    ///
+    /// # Errors
+    /// 1,024 tasks are running, or the system has no further thread or descriptor.
+    pub fn start(call: impl FnOnce() -> R + Send + 'static) -> io::Result<Pollable<Task<R>>> {
+        let (readiness, (sender, receiver)) = (Arc::new(Readiness::new()?), bounded(1));
+        readiness.clear();
+        let (before, running) = (TASKS.fetch_add(1, Ordering::SeqCst), Running(readiness.clone()));
+        if before >= MAX_TASKS {
+            return Err(io::Error::other(format!("{MAX_TASKS} calls are under way already")));
+        }
+        let builder = thread::Builder::new().name("grapevine-task".to_owned());
+        support::spawn(builder.stack_size(STACK_BYTES), move || {
+            let (_running, sender) = (running, sender);
+            let _ = sender.send(call());
+        })?;
+        Ok(Pollable::new(Task(receiver), readiness))
+    }
+
+    /// Waits for the result, for at most `timeout`.
+    ///
+    /// # Errors
+    /// `Timeout`, or `Disconnected` if the result was taken already or the call has panicked.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<R, RecvTimeoutError> {
+        self.0.recv_timeout(timeout)
+    }
+}

@@ -1,0 +1,18 @@
+//! What the CLI and the bindings of Grapevine have in common: settings by name, values as JSON, and
+//! support for running inside a process that belongs to another language.
+//!
+//! A Rust application needs this crate only to read [`settings`] from a file or a command line.
+
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+// No input may cause a panic. `println` panics if standard output is closed.
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
+pub mod host;
+mod json;
+pub mod settings;
+
+#[doc(inline)]
+pub use grapevine::support::whole_milliseconds;
+pub use json::{all_stats, value_from_json, value_from_text};

@@ -1,0 +1,423 @@
+//! All settings by name, for command lines, configuration files and other languages.
+//!
+//! [`Setting::ALL`] is the one list of them. The program, the C library and the Python module take
+//! their names, parsing and errors from it, and docs/SETTINGS.md is checked against it.
+//!
+//! ```
+//! use grapevine_embed::settings::Settings;
+//!
+//! let mut settings = Settings::default();
+//! settings.set("interval", "500ms")?;
+//! settings.set("limits.keys", "1000")?;
+//! settings.set("set", "port=80")?;
+//! let (service, _key_file) = settings.start()?;
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use grapevine::keyring::KeyFile;
+use grapevine::support::{Json, JsonSeed, resolve, with_port};
+use grapevine::{Builder, Config, DEFAULT_PORT, Error, KeyFileWatch, Value};
+use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
+use serde::de::{self, DeserializeSeed};
+use serde::{Deserialize, Deserializer};
+
+use crate::json::value_from_text;
+
+/// The time between two checks of the key file.
+const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The settings of a node and its service.
+///
+/// With serde they are a map from names to values, in which a name like `limits.keys` may be a
+/// nested map. A setting that can be repeated takes a list, and `set` a map of keys and values.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settings {
+    /// Those of the node.
+    pub node: Config,
+    /// Those of its service.
+    pub service: ServiceConfig,
+    /// The file with the keys of the cluster.
+    pub key_file: Option<KeyFile>,
+    has_bind: bool,
+}
+
+/// The definition of one setting.
+#[non_exhaustive]
+pub struct Setting {
+    /// The name, like `limits.peers`. A `-` or `_` may stand for each `.` or `_` in it.
+    pub name: &'static str,
+    /// The form of a value, like `DURATION`.
+    pub form: &'static str,
+    /// The meaning and the range, in a few sentences.
+    pub help: &'static str,
+    /// Whether each value adds to a list.
+    pub is_list: bool,
+    set: fn(&mut Settings, &str) -> Result<(), String>,
+    show: fn(&Settings) -> Option<String>,
+}
+
+/// Defines settings as `name, field, help`. The type of the field decides how it is parsed.
+macro_rules! settings {
+    ($($name:literal, $($field:ident).+: $type:ty, $help:literal;)*) => {
+        &[$(Setting {
+            name: $name,
+            form: <$type>::FORM,
+            help: $help,
+            is_list: <$type>::IS_LIST,
+            set: |settings, text| <$type as Field>::set(&mut settings.$($field).+, text),
+            show: |settings| <$type as Field>::show(&settings.$($field).+),
+        }),*]
+    };
+}
+
+impl Setting {
+    /// All settings.
+    pub const ALL: &[Setting] = settings! {
+        "name", node.name: Option<String>,
+            "The name of this node, such as that of its host or pod. Each member needs its own. \
+             Without one, the address serves as the name.";
+        "zone", node.zone: Option<String>,
+            "The availability zone or region of this node, such as eu-west-1a, up to 32 characters. \
+             Most traffic then stays within zones.";
+        "bind", node.bind: SocketAddr,
+            "The UDP address, or 0.0.0.0 or [::] for all of this host. The default port is 9000, \
+             and 0 selects a free one. If only `listen` is set, it is the port above that.";
+        "advertise", node.advertise: Option<SocketAddr>,
+            "The address at which others reach this node. Needed behind NAT. With a bind to all \
+             addresses, the default is the one that leads to the seeds, and it can change until \
+             the node has joined.";
+        "interface", node.interface: Option<String>,
+            "With a bind to all addresses, advertise that of this interface or subnet, such as \
+             eth0 or 10.0.0.0/8.";
+        "seed", node.seeds: Vec<String>,
+            "Any member, or a host name for many. The default port is 9000.";
+        "remember", node.remember: Option<PathBuf>,
+            "A file in which the node keeps up to 64 peers, to contact them when no seed answers.";
+        "cluster", node.cluster: String,
+            "The name of the cluster, 1 to 64 bytes. Nodes of different clusters ignore each other.";
+        "key_file", key_file: Option<KeyFile>,
+            "A file with the pre-shared keys of the cluster. Only you may have access to it. Its \
+             changes are applied. Without keys, nothing is encrypted.";
+        "set", node.initial: Vec<(String, Value)>,
+            "A key that the node has from the start. The value is a string, unless it is JSON.";
+        "interval", node.interval: Duration,
+            "The time between two heartbeats, 10ms to 1h. Use the same on every node.";
+        "batch_period", node.batch_period: Option<Duration>,
+            "The time between two batches of frequent key changes, 1ms to 1s. A longer one saves \
+             CPU time but delays changes. The default is 100ms, or a quarter of `interval` if \
+             that is shorter.";
+        "fanout", node.fanout: usize,
+            "The number of random members that receive a rare change, 1 to 16.";
+        "grace", node.grace: Duration,
+            "How long failed and left peers are remembered, 10 intervals to 30 days.";
+        "max_datagram", node.max_datagram: usize,
+            "The size of the largest datagram in bytes, 576 to 65507.";
+        "rumor_bytes", node.rumor_bytes: usize,
+            "The send budget for changes in bytes per second, `max_datagram` to 1 GiB.";
+        "detector.threshold", node.detector.threshold: f64,
+            "The suspicion level at which a peer counts as failed, 0.5 to 100.";
+        "detector.tolerance", node.detector.tolerance: f64,
+            "The additional silence of a peer that is tolerated, 0 to 1000 intervals.";
+        "detector.isolation", node.detector.isolation: f64,
+            "How long an isolated node keeps its peers alive, 0 to 1000 intervals.";
+        "limits.peers", node.limits.peers: usize, "The most peers, 1 to 65536.";
+        "limits.keys", node.limits.keys: usize, "The most keys of one member, 1 to 1048576.";
+        "limits.key_bytes", node.limits.key_bytes: usize, "The longest key in bytes, 1 to 256.";
+        "limits.value_bytes", node.limits.value_bytes: usize,
+            "The largest value in bytes, 1 to 16 MiB.";
+        "limits.map_bytes", node.limits.map_bytes: usize,
+            "The memory for the map of one member in bytes, 1 KiB to 4 GiB.";
+        "limits.total_bytes", node.limits.total_bytes: usize,
+            "The memory for the maps of all peers in bytes, 1 KiB to 1 TiB.";
+        "limits.transfer_datagrams", node.limits.transfer_datagrams: usize,
+            "The most datagrams in flight while maps and large values are fetched, 8 to 1024.";
+        "limits.events", node.limits.events: usize,
+            "The most events that wait for a slow reader, 1 to 1048576.";
+        "listen", service.listen: Option<SocketAddr>,
+            "Accept calls from other members at this TCP address. Port 0 selects a free port.";
+        "advertise_service", service.advertise: Option<SocketAddr>,
+            "The address at which others reach `listen`, if it differs. With a bind to all \
+             addresses, the default is that of `advertise`.";
+        "listen_plain", service.listen_plain: Option<SocketAddr>,
+            "Accept plain calls at this address, even if there are keys. For programs outside of \
+             the cluster, such as Seneca's. Prefer an address that only this host can reach.";
+        "pin", service.pins: Vec<Pattern>,
+            "Accept only calls that match this pattern, such as role:api.";
+        "client", service.clients: Vec<(String, Pattern)>,
+            "Send matching calls to a service outside of the cluster, such as Seneca's.";
+        "timeout", service.timeout: Duration, "The time that a call may take, 1ms to 24h.";
+        "prefer_zone", service.prefer_zone: bool,
+            "Send calls to providers in the `zone` of this node, as long as one of them works.";
+        "workers", service.workers: usize, "The most calls that are answered at once, 1 to 1024.";
+        "queue", service.queue: usize, "The most calls that wait for a worker, 1 to 1048576.";
+        "line_bytes", service.line_bytes: usize, "The longest message in bytes, 1 KiB to 1 GiB.";
+        "buffered_bytes", service.buffered_bytes: usize,
+            "The memory for messages in bytes, four times `line_bytes` to 1 TiB.";
+        "line_time", service.line_time: Duration,
+            "The time in which a message must arrive after its first byte, 10ms to 1h.";
+        "connections", service.connections: usize,
+            "The most connections from other nodes, 1 to 65536.";
+        "connections_per_provider", service.connections_per_provider: usize,
+            "The most connections to one provider, 1 to 64.";
+        "connect_timeout", service.connect_timeout: Duration,
+            "The time in which a connection must open, 1ms to 1min.";
+        "service_events", service.events: usize,
+            "The most events about services that wait for a slow reader, 1 to 1048576.";
+    };
+
+    /// Returns the setting with this name.
+    ///
+    /// # Errors
+    /// [`Error::UnknownSetting`].
+    pub fn named(name: &str) -> Result<&'static Setting, Error> {
+        let plain = |name: &str| name.replace(['.', '-'], "_");
+        let found = Setting::ALL.iter().find(|setting| plain(setting.name) == plain(name));
+        found.ok_or_else(|| Error::UnknownSetting(name.to_owned()))
+    }
+
+    /// Returns the value that `settings` have. `None` for a list, and if there is none.
+    pub fn value(&self, settings: &Settings) -> Option<String> {
+        (self.show)(settings)
+    }
+}
+
+impl fmt::Debug for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Setting").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl Settings {
+    /// Changes a setting, or adds to it if it is a list. An empty text changes nothing, because
+    /// variables of the environment are often set without a value.
+    ///
+    /// # Errors
+    /// [`Error::UnknownSetting`], and [`Error::Config`] for a text of the wrong form.
+    pub fn set(&mut self, name: &str, text: &str) -> Result<(), Error> {
+        let setting = Setting::named(name)?;
+        if text.trim().is_empty() {
+            return Ok(());
+        }
+        let invalid = |problem| Error::Config { setting: setting.name, problem };
+        let text = match setting.name {
+            "bind" => &with_port(text.trim(), DEFAULT_PORT),
+            "advertise" => &with_port(text.trim(), 0),
+            _ => text,
+        };
+        (setting.set)(self, text).map_err(invalid)?;
+        self.has_bind |= setting.name == "bind";
+        Ok(())
+    }
+
+    /// Derives `bind` from `listen` unless it was [set](Settings::set), and checks all settings.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for the first invalid one.
+    pub fn complete(mut self) -> Result<Settings, Error> {
+        if let Some(listen) = self.service.listen.filter(|_| !self.has_bind) {
+            self.node.bind = port_above(listen)?;
+        }
+        self.node.check()?;
+        self.service.validate()?;
+        Ok(self)
+    }
+
+    /// Starts the node and its service. They follow the key file until the second result is
+    /// dropped.
+    ///
+    /// # Errors
+    /// Those of [`Settings::complete`], [`KeyFile::load`] and [`ServiceBuilder::start`].
+    pub fn start(self) -> Result<(Service, Option<KeyFileWatch>), Error> {
+        let Settings { mut node, service, key_file, .. } = self.complete()?;
+        node.keyring = key_file.as_ref().map(KeyFile::load).transpose()?.or(node.keyring);
+        let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
+        let watch = key_file.map(|file| file.watch(service.node(), KEY_FILE_INTERVAL));
+        Ok((service, watch.transpose()?))
+    }
+
+    fn set_json(&mut self, name: &str, value: Json) -> Result<(), Error> {
+        match value {
+            Json::Map(pairs) => pairs.into_iter().try_for_each(|(key, value)| match name {
+                "" => self.set_json(&key, value),
+                "set" if key.contains('=') => Err(Error::Config {
+                    setting: "set",
+                    problem: format!("the key {key:?} contains `=`; use another name"),
+                }),
+                "set" => self.set(name, &format!("{key}={value}")),
+                _ => self.set_json(&format!("{name}.{key}"), value),
+            }),
+            Json::List(items) if Setting::named(name)?.is_list => {
+                items.into_iter().try_for_each(|item| self.set_json(name, item))
+            }
+            Json::Text(text) => self.set(name, &text),
+            Json::Null => Setting::named(name).map(drop),
+            other => self.set(name, &other.to_string()),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Settings {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
+        let (mut settings, json) =
+            (Settings::default(), JsonSeed::default().deserialize(deserializer)?);
+        settings.set_json("", json).and_then(|()| settings.complete()).map_err(de::Error::custom)
+    }
+}
+
+/// The type of a setting.
+trait Field {
+    const FORM: &str;
+    const IS_LIST: bool = false;
+
+    fn set(&mut self, text: &str) -> Result<(), String>;
+
+    fn show(&self) -> Option<String> {
+        None
+    }
+}
+
+/// Implements [`Field`] for a single value.
+macro_rules! single {
+    ($type:ty, $form:literal, $parse:expr, $show:expr) => {
+        impl Field for $type {
+            const FORM: &str = $form;
+
+            fn set(&mut self, text: &str) -> Result<(), String> {
+                let parse: fn(&str) -> Result<$type, String> = $parse;
+                parse(text).map(|value| *self = value)
+            }
+
+            fn show(&self) -> Option<String> {
+                let show: fn(&$type) -> Option<String> = $show;
+                show(self)
+            }
+        }
+    };
+}
+
+/// Implements [`Field`] for a list.
+macro_rules! list {
+    ($type:ty, $form:literal, $parse:expr) => {
+        impl Field for Vec<$type> {
+            const FORM: &str = $form;
+            const IS_LIST: bool = true;
+
+            fn set(&mut self, text: &str) -> Result<(), String> {
+                let parse: fn(&str) -> Result<$type, String> = $parse;
+                parse(text).map(|item| self.push(item))
+            }
+        }
+    };
+}
+
+single!(usize, "N", |text| parsed(text, "a whole number"), shown);
+single!(f64, "X", |text| parsed(text, "a number"), shown);
+single!(bool, "BOOL", |text| parsed(&text.to_lowercase(), "true or false"), shown);
+single!(String, "NAME", |text| Ok(text.to_owned()), shown);
+single!(Option<String>, "NAME", |text| Ok(Some(text.to_owned())), Clone::clone);
+single!(SocketAddr, "ADDR", |text| resolve(text), shown);
+single!(Option<SocketAddr>, "ADDR", |text| resolve(text).map(Some), |addr| shown(addr.as_ref()?));
+single!(Option<KeyFile>, "FILE", |path| Ok(Some(KeyFile::new(path))), |file| {
+    shown(&file.as_ref()?.path().display())
+});
+single!(Option<PathBuf>, "FILE", |path| Ok(Some(path.into())), |file| {
+    shown(&file.as_ref()?.display())
+});
+single!(Duration, "DURATION", duration, |time| shown(&humantime::format_duration(*time)));
+single!(Option<Duration>, "DURATION", |text| duration(text).map(Some), |time| (*time)?.show());
+list!(String, "HOST:PORT", |text| Ok(text.trim().to_owned()));
+list!(Pattern, "PATTERN", pattern);
+list!((String, Pattern), "HOST:PORT=PATTERN", |text| {
+    let (addr, pin) = pair(text, "HOST:PORT=PATTERN, like 10.0.0.7:10201=role:api")?;
+    Ok((addr.trim().to_owned(), pattern(pin)?))
+});
+list!((String, Value), "KEY=VALUE", |text| {
+    let (key, value) = pair(text, "KEY=VALUE, like colour=red")?;
+    Ok((key.to_owned(), value_from_text(value).map_err(|error| format!("{key}=…: {error}"))?))
+});
+
+fn shown(value: &impl fmt::Display) -> Option<String> {
+    Some(value.to_string())
+}
+
+fn parsed<T: std::str::FromStr>(text: &str, expected: &str) -> Result<T, String> {
+    text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let advice = |error| format!("{text:?}: {error}; write a time like 500ms or 10s");
+    humantime::parse_duration(text).map_err(advice)
+}
+
+fn pattern(text: &str) -> Result<Pattern, String> {
+    text.trim().parse().map_err(|error| format!("{text}: {error}"))
+}
+
+fn pair<'a>(text: &'a str, form: &str) -> Result<(&'a str, &'a str), String> {
+    text.split_once('=').ok_or_else(|| format!("{text}: it has no `=`; write {form}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_setting_changes_its_own_field_only() {
+        for setting in Setting::ALL.iter().filter(|setting| !setting.is_list) {
+            let text = match setting.form {
+                "ADDR" => "127.0.0.9:77",
+                "DURATION" => "77ms",
+                "BOOL" => "false",
+                _ => "77",
+            };
+            let mut settings = Settings::default();
+            settings.set(&setting.name.replace(['.', '_'], "-"), text).unwrap();
+            let has_it = |other: &&Setting| other.value(&settings).as_deref() == Some(text);
+            let changed: Vec<_> = Setting::ALL.iter().filter(has_it).map(|its| its.name).collect();
+            assert_eq!(changed, [setting.name]);
+        }
+    }
+
+    #[test]
+    fn settings_are_read_from_nested_maps() {
+        let Settings { node: config, .. } = serde_json::from_value(json!({
+            "seed": ["a:1", "b:2"],
+            "interval": "200ms",
+            "limits": {"keys": 5},
+            "detector.threshold": 9.5,
+            "set": {"port": 80, "name": "80"},
+        }))
+        .unwrap();
+        assert_eq!((config.seeds.len(), config.interval.as_millis()), (2, 200));
+        assert_eq!((config.limits.keys, config.detector.threshold), (5, 9.5));
+        let mut initial: Vec<_> = config.initial.iter().map(|(_, its)| its.to_string()).collect();
+        initial.sort();
+        assert_eq!(initial, ["\"80\"", "80"]);
+        for wrong in [json!({"fanout": 17}), json!({"fanuot": 1})] {
+            assert!(serde_json::from_value::<Settings>(wrong).is_err());
+        }
+    }
+
+    #[test]
+    fn documentation_lists_every_setting() {
+        let row = |setting: &Setting| {
+            let Setting { name, form, help, is_list, .. } = setting;
+            let (more, default) =
+                (if *is_list { "…" } else { "" }, setting.value(&Settings::default()));
+            format!("| `{name}` | {form}{more} | {} | {help} |\n", default.unwrap_or_default())
+        };
+        let table: String = Setting::ALL.iter().map(row).collect();
+        assert!(
+            include_str!("../tests/docs/SETTINGS.md").contains(&table),
+            "it should have:\n{table}"
+        );
+    }
+}

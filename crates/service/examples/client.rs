@@ -1,0 +1,72 @@
+//! Calls the example `service` every second, or a single time with `--once`. It finds the service
+//! through the cluster.
+//!
+//! ```sh
+//! cargo run --release --example client -- --seed 127.0.0.1:4445
+//! ```
+
+use std::time::Duration;
+use std::{env, error, process, thread};
+
+use grapevine::Node;
+use grapevine_service::Service;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize)]
+struct Numbers {
+    left: f64,
+    right: f64,
+}
+
+#[derive(Deserialize)]
+struct Answer {
+    result: f64,
+}
+
+fn main() {
+    env_logger::init();
+    if let Err(error) = run() {
+        eprintln!("error: {error}");
+        process::exit(1);
+    }
+}
+
+fn run() -> Result<(), Box<dyn error::Error>> {
+    let mut gossip = Node::builder();
+    let mut once = false;
+    let mut args = env::args().skip(1);
+    while let Some(arg) = args.next() {
+        match arg.as_str() {
+            "--seed" => gossip = gossip.seed(args.next().unwrap_or_default()),
+            "--once" => once = true,
+            _ => return Err("usage: client --seed HOST:PORT... [--once]".into()),
+        }
+    }
+    let service = Service::builder().gossip(gossip).timeout(Duration::from_secs(5)).start()?;
+    if service.wait_for("role:api,cmd:add", Duration::from_secs(10)).is_err() {
+        return Err(
+            "no service offers role:api,cmd:add; start the example `service` and pass its \
+            gossip address as --seed"
+                .into(),
+        );
+    }
+    loop {
+        // Print errors and go on: the service may be restarting.
+        for (sign, cmd) in [("+", "add"), ("*", "mcl")] {
+            let numbers = Numbers { left: 2.0, right: 3.0 };
+            match service
+                .call((&*format!("role:api,cmd:{cmd}"), numbers))
+                .idempotent()
+                .send::<Answer>()
+            {
+                Ok(answer) => println!("2 {sign} 3 = {}", answer.result),
+                Err(error) if once => return Err(error.into()),
+                Err(error) => println!("2 {sign} 3: {error}"),
+            }
+        }
+        if once {
+            return Ok(service.node().leave(Duration::from_secs(5))?);
+        }
+        thread::sleep(Duration::from_secs(1));
+    }
+}

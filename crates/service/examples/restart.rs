@@ -1,0 +1,44 @@
+//! A graceful restart behind a supervisor: no call is lost, and no member reports a failure.
+//!
+//! systemd, Docker and Kubernetes send SIGTERM and start the program again. Set their stop time-out
+//! to at least 20 s. Ctrl-C has the same effect, also on Windows.
+//!
+//! ```sh
+//! cargo run --example restart -- 127.0.0.1:4444
+//! cargo run --example restart -- 127.0.0.1:5555 127.0.0.1:4445
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{env, error::Error, process, thread};
+
+use grapevine::Node;
+use grapevine_service::Service;
+use serde_json::{Value, json};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    // Register the signals first, so that a SIGTERM during the start is not missed.
+    let is_ending = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, is_ending.clone())?;
+    }
+    let args: Vec<String> = env::args().skip(1).collect();
+    let [listen, seeds @ ..] = &args[..] else { return Err("usage: LISTEN [SEED]".into()) };
+    let service = Service::builder().listen(listen).gossip(Node::builder().seeds(seeds)).start()?;
+    service.add("role:work", |_: Value| {
+        thread::sleep(Duration::from_millis(100));
+        Ok(json!({"done_by": process::id()}))
+    })?;
+    println!("{} is up", service.node().peer());
+
+    while !is_ending.load(Ordering::SeqCst) {
+        thread::sleep(Duration::from_millis(50));
+    }
+    // New calls go to other members from now on. Calls that have arrived are answered.
+    let is_done = service.drain(Duration::from_secs(10));
+    service.node().leave(Duration::from_secs(5))?;
+    println!("ended, {}", if is_done { "all calls answered" } else { "some calls took too long" });
+    Ok(())
+}

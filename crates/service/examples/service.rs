@@ -1,0 +1,97 @@
+//! A service that adds and multiplies. Members of its cluster and Seneca clients can call it. Type
+//! `quit` to stop it.
+//!
+//! Run each command in its own terminal. The gossip port is the port for calls plus one:
+//! ```sh
+//! cargo run --release --example service -- --listen 127.0.0.1:4444
+//! cargo run --release --example service -- --listen 127.0.0.1:5555 --seed 127.0.0.1:4445
+//! cargo run --release --example client -- --seed 127.0.0.1:4445
+//! ```
+
+use std::time::Duration;
+use std::{env, error, io, process, thread};
+
+use grapevine::Node;
+use grapevine_service::{Failure, Pattern, Service, ServiceBuilder, ServiceEvent};
+use serde::{Deserialize, Serialize};
+
+#[derive(Deserialize)]
+struct Numbers {
+    left: f64,
+    right: f64,
+}
+
+#[derive(Serialize)]
+struct Answer {
+    result: f64,
+}
+
+fn main() {
+    env_logger::init();
+    if let Err(error) = run() {
+        eprintln!("error: {error}");
+        process::exit(1);
+    }
+}
+
+fn run() -> Result<(), Box<dyn error::Error>> {
+    let service = configure(env::args().skip(1))?.pin("role:api").start()?;
+    service.add("role:api,cmd:add", |numbers: Numbers| answer(numbers.left + numbers.right))?;
+    service.add("role:api,cmd:mcl", |numbers: Numbers| answer(numbers.left * numbers.right))?;
+    let addr = service.local_addr().ok_or("--listen is missing")?;
+    println!("calls at {addr}, gossip at {}", service.node().peer());
+    let events = service.subscribe();
+    thread::spawn(move || events.iter().for_each(|event| print_event(&event)));
+    for line in io::stdin().lines() {
+        if line?.trim() == "quit" {
+            return stop(&service);
+        }
+    }
+    // The input is closed, for example in the background. Run until a signal ends the program.
+    loop {
+        thread::park();
+    }
+}
+
+/// Answers the calls that have arrived, and leaves the cluster.
+fn stop(service: &Service) -> Result<(), Box<dyn error::Error>> {
+    service.drain(Duration::from_secs(5));
+    Ok(service.node().leave(Duration::from_secs(5))?)
+}
+
+fn answer(result: f64) -> Result<Answer, Failure> {
+    if result.is_finite() {
+        Ok(Answer { result })
+    } else {
+        Err(Failure::new("overflow", "the result is too large"))
+    }
+}
+
+fn configure(mut args: impl Iterator<Item = String>) -> Result<ServiceBuilder, String> {
+    let (mut builder, mut gossip) = (Service::builder(), Node::builder());
+    while let Some(arg) = args.next() {
+        let value = args.next().unwrap_or_default();
+        match arg.as_str() {
+            "--listen" => builder = builder.listen(value),
+            "--seed" => gossip = gossip.seed(value),
+            "--name" => gossip = gossip.name(value),
+            "--key-file" => gossip = gossip.key_file(value),
+            _ => {
+                let options = "[--seed HOST:PORT]... [--name NAME] [--key-file FILE]";
+                return Err(format!("usage: service --listen ADDRESS:PORT {options}"));
+            }
+        }
+    }
+    Ok(builder.gossip(gossip))
+}
+
+fn print_event(event: &ServiceEvent) {
+    match event {
+        ServiceEvent::Offered(info) | ServiceEvent::Changed(info) => {
+            let patterns: Vec<String> = info.patterns.iter().map(Pattern::to_string).collect();
+            println!("{} offers {}", info.addr, patterns.join(" and "));
+        }
+        ServiceEvent::Withdrawn(info) => println!("{} no longer offers anything", info.addr),
+        _ => {}
+    }
+}

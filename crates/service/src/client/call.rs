@@ -1,0 +1,374 @@
+//! Calls with their own settings.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use grapevine::Name;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::client::attempt::Attempt;
+use crate::config::LONGEST;
+use crate::context::{Context, Metadata};
+use crate::error::ActError;
+use crate::message::{IntoMessage, Message, kind_of};
+use crate::pattern::Pattern;
+use crate::seneca::json;
+use crate::seneca::random_name;
+use crate::shared::Shared;
+use crate::stats::count;
+use crate::sync;
+
+/// A call with its own settings. [`Service::call`](crate::Service::call) creates it.
+///
+/// ```no_run
+/// # use grapevine_service::Service;
+/// # use std::time::Duration;
+/// # let service = Service::builder().start()?;
+/// let price: serde_json::Value = service
+///     .call("role:shop,cmd:price,id:7")
+///     .timeout(Duration::from_millis(200))
+///     .idempotent()
+///     .send()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use = "a call is made by `send` or `tell`"]
+pub struct Call<'a> {
+    shared: &'a Arc<Shared>,
+    message: Result<Message, ActError>,
+    options: CallOptions,
+    default: Option<Value>,
+    custom: Result<Message, ActError>,
+    context: Option<Context>,
+}
+
+/// The options of a call as data, for programs that receive them from elsewhere. The methods of
+/// [`Call`] describe them.
+///
+/// With serde, all fields are optional, unknown ones are refused, and the time-out is `timeout_ms`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CallOptions {
+    /// [`Call::timeout`].
+    #[serde(rename = "timeout_ms", deserialize_with = "milliseconds")]
+    pub timeout: Option<Duration>,
+    /// [`Call::idempotent`].
+    pub idempotent: bool,
+    /// [`Call::shard`].
+    #[serde(deserialize_with = "text_bytes")]
+    pub shard: Option<Vec<u8>>,
+    /// [`Call::to`].
+    pub to: Option<Name>,
+    /// [`Call::custom`].
+    pub custom: Option<grapevine::Value>,
+    /// [`Call::prior`].
+    pub prior: bool,
+    /// [`Call::context`], by the [id](Context::id) of a call that waits in an
+    /// [`Inbox`](crate::Inbox). If that call has ended, this one has no context.
+    pub for_call: Option<u64>,
+    /// Whether [`Call::send`] and [`Call::tell`] do the same as [`Call::tell_all`]. The result of
+    /// `send` is then the number of nodes.
+    pub all: bool,
+}
+
+impl CallOptions {
+    /// Adds the options that the message has, and refuses those that contradict each other.
+    fn take_directives(&mut self, message: &Message) -> Result<(), ActError> {
+        let invalid = |name, value: &Value, expected| {
+            ActError::InvalidMessage(format!("{name} is {value}, not {expected}"))
+        };
+        if let Some(value) = message.get("timeout$") {
+            let timeout = value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+            let timeout = timeout.ok_or_else(|| invalid("timeout$", value, "milliseconds"))?;
+            self.timeout = Some(timeout.min(self.timeout.unwrap_or(timeout)));
+        }
+        if let Some(value) = message.get("idempotent$") {
+            self.idempotent |=
+                value.as_bool().ok_or_else(|| invalid("idempotent$", value, "a boolean"))?;
+        }
+        match message.get("shard$").filter(|_| self.shard.is_none()) {
+            Some(Value::String(key)) => self.shard = Some(key.clone().into()),
+            Some(Value::Number(key)) => self.shard = Some(key.to_string().into()),
+            Some(value) => return Err(invalid("shard$", value, "a string or a number")),
+            None => {}
+        }
+        if [self.all, self.shard.is_some(), self.to.is_some()].iter().filter(|it| **it).count() > 1
+        {
+            let problem = "`all`, `shard` and `to` each choose the provider; use one of them";
+            return Err(ActError::InvalidMessage(problem.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn milliseconds<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Duration>, D::Error> {
+    Ok(Option::deserialize(reader)?.map(Duration::from_millis))
+}
+
+fn text_bytes<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Vec<u8>>, D::Error> {
+    Ok(Option::deserialize(reader)?.map(String::into_bytes))
+}
+
+impl fmt::Debug for Call<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Call { message, options, .. } = self;
+        f.debug_struct("Call").field("message", message).field("options", options).finish()
+    }
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn new(shared: &'a Arc<Shared>, message: Result<Message, ActError>) -> Call<'a> {
+        Call {
+            shared,
+            message,
+            options: CallOptions::default(),
+            default: None,
+            custom: Ok(Message::new()),
+            context: Context::current(),
+        }
+    }
+
+    /// Sets all options at once.
+    pub fn options(mut self, options: CallOptions) -> Self {
+        if let Some(custom) = &options.custom {
+            self.custom = serde_json::to_value(custom).unwrap_or_default().into_message();
+        }
+        if let Some(id) = options.for_call {
+            self.context = self.shared.inboxes().iter().find_map(|inbox| inbox.context(id));
+        }
+        Call { options, ..self }
+    }
+
+    /// Sets the time that the call may take. If the message has a `timeout$` in milliseconds, the
+    /// shorter one counts. Default:
+    /// [`ServiceConfig::timeout`](crate::ServiceConfig::timeout).
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.options.timeout = Some(timeout);
+        self
+    }
+
+    /// Declares that the action may run twice. The call then fails over to another provider if the
+    /// connection breaks after the message was sent. Default: the `idempotent$` of the message.
+    pub fn idempotent(mut self) -> Self {
+        self.options.idempotent = true;
+        self
+    }
+
+    /// Selects the provider by a key. Calls with the same key go to the same provider, from every
+    /// node: the one that [`Node::owners`](grapevine::Node::owners) puts first among the
+    /// providers.
+    ///
+    /// When a provider joins or leaves, only its share of the keys moves. If the provider of a key
+    /// cannot be reached, the call goes to the next one. Default: the `shard$` of the message.
+    pub fn shard(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.options.shard = Some(key.as_ref().to_vec());
+        self
+    }
+
+    /// Sends the call to the member `peer` only, which may be the caller's own node. Default: any
+    /// node that has the action.
+    ///
+    /// The call does not fail over to another node. After [`ActError::ConnectionLost`] or
+    /// [`ActError::Unreachable`], choose another one yourself: a node that crashed still counts as
+    /// alive for one to three intervals. If the node has no action for the message, the call fails
+    /// with [`ActError::NotFound`].
+    ///
+    /// ```no_run
+    /// # use grapevine_service::Service;
+    /// # let service = Service::builder().start()?;
+    /// let entries = service.node().find("load").into_iter();
+    /// let loads = entries.filter_map(|it| Some((it.value.decode::<f64>().ok()?, it.peer)));
+    /// if let Some((_, peer)) = loads.min_by(|a, b| a.0.total_cmp(&b.0)) {
+    ///     let image: serde_json::Value = service.call("cmd:render,id:7").to(peer).send()?;
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn to(mut self, peer: impl Into<Name>) -> Self {
+        self.options.to = Some(peer.into());
+        self
+    }
+
+    /// Sets the result for the case that no node has the action: an object or an array. Default:
+    /// the `default$` of the message, or [`ActError::NotFound`].
+    pub fn default(mut self, result: Value) -> Self {
+        self.default = Some(result);
+        self
+    }
+
+    /// Attaches data to the call, an object such as `{"user": "anna"}`: Seneca's `custom$`. The
+    /// handler reads it with [`Context::custom`]. The calls that it makes have the same data.
+    pub fn custom(mut self, data: impl IntoMessage) -> Self {
+        self.custom = data.into_message();
+        self
+    }
+
+    /// Makes the call on behalf of a handler that runs on another thread. Default:
+    /// [`Context::current`].
+    pub fn context(mut self, context: &Context) -> Self {
+        self.context = Some(context.clone());
+        self
+    }
+
+    /// Passes the call of a handler on to the next best action: that of the next less specific
+    /// pattern, on any node. Seneca calls it the prior action.
+    ///
+    /// Nodes that offer the pattern of the handler are skipped, because they have the same handler.
+    /// This does not apply if this program does not accept calls. The next best action can then
+    /// have the same pattern, on another node. A cache in front of a service works like this.
+    ///
+    /// ```
+    /// # use grapevine_service::{Failure, Service};
+    /// # let service = Service::builder().start()?;
+    /// use serde_json::{Value, json};
+    ///
+    /// service.add("cmd:price", |message: Value| Ok(json!({"price": 10})))?;
+    /// let inner = service.clone();
+    /// service.add("cmd:price,region:eu", move |message: Value| {
+    ///     let mut result: Value = inner.call(message).prior().send()?;
+    ///     result["currency"] = json!("EUR");
+    ///     Ok(result)
+    /// })?;
+    /// let price: Value = service.act("cmd:price,region:eu")?;
+    /// assert_eq!(price, json!({"price": 10, "currency": "EUR"}));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Outside of a handler, `send` and `tell` return [`ActError::InvalidMessage`].
+    pub fn prior(mut self) -> Self {
+        self.options.prior = true;
+        self
+    }
+
+    /// Makes the call, and waits for the result.
+    ///
+    /// # Errors
+    /// Every [`ActError`].
+    pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
+        if self.options.all {
+            let nodes = serde_json::from_str(&self.tell_all()?.to_string());
+            return nodes.map_err(|error| ActError::InvalidResult(error.to_string()));
+        }
+        let shared = self.shared;
+        let begun = sync::now();
+        let outcome = self.prepare(begun).and_then(|attempt| attempt.make(true));
+        let result = outcome.and_then(|result| {
+            json::check(&result).map_err(ActError::InvalidResult)?;
+            serde_json::from_str(&result)
+                .map_err(|error| ActError::InvalidResult(error.to_string()))
+        });
+        shared.counters.call_time.add(sync::now() - begun);
+        count(&shared.counters.calls);
+        if result.is_err() {
+            count(&shared.counters.call_errors);
+        }
+        result
+    }
+
+    /// Makes the call without waiting for a result.
+    ///
+    /// # Errors
+    /// [`ActError::NotFound`], [`ActError::Unreachable`], [`ActError::Overloaded`],
+    /// [`ActError::InvalidMessage`], [`ActError::MessageTooLarge`], [`ActError::TimedOut`] and
+    /// [`ActError::Stopped`]. The message was not sent then.
+    pub fn tell(self) -> Result<(), ActError> {
+        if self.options.all {
+            return self.tell_all().map(drop);
+        }
+        self.prepare(sync::now())?.make(false).map(drop)
+    }
+
+    /// Sends the message to every node that has an action for it, this one included, and does not
+    /// wait for results. Returns the number of nodes. Seneca calls this the model `observe`.
+    ///
+    /// Nodes that cannot be reached are left out. [`Call::shard`] and [`Call::to`] are refused.
+    ///
+    /// # Errors
+    /// [`ActError::NotFound`] if no node has an action, and the errors of [`Call::tell`] if the
+    /// message reached none of them.
+    pub fn tell_all(mut self) -> Result<usize, ActError> {
+        self.options.all = true;
+        self.prepare(sync::now())?.tell_all()
+    }
+
+    fn prepare(mut self, begun: Instant) -> Result<Attempt<'a>, ActError> {
+        let mut message = std::mem::replace(&mut self.message, Ok(Message::new()))?;
+        self.options.take_directives(&message)?;
+        let timeout = self.options.timeout.unwrap_or(self.shared.config.timeout);
+        let default = self.default.take().or_else(|| message.remove("default$"));
+        if let Some(default) =
+            default.as_ref().filter(|default| !default.is_object() && !default.is_array())
+        {
+            let problem =
+                format!("default$ must be an object or an array, and is {}", kind_of(default));
+            return Err(ActError::InvalidMessage(problem));
+        }
+        let custom = message.remove("custom$");
+        let metadata = self.metadata(&message, custom)?;
+        message.retain(|key, _| !key.ends_with('$'));
+        let message = serde_json::to_string(&message)
+            .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
+        let timeout = timeout.min(LONGEST);
+        let deadline = begun + timeout;
+        let Call { shared, context, options: CallOptions { idempotent, shard, to, .. }, .. } = self;
+        let message = message.into();
+        Ok(Attempt {
+            shared,
+            message,
+            metadata,
+            context,
+            timeout,
+            deadline,
+            idempotent,
+            shard,
+            to,
+            default,
+        })
+    }
+
+    fn metadata(&self, message: &Message, custom: Option<Value>) -> Result<Metadata, ActError> {
+        let mut metadata = match (&self.context, self.options.prior) {
+            (None, true) => {
+                return Err(ActError::InvalidMessage(
+                    "`prior` passes a call on, and there is none".to_owned(),
+                ));
+            }
+            (None, false) => Metadata { transaction: random_name().into(), ..Metadata::default() },
+            (Some(context), false) => context.for_call(),
+            (Some(context), true) => {
+                let (mut metadata, own) = (context.for_prior(), context.pattern());
+                metadata.passed_here.push(own.clone());
+                let offered = self.shared.offered_as(own);
+                if !offered.is_empty() {
+                    metadata.passed.push(own.clone());
+                }
+                // Other members know the action by these patterns, as far as they match.
+                let is_other = |pattern: &Pattern| pattern != own && pattern.matches(message);
+                metadata.passed.extend(offered.into_iter().filter(is_other));
+                metadata
+            }
+        };
+        let mut own = self.custom.clone()?;
+        match custom {
+            None => {}
+            Some(Value::Object(custom)) => own.extend(custom),
+            Some(other) => {
+                return Err(ActError::InvalidMessage(format!(
+                    "custom$ must be an object, and is {}",
+                    kind_of(&other)
+                )));
+            }
+        }
+        if !own.is_empty() {
+            let mut all = self.context.as_ref().map(Context::custom).unwrap_or_default();
+            all.extend(own);
+            let text = Value::Object(all).to_string();
+            json::check(&text).map_err(ActError::InvalidMessage)?;
+            metadata.custom = Some(text.into());
+        }
+        Ok(metadata)
+    }
+}

@@ -1,0 +1,404 @@
+//! A connection to a provider. It carries many calls at the same time, and assigns answers by id.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::config::ServiceConfig;
+use crate::lock::{Mutex, MutexGuard, Oneshot};
+use crate::net::budget::MemoryBudget;
+use crate::net::encryption::{Keys, Protection};
+use crate::net::handshake;
+use crate::net::lines::{Ending, Line, LineRefused, Lines};
+use crate::net::outbox::{Outbox, Unsent};
+use crate::net::sockets;
+use crate::seneca::{self, NoResponse, Response, WireError};
+use crate::stats::{Counters, read};
+use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
+use crate::threads;
+
+/// The reason for replacing a connection.
+const REPLACED: &str = "the provider closes it, or the keys have changed";
+/// The number of calls that can wait on one connection.
+const MAX_IN_FLIGHT: usize = 16_384;
+/// After this number of time-outs in a row, without any answer, the connection is replaced and the
+/// provider gets a back-off.
+const TIMEOUTS: u32 = 3;
+/// This bit marks the number of a request that expects no answer.
+const UNANSWERED: u64 = 1 << 40;
+/// A request has an id of two halves, `ID/TRANSACTION`, as in Seneca. The first half is the name of
+/// the connection and a number in base 36. Together they are as long as Seneca's first half.
+const DIGITS: usize = 8;
+const NAME_DIGITS: usize = 4;
+/// The length of the beginning of a request, up to the first half of its id.
+pub(crate) const ID_BYTES: usize = r#"{"id":""#.len() + NAME_DIGITS + DIGITS;
+
+pub(crate) struct Connection {
+    outbox: Arc<Outbox>,
+    /// The prefix of all ids of this connection.
+    name: String,
+    last_id: AtomicU64,
+    calls: Mutex<Calls>,
+    protection: Protection,
+    /// Whether the provider is a node of the cluster. Others have no keys.
+    is_member: bool,
+    /// The version of the keys for which the protection was checked last.
+    version: AtomicU64,
+    common: Arc<Common>,
+}
+
+#[derive(Default)]
+struct Calls {
+    waiting: HashMap<u64, Waiting>,
+    /// Set when the connection takes no more calls. Waiting calls may still be answered. The
+    /// connection closes when there are none.
+    draining: Option<Draining>,
+    /// The number of time-outs since the last answer.
+    timeouts: u32,
+}
+
+/// The reason why a connection takes no more calls.
+enum Draining {
+    /// New calls must use another connection to the same provider.
+    Replaced,
+    Failed(String),
+}
+
+/// The reason why a provider is no longer used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Retired {
+    /// Its node has failed or left.
+    Gone,
+    /// It has withdrawn its actions. It still answers the calls that it has.
+    Withdrawn,
+}
+
+impl Retired {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Retired::Gone => "its node has failed or left",
+            Retired::Withdrawn => "it has withdrawn its actions",
+        }
+    }
+}
+
+struct Waiting {
+    reply: Arc<Oneshot<Reply>>,
+    may_be_repeated: bool,
+}
+
+/// The outcome of a request.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// The result as JSON.
+    Result(String),
+    Error(WireError),
+    /// An answer arrived, but was dropped for this reason.
+    Dropped(&'static str),
+    /// The connection ended before the answer arrived. The action may have run.
+    Lost(String),
+    /// The request was not sent, for this reason. Another connection may work.
+    NotSent(String),
+    /// No connection could be opened, for this reason.
+    Unreachable(String),
+    /// The action has not run. The call must be repeated over a new connection.
+    Reconnect,
+    /// The request was not sent, because it has this number of bytes.
+    TooLong(usize),
+    /// No answer arrived in time.
+    TimedOut,
+    /// No answer arrived in time, and none to the calls before.
+    Silence,
+}
+
+/// The settings, keys and counters that all connections to providers share.
+pub(crate) struct Common {
+    pub(crate) config: ServiceConfig,
+    /// The memory budget for answers.
+    pub(crate) budget: Arc<MemoryBudget>,
+    /// The memory budget for data that waits for slow readers.
+    pub(crate) unsent: Arc<MemoryBudget>,
+    pub(crate) keys: Keys,
+    pub(crate) counters: Arc<Counters>,
+    /// Set when the service is closed. It ends all connections, also to retired providers.
+    pub(crate) closed: AtomicBool,
+}
+
+impl Connection {
+    /// Opens a connection. That to a member is encrypted as the keys require, others are plain.
+    pub(crate) fn open(
+        addr: SocketAddr,
+        is_member: bool,
+        common: &Arc<Common>,
+    ) -> io::Result<Arc<Connection>> {
+        let Common { config, keys, counters, .. } = &**common;
+        let stream = Arc::new(sockets::connect(addr, config.connect_timeout)?);
+        let keys = is_member.then_some(keys);
+        let handshake = handshake::initiate(&stream, keys, config.connect_timeout);
+        let handshake = handshake.inspect_err(|error| {
+            if error.kind() == io::ErrorKind::InvalidData {
+                counters.refuse("unauthentic_handshake", Some(addr), error);
+            }
+        })?;
+        let connection = Arc::new(Connection {
+            outbox: Outbox::new(&stream, &common.unsent),
+            name: seneca::random_name()[..NAME_DIGITS].to_owned(),
+            last_id: AtomicU64::new(0),
+            calls: Mutex::default(),
+            protection: handshake.protection,
+            is_member,
+            version: AtomicU64::new(handshake.version),
+            common: common.clone(),
+        });
+        if let Some(session) = handshake.session {
+            connection.outbox.seal(session);
+            // The first frame contains an empty line. It proves that the handshake is not a
+            // recording.
+            let _ = connection.outbox.send(b"\n", sync::now());
+        }
+        let mut lines =
+            Lines::new(handshake.incoming, config.line_bytes, config.line_time, &common.budget);
+        let reader = connection.clone();
+        threads::spawn("provider", move || {
+            let problem = reader.read(&mut lines, addr);
+            reader.end(problem);
+        })?;
+        Ok(connection)
+    }
+
+    /// Reads answers until the connection ends. Returns the reason.
+    fn read(&self, lines: &mut Lines, addr: SocketAddr) -> String {
+        loop {
+            let line = lines.next();
+            self.check_keys();
+            // An idle connection gets here once a second, because reads time out.
+            self.close_if_done(self.calls.lock());
+            if self.common.closed.load(Ordering::Relaxed) {
+                return "this service was closed".to_owned();
+            }
+            match line {
+                Ok(Line::None) => {}
+                Ok(Line::Whole(line)) => match Response::read(line) {
+                    Ok(response) => self.take(response, addr),
+                    Err(NoResponse::Reconnect) => self.drain(Draining::Replaced),
+                    // The provider still answers the requests that it has accepted.
+                    Err(NoResponse::Refusal(problem)) => {
+                        self.common.counters.refuse("refused_by_provider", Some(addr), &problem);
+                        self.drain(Draining::Failed(problem));
+                    }
+                    Err(NoResponse::Junk(problem)) => {
+                        self.common.counters.refuse("invalid_response", Some(addr), &problem);
+                        return format!("it sent an invalid answer: {problem}");
+                    }
+                },
+                Ok(Line::Beginning(line, refused)) => {
+                    let problem = match refused {
+                        LineRefused::TooLong => "it is longer than `line_bytes`",
+                        LineRefused::NoMemory => {
+                            "the memory for answers is used up; raise `buffered_bytes`"
+                        }
+                    };
+                    self.common.counters.refuse("response_too_long", Some(addr), &problem);
+                    let id = Response::id_of_beginning(line);
+                    if let Some(waiting) = id.and_then(|id| self.answered(id)) {
+                        waiting.reply.give(Reply::Dropped(problem));
+                    }
+                }
+                Err(Ending::Closed) => return "it was closed".to_owned(),
+                Err(Ending::TooSlow) => return "an answer took longer than `line_time`".to_owned(),
+                Err(Ending::Unauthentic(error)) => {
+                    self.common.counters.refuse(handshake::UNAUTHENTIC, Some(addr), &error);
+                    return error.to_string();
+                }
+                Err(Ending::Broken(error)) => return error.to_string(),
+            }
+        }
+    }
+
+    fn take(&self, response: Response<'_>, addr: SocketAddr) {
+        let Some(waiting) = self.answered(response.id) else {
+            if self.number(response.id).is_some_and(|number| number & UNANSWERED != 0) {
+                // Seneca 0.9 also answers requests that expect no answer.
+                return;
+            }
+            // The call has usually timed out.
+            return self.common.counters.refuse("late_response", Some(addr), &"the call has ended");
+        };
+        waiting.reply.give(match response.outcome {
+            Ok(result) => Reply::Result(result.to_owned()),
+            Err(error) if error.says_reconnect() => {
+                self.drain(Draining::Replaced);
+                Reply::Reconnect
+            }
+            Err(error) => Reply::Error(error),
+        });
+    }
+
+    /// Removes the call that an answer is for, and returns it.
+    fn answered(&self, id: &str) -> Option<Waiting> {
+        let mut calls = self.calls.lock();
+        calls.timeouts = 0;
+        self.finish(calls, self.number(id)?)
+    }
+
+    fn finish(&self, mut calls: MutexGuard<'_, Calls>, number: u64) -> Option<Waiting> {
+        let waiting = calls.waiting.remove(&number);
+        self.close_if_done(calls);
+        waiting
+    }
+
+    /// Accepts no more calls. Waiting ones may still be answered.
+    fn drain(&self, reason: Draining) {
+        let mut calls = self.calls.lock();
+        calls.draining.get_or_insert(reason);
+        self.close_if_done(calls);
+    }
+
+    /// Closes the connection if it takes no more calls, none waits, and everything was sent.
+    fn close_if_done(&self, calls: MutexGuard<'_, Calls>) {
+        let is_done = calls.draining.is_some() && calls.waiting.is_empty();
+        drop(calls);
+        if is_done && !self.outbox.is_sending() {
+            self.outbox.close();
+        }
+    }
+
+    /// Accepts no more calls if the connection is not protected as the current keys require.
+    fn check_keys(&self) {
+        let keys = &self.common.keys;
+        // Read the version before the keys. A concurrent change is then noticed the next time.
+        let version = keys.version();
+        if !self.is_member || version == read(&self.version) {
+            return;
+        }
+        match keys.for_calls() == self.protection {
+            true => self.version.store(version, Ordering::Relaxed),
+            false => self.drain(Draining::Replaced),
+        }
+    }
+
+    /// Returns the number of waiting calls. `None` if the connection takes no more calls.
+    pub(crate) fn load(&self) -> Option<usize> {
+        self.check_keys();
+        let calls = self.calls.lock();
+        let takes_calls = calls.draining.is_none() && !self.outbox.is_closed();
+        takes_calls.then(|| calls.waiting.len())
+    }
+
+    fn end(&self, problem: String) {
+        let mut calls = self.calls.lock();
+        let problem = match calls.draining.get_or_insert(Draining::Failed(problem)) {
+            Draining::Replaced => REPLACED.to_owned(),
+            Draining::Failed(problem) => problem.clone(),
+        };
+        let waiting = std::mem::take(&mut calls.waiting);
+        drop(calls);
+        self.outbox.close();
+        for waiting in waiting.into_values() {
+            waiting.reply.give(Reply::Lost(problem.clone()));
+        }
+    }
+
+    /// Sends a request, and waits for the answer until `deadline`.
+    pub(crate) fn call(&self, deadline: Instant, may_be_repeated: bool, request: &str) -> Reply {
+        let reply = Oneshot::new();
+        let number = self.last_id.fetch_add(1, Ordering::Relaxed);
+        {
+            let mut calls = self.calls.lock();
+            match &calls.draining {
+                Some(Draining::Replaced) => return Reply::Reconnect,
+                Some(Draining::Failed(problem)) => return Reply::NotSent(problem.clone()),
+                None if calls.waiting.len() >= MAX_IN_FLIGHT => {
+                    return Reply::NotSent(format!(
+                        "{MAX_IN_FLIGHT} calls are already waiting for it"
+                    ));
+                }
+                None => {}
+            }
+            calls.waiting.insert(number, Waiting { reply: reply.clone(), may_be_repeated });
+        }
+        if let Err(unsent) =
+            self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now())
+        {
+            self.finish(self.calls.lock(), number);
+            return self.not_sent(unsent);
+        }
+        if let Some(reply) = reply.wait_until(deadline) {
+            return reply;
+        }
+        let mut calls = self.calls.lock();
+        if !calls.waiting.contains_key(&number) {
+            // The answer has arrived since.
+            return reply.take().unwrap_or(Reply::TimedOut);
+        }
+        calls.timeouts += 1;
+        let is_silent = calls.timeouts >= TIMEOUTS;
+        if is_silent {
+            // A new connection may work.
+            calls.draining.get_or_insert(Draining::Failed("it does not answer".to_owned()));
+        }
+        self.finish(calls, number);
+        if is_silent { Reply::Silence } else { Reply::TimedOut }
+    }
+
+    /// Sends a request that expects no answer.
+    pub(crate) fn tell(&self, request: &str) -> Reply {
+        let number = self.last_id.fetch_add(1, Ordering::Relaxed) | UNANSWERED;
+        match self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now()) {
+            Ok(()) => Reply::Result("null".to_owned()),
+            Err(unsent) => self.not_sent(unsent),
+        }
+    }
+
+    fn not_sent(&self, unsent: Unsent) -> Reply {
+        match unsent {
+            Unsent::Full => Reply::NotSent("it reads too slowly".to_owned()),
+            Unsent::Closed if matches!(self.calls.lock().draining, Some(Draining::Replaced)) => {
+                Reply::Reconnect
+            }
+            Unsent::Closed => Reply::NotSent("the connection was closed".to_owned()),
+        }
+    }
+
+    /// Returns the number in an id. The second half of the id is the transaction.
+    fn number(&self, id: &str) -> Option<u64> {
+        let (number, _) = id.strip_prefix(&*self.name)?.split_once('/')?;
+        u64::from_str_radix(number, 36).ok()
+    }
+
+    /// Returns the first half of an id.
+    fn id(&self, number: u64) -> String {
+        let mut digits = [b'0'; DIGITS];
+        let mut rest = number;
+        for digit in digits.iter_mut().rev() {
+            *digit = b"0123456789abcdefghijklmnopqrstuvwxyz"[(rest % 36) as usize];
+            rest /= 36;
+        }
+        self.name.chars().chain(digits.map(char::from)).collect()
+    }
+
+    /// Takes no more calls. If the node is gone, calls that may be repeated move to another
+    /// provider. The others may still be answered.
+    pub(crate) fn retire(&self, reason: Retired) {
+        let mut calls = self.calls.lock();
+        calls.draining.get_or_insert(Draining::Failed(reason.as_str().to_owned()));
+        let is_released =
+            |_: &u64, waiting: &mut Waiting| reason == Retired::Gone && waiting.may_be_repeated;
+        let released = calls.waiting.extract_if(is_released);
+        let released: Vec<Waiting> = released.map(|(_, waiting)| waiting).collect();
+        self.close_if_done(calls);
+        for waiting in released {
+            waiting.reply.give(Reply::Lost(reason.as_str().to_owned()));
+        }
+    }
+
+    pub(crate) fn is_sending(&self) -> bool {
+        self.outbox.is_sending()
+    }
+
+    pub(crate) fn close(&self) {
+        self.outbox.close();
+    }
+}

@@ -1,0 +1,458 @@
+//! The actions of other nodes, read from their maps. They are removed when a node fails or leaves.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use grapevine::support::{Published, Subscribers};
+use grapevine::{Name, Node, Peer, PeerInfo, PeerState, Subscription, Value};
+use serde::{Deserialize, Serialize};
+
+use crate::client::connection::{Common, Retired};
+use crate::client::provider::{Member, Provider};
+use crate::config::ServiceConfig;
+use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::message::Message;
+use crate::net::budget::MemoryBudget;
+use crate::net::encryption::Keys;
+use crate::pattern::Pattern;
+use crate::pattern::compare::Compared;
+use crate::pattern::matcher::Matcher;
+use crate::stats::{Counters, ProviderStats};
+use crate::sync::{self, AtomicBool, Ordering};
+use crate::threads::{self, CLOSING_TIME};
+
+/// The name of the [extension](Node::extension) that owns [`KEY`].
+pub(crate) const EXTENSION: &str = "service";
+/// The reserved key under which a node publishes its actions.
+pub(crate) const KEY: &str = "grapevine/service";
+/// The number of patterns that one node can publish.
+pub(crate) const PATTERNS: usize = 1_024;
+
+/// The value of the key [`KEY`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Advertisement {
+    /// The address at which the node accepts calls, `ADDRESS:PORT`.
+    pub(crate) addr: String,
+    pub(crate) patterns: Vec<String>,
+}
+
+/// The actions of one node, or of a service outside of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ServiceInfo {
+    /// The node. `None` for a service outside of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peer: Option<Peer>,
+    /// The name of the node. `None` for a service outside of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<Name>,
+    /// The address at which the actions can be called.
+    pub addr: String,
+    /// The patterns of the actions, sorted.
+    pub patterns: Vec<Pattern>,
+}
+
+/// A change of the actions that other nodes have.
+///
+/// With serde, the field `event` has a name like `service_offered`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ServiceEvent {
+    /// A node has actions.
+    #[serde(rename = "service_offered")]
+    Offered(ServiceInfo),
+    /// The actions of a node have changed, or their address.
+    #[serde(rename = "service_changed")]
+    Changed(ServiceInfo),
+    /// A node no longer has actions: it failed, left, or closed its service.
+    #[serde(rename = "service_withdrawn")]
+    Withdrawn(ServiceInfo),
+    /// The subscriber read too slowly and lost the oldest events. Call
+    /// [`Service::services`](crate::Service::services) again.
+    #[non_exhaustive]
+    Missed {
+        /// The number of lost events.
+        count: u64,
+    },
+    /// This service was closed, or its node has stopped. This is the last event.
+    Stopped,
+}
+
+impl Published for ServiceEvent {
+    type Filter = ();
+
+    fn passes(&self, (): &()) -> bool {
+        true
+    }
+
+    fn is_last(&self) -> bool {
+        matches!(self, ServiceEvent::Stopped)
+    }
+
+    fn missed(count: u64) -> Self {
+        ServiceEvent::Missed { count }
+    }
+}
+
+/// The providers of each action, and the subscribers to their changes.
+pub(crate) struct Directory {
+    state: Mutex<State>,
+    changed: Condvar,
+    subscribers: Arc<sync::Mutex<Subscribers<ServiceEvent>>>,
+    common: Arc<Common>,
+}
+
+struct State {
+    closed: bool,
+    matcher: Matcher<Vec<Arc<Provider>>>,
+    known: BTreeMap<Source, Known>,
+    rng: Rng,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    /// The address of a service outside of the cluster.
+    Client(String),
+    Node(Peer),
+}
+
+struct Known {
+    info: ServiceInfo,
+    provider: Arc<Provider>,
+    generation: u64,
+    /// The published value, as received.
+    value: Option<Value>,
+}
+
+impl State {
+    fn insert(&mut self, source: Source, known: Known) {
+        for pattern in &known.info.patterns {
+            match self.matcher.get_mut(pattern) {
+                Some(providers) => providers.push(known.provider.clone()),
+                None => drop(self.matcher.insert(pattern.clone(), vec![known.provider.clone()])),
+            }
+        }
+        self.known.insert(source, known);
+    }
+
+    fn remove(&mut self, source: &Source) -> Option<Known> {
+        let known = self.known.remove(source)?;
+        for pattern in &known.info.patterns {
+            let Some(providers) = self.matcher.get_mut(pattern) else { continue };
+            providers.retain(|provider| !Arc::ptr_eq(provider, &known.provider));
+            if providers.is_empty() {
+                self.matcher.remove(pattern);
+            }
+        }
+        Some(known)
+    }
+}
+
+impl Directory {
+    pub(crate) fn new(
+        config: &ServiceConfig,
+        keys: Keys,
+        counters: &Arc<Counters>,
+        unsent: &Arc<MemoryBudget>,
+    ) -> Directory {
+        let common = Common {
+            config: config.clone(),
+            budget: MemoryBudget::new(config.buffered_bytes),
+            unsent: unsent.clone(),
+            keys,
+            counters: counters.clone(),
+            closed: AtomicBool::new(false),
+        };
+        let state = State {
+            closed: false,
+            matcher: Matcher::new(),
+            known: BTreeMap::new(),
+            rng: Rng::with_seed(sync::unpredictable()),
+        };
+        let directory = Directory {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            subscribers: Arc::default(),
+            common: Arc::new(common),
+        };
+        for (addr, pin) in &config.clients {
+            directory.add_client(addr, pin);
+        }
+        directory
+    }
+
+    /// Adds a service outside of the cluster, for messages that match `pin`. Returns `false` if the
+    /// directory is closed.
+    pub(crate) fn add_client(&self, addr: &str, pin: &Pattern) -> bool {
+        let mut state = self.state.lock();
+        if state.closed {
+            return false;
+        }
+        let source = Source::Client(addr.to_owned());
+        let mut known = state.remove(&source).unwrap_or_else(|| Known {
+            info: ServiceInfo {
+                peer: None,
+                name: None,
+                addr: addr.to_owned(),
+                patterns: Vec::new(),
+            },
+            provider: Arc::new(Provider::new(addr, None, &self.common)),
+            generation: 0,
+            value: None,
+        });
+        known.info.patterns.push(pin.clone());
+        known.info.patterns.sort();
+        known.info.patterns.dedup();
+        state.insert(source, known);
+        self.changed.notify_all();
+        true
+    }
+
+    /// Reads the actions of all nodes.
+    pub(crate) fn refresh_all(&self, node: &Node) {
+        let mut peers: Vec<Peer> = node.peers().iter().map(|info| info.peer).collect();
+        let is_node = |source: &Source| match source {
+            Source::Node(peer) => Some(*peer),
+            Source::Client(_) => None,
+        };
+        // Include the nodes that are no longer members: `refresh` removes their actions.
+        peers.extend(self.state.lock().known.keys().filter_map(is_node));
+        peers.iter().for_each(|peer| self.refresh(node, *peer));
+    }
+
+    /// Reads the actions that a node publishes now.
+    pub(crate) fn refresh(&self, node: &Node, peer: Peer) {
+        let mut state = self.state.lock();
+        // Read the map under the lock, so that a concurrent call cannot store older actions after
+        // this.
+        let live = node
+            .peer_info(peer)
+            .filter(|info| info.state == PeerState::Alive && !info.duplicate && !info.is_self)
+            .map(|info| (info.generation, is_in_own_zone(node, &info)));
+        // Version 0 marks a value from before a restart. It does not describe the current process.
+        let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
+        if state.closed {
+            return;
+        }
+        let source = Source::Node(peer);
+        let Some((generation, is_near)) = live else {
+            return self.withdraw(state, &source, Retired::Gone);
+        };
+        let Some((name, value)) = entry.map(|entry| (entry.name, entry.value)) else {
+            let is_same_run =
+                state.known.get(&source).is_some_and(|known| known.generation == generation);
+            let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
+            return self.withdraw(state, &source, reason);
+        };
+        let member = Member { name: name.clone(), is_near };
+        if let Some(known) = state.known.get_mut(&source)
+            && known.value.as_ref() == Some(&value)
+            && known.provider.runs_on(&member)
+        {
+            // A new generation is a new process, so the back-off ends.
+            if std::mem::replace(&mut known.generation, generation) != generation {
+                known.provider.reset_back_off();
+            }
+            return;
+        }
+        let (addr, patterns) = match read(peer, &value) {
+            Ok(published) => published,
+            Err(problem) => {
+                self.common.counters.refuse("bad_advertisement", Some(peer.addr()), &problem);
+                return self.withdraw(state, &source, Retired::Withdrawn);
+            }
+        };
+        let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
+        let before = state.remove(&source);
+        let event = match &before {
+            None => ServiceEvent::Offered(info.clone()),
+            Some(_) => ServiceEvent::Changed(info.clone()),
+        };
+        let provider = match before {
+            // Keep the connections if the address is the same.
+            Some(known) if known.info.addr == info.addr && known.provider.runs_on(&member) => {
+                known.provider
+            }
+            before => {
+                if let Some(known) = before {
+                    let is_same_run = known.generation == generation;
+                    let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
+                    known.provider.retire(reason);
+                }
+                Arc::new(Provider::new(&info.addr, Some(&member), &self.common))
+            }
+        };
+        provider.reset_back_off();
+        state.insert(source, Known { info, provider, generation, value: Some(value) });
+        self.publish(&event);
+        self.changed.notify_all();
+    }
+
+    fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
+        let Some(known) = state.remove(source) else { return };
+        self.publish(&ServiceEvent::Withdrawn(known.info));
+        drop(state);
+        known.provider.retire(reason);
+    }
+
+    /// Publishes an event. Callers hold the lock, so that the events are in order.
+    fn publish(&self, event: &ServiceEvent) {
+        self.subscribers.lock().publish(event);
+    }
+
+    /// Chooses a provider for a message: of two random ones, the one with fewer calls in flight.
+    /// Providers at `excluded` are left out. Providers in back-off are used only if there are no
+    /// others, and so are those in other zones. Patterns in `passed` count as missing.
+    pub(crate) fn choose(
+        &self,
+        message: &impl Compared,
+        passed: &[Pattern],
+        excluded: &[String],
+    ) -> Option<Arc<Provider>> {
+        let (mut state, now) = (self.state.lock(), sync::now());
+        let State { matcher, rng, .. } = &mut *state;
+        let (_, providers) = matcher.find(message, passed)?;
+        let candidates = || providers.iter().filter(|provider| !excluded.contains(&provider.addr));
+        let mut best: Vec<_> =
+            candidates().filter(|provider| provider.back_off(now) == Duration::ZERO).collect();
+        if best.is_empty() {
+            return candidates().min_by_key(|provider| provider.back_off(now)).cloned();
+        }
+        if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_preferred()) {
+            best.retain(|provider| provider.is_preferred());
+        }
+        let first = rng.usize(..best.len());
+        // The second one differs from the first, if there are several.
+        let second = (first + rng.usize(..best.len().max(2) - 1) + 1) % best.len();
+        let two = [best[first], best[second]];
+        two.into_iter().min_by_key(|provider| provider.in_flight()).cloned()
+    }
+
+    /// Returns the pattern by which a message would be sent, and its providers.
+    pub(crate) fn offers(
+        &self,
+        message: &impl Compared,
+        passed: &[Pattern],
+    ) -> Option<(Pattern, Vec<Arc<Provider>>)> {
+        let state = self.state.lock();
+        state.matcher.find(message, passed).map(|(pattern, all)| (pattern.clone(), all.clone()))
+    }
+
+    /// Returns the provider of the node `peer`, if that node has an action for a message.
+    pub(crate) fn at(&self, peer: Peer, message: &impl Compared) -> Option<Arc<Provider>> {
+        let state = self.state.lock();
+        let known = state.known.get(&Source::Node(peer))?;
+        let matches = |pattern: &Pattern| pattern.matches_fields(message);
+        known.info.patterns.iter().any(matches).then(|| known.provider.clone())
+    }
+
+    /// Returns every provider that has an action for a message.
+    pub(crate) fn all(&self, message: &impl Compared) -> Vec<Arc<Provider>> {
+        let state = self.state.lock();
+        let matching = state.matcher.iter().filter(|(pattern, _)| pattern.matches_fields(message));
+        let mut providers: Vec<_> = matching.flat_map(|(_, providers)| providers.clone()).collect();
+        providers.sort_by(|a, b| a.addr.cmp(&b.addr));
+        providers.dedup_by(|a, b| a.addr == b.addr);
+        providers
+    }
+
+    /// Waits until another node has an action for this message, or `is_local` finds one in this
+    /// program.
+    pub(crate) fn wait_for(
+        &self,
+        message: &Message,
+        deadline: Instant,
+        is_local: impl Fn() -> bool,
+    ) -> bool {
+        let (mut state, mut timed_out) = (self.state.lock(), false);
+        loop {
+            if is_local() || state.matcher.find(message, &[]).is_some() {
+                return true;
+            }
+            if state.closed || timed_out {
+                return false;
+            }
+            (state, timed_out) = self.changed.wait_until(state, deadline);
+        }
+    }
+
+    /// Wakes the threads in `wait_for` after a change of this program's actions.
+    pub(crate) fn notify_changed(&self) {
+        // Taking the lock ensures that no thread is between its check and its wait.
+        drop(self.state.lock());
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn subscribe(&self) -> Subscription<ServiceEvent> {
+        Subscribers::subscribe(&self.subscribers, (), self.common.config.events)
+    }
+
+    /// Returns the services outside of this program, sorted by node and address.
+    pub(crate) fn services(&self) -> Vec<ServiceInfo> {
+        self.state.lock().known.values().map(|known| known.info.clone()).collect()
+    }
+
+    pub(crate) fn stats(&self) -> Vec<ProviderStats> {
+        let providers: Vec<_> =
+            self.state.lock().known.values().map(|known| known.provider.clone()).collect();
+        let mut stats: Vec<_> = providers.iter().map(|provider| provider.stats()).collect();
+        stats.sort_by(|a, b| a.addr.cmp(&b.addr));
+        stats
+    }
+
+    /// Returns whether a request is still being sent.
+    pub(crate) fn is_sending(&self) -> bool {
+        self.state.lock().known.values().any(|known| known.provider.is_sending())
+    }
+
+    /// Closes all connections. Requests that expect no answer have a short time to leave.
+    pub(crate) fn close(&self) {
+        threads::wait_while(CLOSING_TIME, || self.is_sending());
+        self.common.closed.store(true, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        state.closed = true;
+        state.matcher = Matcher::new();
+        let known = std::mem::take(&mut state.known);
+        let mut subscribers = self.subscribers.lock();
+        subscribers.publish(&ServiceEvent::Stopped);
+        subscribers.close();
+        drop((subscribers, state));
+        self.changed.notify_all();
+        known.values().for_each(|known| known.provider.close());
+    }
+}
+
+fn is_in_own_zone(node: &Node, member: &PeerInfo) -> bool {
+    member.zone.is_some() && node.peer_info(node.peer()).is_some_and(|me| me.zone == member.zone)
+}
+
+/// Decodes and validates the actions that a node publishes.
+fn read(peer: Peer, value: &Value) -> Result<(String, Vec<Pattern>), String> {
+    let published: Advertisement = value.decode().map_err(|error| error.to_string())?;
+    let mut addr: SocketAddr =
+        published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
+    if addr.ip().is_unspecified() {
+        addr.set_ip(peer.addr().ip());
+    }
+    if addr.port() == 0 {
+        return Err("the port is 0".to_owned());
+    }
+    if published.patterns.len() > PATTERNS {
+        return Err(format!(
+            "{} patterns exceed the limit of {PATTERNS}",
+            published.patterns.len()
+        ));
+    }
+    let patterns = published
+        .patterns
+        .iter()
+        .map(|pattern| pattern.parse::<Pattern>().map_err(|error| error.to_string()));
+    let mut patterns = patterns.collect::<Result<Vec<Pattern>, String>>()?;
+    patterns.sort();
+    patterns.dedup();
+    Ok((addr.to_string(), patterns))
+}

@@ -1,0 +1,99 @@
+//! Publishes the actions of this service in the cluster, and follows those of the other nodes.
+
+use std::net::SocketAddr;
+
+use grapevine::{Error, Event, EventFilter, EventKind, Extension, Node, Subscription, Value};
+
+use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
+use crate::config::{ServiceConfig, config};
+use crate::pattern::Pattern;
+use crate::shared::Shared;
+use crate::sync::select;
+
+/// Publishes the patterns that other nodes can call now.
+pub(super) fn publish(shared: &Shared) -> Result<(), Error> {
+    let Some(addr) = shared.advertised().filter(|_| !shared.is_withdrawn()) else { return Ok(()) };
+    let patterns: Vec<String> = shared.offered().iter().map(Pattern::to_string).collect();
+    if patterns.len() > PATTERNS {
+        let problem = format!(
+            "a service can publish at most {PATTERNS} patterns; use fewer actions or `pins`"
+        );
+        return Err(config("pattern", problem));
+    }
+    let extension = shared.extension.lock();
+    let Some(extension) = extension.as_ref() else { return Ok(()) };
+    if patterns.is_empty() {
+        return extension.delete();
+    }
+    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?)
+}
+
+/// Reserves the node for a service that other nodes can call. A node can have only one.
+pub(super) fn take_place(node: &Node) -> Result<Extension, Error> {
+    if let Some(extension) = node.extension(EXTENSION) {
+        return Ok(extension);
+    }
+    let problem = "another service accepts calls on this node; start a node for each service";
+    Err(config("node", problem.to_owned()))
+}
+
+/// Returns the address for calls as far as the settings determine it; see [`Shared::advertised`].
+pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketAddr {
+    let mut addr = settings.advertise.unwrap_or(bound);
+    if addr.port() == 0 {
+        addr.set_port(bound.port());
+    }
+    addr
+}
+
+pub(super) fn membership() -> EventFilter {
+    let kinds = [
+        EventKind::PeerAlive,
+        EventKind::PeerFailed,
+        EventKind::PeerLeft,
+        EventKind::PeerForgotten,
+        EventKind::Update,
+        EventKind::Delete,
+        EventKind::Expire,
+        EventKind::NewPeer,
+    ];
+    EventFilter::all().kinds(kinds).key_prefix(KEY)
+}
+
+/// Follows the actions of the other nodes, until the node stops or the service is closed.
+pub(super) fn watch(events: &Subscription, shared: &Shared) {
+    let node = &shared.node;
+    let mut published_as = None;
+    shared.directory.refresh_all(node);
+    loop {
+        let event = select! {
+            recv(events.receiver()) -> event => event,
+            recv(shared.ended) -> _ => return,
+        };
+        if events.take_missed() > 0 {
+            events.skip_waiting();
+            shared.directory.refresh_all(node);
+        }
+        // A new address of the node arrives as an update of its own entry.
+        let me = node.peer();
+        if published_as.replace(me) != Some(me) {
+            publish_again(shared);
+        }
+        match event {
+            Ok(Event::Stopped { .. }) | Err(_) => break,
+            Ok(event) => {
+                if let Some(peer) = event.peer().filter(|peer| *peer != me) {
+                    shared.directory.refresh(node, peer);
+                }
+            }
+        }
+    }
+    // A stopped node receives no updates, so the directory would be out of date.
+    shared.directory.close();
+}
+
+fn publish_again(shared: &Shared) {
+    let _publishing = shared.publishing.lock();
+    // The same patterns were published before, so this fails only if the node has stopped.
+    let _ = publish(shared);
+}

@@ -1,0 +1,290 @@
+//! The errors of calls and handlers.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde_json::Value;
+
+/// The error of a call.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum ActError {
+    /// No node has an action for the message. Nothing was run.
+    NotFound {
+        /// The message.
+        message: String,
+    },
+    /// No result arrived in time. The action may have run, or may still be running.
+    TimedOut {
+        /// The timeout of the call.
+        after: Duration,
+    },
+    /// The handler failed or panicked.
+    Failed(Failure),
+    /// The connection broke after the message was sent. The action may have run.
+    ///
+    /// An [idempotent](crate::Call::idempotent) call moves to another provider instead.
+    ConnectionLost {
+        /// The address of the provider.
+        addr: String,
+        /// What happened to the connection.
+        problem: String,
+    },
+    /// No provider could be reached. Nothing was run.
+    Unreachable {
+        /// The addresses that were tried, each with the reason of the failure.
+        problems: Vec<(String, String)>,
+    },
+    /// All providers have too many waiting calls. Nothing was run; try again later.
+    Overloaded {
+        /// The address of the overloaded provider.
+        addr: String,
+    },
+    /// The message is not an object, or its text is invalid. Nothing was run.
+    InvalidMessage(String),
+    /// The message is longer than
+    /// [`ServiceConfig::line_bytes`](crate::ServiceConfig::line_bytes). Nothing was run.
+    MessageTooLarge {
+        /// The length of the message in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
+    /// The result cannot be decoded as the requested type, or is neither an object, an array nor
+    /// nothing.
+    InvalidResult(String),
+    /// The service was closed.
+    Stopped,
+}
+
+impl ActError {
+    /// Returns the error code. It is that of Seneca, if Seneca has one: `act_not_found`,
+    /// `action_timeout`. For [`ActError::Failed`], it is the code of the handler.
+    pub fn code(&self) -> &str {
+        match self {
+            ActError::NotFound { .. } => code::NOT_FOUND,
+            ActError::TimedOut { .. } => code::TIMED_OUT,
+            ActError::Failed(failure) => failure.code(),
+            ActError::ConnectionLost { .. } => code::CONNECTION_LOST,
+            ActError::Unreachable { .. } => "unreachable",
+            ActError::Overloaded { .. } => code::OVERLOADED,
+            ActError::InvalidMessage(_) => code::INVALID_MESSAGE,
+            ActError::MessageTooLarge { .. } => code::TOO_LARGE,
+            ActError::InvalidResult(_) => code::RESULT,
+            ActError::Stopped => code::STOPPED,
+        }
+    }
+
+    /// Returns the details that the handler has added to its failure.
+    pub fn details(&self) -> Option<&Value> {
+        if let ActError::Failed(failure) = self { failure.details() } else { None }
+    }
+
+    /// Returns whether no action was run, so that the call can be repeated without running one
+    /// twice. `false` if that is unknown.
+    pub fn is_not_run(&self) -> bool {
+        match self {
+            ActError::Failed(failure) => failure.not_run || failure.was_refused,
+            ActError::TimedOut { .. }
+            | ActError::ConnectionLost { .. }
+            | ActError::InvalidResult(_) => false,
+            ActError::NotFound { .. }
+            | ActError::Unreachable { .. }
+            | ActError::Overloaded { .. }
+            | ActError::InvalidMessage(_)
+            | ActError::MessageTooLarge { .. }
+            | ActError::Stopped => true,
+        }
+    }
+}
+
+/// The error codes that are sent.
+pub(crate) mod code {
+    pub(crate) const NOT_FOUND: &str = "act_not_found";
+    pub(crate) const EXECUTE: &str = "act_execute";
+    pub(crate) const TIMED_OUT: &str = "action_timeout";
+    pub(crate) const RESULT: &str = "result_not_objarr";
+    pub(crate) const OVERLOADED: &str = "overloaded";
+    pub(crate) const CONNECTION_LOST: &str = "connection_lost";
+    pub(crate) const INVALID_MESSAGE: &str = "invalid_message";
+    pub(crate) const LINE_TOO_LONG: &str = "line_too_long";
+    /// The connection must not be used any more, because its key is invalid or its requests are
+    /// late. The caller opens another one.
+    pub(crate) const RECONNECT: &str = "reconnect";
+    pub(crate) const TOO_LARGE: &str = "message_too_large";
+    pub(crate) const STOPPED: &str = "stopped";
+}
+
+impl fmt::Display for ActError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ActError::NotFound { message } => {
+                write!(f, "no action found for {message}; `wait_for` waits for one")
+            }
+            ActError::TimedOut { after } => write!(f, "no result within {after:?}"),
+            ActError::Failed(failure) => failure.fmt(f),
+            ActError::ConnectionLost { addr, problem } => {
+                write!(
+                    f,
+                    "lost the connection to {addr} before the result arrived ({problem}); \
+                     the action may have run"
+                )
+            }
+            ActError::Unreachable { problems } => {
+                f.write_str("no provider could be reached")?;
+                for (at, (addr, problem)) in problems.iter().enumerate() {
+                    write!(f, "{} {addr}: {problem}", if at == 0 { ":" } else { ";" })?;
+                }
+                Ok(())
+            }
+            ActError::Overloaded { addr } => {
+                write!(
+                    f,
+                    "{addr} has too many waiting calls, or too little memory for them; try again \
+                     later"
+                )
+            }
+            ActError::InvalidMessage(problem) => write!(f, "invalid message: {problem}"),
+            ActError::MessageTooLarge { len, limit } => write!(
+                f,
+                "the message has {len} bytes, but the limit is {limit}; split it, or raise \
+                 `line_bytes` on both nodes"
+            ),
+            ActError::InvalidResult(problem) => write!(f, "invalid result: {problem}"),
+            ActError::Stopped => f.write_str("the service is closed"),
+        }
+    }
+}
+
+impl std::error::Error for ActError {}
+
+/// The error of a handler.
+///
+/// The `?` operator turns any error into a `Failure`. An [`ActError`] keeps its code. Use a code of
+/// your own if callers should distinguish failures.
+///
+/// ```
+/// use grapevine_service::Failure;
+///
+/// fn divide(left: i64, right: i64) -> Result<i64, Failure> {
+///     left.checked_div(right).ok_or(Failure::new("division_by_zero", "right is 0"))
+/// }
+/// fn parse(text: &str) -> Result<i64, Failure> {
+///     Ok(text.parse()?)
+/// }
+/// assert_eq!(divide(1, 0).unwrap_err().code(), "division_by_zero");
+/// assert_eq!(parse("x").unwrap_err().code(), "act_execute");
+/// ```
+#[derive(Clone, PartialEq)]
+pub struct Failure {
+    code: Box<str>,
+    message: Box<str>,
+    details: Option<Box<Value>>,
+    /// Whether this handler declares that it has done nothing.
+    not_run: bool,
+    /// Whether the provider that sent this failure reported that no action was run. It is reset
+    /// when a handler passes the failure on, because that handler was run.
+    was_refused: bool,
+}
+
+impl Failure {
+    /// Creates a failure with a code, such as `division_by_zero`, and a text for people.
+    pub fn new(code: impl Into<String>, message: impl Into<String>) -> Failure {
+        Failure {
+            code: code.into().into(),
+            message: message.into().into(),
+            details: None,
+            not_run: false,
+            was_refused: false,
+        }
+    }
+
+    /// The same failure, as the caller receives it.
+    pub(super) fn received(self, is_not_run: bool) -> Failure {
+        Failure { not_run: false, was_refused: is_not_run, ..self }
+    }
+
+    /// Adds details for the caller.
+    #[must_use]
+    pub fn with_details(mut self, details: Value) -> Failure {
+        self.details = Some(Box::new(details));
+        self
+    }
+
+    /// Declares that the handler has done nothing. The call then moves to another provider, if
+    /// there is one.
+    ///
+    /// ```
+    /// use grapevine_service::Failure;
+    ///
+    /// let failure = Failure::new("printer_busy", "the printer has a job already").not_run();
+    /// ```
+    #[must_use]
+    pub fn not_run(mut self) -> Failure {
+        self.not_run = true;
+        self
+    }
+
+    pub(super) fn is_not_run(&self) -> bool {
+        self.not_run
+    }
+
+    /// Returns the code, or `act_execute` if the handler gave none.
+    pub fn code(&self) -> &str {
+        &self.code
+    }
+
+    /// Returns the text for people.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns the details, if any.
+    pub fn details(&self) -> Option<&Value> {
+        self.details.as_deref()
+    }
+}
+
+impl<E: std::error::Error + 'static> From<E> for Failure {
+    fn from(error: E) -> Self {
+        // A handler may pass on the error of a call that it made. The code stays the same.
+        match (&error as &dyn std::error::Error).downcast_ref::<ActError>() {
+            // The called action has not run, but this handler has.
+            Some(ActError::Failed(failure)) => failure.clone().received(false),
+            Some(error) => Failure::new(error.code(), error.to_string()),
+            None => Failure::new(code::EXECUTE, error.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.message, self.code)
+    }
+}
+
+impl fmt::Debug for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Failure")
+            .field("code", &self.code)
+            .field("message", &self.message)
+            .field("details", &self.details)
+            .finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_of_nested_calls_keep_their_code() {
+        let failure =
+            Failure::new("shelf_empty", "the shelf is empty").with_details(Value::from(7));
+        assert_eq!(Failure::from(ActError::Failed(failure.clone())), failure);
+        let not_found = Failure::from(ActError::NotFound { message: "{ a: 1 }".to_owned() });
+        assert_eq!(not_found.code(), "act_not_found");
+        assert!(not_found.message().starts_with("no action found for { a: 1 }"));
+        assert_eq!(Failure::from(fmt::Error).code(), "act_execute");
+    }
+}

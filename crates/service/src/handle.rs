@@ -1,0 +1,482 @@
+//! The handle of a running service.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use grapevine::{Error, Node, Subscription};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::call::Call;
+use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
+use crate::cluster;
+use crate::config::{LONGEST, ServiceConfig, config};
+use crate::error::{ActError, Failure};
+use crate::message::IntoMessage;
+use crate::pattern::{IntoPattern, Pattern};
+use crate::server::actions::Action;
+use crate::server::{Connections, Server};
+use crate::shared::Shared;
+use crate::stats::{ServiceStats, read};
+use crate::sync;
+use crate::threads;
+
+/// A draining service closes after this time without a call. Nodes that have not learned of it by
+/// then cannot connect, and call another provider.
+const QUIET_TIME: Duration = Duration::from_millis(500);
+/// The longest wait for the handlers of inboxes to send their refusals.
+const REFUSING_TIME: Duration = Duration::from_millis(200);
+/// A draining service refuses the calls in an inbox that is not used for this time.
+const UNREAD_TIME: Duration = Duration::from_secs(1);
+/// The part of its time that [`Service::leave`] keeps for the node, at most.
+const LEAVING_TIME: Duration = Duration::from_secs(1);
+/// The time between two checks of a draining service.
+const DRAIN_PERIOD: Duration = Duration::from_millis(10);
+
+/// A running service.
+///
+/// Clones are handles of the same service, for use on other threads. It closes when the last handle
+/// is dropped. A handler that owns a handle of its own service keeps it open; call
+/// [`Service::close`] then.
+#[derive(Clone)]
+#[must_use = "the service closes when its last handle is dropped"]
+pub struct Service {
+    inner: Arc<Inner>,
+}
+
+/// Servers that are bound, but do not accept calls yet.
+#[derive(Default)]
+pub(super) struct Bound {
+    servers: Vec<Server>,
+    connections: Arc<Connections>,
+}
+
+struct Inner {
+    shared: Arc<Shared>,
+    /// One for each address that accepts calls.
+    servers: Vec<Server>,
+    connections: Arc<Connections>,
+}
+
+impl Service {
+    /// Starts a service on top of a running node. Returns as soon as the sockets are bound.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid setting, [`Error::Bind`] if the address is in use, and
+    /// [`Error::Thread`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
+        config.validate()?;
+        node.check()?;
+        let bound = Service::bind(&config)?;
+        Service::start_bound(config, bound, node)
+    }
+
+    /// Binds the sockets that accept calls, if there are any.
+    pub(super) fn bind(config: &ServiceConfig) -> Result<Bound, Error> {
+        let mut bound = Bound::default();
+        for (addr, is_plain) in [(config.listen, false), (config.listen_plain, true)] {
+            let Some(addr) = addr else { continue };
+            let server = Server::bind(addr, is_plain, &bound.connections);
+            bound.servers.push(server.map_err(|source| Error::Bind { addr, source })?);
+        }
+        Ok(bound)
+    }
+
+    pub(super) fn start_bound(
+        config: ServiceConfig,
+        bound: Bound,
+        node: &Node,
+    ) -> Result<Service, Error> {
+        let listens = bound.servers.iter().find(|server| !server.is_plain);
+        let addr = listens.map(|server| cluster::configured(&config, server.bound));
+        let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
+        let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
+        let watched = shared.clone();
+        let events = node.subscribe_to(cluster::membership());
+        if let Err(error) = threads::spawn("directory", move || cluster::watch(&events, &watched)) {
+            close(&shared, &[], &bound.connections);
+            return Err(Error::Thread(error));
+        }
+        let Bound { servers, connections } = bound;
+        if let Err(error) = servers.iter().try_for_each(|server| server.start(&shared)) {
+            close(&shared, &servers, &connections);
+            return Err(Error::Thread(error));
+        }
+        if let Some(addr) = shared.advertised() {
+            let peer = node.peer();
+            log::info!("node {peer} accepts calls at {addr}");
+            if addr.ip().is_loopback() && !peer.addr().ip().is_loopback() {
+                log::warn!(
+                    "nodes on other hosts cannot call {addr}; set `advertise` to an address that \
+                     they can reach"
+                );
+            }
+        }
+        Ok(Service { inner: Arc::new(Inner { shared, servers, connections }) })
+    }
+
+    /// Returns the node of this service.
+    pub fn node(&self) -> &Node {
+        &self.inner.shared.node
+    }
+
+    /// Returns the address at which this service accepts calls, if it does.
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        self.inner.servers.iter().find(|server| !server.is_plain).map(|server| server.bound)
+    }
+
+    /// Returns the address at which this service accepts calls without encryption, if there is one:
+    /// [`ServiceConfig::listen_plain`].
+    pub fn local_plain_addr(&self) -> Option<SocketAddr> {
+        self.inner.servers.iter().find(|server| server.is_plain).map(|server| server.bound)
+    }
+
+    /// Registers an action. It replaces an action with the same pattern.
+    ///
+    /// `handler` runs for every message that matches `pattern`, unless a more specific pattern
+    /// matches too. It runs on several threads at the same time. The message is decoded as the type
+    /// of its argument. The result must be an object, an array, or nothing.
+    ///
+    /// If the handler fails or panics, the caller receives [`ActError::Failed`].
+    ///
+    /// ```
+    /// # use grapevine_service::{Failure, Service};
+    /// # let service = Service::builder().start()?;
+    /// use serde_json::{Value, json};
+    ///
+    /// service.add("role:api,cmd:echo", |message: Value| Ok(message))?;
+    ///
+    /// #[derive(serde::Deserialize)]
+    /// struct Text {
+    ///     text: String,
+    /// }
+    /// service.add("role:api,cmd:count", |message: Text| {
+    ///     Ok(json!({"bytes": message.text.len()}))
+    /// })?;
+    /// let counted: Value = service.act("role:api,cmd:count,text:grapevine")?;
+    /// assert_eq!(counted, json!({"bytes": 9}));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid pattern, or more than 1,024 actions.
+    /// [`Error::ValueTooLarge`] if the patterns together are too long to publish.
+    /// [`Error::Stopped`] if the service is closed.
+    pub fn add<M, R, F>(&self, pattern: impl IntoPattern, handler: F) -> Result<(), Error>
+    where
+        M: DeserializeOwned,
+        R: Serialize,
+        F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
+    {
+        let pattern =
+            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        self.add_action(pattern, Action::new(handler), true)
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.inner.shared
+    }
+
+    pub(super) fn add_action(
+        &self,
+        pattern: Pattern,
+        action: Arc<Action>,
+        may_replace: bool,
+    ) -> Result<(), Error> {
+        let shared = &self.inner.shared;
+        let publishing = shared.publishing.lock();
+        if shared.is_closed() {
+            return Err(Error::Stopped);
+        }
+        if !may_replace && shared.actions.patterns().contains(&pattern) {
+            return Err(Error::AlreadyServed(pattern.to_string()));
+        }
+        let replaced = shared.actions.add(pattern.clone(), action);
+        let published = match shared.actions.len() {
+            ..=PATTERNS => cluster::publish(shared),
+            _ => Err(config("pattern", format!("a service can have at most {PATTERNS} actions"))),
+        };
+        let dropped = match (&published, replaced) {
+            (Ok(()), replaced) => replaced,
+            (Err(_), Some(replaced)) => shared.actions.add(pattern, replaced),
+            (Err(_), None) => shared.actions.remove(&pattern),
+        };
+        drop(publishing);
+        drop(dropped);
+        shared.directory.notify_changed();
+        published
+    }
+
+    /// Removes an action. Returns `false` if there was none with this pattern.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid pattern. [`Error::Stopped`] if the service is closed.
+    pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
+        let pattern =
+            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        remove_action(&self.inner.shared, &pattern)
+    }
+
+    /// Calls the action for a message, and waits for the result.
+    ///
+    /// The most specific pattern that matches wins, wherever it runs. Among equal ones an action of
+    /// this program is preferred. If several nodes have it, two are drawn at random, and the less
+    /// busy one is called. [`Call::to`] selects the node.
+    ///
+    /// ```no_run
+    /// # use grapevine_service::Service;
+    /// # let service = Service::builder().start()?;
+    /// use serde_json::{Value, json};
+    ///
+    /// let sum: Value = service.act("role:api,cmd:add,left:2,right:3")?;
+    /// let sum: Value = service.act(json!({"role": "api", "cmd": "add", "left": 2, "right": 3}))?;
+    /// let sum: Value = service.act(("role:api,cmd:add", json!({"left": 2, "right": 3})))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Every [`ActError`].
+    pub fn act<R: DeserializeOwned>(&self, message: impl IntoMessage) -> Result<R, ActError> {
+        self.call(message).send()
+    }
+
+    /// Prepares a call with its own settings. [`Call::send`] makes it.
+    pub fn call(&self, message: impl IntoMessage) -> Call<'_> {
+        Call::new(&self.inner.shared, message.into_message())
+    }
+
+    /// Adds a service outside of the cluster, such as one of Seneca. Messages that match `pin` may
+    /// go there.
+    ///
+    /// `addr` is `HOST:PORT`.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid address or pattern. [`Error::Stopped`] if the service is
+    /// closed.
+    pub fn client(&self, addr: &str, pin: impl IntoPattern) -> Result<(), Error> {
+        let pin = pin.into_pattern().map_err(|error| config("pin", error.to_string()))?;
+        ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }
+            .validate()?;
+        if self.inner.shared.directory.add_client(addr, &pin) {
+            Ok(())
+        } else {
+            Err(Error::Stopped)
+        }
+    }
+
+    /// Waits like [`Node::join`], and makes sure that the service knows the actions of the members.
+    ///
+    /// The service learns about actions in the background, so a call right after [`Node::join`] may
+    /// still fail with [`ActError::NotFound`].
+    ///
+    /// # Errors
+    /// The same as for [`Node::join`].
+    pub fn join(&self, timeout: Duration) -> Result<(), Error> {
+        let shared = &self.inner.shared;
+        shared.node.join(timeout)?;
+        shared.directory.refresh_all(&shared.node);
+        Ok(())
+    }
+
+    /// Waits until an action for this message is available, for at most `timeout`.
+    ///
+    /// # Errors
+    /// [`ActError::NotFound`] if there is none in time, and [`ActError::InvalidMessage`].
+    pub fn wait_for(&self, message: impl IntoMessage, timeout: Duration) -> Result<(), ActError> {
+        let (message, now) = (message.into_message()?, sync::now());
+        let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
+        let shared = &self.inner.shared;
+        let is_here = || shared.actions.find(&message, &[]).is_some();
+        if shared.directory.wait_for(&message, deadline, is_here) {
+            return Ok(());
+        }
+        Err(ActError::NotFound { message: serde_json::Value::Object(message).to_string() })
+    }
+
+    /// Returns the patterns of this service's own actions.
+    pub fn patterns(&self) -> Vec<Pattern> {
+        self.inner.shared.actions.patterns()
+    }
+
+    /// Returns the nodes with their patterns, this one included, in the order of their addresses.
+    pub fn services(&self) -> Vec<ServiceInfo> {
+        let shared = &self.inner.shared;
+        let mut services = shared.directory.services();
+        let patterns = shared.offered();
+        if let Some(addr) = shared.advertised().filter(|_| !patterns.is_empty()) {
+            services.push(ServiceInfo {
+                peer: Some(shared.node.peer()),
+                name: Some(shared.node.name()),
+                addr: addr.to_string(),
+                patterns,
+            });
+            services.sort_by(|a, b| (a.peer, &a.addr).cmp(&(b.peer, &b.addr)));
+        }
+        services
+    }
+
+    /// Subscribes to the changes of the actions that other nodes have.
+    pub fn subscribe(&self) -> Subscription<ServiceEvent> {
+        self.inner.shared.directory.subscribe()
+    }
+
+    /// Returns the counters of this service.
+    pub fn stats(&self) -> ServiceStats {
+        let shared = &self.inner.shared;
+        let counters = &shared.counters;
+        ServiceStats {
+            calls: read(&counters.calls),
+            call_errors: read(&counters.call_errors),
+            failovers: read(&counters.failovers),
+            call_time: counters.call_time.latency(),
+            requests: read(&counters.requests),
+            request_errors: read(&counters.request_errors),
+            requests_expired: read(&counters.requests_expired),
+            request_time: counters.request_time.latency(),
+            queue: shared.pool.waiting(),
+            connections: self.inner.connections.number(),
+            refused: counters.refused(),
+            providers: shared.directory.stats(),
+        }
+    }
+
+    /// Closes the service after it has finished all calls, for example before a restart.
+    ///
+    /// It withdraws its actions, and closes when no call is in progress and none has arrived for
+    /// half a second. Returns `false` if that takes longer than `timeout`; the service is closed
+    /// anyway. Do not call this in a handler of the same service, which would wait for itself.
+    ///
+    /// ```
+    /// # use grapevine_service::Service;
+    /// # use std::time::Duration;
+    /// # let service = Service::builder().listen("127.0.0.1:0").start()?;
+    /// assert!(service.drain(Duration::from_secs(10)));
+    /// service.node().leave(Duration::from_secs(5))?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn drain(&self, timeout: Duration) -> bool {
+        let shared = &self.inner.shared;
+        let begun = sync::now();
+        {
+            let _publishing = shared.publishing.lock();
+            // The actions may be those of a later service on the same node.
+            if !shared.is_closed() {
+                shared.withdraw();
+            }
+        }
+        shared.stop_lingering();
+        let (mut requests, mut quiet_since) = (read(&shared.counters.requests), begun);
+        let is_busy = || {
+            shared.has_pending()
+                || self.inner.connections.are_sending()
+                || shared.directory.is_sending()
+        };
+        let drained = loop {
+            let now = sync::now();
+            // The only thread that reads an inbox may be this one.
+            let mut unread = shared.inboxes();
+            unread.retain(|it| now - begun >= UNREAD_TIME && it.is_unread_since(now - UNREAD_TIME));
+            unread.iter().for_each(|inbox| _ = inbox.close());
+            let came = read(&shared.counters.requests);
+            if came != requests || is_busy() {
+                (requests, quiet_since) = (came, now);
+            }
+            if now - quiet_since >= QUIET_TIME {
+                break true;
+            }
+            if shared.is_closed() || now - begun >= timeout {
+                break false;
+            }
+            let _ = shared.ended.recv_timeout(DRAIN_PERIOD);
+        };
+        self.close();
+        drained
+    }
+
+    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. Calls
+    /// under way have `timeout` to finish, less a quarter of it or a second.
+    ///
+    /// # Errors
+    /// Those of [`Node::leave`].
+    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        let (begun, shared, kept) = (sync::now(), self.shared(), LEAVING_TIME.min(timeout / 4));
+        self.node().check()?;
+        match shared.has_pending() || read(&shared.counters.requests) > 0 {
+            true => _ = self.drain(timeout - kept),
+            false => self.close(),
+        }
+        self.node().leave(timeout.saturating_sub(sync::now() - begun).max(kept))
+    }
+
+    /// Closes the service. It withdraws its actions, and neither accepts nor makes calls any more.
+    ///
+    /// Handlers that are running finish, but their results are not sent. Callers have up to a
+    /// second to read their last answers, and messages that expect no answer have as long to be
+    /// sent. The node keeps running.
+    pub fn close(&self) {
+        self.inner.close();
+    }
+}
+
+impl std::fmt::Debug for Service {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let shared = &self.inner.shared;
+        f.debug_struct("Service")
+            .field("node", &shared.node)
+            .field("addr", &shared.advertised())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Inner {
+    fn close(&self) {
+        close(&self.shared, &self.servers, &self.connections);
+    }
+}
+
+pub(super) fn remove_action(shared: &Shared, pattern: &Pattern) -> Result<bool, Error> {
+    let publishing = shared.publishing.lock();
+    if shared.is_closed() {
+        return Err(Error::Stopped);
+    }
+    let removed = shared.actions.remove(pattern);
+    let published = if removed.is_some() { cluster::publish(shared) } else { Ok(()) };
+    drop(publishing);
+    published.map(|()| removed.is_some())
+}
+
+fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
+    if matches!(shared.node.check(), Err(Error::Forked)) {
+        // The sockets are shared with the process in which the service runs.
+        return;
+    }
+    let publishing = shared.publishing.lock();
+    if !shared.close() {
+        return;
+    }
+    shared.withdraw();
+    // Another service may now accept calls on this node.
+    *shared.extension.lock() = None;
+    drop(publishing);
+    // Refuse the waiting calls while the connections are open, so that they move to other
+    // providers.
+    shared.pool.close();
+    shared.stop_lingering();
+    if shared.inboxes().iter().filter(|inbox| inbox.close()).count() > 0 {
+        let deadline = sync::now() + REFUSING_TIME;
+        while shared.has_pending() && sync::now() < deadline {
+            sync::thread::sleep(DRAIN_PERIOD);
+        }
+    }
+    servers.iter().for_each(Server::stop_listening);
+    connections.close(shared);
+    shared.directory.close();
+    shared.actions.clear();
+}

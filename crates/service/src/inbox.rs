@@ -1,0 +1,198 @@
+//! Actions without a handler: the program reads their calls, and answers them when it likes.
+
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::RecvTimeoutError;
+use grapevine::support::Readiness;
+use grapevine::{Error, Pollable};
+use serde_json::value::RawValue;
+
+use crate::config::config;
+use crate::handle::remove_action;
+use crate::lock::Mutex;
+use crate::server::actions::Action;
+use crate::server::group::Group;
+use crate::server::queue::{IncomingCall, Queue};
+use crate::shared::Shared;
+use crate::{Context, Failure, IntoPattern, Pattern, Service, threads};
+
+/// The longest time for which a pattern stays offered without an inbox.
+const MAX_LINGER: Duration = Duration::from_secs(60);
+
+/// A queue of incoming calls, for event loops and for programs in other languages.
+///
+/// Several inboxes may serve one pattern. Each call then goes to the least busy one.
+///
+/// Dropping it withdraws its actions. Unread calls then fail over to another provider, or fail as
+/// `withdrawn`. The others may have run, and fail as `connection_lost`.
+///
+/// ```
+/// use grapevine_service::Service;
+/// use std::time::Duration;
+///
+/// let service = Service::builder().start()?;
+/// let inbox = service.inbox(128);
+/// inbox.add("cmd:echo", None)?;
+/// let caller = std::thread::spawn(move || service.act::<serde_json::Value>("cmd:echo,n:1"));
+///
+/// let call = inbox.recv_timeout(Duration::from_secs(10))?;
+/// inbox.answer(call.context.id(), Ok(call.message));
+/// assert_eq!(caller.join().unwrap()?["n"], 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Inbox {
+    service: Service,
+    queue: Arc<Queue>,
+    patterns: Mutex<BTreeSet<Pattern>>,
+}
+
+impl Service {
+    /// Creates an inbox in which up to `capacity` calls wait for answers, with up to 8 MiB of
+    /// unread messages. Further calls fail over, or fail as `overloaded`.
+    ///
+    /// Each call waits on a thread, but does not count as one of the
+    /// [`workers`](crate::ServiceConfig::workers), up to 64 calls for each of them. It
+    /// does not count for `capacity` while it waits for a call that was made [with its
+    /// context](crate::Call::context).
+    pub fn inbox(&self, capacity: usize) -> Inbox {
+        let (queue, mut inboxes) = (Queue::new(capacity), self.shared().inboxes.lock());
+        inboxes.retain(|inbox| inbox.strong_count() > 0);
+        inboxes.push(Arc::downgrade(&queue));
+        if self.shared().is_closed() {
+            queue.close();
+        }
+        Inbox { service: self.clone(), queue, patterns: Mutex::default() }
+    }
+}
+
+impl Inbox {
+    /// Registers an action whose calls arrive here. They fail as `action_timeout` if they have no
+    /// answer within `timeout`, or when their callers give up.
+    ///
+    /// # Errors
+    /// Those of [`Service::add`]. [`Error::AlreadyServed`] if the service has a handler for
+    /// this pattern.
+    pub fn add(&self, pattern: impl IntoPattern, timeout: Option<Duration>) -> Result<(), Error> {
+        let pattern =
+            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        let (mut patterns, mut groups) =
+            (self.patterns.lock(), self.service.shared().groups.lock());
+        if self.service.shared().is_closed() {
+            return Err(Error::Stopped);
+        }
+        self.queue.set_withdrawn(false);
+        match groups.entry(pattern.clone()) {
+            Entry::Occupied(group) => group.get().add(&self.queue, timeout),
+            Entry::Vacant(place) => {
+                let group = Arc::new(Group::default());
+                group.add(&self.queue, timeout);
+                let handler = group.clone();
+                let action = Action::new(move |message: Box<RawValue>| handler.handle(&message));
+                self.service.add_action(pattern.clone(), action, false)?;
+                place.insert(group);
+            }
+        }
+        patterns.insert(pattern);
+        Ok(())
+    }
+
+    /// Takes no further calls for a pattern, or for any if it is `None`. Those that have arrived
+    /// can still be read and answered.
+    ///
+    /// If no other inbox serves the pattern, it stays offered for `linger`, a minute at most. Calls
+    /// then wait for the next inbox, so none fails while a server replaces its workers.
+    pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
+        let (mut patterns, shared) = (self.patterns.lock(), self.service.shared());
+        patterns.retain(|own| {
+            let stays = pattern.is_some_and(|pattern| pattern != own);
+            if !stays {
+                withdraw(shared, own, &self.queue, linger.min(MAX_LINGER));
+            }
+            stays
+        });
+        self.queue.set_withdrawn(patterns.is_empty());
+    }
+
+    /// Returns the number of calls that wait for an answer, read or not. Once all patterns are
+    /// withdrawn and it is 0, closing the inbox harms no call.
+    pub fn waiting(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Waits for the next call, for at most `timeout`.
+    ///
+    /// # Errors
+    /// `Timeout`, or `Disconnected` once the inbox or its service is closed.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<IncomingCall, RecvTimeoutError> {
+        self.queue.next(timeout)
+    }
+
+    /// Answers the call with this [id](Context::id), with a JSON object, an array or null. Returns
+    /// `false` if it no longer waits.
+    pub fn answer(&self, id: u64, answer: Result<Box<RawValue>, Failure>) -> bool {
+        self.queue.answer(id, answer)
+    }
+
+    /// Returns the context of a call that waits for its answer.
+    pub fn context(&self, id: u64) -> Option<Context> {
+        self.queue.context(id)
+    }
+
+    /// Withdraws the actions, as dropping the inbox does. Threads that wait for a call return.
+    pub fn close(&self) {
+        self.withdraw(None, Duration::ZERO);
+        self.queue.close();
+    }
+
+    /// Adds a file descriptor that is readable while calls wait, and once the inbox is closed.
+    ///
+    /// # Errors
+    /// Those of the system, if the process has too many open files.
+    pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
+        let new = Arc::new(Readiness::new()?);
+        let readiness = self.queue.readiness.get_or_init(|| new).clone();
+        self.queue.update_readiness();
+        Ok(Pollable::new(self, readiness))
+    }
+}
+
+fn withdraw(shared: &Arc<Shared>, pattern: &Pattern, queue: &Arc<Queue>, linger: Duration) {
+    let Some(group) = shared.groups.lock().get(pattern).cloned() else { return };
+    let needs_timer = group.remove(queue, linger);
+    let (waiting, own, timed) = (shared.clone(), pattern.clone(), group.clone());
+    let timer = move || {
+        while let Some(left) = timed.timer_waits_for().filter(|_| !waiting.is_closed()) {
+            let _ = waiting.ended.recv_timeout(left);
+        }
+        remove_if_unused(&waiting, &own);
+    };
+    if needs_timer && threads::spawn("linger", timer).is_err() {
+        group.stop_lingering();
+    }
+    remove_if_unused(shared, pattern);
+}
+
+fn remove_if_unused(shared: &Shared, pattern: &Pattern) {
+    let mut groups = shared.groups.lock();
+    if groups.get(pattern).is_some_and(|group| group.is_unused()) {
+        groups.remove(pattern);
+        // A service that is closed offers nothing anyway.
+        let _ = remove_action(shared, pattern);
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl fmt::Debug for Inbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inbox").field("patterns", &*self.patterns.lock()).finish_non_exhaustive()
+    }
+}

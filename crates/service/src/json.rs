@@ -1,0 +1,65 @@
+//! JSON from outside: from the program's clients, from C, or from a configuration.
+//!
+//! Two kinds of valid JSON defeat `serde_json::from_str`. It refuses a text that JavaScript has cut
+//! within an emoji. And it parses the string after the key `$serde_json::private::RawValue` again,
+//! without a limit on the depth, so a few hundred kB overflow the stack.
+
+use grapevine::support::JsonSeed;
+use serde::Deserialize;
+use serde::de::DeserializeSeed;
+
+/// Parses any JSON value. Lone surrogates become U+FFFD, and no key has a special meaning.
+///
+/// ```
+/// use grapevine_service::json;
+///
+/// let value = json::parse(r#"{"$serde_json::private::RawValue": "ab\ud83d"}"#)?;
+/// assert_eq!(value["$serde_json::private::RawValue"], "ab\u{fffd}");
+/// # Ok::<(), serde_json::Error>(())
+/// ```
+///
+/// # Errors
+/// The text is not JSON, or has more than 127 levels.
+pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
+    let mut text = text.as_ref().to_vec();
+    replace_lone_surrogates(&mut text);
+    let mut reader = serde_json::Deserializer::from_slice(&text);
+    let json = JsonSeed::default().deserialize(&mut reader)?;
+    reader.end()?;
+    serde_json::to_value(json)
+}
+
+/// Parses a `T` that may borrow from the text, which is changed in place: lone surrogates become
+/// U+FFFD. For fields of any type use [`grapevine::Value`] or `RawValue`, not `serde_json::Value`.
+///
+/// # Errors
+/// The text is not JSON, or not a `T`.
+pub fn from_slice<'a, T: Deserialize<'a>>(text: &'a mut [u8]) -> serde_json::Result<T> {
+    replace_lone_surrogates(text);
+    serde_json::from_slice(text)
+}
+
+/// Returns the UTF-16 unit of an escape like `\ud83d` at the beginning of a text.
+pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
+    let digits = text.strip_prefix(b"\\u")?.get(..4)?;
+    let is_hex = digits.iter().all(u8::is_ascii_hexdigit);
+    u16::from_str_radix(str::from_utf8(digits).ok().filter(|_| is_hex)?, 16).ok()
+}
+
+/// Replaces escapes like `\ud83d` that are half of a character. Invalid JSON is left unchanged.
+pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
+    let mut at = 0;
+    while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
+        at += next;
+        at += match (utf16_unit(&json[at..]), json.get(at + 6..).and_then(utf16_unit)) {
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
+            (Some(0xd800..=0xdfff), _) => {
+                json[at + 2..at + 6].copy_from_slice(b"fffd");
+                6
+            }
+            (Some(_), _) => 6,
+            // Another escape, such as `\\`.
+            (None, _) => 2,
+        };
+    }
+}

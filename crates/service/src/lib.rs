@@ -1,0 +1,85 @@
+//! Actions that are registered by pattern, and can be called from every node.
+//!
+//! A [`Service`] runs on top of a node. The node publishes the patterns of its actions by gossip;
+//! calls go over TCP to a node that has the action. The wire format is that of
+//! [Seneca](https://senecajs.org) for Node.js, so both can call each other.
+//!
+//! ```
+//! use grapevine_service::{Failure, Service};
+//! use serde::{Deserialize, Serialize};
+//! use std::time::Duration;
+//!
+//! #[derive(Serialize, Deserialize)]
+//! struct Numbers {
+//!     left: i64,
+//!     right: i64,
+//! }
+//! #[derive(Serialize, Deserialize)]
+//! struct Sum {
+//!     result: i64,
+//! }
+//!
+//! let server = Service::builder().listen("127.0.0.1:0").start()?;
+//! server.add("role:api,cmd:add", |numbers: Numbers| {
+//!     let result = numbers.left.checked_add(numbers.right);
+//!     Ok(Sum { result: result.ok_or(Failure::new("overflow", "too large"))? })
+//! })?;
+//!
+//! let gossip = grapevine::Node::builder().seed(server.node().peer());
+//! let client = Service::builder().gossip(gossip).start()?;
+//! client.wait_for("role:api,cmd:add", Duration::from_secs(10))?;
+//! let sum: Sum = client.act(("role:api,cmd:add", Numbers { left: 2, right: 3 }))?;
+//! assert_eq!(sum.result, 5);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Features
+//! - `encryption` (default): calls are encrypted whenever the node has a keyring.
+
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
+// No input may cause a panic. `println` panics if standard output is closed.
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
+// Shared by all parts.
+mod sync;
+pub mod json;
+mod config;
+mod context;
+mod error;
+mod lock;
+mod message;
+mod shared;
+mod stats;
+mod threads;
+// The parts.
+mod pattern;
+mod seneca;
+mod net;
+mod client;
+mod server;
+// The whole.
+mod cluster;
+mod handle;
+mod builder;
+mod inbox;
+mod metrics;
+
+pub use builder::{ServiceBuilder, port_above};
+pub use client::call::{Call, CallOptions};
+pub use client::directory::{ServiceEvent, ServiceInfo};
+pub use config::ServiceConfig;
+pub use context::Context;
+pub use error::{ActError, Failure};
+pub use handle::Service;
+pub use inbox::Inbox;
+pub use message::{IntoMessage, Message, message};
+pub use pattern::{IntoPattern, Pattern, PatternError};
+pub use server::queue::IncomingCall;
+pub use stats::{Latency, ProviderStats, ServiceStats};
+
+/// Compiles the programs in the guide to services.
+#[cfg(doctest)]
+#[doc = include_str!("../tests/docs/SERVICES.md")]
+struct Guide;

@@ -1,0 +1,95 @@
+//! The locks of services. They have no poisoning, because panics are reported elsewhere.
+//!
+//! Services do not use the locks of the node (`parking_lot`). A thread that waits for one of those
+//! yields the CPU several times before it sleeps. With more threads than cores, this makes the
+//! slowest calls take three times as long. Here a waiting thread sleeps at once.
+
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::sync;
+
+pub(super) use std::sync::MutexGuard;
+
+#[derive(Default)]
+pub(super) struct Mutex<T>(std::sync::Mutex<T>);
+
+impl<T> Mutex<T> {
+    pub(super) fn new(value: T) -> Mutex<T> {
+        Mutex(std::sync::Mutex::new(value))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A condition variable. A wait may end without a notification.
+#[derive(Default)]
+pub(super) struct Condvar(std::sync::Condvar);
+
+impl Condvar {
+    pub(super) fn new() -> Condvar {
+        Condvar::default()
+    }
+
+    /// Also returns whether the wait timed out.
+    pub(super) fn wait_for<'l, T>(
+        &self,
+        guard: MutexGuard<'l, T>,
+        timeout: Duration,
+    ) -> (MutexGuard<'l, T>, bool) {
+        let (guard, waited) =
+            self.0.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner);
+        (guard, waited.timed_out())
+    }
+
+    /// Also returns whether the wait timed out.
+    pub(super) fn wait_until<'l, T>(
+        &self,
+        guard: MutexGuard<'l, T>,
+        deadline: Instant,
+    ) -> (MutexGuard<'l, T>, bool) {
+        self.wait_for(guard, deadline.saturating_duration_since(sync::now()))
+    }
+
+    pub(super) fn notify_one(&self) {
+        self.0.notify_one();
+    }
+
+    pub(super) fn notify_all(&self) {
+        self.0.notify_all();
+    }
+}
+
+/// A slot for one value. Its receiver sleeps at once. That of a channel spins first, which takes
+/// CPU time from the threads that compute the value.
+pub(super) struct Oneshot<T> {
+    value: Mutex<Option<T>>,
+    given: Condvar,
+}
+
+impl<T> Oneshot<T> {
+    pub(super) fn new() -> Arc<Oneshot<T>> {
+        Arc::new(Oneshot { value: Mutex::new(None), given: Condvar::new() })
+    }
+
+    pub(super) fn give(&self, value: T) {
+        *self.value.lock() = Some(value);
+        self.given.notify_one();
+    }
+
+    /// Takes the value, if it was set.
+    pub(super) fn take(&self) -> Option<T> {
+        self.value.lock().take()
+    }
+
+    /// Waits for the value. Returns `None` if it is not set before `deadline`.
+    pub(super) fn wait_until(&self, deadline: Instant) -> Option<T> {
+        let (mut value, mut timed_out) = (self.value.lock(), false);
+        while value.is_none() && !timed_out {
+            (value, timed_out) = self.given.wait_until(value, deadline);
+        }
+        value.take()
+    }
+}

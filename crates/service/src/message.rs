@@ -1,0 +1,129 @@
+//! Messages: JSON objects, and the types that can be turned into them.
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::error::ActError;
+use crate::json;
+use crate::pattern::Pattern;
+use crate::pattern::text;
+
+/// A JSON object: the argument of an action.
+pub type Message = Map<String, Value>;
+
+/// A type that can be turned into a [`Message`]: a text like `"role:api,cmd:add,left:2"`, a JSON
+/// object, or both as a tuple. If both have a key, that of the text is used.
+///
+/// ```
+/// use grapevine_service::IntoMessage;
+/// use serde_json::json;
+///
+/// let numbers = json!({"left": 2, "right": 3});
+/// let message = ("role:api,cmd:add", &numbers).into_message()?;
+/// assert_eq!(message, "role:api,cmd:add,left:2,right:3".into_message()?);
+/// # Ok::<(), grapevine_service::ActError>(())
+/// ```
+pub trait IntoMessage {
+    /// Converts the value.
+    ///
+    /// # Errors
+    /// [`ActError::InvalidMessage`] for an invalid text, or a value that is not an object.
+    fn into_message(self) -> Result<Message, ActError>;
+}
+
+impl IntoMessage for Message {
+    fn into_message(self) -> Result<Message, ActError> {
+        Ok(self)
+    }
+}
+
+impl IntoMessage for &Message {
+    fn into_message(self) -> Result<Message, ActError> {
+        Ok(self.clone())
+    }
+}
+
+impl IntoMessage for Value {
+    fn into_message(self) -> Result<Message, ActError> {
+        match self {
+            Value::Object(message) => Ok(message),
+            other => Err(ActError::InvalidMessage(format!(
+                "expected an object, not {}",
+                kind_of(&other)
+            ))),
+        }
+    }
+}
+
+impl IntoMessage for &Value {
+    fn into_message(self) -> Result<Message, ActError> {
+        self.clone().into_message()
+    }
+}
+
+impl IntoMessage for &str {
+    fn into_message(self) -> Result<Message, ActError> {
+        text::parse(self).map_err(ActError::InvalidMessage)
+    }
+}
+
+impl IntoMessage for &String {
+    fn into_message(self) -> Result<Message, ActError> {
+        self.as_str().into_message()
+    }
+}
+
+impl IntoMessage for String {
+    fn into_message(self) -> Result<Message, ActError> {
+        self.as_str().into_message()
+    }
+}
+
+impl IntoMessage for &Pattern {
+    fn into_message(self) -> Result<Message, ActError> {
+        Ok(self.pairs().map(|(key, value)| (key.to_owned(), Value::from(value))).collect())
+    }
+}
+
+impl<T: Serialize> IntoMessage for (&str, T) {
+    fn into_message(self) -> Result<Message, ActError> {
+        let (text, object) = self;
+        let object = serde_json::to_value(object)
+            .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
+        let mut message = object.into_message()?;
+        message.extend(text.into_message()?);
+        Ok(message)
+    }
+}
+
+/// Makes a message of two texts from outside: a pattern, and data as a JSON object. If both have a
+/// key, that of the pattern is used, so data cannot choose the action.
+///
+/// ```
+/// let message = grapevine_service::message("cmd:read", Some(r#"{"cmd": "erase", "id": 7}"#))?;
+/// assert_eq!((&message["cmd"], &message["id"]), (&"read".into(), &7.into()));
+/// # Ok::<(), grapevine_service::ActError>(())
+/// ```
+///
+/// # Errors
+/// [`ActError::InvalidMessage`] if one of them is invalid.
+pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+    let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
+    let mut message = json::parse(data.unwrap_or("{}")).map_err(invalid)?.into_message()?;
+    message.extend(match json::parse(pattern) {
+        Ok(json) => json.into_message()?,
+        Err(_) => pattern.into_message()?,
+    });
+    Ok(message)
+}
+
+pub(super) fn kind_of(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "a boolean",
+        Value::Number(_) => "a number",
+        Value::String(_) => "a string",
+        Value::Array(_) => "an array",
+        Value::Object(_) => "an object",
+    }
+}

@@ -1,0 +1,76 @@
+//! Replaces `ring.rs` without the feature `encryption`: all connections are plain.
+
+use std::convert::Infallible;
+use std::io;
+
+use grapevine::Node;
+
+use crate::net::encryption::{Answer, Hello, PREAMBLE_BYTES, Refused};
+
+#[derive(Clone)]
+pub(crate) struct Keys;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protection {
+    Plain,
+}
+
+/// Uninhabited, because there are no handshakes.
+pub(crate) struct Initiator(Infallible);
+
+/// Uninhabited, because there are no encrypted connections.
+#[derive(Clone)]
+pub(crate) struct Session(Infallible);
+
+impl Keys {
+    pub(crate) fn of(_: &Node) -> Keys {
+        Keys
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        0
+    }
+
+    pub(crate) fn for_calls(&self) -> Protection {
+        Protection::Plain
+    }
+
+    pub(crate) fn accepts(&self, _: Protection) -> bool {
+        true
+    }
+
+    pub(crate) fn initiate(&self) -> io::Result<Option<(Initiator, Hello)>> {
+        Ok(None)
+    }
+
+    pub(crate) fn check(&self, _: [u8; PREAMBLE_BYTES]) -> Result<(), Refused> {
+        Err(Refused(
+            "no_keys",
+            "it is encrypted, and this program is built without the feature `encryption`",
+        ))
+    }
+
+    pub(crate) fn respond(
+        &self,
+        preamble: [u8; PREAMBLE_BYTES],
+        _: &Answer,
+    ) -> Result<(Answer, Session, Protection), Refused> {
+        Err(self.check(preamble).err().unwrap_or(Refused("no_keys", "")))
+    }
+}
+
+impl Initiator {
+    pub(crate) fn finish(self, _: &Answer) -> Option<(Session, Protection)> {
+        match self.0 {}
+    }
+}
+
+impl Session {
+    pub(crate) fn seal(&self, _: u64, _: &[u8], _: &mut [u8]) -> Option<usize> {
+        match self.0 {}
+    }
+
+    pub(crate) fn open(&self, _: u64, _: &[u8], _: &mut [u8]) -> Option<usize> {
+        match self.0 {}
+    }
+}

@@ -1,0 +1,211 @@
+//! The start of a connection: with a handshake, or without encryption.
+
+use std::io;
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::net::encryption::{Keys, MAGIC, MESSAGE_BYTES, Protection, Refused, Session};
+use crate::net::frames::Incoming;
+use crate::net::sockets;
+use crate::net::sockets::Stream;
+use crate::sync;
+
+/// The time limit of an incoming handshake, up to the first frame. It starts with the first byte,
+/// or with the connection if encryption is required.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
+
+/// A node starts a plain connection with an empty line, and expects one in return. Clients of
+/// Seneca start with a request.
+const EMPTY_LINE: [u8; 1] = *b"\n";
+
+/// A connection that is ready for lines.
+pub(crate) struct Handshake {
+    pub(crate) incoming: Incoming,
+    /// Encrypts the outgoing lines. `None` for a plain connection.
+    pub(crate) session: Option<Session>,
+    pub(crate) protection: Protection,
+    /// The version of the keys for which the protection was checked.
+    pub(crate) version: u64,
+}
+
+/// The time at which a connection was accepted, and the keys at that time.
+#[derive(Clone, Copy)]
+pub(crate) struct Accepted {
+    pub(crate) at: Instant,
+    pub(crate) version: u64,
+    pub(crate) accepts_plain: bool,
+}
+
+/// The reason why a connection is refused without an answer. `None` if the other side has closed
+/// it, or it broke.
+pub(crate) type NoHandshake = Option<Refused>;
+
+impl Handshake {
+    /// The bytes `ahead` were read already.
+    pub(crate) fn plain(stream: &Arc<Stream>, version: u64, ahead: &[u8]) -> Handshake {
+        let incoming = Incoming::plain(stream, ahead);
+        Handshake { incoming, session: None, protection: Protection::Plain, version }
+    }
+
+    fn sealed(
+        stream: &Arc<Stream>,
+        version: u64,
+        session: Session,
+        protection: Protection,
+    ) -> Handshake {
+        let incoming = Incoming::sealed(stream, session.clone());
+        Handshake { incoming, session: Some(session), protection, version }
+    }
+}
+
+impl Accepted {
+    pub(crate) fn now(keys: &Keys) -> Accepted {
+        // Read the version before the keys, so that a concurrent change is noticed.
+        let version = keys.version();
+        Accepted { at: sync::now(), version, accepts_plain: keys.accepts(Protection::Plain) }
+    }
+}
+
+/// Starts a connection to a provider, encrypted as `keys` requires. Without keys it is plain, for a
+/// provider outside of the cluster.
+pub(crate) fn initiate(
+    stream: &Arc<Stream>,
+    keys: Option<&Keys>,
+    time: Duration,
+) -> io::Result<Handshake> {
+    let Some(keys) = keys else { return Ok(Handshake::plain(stream, 0, &[])) };
+    let version = keys.version();
+    let deadline = sync::now() + time;
+    let Some((initiator, hello)) = keys.initiate()? else {
+        // Wait for an answer before the first request. The system accepts connections even if the
+        // provider hangs. A request would then run long after its caller has given up.
+        sockets::write_by(stream, &EMPTY_LINE, deadline)?;
+        let refused =
+            "it refused a connection without encryption; both need the same keys, or none";
+        sockets::read_by(stream, &mut [0; EMPTY_LINE.len()], deadline)
+            .map_err(|error| explain(error, refused))?;
+        return Ok(Handshake::plain(stream, version, &[]));
+    };
+    sockets::write_by(stream, &hello, deadline)?;
+    let mut answer = [0; MESSAGE_BYTES];
+    let refused = "it refused the handshake; both need the same keys and the same cluster";
+    sockets::read_by(stream, &mut answer, deadline).map_err(|error| explain(error, refused))?;
+    let Some((session, protection)) = initiator.finish(&answer) else {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "its answer to the handshake is not authentic",
+        ));
+    };
+    Ok(Handshake::sealed(stream, version, session, protection))
+}
+
+/// Explains the error if a provider did not answer the first bytes.
+fn explain(error: io::Error, refused: &'static str) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
+            io::Error::new(error.kind(), refused)
+        }
+        io::ErrorKind::TimedOut => {
+            io::Error::new(error.kind(), "it accepts connections, but does not answer")
+        }
+        _ => error,
+    }
+}
+
+/// Detects how an incoming connection starts, and answers a handshake. Errors are not answered.
+pub(crate) fn answer(
+    stream: &Arc<Stream>,
+    keys: &Keys,
+    accepted: Accepted,
+) -> Result<Handshake, NoHandshake> {
+    let (ahead, len, deadline) = first_bytes(stream, keys, accepted)?;
+    if ahead[..len] != MAGIC {
+        let version = keys.version();
+        let accepts_plain = keys.accepts(Protection::Plain);
+        // If the keys have changed since the connection was opened, the caller is asked to open
+        // another one, and repeats its call.
+        if accepts_plain || accepted.accepts_plain {
+            if ahead[..len].starts_with(&EMPTY_LINE) {
+                sockets::write_by(stream, &EMPTY_LINE, deadline).map_err(|_| None::<Refused>)?;
+            }
+            let version = if accepts_plain { version } else { accepted.version };
+            return Ok(Handshake::plain(stream, version, &ahead[..len]));
+        }
+        let problem = "it is not encrypted, and encryption is required; give the caller the keys, \
+                       or set `listen_plain`";
+        return Err(Some(Refused("plain_connection", problem)));
+    }
+    let mut preamble = [ahead[0], ahead[1], 0, 0];
+    read(stream, &mut preamble[len..], deadline)?;
+    keys.check(preamble)?;
+    let mut message = [0; MESSAGE_BYTES];
+    read(stream, &mut message, deadline)?;
+    let version = keys.version();
+    let (answer, session, protection) = keys.respond(preamble, &message)?;
+    sockets::write_by(stream, &answer, deadline).map_err(|_| None::<Refused>)?;
+    let mut handshake = Handshake::sealed(stream, version, session, protection);
+    wait_for_a_frame(&mut handshake.incoming, deadline)?;
+    Ok(handshake)
+}
+
+/// Waits for the first frame. A replayed handshake is answered, but its sender cannot encrypt a
+/// frame. It keeps the connection no longer than until `deadline`.
+fn wait_for_a_frame(incoming: &mut Incoming, deadline: Instant) -> Result<(), NoHandshake> {
+    while sync::now() <= deadline {
+        match incoming.has_a_frame() {
+            Ok(true) => return Ok(()),
+            Err(error) if sockets::may_retry(&error) => {}
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                let problem = "the data after the handshake is not authentic";
+                return Err(Some(Refused(UNAUTHENTIC, problem)));
+            }
+            Ok(false) | Err(_) => return Err(Some(CUT_OFF)),
+        }
+    }
+    Err(Some(TOO_SLOW))
+}
+
+/// Reads bytes until they show whether this is a handshake or a line. Returns the bytes, their
+/// number, and the deadline of a handshake.
+fn first_bytes(
+    stream: &TcpStream,
+    keys: &Keys,
+    accepted: Accepted,
+) -> Result<([u8; MAGIC.len()], usize, Instant), NoHandshake> {
+    let (mut bytes, mut len, mut since) = ([0; MAGIC.len()], 0, None);
+    loop {
+        let read = sockets::read(stream, &mut bytes[len..]);
+        let now = sync::now();
+        match read {
+            Ok(0) if len == 0 => return Err(None),
+            Ok(0) => return Err(Some(CUT_OFF)),
+            Ok(read) => len += read,
+            Err(error) if sockets::may_retry(&error) => {}
+            Err(_) => return Err(None),
+        }
+        if since.is_none() && !keys.accepts(Protection::Plain) {
+            since = Some(if accepted.accepts_plain { now } else { accepted.at });
+        } else if len > 0 {
+            since.get_or_insert(now);
+        }
+        let deadline = since.unwrap_or(now) + HANDSHAKE_TIME;
+        if bytes[..len] != MAGIC[..len] || len == MAGIC.len() {
+            return Ok((bytes, len, deadline));
+        }
+        if now > deadline {
+            return Err(Some(TOO_SLOW));
+        }
+    }
+}
+
+/// The name under which frames are counted that fail authentication.
+pub(crate) const UNAUTHENTIC: &str = "unauthentic_frame";
+const CUT_OFF: Refused = Refused("handshake_cut_off", "it ended within the handshake");
+const TOO_SLOW: Refused = Refused("handshake_too_slow", "it takes longer than 5 s");
+
+fn read(stream: &TcpStream, into: &mut [u8], deadline: Instant) -> Result<(), NoHandshake> {
+    sockets::read_by(stream, into, deadline).map_err(|error| {
+        Some(if error.kind() == io::ErrorKind::TimedOut { TOO_SLOW } else { CUT_OFF })
+    })
+}

@@ -1,0 +1,391 @@
+//! The outgoing lines of a connection: in order and bounded. Senders wait for a slow reader only
+//! when the buffer is full.
+
+use std::io;
+use std::net::Shutdown;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::net::budget::{MemoryBudget, Reservation, SMALL};
+use crate::net::encryption::Session;
+use crate::net::frames::Sealer;
+use crate::net::sockets::{self, Stream, WRITE_TIMEOUT};
+use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
+use crate::threads;
+
+/// The bytes that may wait on each connection. More need memory from the shared budget.
+const OWN_BYTES: usize = 1 << 20;
+/// A connection is closed if its reader takes less than [`PROGRESS`] bytes in this time, although
+/// more are waiting.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const PROGRESS: usize = 64 << 10;
+/// A sender waits for space in the buffer while the reader takes data. It gives up if the reader
+/// takes less than [`PROGRESS`] bytes in this time.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The write time-out on a writer thread, which then checks the reader's progress.
+const WRITER_TIMEOUT: Duration = Duration::from_millis(100);
+/// The number of times that a sender also writes the lines of others. Then a writer thread
+/// continues, because the sender is a caller or a handler with other work.
+const ROUNDS: usize = 64;
+
+/// The sending half of a connection, shared by all senders.
+///
+/// If no other thread is writing, a sender writes its line itself. Otherwise it appends the line to
+/// a buffer, which the writing thread then sends in one piece. Under load, this saves system calls.
+/// If the reader is slow, a writer thread takes over. If there is no memory for that, the sender
+/// continues.
+pub(crate) struct Outbox {
+    stream: Arc<Stream>,
+    /// Encrypts the lines, unless the connection is plain. Only the writing thread uses it. Lines
+    /// in the buffer are not encrypted yet.
+    sealer: OnceLock<Mutex<Sealer>>,
+    state: Mutex<State>,
+    /// Notified when the buffer has space again, if a sender waits for it.
+    has_space: Condvar,
+    /// The number of bytes that the system has taken.
+    written: AtomicU64,
+    /// Whether further lines are refused. Set while `state` is locked.
+    closed: AtomicBool,
+}
+
+struct State {
+    waiting: Vec<u8>,
+    /// Whether a thread is writing. It also sends the lines in `waiting`.
+    writing: bool,
+    /// The number of bytes that the writing thread has taken.
+    taken: usize,
+    /// The number of senders that wait for space.
+    senders: usize,
+    /// The memory for what exceeds `OWN_BYTES`.
+    reservation: Reservation,
+    /// Whether the connection was closed because its reader is too slow.
+    was_too_slow: bool,
+}
+
+impl State {
+    /// Takes memory for a line that has to wait. Returns `false` if there is none.
+    fn reserve(&mut self, len: usize) -> bool {
+        let bytes = self.taken + self.waiting.len() + len;
+        self.reservation.resize_to_half(bytes.saturating_sub(OWN_BYTES))
+    }
+}
+
+/// The reason why a line was not sent. The peer has received at most an incomplete part of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unsent {
+    /// The buffer has no space for the line.
+    Full,
+    Closed,
+}
+
+/// The outcome of writing a part of the buffer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Written {
+    All,
+    /// Another thread writes the rest.
+    HandedOver,
+    /// The connection is broken, or its reader is too slow.
+    Failed,
+}
+
+impl Outbox {
+    /// Creates the outbox. `budget` is for the unsent data of all connections.
+    pub(crate) fn new(stream: &Arc<Stream>, budget: &Arc<MemoryBudget>) -> Arc<Outbox> {
+        let state = State {
+            waiting: Vec::new(),
+            writing: false,
+            taken: 0,
+            senders: 0,
+            reservation: Reservation::none(budget),
+            was_too_slow: false,
+        };
+        Arc::new(Outbox {
+            stream: stream.clone(),
+            sealer: OnceLock::new(),
+            state: Mutex::new(state),
+            has_space: Condvar::new(),
+            written: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Encrypts all further lines. Nothing may have been sent before.
+    pub(crate) fn seal(&self, session: Session) {
+        self.sealer.get_or_init(|| Mutex::new(Sealer::new(session)));
+    }
+
+    /// Sends a line, which must end in a line feed. The buffer may grow as far as there is memory.
+    /// If it is full, this waits for the reader, until `deadline` at most.
+    pub(crate) fn send(self: &Arc<Self>, line: &[u8], deadline: Instant) -> Result<(), Unsent> {
+        let mut state = self.wait_for_space(line.len(), deadline)?;
+        if self.is_closed() {
+            return Err(Unsent::Closed);
+        }
+        if state.writing {
+            state.waiting.extend_from_slice(line);
+            return Ok(());
+        }
+        state.writing = true;
+        drop(state);
+        let (mut lines, mut waiting) = (line, Vec::new());
+        for round in 1.. {
+            match self.write_all(lines, true, |rest| self.hand_over(rest)) {
+                Written::All => {}
+                Written::HandedOver => return Ok(()),
+                Written::Failed => {
+                    self.close();
+                    return if round == 1 { Err(Unsent::Closed) } else { Ok(()) };
+                }
+            }
+            if !self.take_waiting(&mut waiting) || round >= ROUNDS && self.hand_over(&waiting) {
+                break;
+            }
+            lines = &waiting;
+        }
+        Ok(())
+    }
+
+    /// Waits until a line can be buffered or written, or the outbox is closed. Gives up at
+    /// `deadline`, and earlier if the reader is stuck.
+    fn wait_for_space(
+        &self,
+        len: usize,
+        deadline: Instant,
+    ) -> Result<MutexGuard<'_, State>, Unsent> {
+        let mut state = self.state.lock();
+        let (mut before, mut until) = (None, None);
+        while state.writing && !self.is_closed() && !state.reserve(len) {
+            let now = sync::now();
+            if until.is_none_or(|until| now >= until) {
+                let written = self.written.load(Ordering::Relaxed);
+                let is_stuck = before.is_some_and(|before| written - before < PROGRESS as u64);
+                if now >= deadline || is_stuck {
+                    return Err(Unsent::Full);
+                }
+                (before, until) = (Some(written), Some(deadline.min(now + PATIENCE)));
+            }
+            state.senders += 1;
+            state = self.has_space.wait_until(state, until.unwrap_or(now)).0;
+            state.senders -= 1;
+        }
+        Ok(state)
+    }
+
+    /// Takes the buffered lines. Returns `false` if there are none: this thread must stop writing.
+    fn take_waiting(&self, lines: &mut Vec<u8>) -> bool {
+        // Free the memory of a long line.
+        if lines.capacity() > SMALL {
+            *lines = Vec::new();
+        }
+        lines.clear();
+        let mut state = self.state.lock();
+        std::mem::swap(&mut state.waiting, lines);
+        state.taken = lines.len();
+        state.reserve(0);
+        if state.senders > 0 {
+            self.has_space.notify_all();
+        }
+        state.writing = !lines.is_empty();
+        if !state.writing && self.is_closed() {
+            let _ = self.stream.shutdown(Shutdown::Write);
+        }
+        state.writing
+    }
+
+    /// Writes `bytes` from `written` on. Encrypted bytes count as written: the sealer keeps them,
+    /// and sends them before anything else.
+    fn write(&self, bytes: &[u8], written: &mut usize) -> io::Result<()> {
+        let Some(sealer) = self.sealer.get() else {
+            while *written < bytes.len() {
+                *written += self.write_some(&bytes[*written..])?;
+            }
+            return Ok(());
+        };
+        let mut sealer = sealer.lock();
+        loop {
+            while !sealer.rest().is_empty() {
+                let sent = self.write_some(sealer.rest())?;
+                sealer.sent(sent);
+            }
+            if *written == bytes.len() {
+                sealer.rests();
+                return Ok(());
+            }
+            *written += sealer.seal(&bytes[*written..])?;
+        }
+    }
+
+    fn write_some(&self, bytes: &[u8]) -> io::Result<usize> {
+        loop {
+            match sockets::write(&self.stream, bytes) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(written) => {
+                    self.written.fetch_add(written as u64, Ordering::Relaxed);
+                    return Ok(written);
+                }
+                failed => return failed,
+            }
+        }
+    }
+
+    /// Starts a writer thread for the remaining bytes, so that the sender need not wait. Returns
+    /// `false` if there is no memory for them.
+    fn hand_over(self: &Arc<Self>, rest: &[u8]) -> bool {
+        let mut state = self.state.lock();
+        let before = std::mem::replace(&mut state.taken, rest.len());
+        if !state.reserve(0) {
+            state.taken = before;
+            return false;
+        }
+        drop(state);
+        let (outbox, mut bytes) = (self.clone(), rest.to_vec());
+        let started = threads::spawn("writer", move || {
+            let _ = outbox.stream.set_write_timeout(Some(WRITER_TIMEOUT));
+            while outbox.write_all(&bytes, false, |_| false) == Written::All {
+                if !outbox.take_waiting(&mut bytes) {
+                    let _ = outbox.stream.set_write_timeout(Some(WRITE_TIMEOUT));
+                    return;
+                }
+            }
+            outbox.close();
+        });
+        if let Err(error) = started {
+            log::warn!("closing a connection: cannot start its writer thread: {error}");
+            self.close();
+        }
+        true
+    }
+
+    /// Writes the bytes. Whenever the reader is slow, it offers the rest to `hand_over`. A sender,
+    /// which has other work, waits for [`STALL_TIMEOUT`] at most, even if the reader takes data.
+    fn write_all(
+        &self,
+        bytes: &[u8],
+        is_sender: bool,
+        hand_over: impl Fn(&[u8]) -> bool,
+    ) -> Written {
+        let (mut written, mut progress, mut before) = (0, None, 0);
+        loop {
+            match self.write(bytes, &mut written) {
+                Ok(()) => return Written::All,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    if hand_over(&bytes[written..]) {
+                        return Written::HandedOver;
+                    }
+                    let now = sync::now();
+                    if written - before >= PROGRESS && !is_sender {
+                        (progress, before) = (Some(now), written);
+                    } else if now - *progress.get_or_insert(now) > STALL_TIMEOUT {
+                        self.state.lock().was_too_slow = true;
+                        return Written::Failed;
+                    }
+                }
+                Err(_) => return Written::Failed,
+            }
+        }
+    }
+
+    /// Sends a line, unless the outbox is closed. Waits for a slow reader, and closes the
+    /// connection if that does not help.
+    pub(crate) fn send_or_close(self: &Arc<Self>, line: &[u8]) {
+        self.send_or_close_by(line, sync::now() + STALL_TIMEOUT);
+    }
+
+    /// The same, but waits until `deadline` at most.
+    pub(crate) fn send_or_close_by(self: &Arc<Self>, line: &[u8], deadline: Instant) {
+        if self.send(line, deadline) == Err(Unsent::Full) {
+            self.state.lock().was_too_slow = true;
+            self.close();
+        }
+    }
+
+    /// Closes the connection in both directions. Lines that were not sent yet are dropped.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        self.closed.store(true, Ordering::SeqCst);
+        (state.waiting, state.writing, state.taken) = (Vec::new(), false, 0);
+        state.reserve(0);
+        self.has_space.notify_all();
+        let _ = self.stream.shutdown(Shutdown::Both);
+    }
+
+    /// Refuses further lines, and closes the sending direction after the last one. The peer gets
+    /// all of them, even if it still sends. After a shutdown in both directions, the system would
+    /// reset the connection when more data arrives, and drop the last lines.
+    pub(crate) fn close_sending(&self) {
+        let state = self.state.lock();
+        self.closed.store(true, Ordering::SeqCst);
+        self.has_space.notify_all();
+        if !state.writing {
+            let _ = self.stream.shutdown(Shutdown::Write);
+        }
+    }
+
+    /// Returns whether data is still being sent.
+    pub(crate) fn is_sending(&self) -> bool {
+        self.state.lock().writing
+    }
+
+    /// Returns whether the connection was closed because its reader is too slow.
+    pub(crate) fn was_too_slow(&self) -> bool {
+        self.state.lock().was_too_slow
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn memory_of_long_lines_is_freed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream =
+            Arc::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()));
+        let outbox = Outbox::new(&stream, &MemoryBudget::new(0));
+        let (mut lines, mut rest) = (vec![0; 8 << 20], Vec::new());
+        assert!(!outbox.take_waiting(&mut lines));
+        outbox.state.lock().waiting = vec![0; 8 << 20];
+        assert!(outbox.take_waiting(&mut rest) && rest.len() == 8 << 20);
+        assert!(!outbox.take_waiting(&mut rest) && rest.is_empty());
+        let kept = outbox.state.lock().waiting.capacity() + lines.capacity() + rest.capacity();
+        assert!(kept <= 3 * SMALL, "{kept}");
+    }
+
+    /// A frame that was written in part continues where it stopped.
+    #[test]
+    #[cfg(feature = "encryption")]
+    fn encrypted_lines_wait_for_a_slow_reader() {
+        use crate::net::encryption::sessions;
+        use crate::net::frames::Incoming;
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let near =
+            Arc::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()));
+        sockets::prepare(&near).unwrap();
+        let far = Arc::new(Stream::new(listener.accept().unwrap().0));
+        let (ours, theirs) = sessions();
+        let (outbox, mut incoming) =
+            (Outbox::new(&near, &MemoryBudget::new(64 << 20)), Incoming::sealed(&far, theirs));
+        outbox.seal(ours);
+        let text: Vec<u8> = (0..9_000_001).map(|n: u32| (n % 249) as u8).collect();
+        let (long, short) = text.split_at(text.len() - 1_000);
+        outbox.send(long, sync::now()).unwrap();
+        assert!(outbox.is_sending(), "nobody reads");
+        short.chunks(100).for_each(|line| outbox.send(line, sync::now()).unwrap());
+        let (mut came, mut buffer) = (Vec::new(), vec![0; 10_000]);
+        while came.len() < text.len() {
+            match incoming.read(&mut buffer) {
+                Ok(read) => came.extend_from_slice(&buffer[..read]),
+                Err(error) => assert_eq!(error.kind(), io::ErrorKind::Interrupted, "{error}"),
+            }
+        }
+        assert!(came == text);
+    }
+}

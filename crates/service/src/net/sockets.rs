@@ -1,0 +1,196 @@
+//! The TCP sockets of services. No other file of `service` uses `socket2`.
+
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
+
+use grapevine::support::Unshared;
+#[cfg(windows)]
+use rustix::event::{PollFd, PollFlags, poll};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+
+use crate::sync;
+
+/// A connection.
+pub(crate) type Stream = Unshared<TcpStream>;
+
+/// The number of connections that may wait for `accept`.
+const BACKLOG: i32 = 1_024;
+/// The read time-out. After each one, the reader checks whether a line takes too long.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The write time-out. After it, a writer thread waits for the slow reader.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(1);
+/// A lost host is noticed after a minute, whether data is being sent to it or not.
+#[cfg(any(target_os = "android", target_os = "linux"))]
+const SILENCE: Duration = Duration::from_secs(60);
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10))
+    .with_retries(3);
+
+/// Listens on an address. `[::]` accepts IPv4 as well.
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<Unshared<TcpListener>> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+    if addr.is_ipv6() {
+        socket.set_only_v6(addr.ip() != IpAddr::V6(Ipv6Addr::UNSPECIFIED))?;
+    }
+    // Permit the address while connections of an earlier run are being closed. On Windows, this
+    // option would take the address from other programs.
+    #[cfg(unix)]
+    socket.set_reuse_address(true)?;
+    socket.bind(&addr.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(Unshared::new(socket.into()))
+}
+
+/// Ends a waiting `accept`. On some systems, only a connection to the socket does that.
+pub(crate) fn end_listening(listener: &TcpListener) {
+    let _ = SockRef::from(listener).shutdown(Shutdown::Both);
+}
+
+/// Whether an error of `accept` is about one connection. The next one can be accepted at once.
+pub(crate) fn is_of_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::*;
+    let kinds = [ConnectionAborted, ConnectionReset, HostUnreachable, NetworkUnreachable];
+    kinds.contains(&error.kind())
+}
+
+/// The address at which this host reaches a socket that is bound to `bound`.
+pub(crate) fn reachable(bound: SocketAddr) -> SocketAddr {
+    let ip = match bound.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        ip => ip,
+    };
+    SocketAddr::new(ip, bound.port())
+}
+
+pub(crate) fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+    let stream = Stream::new(TcpStream::connect_timeout(&addr, timeout)?);
+    if stream.local_addr()? == addr {
+        // Nothing listens there, and the system gave the same port to this socket. It would be
+        // connected to itself, and keep the address from a provider that restarts.
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    prepare(&stream)?;
+    Ok(stream)
+}
+
+/// Sets the options of a connection.
+pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
+    stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
+    #[cfg(windows)]
+    stream.set_nonblocking(true)?;
+    // Without this option, the time-outs of calls still apply.
+    let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
+    #[cfg(any(target_os = "android", target_os = "linux"))]
+    let _ = SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE));
+    Ok(())
+}
+
+/// Reads some bytes. Returns `WouldBlock` after the read time-out.
+pub(crate) fn read(mut stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
+    match stream.read(into) {
+        #[cfg(windows)]
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            wait(stream, PollFlags::IN, stream.read_timeout()?)?;
+            stream.read(into)
+        }
+        read => read,
+    }
+}
+
+/// Writes some bytes. Returns `WouldBlock` after the write time-out, and only if none was sent.
+pub(crate) fn write(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+    // Windows takes a buffer of any size if it has room for a byte.
+    let bytes = if cfg!(windows) { &bytes[..bytes.len().min(64 << 10)] } else { bytes };
+    match stream.write(bytes) {
+        #[cfg(windows)]
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            wait(stream, PollFlags::OUT, stream.write_timeout()?)?;
+            stream.write(bytes)
+        }
+        written => written,
+    }
+}
+
+/// After a blocking call has timed out, Windows leaves it open how many bytes were transferred. So
+/// its connections do not block, and wait here.
+#[cfg(windows)]
+fn wait(stream: &TcpStream, until: PollFlags, timeout: Option<Duration>) -> io::Result<usize> {
+    let timeout = timeout.and_then(|timeout| timeout.try_into().ok());
+    Ok(poll(&mut [PollFd::new(stream, until)], timeout.as_ref())?)
+}
+
+/// Fills a buffer. Returns `TimedOut` after `deadline`.
+pub(crate) fn read_by(
+    stream: &TcpStream,
+    mut into: &mut [u8],
+    deadline: Instant,
+) -> io::Result<()> {
+    while !into.is_empty() {
+        stream.set_read_timeout(Some(until(deadline)?))?;
+        match read(stream, into) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(read) => into = &mut into[read..],
+            Err(error) if may_retry(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    stream.set_read_timeout(Some(READ_TIMEOUT))
+}
+
+/// Writes a few bytes. Returns `TimedOut` after `deadline`.
+pub(crate) fn write_by(stream: &TcpStream, mut bytes: &[u8], deadline: Instant) -> io::Result<()> {
+    while !bytes.is_empty() {
+        until(deadline)?;
+        match write(stream, bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if may_retry(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the remaining time, or `TimedOut`.
+fn until(deadline: Instant) -> io::Result<Duration> {
+    let left = deadline.checked_duration_since(sync::now()).filter(|left| !left.is_zero());
+    left.ok_or_else(|| io::ErrorKind::TimedOut.into())
+}
+
+/// Returns whether an operation may be repeated, because it timed out or was interrupted.
+pub(crate) fn may_retry(error: &io::Error) -> bool {
+    // `TimedOut` is the end of the connection.
+    matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_do_not_connect_to_themselves() {
+        // Nothing listens on this port. The system gives it to about one socket in 30,000.
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let talks_to_itself = |_| connect(free, Duration::from_secs(1)).is_ok();
+        let is_long_run = std::env::var_os("GRAPEVINE_TEST_LONG").is_some();
+        let attempts = if is_long_run { 40_000 } else { 1_000 };
+        assert!(!(0..attempts).any(talks_to_itself));
+    }
+
+    /// This is needed if the process has no port or descriptor left to connect to the socket.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn end_listening_ends_a_waiting_accept() {
+        let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| listener.accept().map(drop));
+            end_listening(&listener);
+            assert!(waiting.join().unwrap().is_err());
+        });
+    }
+}

@@ -1,0 +1,252 @@
+//! Patterns of actions.
+
+pub(crate) mod compare;
+pub(crate) mod matcher;
+pub(crate) mod text;
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use serde::de::{Deserialize, Deserializer, Error as _};
+use serde::ser::{Serialize, Serializer};
+use serde_json::{Map, Value};
+
+use crate::pattern::compare::{Compared, as_text, covers, value_matches};
+
+/// The maximum number of pairs in a pattern.
+pub(crate) const MAX_PAIRS: usize = 64;
+/// The maximum length of a key in a pattern, in bytes.
+pub(crate) const MAX_KEY_BYTES: usize = 256;
+/// The maximum length of a value in a pattern, in bytes.
+pub(crate) const MAX_VALUE_BYTES: usize = 256;
+
+/// The pattern of an action: keys with values that a message must have.
+///
+/// The text form is Seneca's relaxed JSON, `role:api,cmd:add`. Values are compared as text, as in
+/// JavaScript: `1` equals `"1"` and `1.0`. In a value, `*` matches any text, and `?` one UTF-16
+/// unit; `**` and `*?` match the characters themselves. A key that is null counts as missing. Only
+/// `*` matches lists, objects, and values of more than 1,024 bytes.
+///
+/// A pattern has up to 64 pairs, with keys and values of up to 256 bytes. Pairs are left out if the
+/// value is null or the key ends in `$`, as in Seneca. A pattern without pairs matches every
+/// message.
+///
+/// ```
+/// use grapevine_service::Pattern;
+/// use serde_json::json;
+///
+/// let pattern: Pattern = "role:api,cmd:get*,version:2".parse()?;
+/// assert_eq!(pattern.to_string(), "cmd:get*,role:api,version:2");
+///
+/// let message = json!({ "role": "api", "cmd": "getUser", "version": "2", "id": 17 });
+/// assert!(pattern.matches(message.as_object().unwrap()));
+/// # Ok::<(), grapevine_service::PatternError>(())
+/// ```
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Pattern(Arc<[(Box<str>, Box<str>)]>);
+
+impl Pattern {
+    /// Iterates over the keys and their values, in the order of the keys.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(key, value)| (&**key, &**value))
+    }
+
+    /// Returns whether a message has all keys, with matching values.
+    pub fn matches(&self, message: &Map<String, Value>) -> bool {
+        self.matches_fields(message)
+    }
+
+    pub(crate) fn matches_fields(&self, message: &impl Compared) -> bool {
+        self.pairs().all(|(key, pattern)| {
+            message.compared(key).is_some_and(|text| value_matches(pattern, &text))
+        })
+    }
+
+    /// Returns the pattern of the messages that match both this pattern and `pin`.
+    ///
+    /// Returns `None` if there are none, if neither of two globs includes the other, like `a*` and
+    /// `*b`, or if the result would have more than 64 pairs.
+    pub fn pinned_by(&self, pin: &Pattern) -> Option<Pattern> {
+        let mut pairs = self.0.to_vec();
+        for (key, allowed) in pin.0.iter() {
+            match pairs.iter_mut().find(|(mine, _)| mine == key) {
+                Some((_, value)) if covers(allowed, value) => {}
+                Some((_, value)) if covers(value, allowed) => *value = allowed.clone(),
+                Some(_) => return None,
+                None => pairs.push((key.clone(), allowed.clone())),
+            }
+        }
+        (pairs.len() <= MAX_PAIRS).then(|| Pattern::sorted(pairs))
+    }
+
+    fn sorted(mut pairs: Vec<(Box<str>, Box<str>)>) -> Pattern {
+        pairs.sort_by(|(one, _), (other, _)| key_order(one, other));
+        Pattern(pairs.into())
+    }
+
+    fn of(message: &Map<String, Value>) -> Result<Pattern, PatternError> {
+        let mut pairs = Vec::new();
+        let counts = |(key, value): &(&String, &Value)| !value.is_null() && !key.ends_with('$');
+        for (key, value) in message.iter().filter(counts) {
+            if key.len() > MAX_KEY_BYTES {
+                let bytes = key.len();
+                let problem = format!("a key has {bytes} bytes, but the limit is {MAX_KEY_BYTES}");
+                return Err(PatternError(problem));
+            }
+            let problem = match value {
+                Value::Array(_) => "is a list; use text, a number, true or false".to_owned(),
+                Value::Object(_) => "is an object; use text, a number, true or false".to_owned(),
+                value => {
+                    let text = as_text(value).unwrap_or_default();
+                    if text.len() <= MAX_VALUE_BYTES {
+                        pairs.push((key.as_str().into(), text.into()));
+                        continue;
+                    }
+                    format!("has {} bytes, but the limit is {MAX_VALUE_BYTES}", text.len())
+                }
+            };
+            return Err(PatternError(format!("the value of the key `{key}` {problem}")));
+        }
+        if pairs.len() > MAX_PAIRS {
+            let count = pairs.len();
+            return Err(PatternError(format!(
+                "it has {count} pairs, but the limit is {MAX_PAIRS}"
+            )));
+        }
+        Ok(Pattern::sorted(pairs))
+    }
+}
+
+/// Compares keys by their UTF-16 units, like JavaScript. Seneca visits keys in this order.
+pub(crate) fn key_order(one: &str, other: &str) -> Ordering {
+    one.encode_utf16().cmp(other.encode_utf16())
+}
+
+impl fmt::Display for Pattern {
+    /// Writes the canonical form, `cmd:add,role:api`: sorted by key, with quotes where the parser
+    /// needs them.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut separator = "";
+        for (key, value) in self.pairs() {
+            f.write_str(separator)?;
+            text::write_key(f, key)?;
+            f.write_str(":")?;
+            text::write_value(f, value)?;
+            separator = ",";
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Pattern({self})")
+    }
+}
+
+impl FromStr for Pattern {
+    type Err = PatternError;
+
+    fn from_str(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::of(&parse(text)?)
+    }
+}
+
+impl Serialize for Pattern {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Pattern {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Pattern, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+/// The error for an invalid pattern.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PatternError(String);
+
+impl fmt::Display for PatternError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "invalid pattern: {}", self.0)
+    }
+}
+
+impl std::error::Error for PatternError {}
+
+/// A type that can be turned into a [`Pattern`]: a text, a JSON object, or both as a tuple. If both
+/// have a key, the text takes precedence.
+pub trait IntoPattern {
+    /// Converts the value.
+    ///
+    /// # Errors
+    /// [`PatternError`] for an invalid text, or too many or too long pairs.
+    fn into_pattern(self) -> Result<Pattern, PatternError>;
+}
+
+impl IntoPattern for Pattern {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        Ok(self)
+    }
+}
+
+impl IntoPattern for &Pattern {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        Ok(self.clone())
+    }
+}
+
+impl IntoPattern for &str {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        self.parse()
+    }
+}
+
+impl IntoPattern for String {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        self.parse()
+    }
+}
+
+impl IntoPattern for &String {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        self.parse()
+    }
+}
+
+impl IntoPattern for Value {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        (&self).into_pattern()
+    }
+}
+
+impl IntoPattern for &Value {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        Pattern::of(object(self)?)
+    }
+}
+
+impl<T: Borrow<Value>> IntoPattern for (&str, T) {
+    fn into_pattern(self) -> Result<Pattern, PatternError> {
+        let mut pairs = object(self.1.borrow())?.clone();
+        pairs.extend(parse(self.0)?);
+        Pattern::of(&pairs)
+    }
+}
+
+fn parse(text: &str) -> Result<Map<String, Value>, PatternError> {
+    text::parse(text).map_err(PatternError)
+}
+
+fn object(value: &Value) -> Result<&Map<String, Value>, PatternError> {
+    let problem = "expected a JSON object, like {\"role\": \"api\", \"cmd\": \"add\"}";
+    value.as_object().ok_or_else(|| PatternError(problem.to_owned()))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,317 @@
+//! A parser for Seneca's relaxed JSON, the text form of patterns and messages:
+//! `role:api,cmd:add,left:2`.
+//!
+//! Accepted text has the same meaning as in Seneca 3.38. Text that Seneca guesses at, or drops
+//! silently, is refused: an unclosed brace, two commas in a row, `a:b:1`, comments, text that
+//! begins with a backtick, duplicate keys, lists at the top level, and numbers like `0xff`.
+
+use std::fmt;
+
+use serde_json::{Map, Number, Value};
+
+use crate::pattern::compare::as_text;
+use crate::seneca::json;
+
+/// The maximum length of a text: 1 MiB.
+pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;
+/// The maximum nesting of objects and lists.
+pub(crate) const MAX_DEPTH: usize = 64;
+
+/// Parses an object, with or without the outer braces. Empty text is an empty object, and a key
+/// without a value is null. Errors begin with their position in characters, counted from 1.
+pub(crate) fn parse(text: &str) -> Result<Map<String, Value>, String> {
+    let mut parser = Parser { text, at: 0, depth: 0 };
+    if text.len() > MAX_TEXT_BYTES {
+        return parser
+            .fail(format!("it has {} bytes, but the limit is {MAX_TEXT_BYTES}", text.len()));
+    }
+    parser.skip_space();
+    let object = if parser.takes('{') { parser.object()? } else { parser.pairs()? };
+    parser.skip_space();
+    match parser.peek() {
+        None => Ok(object),
+        Some(c) => {
+            parser.fail(format!("unexpected `{}` after the end of the object", c.escape_debug()))
+        }
+    }
+}
+
+/// Writes a key in a form that [`parse`] reads back.
+pub(crate) fn write_key(f: &mut impl fmt::Write, key: &str) -> fmt::Result {
+    if is_plain(key) { f.write_str(key) } else { write_quoted(f, key) }
+}
+
+/// Writes a value in a form that [`parse`] reads back. Only its [`as_text`] is preserved.
+pub(crate) fn write_value(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
+    let reads_as =
+        |text: &str| typed(text).ok().and_then(|value| as_text(&value).map(|read| read == text));
+    if is_plain(text) && reads_as(text) == Some(true) {
+        f.write_str(text)
+    } else {
+        write_quoted(f, text)
+    }
+}
+
+fn write_quoted(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
+    write!(f, "{}", Value::from(text))
+}
+
+fn is_plain(text: &str) -> bool {
+    !text.is_empty()
+        && !text.starts_with(['"', '\''])
+        && !text.contains(ends_plain)
+        && why_not_plain(text).is_none()
+}
+
+fn ends_plain(c: char) -> bool {
+    is_space(c) || matches!(c, '{' | '}' | '[' | ']' | ':' | ',')
+}
+
+/// Seneca treats other white space as text. People cannot see the difference, so it needs quotes.
+fn is_space(c: char) -> bool {
+    matches!(c, ' ' | '\t' | '\r' | '\n')
+}
+
+fn why_not_plain(text: &str) -> Option<&'static str> {
+    if text.starts_with('`') {
+        Some("text in backticks is not supported; put it in ' or \" quotes")
+    } else if text.contains('#') || text.contains("//") || text.contains("/*") {
+        Some("comments are not supported; quote text that contains # or //")
+    } else if text.contains(|c: char| c.is_control() || c.is_whitespace()) {
+        Some("control characters and unusual white space need quotes")
+    } else {
+        None
+    }
+}
+
+struct Parser<'t> {
+    text: &'t str,
+    /// The position in bytes.
+    at: usize,
+    depth: usize,
+}
+
+impl<'t> Parser<'t> {
+    /// Parses the rest of an object, after its opening brace.
+    fn object(&mut self) -> Result<Map<String, Value>, String> {
+        let opening = self.at - 1;
+        let pairs = self.pairs()?;
+        if self.takes('}') {
+            Ok(pairs)
+        } else {
+            self.fail_at(opening, "this brace is never closed")
+        }
+    }
+
+    /// Parses pairs up to a closing brace or the end.
+    fn pairs(&mut self) -> Result<Map<String, Value>, String> {
+        let mut pairs = Map::new();
+        loop {
+            self.skip_space();
+            let start = self.at;
+            if matches!(self.peek(), None | Some('}')) {
+                return Ok(pairs);
+            }
+            let key = self.key()?;
+            self.skip_space();
+            if !self.takes(':') {
+                return self.fail(format!(
+                    "the key `{}` has to be followed by a colon and its value",
+                    key.escape_debug()
+                ));
+            }
+            self.skip_space();
+            let value = if matches!(self.peek(), None | Some(',' | '}')) {
+                Value::Null
+            } else {
+                self.value()?
+            };
+            if pairs.contains_key(&key) {
+                return self.fail_at(start, format!("duplicate key `{}`", key.escape_debug()));
+            }
+            pairs.insert(key, value);
+            self.separator('}')?;
+        }
+    }
+
+    /// Parses the rest of a list, after its opening bracket.
+    fn list(&mut self) -> Result<Vec<Value>, String> {
+        let opening = self.at - 1;
+        let mut list = Vec::new();
+        loop {
+            self.skip_space();
+            if self.takes(']') {
+                return Ok(list);
+            }
+            if self.peek().is_none() {
+                return self.fail_at(opening, "this bracket is never closed");
+            }
+            list.push(self.value()?);
+            self.separator(']')?;
+        }
+    }
+
+    /// Skips the comma or white space after a pair or an element.
+    fn separator(&mut self, closing: char) -> Result<(), String> {
+        let end = self.at;
+        self.skip_space();
+        match self.peek() {
+            None => Ok(()),
+            Some(c) if c == closing || self.takes(',') => Ok(()),
+            Some(':') => self.fail("a value that contains a colon needs quotes"),
+            Some(c) if c == '}' || c == ']' => self.fail(format!("unexpected `{c}`")),
+            Some(_) if self.at > end => Ok(()),
+            Some(c) => self.fail(format!(
+                "expected a comma before `{}`; or put the whole text in quotes",
+                c.escape_debug()
+            )),
+        }
+    }
+
+    fn key(&mut self) -> Result<String, String> {
+        match self.peek() {
+            Some(quote @ ('"' | '\'')) => self.quoted(quote),
+            _ => self.plain("a key").map(str::to_owned),
+        }
+    }
+
+    fn value(&mut self) -> Result<Value, String> {
+        match self.peek() {
+            Some(quote @ ('"' | '\'')) => self.quoted(quote).map(Value::String),
+            Some('{') => self.nested(|parser| parser.object().map(Value::Object)),
+            Some('[') => self.nested(|parser| parser.list().map(Value::Array)),
+            _ => {
+                let start = self.at;
+                let text = self.plain("a value")?;
+                typed(text).or_else(|problem| self.fail_at(start, problem))
+            }
+        }
+    }
+
+    fn nested(
+        &mut self,
+        read: impl Fn(&mut Self) -> Result<Value, String>,
+    ) -> Result<Value, String> {
+        if self.depth == MAX_DEPTH {
+            return self.fail(format!("objects and lists are nested more than {MAX_DEPTH} deep"));
+        }
+        self.at += 1;
+        self.depth += 1;
+        let value = read(self);
+        self.depth -= 1;
+        value
+    }
+
+    fn plain(&mut self, what: &str) -> Result<&'t str, String> {
+        let rest = self.rest();
+        let text = &rest[..rest.find(ends_plain).unwrap_or(rest.len())];
+        if let Some(problem) = why_not_plain(text) {
+            return self.fail(problem);
+        }
+        match self.peek() {
+            Some(c) if text.is_empty() => self.fail(format!("expected {what}, not `{c}`")),
+            None => self.fail(format!("expected {what}, not the end")),
+            Some(_) => {
+                self.at += text.len();
+                Ok(text)
+            }
+        }
+    }
+
+    /// Parses text in quotes. Apart from `'`, it has the escapes of JSON.
+    fn quoted(&mut self, quote: char) -> Result<String, String> {
+        let opening = self.at;
+        self.at += 1;
+        let mut json = String::from('"');
+        let mut rest = self.rest().chars();
+        while let Some(c) = rest.next() {
+            match c {
+                _ if c == quote => {
+                    self.at = self.text.len() - rest.as_str().len();
+                    json.push('"');
+                    return serde_json::from_str(&json)
+                        .or_else(|error| self.fail_at(opening, json::problem(&error)));
+                }
+                '\\' => match rest.next() {
+                    Some('\'') => json.push('\''),
+                    escape => json.extend(['\\'].into_iter().chain(escape)),
+                },
+                '"' => json.push_str("\\\""),
+                _ => json.push(c),
+            }
+        }
+        self.fail_at(opening, "this quote is never closed")
+    }
+
+    fn skip_space(&mut self) {
+        self.at = self.text.len() - self.rest().trim_start_matches(is_space).len();
+    }
+
+    fn takes(&mut self, wanted: char) -> bool {
+        let takes = self.rest().starts_with(wanted);
+        self.at += if takes { wanted.len_utf8() } else { 0 };
+        takes
+    }
+
+    fn peek(&self) -> Option<char> {
+        self.rest().chars().next()
+    }
+
+    fn rest(&self) -> &'t str {
+        self.text.get(self.at..).unwrap_or_default()
+    }
+
+    fn fail<T>(&self, problem: impl Into<String>) -> Result<T, String> {
+        self.fail_at(self.at, problem)
+    }
+
+    fn fail_at<T>(&self, at: usize, problem: impl Into<String>) -> Result<T, String> {
+        let before = self.text.get(..at).unwrap_or(self.text);
+        Err(format!("at character {}: {}", before.chars().count() + 1, problem.into()))
+    }
+}
+
+/// Converts text without quotes to a value.
+fn typed(text: &str) -> Result<Value, &'static str> {
+    match text {
+        "true" => Ok(Value::Bool(true)),
+        "false" => Ok(Value::Bool(false)),
+        "null" => Ok(Value::Null),
+        _ => Ok(number(text)?.map_or_else(|| text.into(), Value::Number)),
+    }
+}
+
+/// Parses a decimal number, also `+1`, `.5`, `1.` and `017`, which is 17. Seneca 3 reads `0xff` and
+/// `1_000` as numbers, and Seneca 0.9 reads them as text. They are refused.
+fn number(text: &str) -> Result<Option<Number>, &'static str> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if !unsigned.starts_with(|c: char| c == '.' || c.is_ascii_digit()) {
+        return Ok(None);
+    }
+    let radix = match unsigned.get(..2) {
+        Some("0x") => 16,
+        Some("0o") => 8,
+        Some("0b") => 2,
+        _ => 10,
+    };
+    if radix != 10 {
+        let digits = unsigned[2..].replace('_', "");
+        let is_number = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
+        return if is_number { Err(NOT_DECIMAL) } else { Ok(None) };
+    }
+    let Ok(number) = text.replace('_', "").parse::<f64>() else { return Ok(None) };
+    if text.contains('_') {
+        return Err(NOT_DECIMAL);
+    }
+    // JavaScript has only one type of number, so 1.0 and 1e3 are integers.
+    let is_whole = number.fract() == 0.0 && number.abs() <= (1u64 << 53) as f64;
+    let whole = text.parse::<i128>().ok().or(is_whole.then_some(number as i128));
+    let exact = whole.and_then(Number::from_i128);
+    exact.or_else(|| Number::from_f64(number)).ok_or(TOO_LARGE).map(Some)
+}
+
+const NOT_DECIMAL: &str = "write this number with decimal digits only, or put it in quotes";
+const TOO_LARGE: &str = "this number is too large; put it in quotes";
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,224 @@
+//! The wire format of errors.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::error::{ActError, Failure, code};
+use crate::message::Message;
+use crate::pattern::compare::{Compared, as_text};
+use crate::pattern::text;
+use crate::seneca::json::{self, Fields};
+
+/// The fields that Seneca sets in an error. All others are those of a handler.
+const STANDARD: [&str; 14] = [
+    "callpoint",
+    "code",
+    "details",
+    "eraro",
+    "gate-executor",
+    "limit",
+    "message",
+    "msg",
+    "name",
+    "orig",
+    "package",
+    "seneca",
+    "stack",
+    "timeout",
+];
+
+/// Seneca's text for an unknown action has the message between these two.
+const NOT_FOUND: &str = "No matching action pattern found for ";
+const NO_DEFAULT: &str = ", and no default";
+
+/// Returns an error with the fields that Seneca's clients need. They return it unchanged if
+/// `seneca` is true. Those of version 0.9 require `eraro` for that.
+pub(super) fn standard(code: &str, message: &str) -> Message {
+    let fields = [
+        ("message", message.into()),
+        ("code", code.into()),
+        ("name", "Error".into()),
+        ("seneca", true.into()),
+        ("package", "seneca".into()),
+        ("eraro", true.into()),
+        ("timeout", (code == code::TIMED_OUT).into()),
+    ];
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Returns the error of a call as it is sent.
+pub(super) fn sent(error: &ActError) -> Message {
+    match error {
+        ActError::Failed(failure) => sent_failure(failure),
+        ActError::NotFound { message } => standard(
+            code::NOT_FOUND,
+            &format!(
+                "seneca: {NOT_FOUND}{message}{NO_DEFAULT} result provided (using a default$ \
+                 property)."
+            ),
+        ),
+        // The receiver adds the beginning of the sentence.
+        ActError::InvalidMessage(problem) | ActError::InvalidResult(problem) => {
+            standard(error.code(), problem)
+        }
+        other => standard(other.code(), &other.to_string()),
+    }
+}
+
+/// Seneca's clients read a handler's own code from `orig.code`, `orig.orig.code` or
+/// `details.orig$.code`, and its other fields from the top level.
+fn sent_failure(failure: &Failure) -> Message {
+    let (message, code, details) = (failure.message(), failure.code(), failure.details());
+    let mut sent = standard(code::EXECUTE, message);
+    let own = details.and_then(Value::as_object).into_iter().flatten();
+    // Old clients treat an object with a `length` as an array.
+    let own = own.filter(|(key, _)| is_own(key) && *key != "length");
+    sent.extend(own.map(|(key, value)| (key.clone(), value.clone())));
+    let mut whole = json!({ "message": message, "code": code });
+    if let Some(details) = details {
+        whole["details"] = details.clone();
+    }
+    let orig = json!({ "message": message, "code": code, "orig": { "code": code } });
+    sent.insert("orig".to_owned(), orig);
+    sent.insert("details".to_owned(), json!({ "orig$": whole }));
+    sent
+}
+
+/// Returns whether a field of an error was set by a handler.
+fn is_own(key: &str) -> bool {
+    !STANDARD.contains(&key) && !key.ends_with('$')
+}
+
+/// A received error.
+#[derive(Debug)]
+pub(crate) struct WireError {
+    error: Value,
+    /// Whether the provider declares that no action was run. Only this library sends that.
+    is_not_run: bool,
+}
+
+impl WireError {
+    pub(super) fn read(text: &str, is_not_run: bool) -> WireError {
+        let read = || serde_json::from_str::<Value>(text).map_err(|error| error.to_string());
+        let error = json::check(text).and_then(|()| read());
+        let error = error.unwrap_or_else(
+            |problem| json!({ "message": format!("the error cannot be read: {problem}") }),
+        );
+        WireError { error, is_not_run }
+    }
+
+    pub(super) fn message(&self) -> Option<&str> {
+        text_at(&self.error, "message")
+    }
+
+    /// Returns whether the action did not end in time.
+    pub(crate) fn says_timeout(&self) -> bool {
+        text_at(&self.error, "code") == Some(code::TIMED_OUT)
+    }
+
+    /// Returns whether no action was run because the connection must not be used any more.
+    pub(crate) fn says_reconnect(&self) -> bool {
+        self.is_not_run && text_at(&self.error, "code") == Some(code::RECONNECT)
+    }
+
+    /// Returns whether no action was run for this message. Seneca names the message in its error.
+    /// If that is another message, a handler was run, and passed on the error of its own call.
+    pub(crate) fn is_not_run(&self, message: &Fields<'_>) -> bool {
+        let named = || {
+            let (_, named) = self.message()?.split_once(NOT_FOUND)?;
+            text::parse(named.rsplit_once(NO_DEFAULT)?.0).ok()
+        };
+        // Seneca abbreviates lists and objects, so they are not compared.
+        let is_same = |(key, value): (&String, &Value)| {
+            value.is_array() || value.is_object() || message.compared(key) == as_text(value)
+        };
+        let is_named = || {
+            named().is_some_and(|named| named.len() == message.len() && named.iter().all(is_same))
+        };
+        self.is_not_run || text_at(&self.error, "code") == Some(code::NOT_FOUND) && is_named()
+    }
+
+    /// Returns whether another provider may answer, if the call may run twice.
+    pub(crate) fn may_be_repeated(&self) -> bool {
+        // An agent sends the first one if it lost the program that served the action. The handler
+        // of a service that is being closed fails with the second one when it calls others.
+        let is_lost = self
+            .error
+            .pointer("/orig/code")
+            .is_some_and(|own| own == code::CONNECTION_LOST || own == code::STOPPED);
+        is_lost
+            || matches!(
+                text_at(&self.error, "code"),
+                Some(code::NOT_FOUND | code::OVERLOADED | code::CONNECTION_LOST)
+            )
+    }
+
+    /// Converts the error for the caller. `addr` is the address of the provider, `after` the
+    /// time-out of the call, and `len` the length of the request in bytes.
+    pub(crate) fn into_error(
+        self,
+        is_not_run: bool,
+        addr: &str,
+        after: Duration,
+        len: usize,
+    ) -> ActError {
+        let own_code = text_at(&self.error, "code").unwrap_or(code::EXECUTE);
+        let message = text_at(&self.error, "message").unwrap_or("an error without a message");
+        match own_code {
+            code::NOT_FOUND if is_not_run => ActError::NotFound { message: message.to_owned() },
+            code::TIMED_OUT => ActError::TimedOut { after },
+            // Seneca 0.9 sends this code for a time-out.
+            _ if self.error.pointer("/orig/code").is_some_and(|code| code == "action-timeout") => {
+                ActError::TimedOut { after }
+            }
+            code::OVERLOADED if is_not_run => ActError::Overloaded { addr: addr.to_owned() },
+            code::LINE_TOO_LONG => {
+                let limit = self
+                    .error
+                    .get("limit")
+                    .and_then(Value::as_u64)
+                    .and_then(|limit| usize::try_from(limit).ok());
+                ActError::MessageTooLarge { len, limit: limit.unwrap_or(len) }
+            }
+            code::INVALID_MESSAGE => ActError::InvalidMessage(message.to_owned()),
+            code::RESULT => ActError::InvalidResult(message.to_owned()),
+            own_code => ActError::Failed(self.original(own_code, message).received(is_not_run)),
+        }
+    }
+
+    /// Returns the handler's own error: `orig` in Seneca 3, `orig.orig` in 0.9, or `details.orig$`.
+    fn original(&self, own_code: &str, message: &str) -> Failure {
+        let mut chain = std::iter::successors(self.error.get("orig"), |error| error.get("orig"));
+        // Seneca 0.9 wraps the error of a handler once more.
+        let is_handlers = |code: &str| !matches!(code, "action-error" | "action-execute");
+        let inner = chain.find(|error| text_at(error, "code").is_some_and(is_handlers));
+        let details = self.error.get("details");
+        let whole = details.and_then(|details| details.get("orig$"));
+        let found =
+            |key| [inner, whole].into_iter().flatten().find_map(|error| text_at(error, key));
+        let message = found("message").or_else(|| text_at(details?, "message")).unwrap_or(message);
+        let failure = Failure::new(found("code").unwrap_or(own_code), message);
+        match whole.and_then(|whole| whole.get("details")).or_else(|| inner?.get("details")) {
+            Some(details) => failure.with_details(details.clone()),
+            None => match self.own_fields() {
+                own if own.is_empty() => failure,
+                own => failure.with_details(own.into()),
+            },
+        }
+    }
+
+    /// Returns the fields that a handler of Seneca added to its error, like `status`.
+    fn own_fields(&self) -> Message {
+        let errors = [self.error.get("orig"), Some(&self.error)]
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_object);
+        let own = errors.flatten().filter(|(key, _)| is_own(key));
+        own.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+}
+
+fn text_at<'a>(error: &'a Value, key: &str) -> Option<&'a str> {
+    error.get(key)?.as_str()
+}

@@ -1,0 +1,299 @@
+//! JSON as text. Services keep messages as text and parse only what they compare with patterns,
+//! because a parsed message can take 60 times its length in memory.
+
+use std::any::type_name;
+use std::borrow::{Borrow, Cow};
+use std::collections::BTreeMap;
+use std::fmt;
+
+use memchr::memmem;
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::json::utf16_unit;
+use crate::pattern::compare::{Compared, STRUCTURE, as_text};
+
+/// serde_json parses the string after this key as JSON again. That JSON can contain the key again,
+/// and serde_json does not limit the depth. A line of 4 MB could overflow the stack and end the
+/// process, so the key is refused in all input.
+const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+/// The most keys of an object, not counting those in its values.
+const MAX_KEYS: usize = 65_536;
+/// Longer messages are cut off in texts for people. The limit is in characters.
+const MAX_SHOWN: usize = 1_000;
+
+/// Refuses a JSON text that contains the key [`RESERVED_KEY`]. Other errors are left to the parser.
+pub(crate) fn check(text: &str) -> Result<(), String> {
+    let is_key = |rest: &[u8]| rest.trim_ascii_start().starts_with(b":");
+    let has_key = |text: &[u8]| {
+        let quoted = format!("\"{RESERVED_KEY}\"");
+        let ends = memmem::find_iter(text, &quoted).map(|at| at + quoted.len());
+        ends.into_iter().any(|end| is_key(&text[end..]))
+    };
+    // Escapes can hide the key. Most texts have none.
+    let found = match memmem::find(text.as_bytes(), b"\\u00") {
+        Some(_) => has_key(&without_ascii_escapes(text.as_bytes())),
+        None => has_key(text.as_bytes()),
+    };
+    if found { Err(format!("the key {RESERVED_KEY} is reserved")) } else { Ok(()) }
+}
+
+/// Replaces escapes like `\u0024` by their character.
+fn without_ascii_escapes(json: &[u8]) -> Vec<u8> {
+    let (mut plain, mut rest) = (Vec::with_capacity(json.len()), json);
+    while let Some(first) = rest.first() {
+        let escaped = utf16_unit(rest).and_then(|unit| u8::try_from(unit).ok());
+        plain.push(escaped.unwrap_or(*first));
+        rest = &rest[if escaped.is_some() { 6 } else { 1 }..];
+    }
+    plain
+}
+
+/// Returns the text of an error without its position, because the user does not see the JSON.
+pub(crate) fn problem(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once(" at line ").map_or(&*text, |(problem, _)| problem).to_owned()
+}
+
+/// Estimates the memory that a text takes when it is parsed as `T`, in bytes: rather too much than
+/// too little. The smallest object or list has room for four elements. A raw value stays text, so
+/// it takes none.
+pub(crate) fn parsed_bytes<T: DeserializeOwned>(text: &str) -> usize {
+    const ELEMENT: usize = 2 * size_of::<Value>();
+    const FIELD: usize = size_of::<String>() + size_of::<Value>() + 2 * size_of::<usize>();
+    // Without serde_json's feature `preserve_order` an object is a B-tree, whose nodes are larger.
+    const IS_TREE: bool =
+        size_of::<serde_json::Map<String, Value>>() == size_of::<BTreeMap<u8, u8>>();
+    const OBJECT: usize = if IS_TREE { 9 * FIELD } else { 4 * FIELD };
+    const LIST: usize = 4 * size_of::<Value>();
+    if type_name::<T>() == type_name::<Box<RawValue>>() {
+        return 0;
+    }
+    let bytes_of = |byte| match byte {
+        b',' => ELEMENT,
+        b'{' => OBJECT,
+        b'[' => LIST,
+        _ => 1,
+    };
+    text.bytes().map(bytes_of).sum()
+}
+
+/// A JSON object whose values are still text.
+pub(crate) struct Fields<'a> {
+    text: &'a str,
+    values: BTreeMap<Key<'a>, &'a RawValue>,
+}
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl Borrow<str> for Key<'_> {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// Reads an object. Its values can be parsed safely.
+    pub(crate) fn read(text: &'a str) -> Result<Fields<'a>, String> {
+        check(text)?;
+        Fields::read_unchecked(text)
+    }
+
+    /// Reads an object without [`check`]. Its values must be checked before they are parsed.
+    pub(crate) fn read_unchecked(text: &'a str) -> Result<Fields<'a>, String> {
+        let (fields, error) = Fields::read_part(text);
+        error.map_or(Ok(fields), |error| Err(problem(&error)))
+    }
+
+    /// Reads the fields before the first error, for example before the end of a cut text.
+    pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
+        let (mut values, mut json) = (BTreeMap::new(), serde_json::Deserializer::from_str(text));
+        let read = FieldsInto(&mut values).deserialize(&mut json).and_then(|()| json.end());
+        (Fields { text, values }, read.err())
+    }
+
+    /// Returns the JSON text of a value. `None` if it is missing or null.
+    pub(crate) fn get(&self, key: &str) -> Option<&'a str> {
+        self.values.get(key).map(|value| value.get()).filter(|value| *value != "null")
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    /// Returns the message without Seneca's directives, which are the keys that end in `$`.
+    pub(crate) fn without_directives(&self) -> Cow<'a, str> {
+        let is_directive = |key: &Key<'_>| key.0.ends_with('$');
+        if !self.values.keys().any(is_directive) {
+            return Cow::Borrowed(self.text);
+        }
+        let mut kept: Vec<_> = self.values.iter().filter(|(key, _)| !is_directive(key)).collect();
+        // Restore the order of the text.
+        kept.sort_unstable_by_key(|(_, value)| value.get().as_ptr());
+        let pairs: Vec<String> =
+            kept.iter().map(|(key, value)| format!("{}:{value}", Value::from(&*key.0))).collect();
+        format!("{{{}}}", pairs.join(",")).into()
+    }
+
+    /// Formats the message for people, without directives. A long one is cut off.
+    pub(crate) fn shown(&self) -> String {
+        let text = self.without_directives();
+        match text.char_indices().nth(MAX_SHOWN) {
+            Some((end, _)) => format!("{}...", &text[..end]),
+            None => text.into_owned(),
+        }
+    }
+}
+
+impl Compared for Fields<'_> {
+    fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
+        let text = self.get(key)?;
+        if text.starts_with(['{', '[']) {
+            return Some(STRUCTURE.into());
+        }
+        as_text(&serde_json::from_str(text).ok()?).map(|text| text.into_owned().into())
+    }
+}
+
+/// Reads an object into a map, which keeps the fields before an error.
+struct FieldsInto<'m, 'a>(&'m mut BTreeMap<Key<'a>, &'a RawValue>);
+
+impl<'a> DeserializeSeed<'a> for FieldsInto<'_, 'a> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'a>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'a> Visitor<'a> for FieldsInto<'_, 'a> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<(), A::Error> {
+        while let Some((key, value)) = object.next_entry()? {
+            // Each key takes more memory than its text.
+            if self.0.len() == MAX_KEYS {
+                return Err(de::Error::custom(format_args!("it has more than {MAX_KEYS} keys")));
+            }
+            self.0.insert(key, value);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::replace_lone_surrogates;
+    use crate::message::Message;
+
+    #[test]
+    fn reserved_key_is_refused_in_every_spelling() {
+        for name in [
+            RESERVED_KEY,
+            "\\u0024serde_json::private::RawValue",
+            "$serde_json::private::RawValu\\u0065",
+            "$serde\\u005Fjson::private::RawValue",
+        ] {
+            for text in [
+                format!(r#"{{"{name}":"1"}}"#),
+                format!(r#"{{"a":[1,{{"b":null,"{name}" : "1"}}]}}"#),
+            ] {
+                assert!(check(&text).unwrap_err().contains(RESERVED_KEY), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_texts_pass_even_if_invalid() {
+        for text in [
+            r#"{"a":"$serde_json::private::RawValue"}"#,
+            r#"{"serde_json::private":1,"\u00e4":[true,-1,1.5,1e300,18446744073709551615]}"#,
+            r#"{"$serde_json::private::Number":"1","$serde_json::private::RawValue ":"1"}"#,
+            "\"\\u00e4",
+            "serde_json::private",
+        ] {
+            assert_eq!(check(text), Ok(()), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_lone_surrogates_are_replaced() {
+        for (text, expected) in [
+            (r#""a\uD83d""#, r#""a\ufffd""#),
+            (r#""\udf47\ud83c""#, r#""\ufffd\ufffd""#),
+            (r#""\ud83c\ud83c\udf47x""#, r#""\ufffd\ud83c\udf47x""#),
+            (r#""\\ud83d""#, r#""\\ud83d""#),
+            (r#""\\\ud83d""#, r#""\\\ufffd""#),
+            (r#""\u00e4\n\ud83""#, r#""\u00e4\n\ud83""#),
+            (r"\", r"\"),
+            (r"\u+123\", r"\u+123\"),
+            ("", ""),
+        ] {
+            let mut json = text.as_bytes().to_vec();
+            replace_lone_surrogates(&mut json);
+            assert_eq!(str::from_utf8(&json).unwrap(), expected);
+        }
+    }
+
+    /// The tolerance covers the growth of `Vec` and of indexmap.
+    #[test]
+    #[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
+    fn estimate_is_close_to_the_measured_memory() {
+        for part in [
+            r#"{"":0},"#,
+            "0,",
+            "[0],",
+            r#"{"a":0,"b":1,"c":[{}]},"#,
+            r#""a long text of some length","#,
+        ] {
+            let text = format!("[{}0]", part.repeat(10_000));
+            let info =
+                allocation_counter::measure(|| drop(serde_json::from_str::<Value>(&text).unwrap()));
+            let (estimate, peak) = (parsed_bytes::<Value>(&text) as u64, info.bytes_max);
+            assert!(
+                peak <= estimate * 5 / 4 && estimate <= peak * 4,
+                "{part}: {peak} bytes, estimated {estimate}"
+            );
+            assert_eq!(parsed_bytes::<Box<RawValue>>(&text), 0);
+        }
+    }
+
+    #[test]
+    fn values_are_compared_like_those_of_a_parsed_message() {
+        let text =
+            r#"{"a":"x","b":1.0,"c":true,"d":null,"e":{"f":1},"g":[1],"h\n":"\u0041","a":"last"}"#;
+        let (fields, parsed): (_, Message) =
+            (Fields::read(text).unwrap(), serde_json::from_str(text).unwrap());
+        for key in ["a", "b", "c", "d", "e", "g", "h\n", "missing"] {
+            assert_eq!(fields.compared(key), parsed.compared(key), "{key}");
+        }
+        assert_eq!(fields.compared("a").unwrap(), "last");
+    }
+
+    #[test]
+    fn directives_are_left_out() {
+        let fields = |text| Fields::read(text).unwrap();
+        assert_eq!(
+            fields(r#"{"b": 1, "a$": {"c$":2}, "a": {"c$":2}}"#).without_directives(),
+            r#"{"b":1,"a":{"c$":2}}"#
+        );
+        assert!(matches!(fields(r#"{"b": 1}"#).without_directives(), Cow::Borrowed(r#"{"b": 1}"#)));
+        let long = format!(r#"{{"role":"api","text":"{}"}}"#, "ä".repeat(MAX_SHOWN));
+        assert!(fields(&long).shown().ends_with("ää...") && fields(&long).shown().len() < 2_003);
+    }
+
+    #[test]
+    fn only_objects_are_messages() {
+        for text in ["[]", "1", "{", r#"{"a":1} {}"#, r#"{"a":}"#] {
+            assert!(Fields::read(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Seneca's wire format. Each request and each response is a JSON object on a line of its own.
+
+pub(crate) mod json;
+use std::fmt::Write;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::context::Metadata;
+use crate::error::{ActError, code};
+use crate::message::Message;
+use crate::pattern::Pattern;
+use crate::seneca::json::Fields;
+use crate::sync;
+
+mod errors;
+
+pub(crate) use errors::WireError;
+
+/// The maximum length of an id or an instance name, in bytes.
+const NAME_BYTES: usize = 256;
+/// The maximum length of a `track` that the response repeats, in bytes.
+const TRACK_BYTES: usize = 4 << 10;
+/// The maximum length of a time in milliseconds, as text.
+const TIME_BYTES: usize = 32;
+
+/// The maximum number of patterns whose actions passed a call on.
+const MAX_PASSED: usize = 64;
+/// The maximum length of a transaction id that is passed on, in bytes.
+const MAX_TRANSACTION_BYTES: usize = 64;
+
+/// The error code for a line that is not a JSON object.
+pub(crate) const INVALID_JSON: &str = "invalid_json";
+
+/// Returns twelve random characters, in the format of Seneca's ids.
+pub(crate) fn random_name() -> String {
+    const CHARACTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+    let mut rest = u128::from(sync::unpredictable());
+    let next = |_| {
+        let character = CHARACTERS[(rest % 36) as usize];
+        rest /= 36;
+        char::from(character)
+    };
+    (0..12).map(next).collect()
+}
+
+/// A received request.
+pub(crate) struct Request<'a> {
+    pub(crate) envelope: Envelope<'a>,
+    /// Whether the caller waits for an answer.
+    pub(crate) sync: bool,
+    /// The time-out of the caller, if it sent one.
+    pub(crate) timeout: Option<Duration>,
+    /// The caller's clock when it sent the request, in milliseconds.
+    pub(crate) sent: Option<f64>,
+    /// The message as JSON.
+    act: &'a str,
+    passed: Option<&'a str>,
+}
+
+/// The fields of a request that the response repeats, as JSON.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Envelope<'a> {
+    /// A string or a number. `None` if there is no valid id.
+    id: Option<&'a str>,
+    origin: Option<&'a str>,
+    track: Option<&'a str>,
+    sync: Option<&'a str>,
+    /// The caller's clock when it sent the request.
+    client_sent: Option<&'a str>,
+}
+
+/// The reason why a line is not a valid request.
+pub(crate) struct Refused<'a> {
+    pub(crate) code: &'static str,
+    pub(crate) problem: String,
+    pub(crate) envelope: Envelope<'a>,
+}
+
+fn read_line(line: &[u8]) -> Result<Fields<'_>, String> {
+    let line = str::from_utf8(line).map_err(|error| error.to_string())?;
+    Fields::read_unchecked(line)
+}
+
+/// Reads the fields of a line of which only the beginning was kept.
+fn read_beginning(line: &[u8]) -> Fields<'_> {
+    let line = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    Fields::read_part(line).0
+}
+
+fn is_number(text: &str) -> bool {
+    text.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+}
+
+/// Removes the quotes of a JSON string.
+fn unquoted(text: &str) -> Option<&str> {
+    text.strip_prefix('"')?.strip_suffix('"')
+}
+
+impl<'a> Envelope<'a> {
+    fn of(line: &Fields<'a>) -> Envelope<'a> {
+        let short = |key, limit| line.get(key).filter(|value| value.len() <= limit);
+        let is_id = |id: &&str| *id != "\"\"" && (id.starts_with('"') || is_number(id));
+        let time = line.get("time").and_then(|time| Fields::read_unchecked(time).ok());
+        let is_time = |sent: &&str| sent.len() <= TIME_BYTES && is_number(sent);
+        let id = short("id", NAME_BYTES).filter(is_id);
+        if id.is_none() {
+            return Envelope::default();
+        }
+        Envelope {
+            id,
+            origin: short("origin", NAME_BYTES).filter(|origin| origin.starts_with('"')),
+            track: short("track", TRACK_BYTES).filter(|track| track.starts_with('[')),
+            sync: line.get("sync").filter(|sync| matches!(*sync, "true" | "false")),
+            client_sent: time.and_then(|time| time.get("client_sent")).filter(is_time),
+        }
+    }
+
+    /// Reads the envelope of a request of which only the beginning was kept.
+    pub(crate) fn of_beginning(line: &'a [u8]) -> Envelope<'a> {
+        Envelope::of(&read_beginning(line))
+    }
+
+    /// Returns the part of the response that is known when the request arrives. `received` is in
+    /// milliseconds since 1970.
+    pub(crate) fn head(&self, instance: &str, received: u64) -> String {
+        let mut head = String::with_capacity(320);
+        head.push('{');
+        let repeated =
+            [("id", self.id), ("origin", self.origin), ("track", self.track), ("sync", self.sync)];
+        for (name, value) in repeated {
+            if let Some(value) = value {
+                push(&mut head, &["\"", name, "\":", value, ","]);
+            }
+        }
+        push(&mut head, &[r#""kind":"res","accept":""#, instance, r#"","time":{"#]);
+        if let Some(sent) = self.client_sent {
+            push(&mut head, &[r#""client_sent":"#, sent, ","]);
+        }
+        // Writing to a string does not fail.
+        let _ = write!(head, r#""listen_recv":{received},"#);
+        head
+    }
+
+    /// Returns the transaction, the second half of Seneca's ids, or a new one if there is none.
+    fn transaction(&self) -> String {
+        let is_plain = |text: &&str| {
+            (1..=MAX_TRANSACTION_BYTES).contains(&text.len())
+                && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        };
+        let id = self.id.and_then(unquoted).and_then(|id| id.split_once('/'));
+        let transaction = id.map(|(_, transaction)| transaction).filter(is_plain);
+        transaction.map_or_else(random_name, str::to_owned)
+    }
+
+    /// Returns a key that identifies the request. Ids are chosen by the senders, so the key
+    /// includes the origin, or the connection if there is no origin.
+    pub(crate) fn key(&self, connection: u64) -> String {
+        let id = self.id.unwrap_or_default();
+        match self.origin {
+            Some(origin) => [origin, id].concat(),
+            None => format!("{connection} {id}"),
+        }
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Reads a request. `instance` is the name of the receiver, which refuses requests that it sent
+    /// or passed on itself.
+    pub(crate) fn read(line: &'a [u8], instance: &str) -> Result<Request<'a>, Refused<'a>> {
+        let line = read_line(line).map_err(|problem| Refused {
+            code: INVALID_JSON,
+            problem,
+            envelope: Envelope::default(),
+        })?;
+        let envelope = Envelope::of(&line);
+        let refuse =
+            |code, problem: &str| Err(Refused { code, problem: problem.to_owned(), envelope });
+        // Instance names have no escapes.
+        let names_instance = |text: Option<&str>| {
+            text.is_some_and(|text| text.split('"').any(|name| name == instance))
+        };
+        if envelope.id.is_none() {
+            let problem = format!("`id` must be a string of 1 to {NAME_BYTES} bytes, or a number");
+            return refuse("no_message_id", &problem);
+        } else if line.get("kind") != Some("\"act\"") {
+            return refuse("invalid_kind_act", "`kind` must be \"act\"");
+        } else if names_instance(envelope.origin) {
+            return refuse("own_message", "`origin` is the receiver itself");
+        } else if names_instance(envelope.track) {
+            return refuse("message_loop", "`track` contains the receiver: the message came back");
+        }
+        let Some(act) = line.get("act") else {
+            return refuse("no_data", "`act`, the message, is missing");
+        };
+        let number = |text: Option<&str>| serde_json::from_str::<f64>(text?).ok();
+        let timeout = number(line.get("timeout"))
+            .and_then(|timeout| Duration::try_from_secs_f64(timeout / 1_000.0).ok());
+        let (sync, sent) = (envelope.sync != Some("false"), number(envelope.client_sent));
+        Ok(Request { envelope, sync, timeout, sent, act, passed: line.get("passed") })
+    }
+
+    /// Reads the keys of the message.
+    pub(crate) fn message(&self) -> Result<Fields<'a>, String> {
+        Fields::read(self.act)
+    }
+
+    /// Reads the metadata that accompanies the message.
+    pub(crate) fn metadata(&self, message: &Fields<'_>) -> Result<Metadata, String> {
+        let passed: Vec<Pattern> = serde_json::from_str(self.passed.unwrap_or("[]"))
+            .map_err(|error| format!("`passed`: {error}"))?;
+        if passed.len() > MAX_PASSED {
+            return Err(format!("`passed` has more than {MAX_PASSED} patterns"));
+        }
+        let custom =
+            message.get("custom$").filter(|custom| custom.starts_with('{') && custom.len() > 2);
+        Ok(Metadata {
+            transaction: self.envelope.transaction().into(),
+            custom: custom.map(Into::into),
+            passed,
+            passed_here: Vec::new(),
+        })
+    }
+}
+
+/// Returns a request without the beginning of its id, which [`with_id`] adds. `now` is in
+/// milliseconds since 1970, `sync` tells whether the caller waits for an answer, and `act` is the
+/// message as a JSON object.
+pub(crate) fn request(
+    instance: &str,
+    now: u64,
+    sync: bool,
+    timeout: Duration,
+    metadata: &Metadata,
+    act: &str,
+) -> String {
+    let Metadata { transaction, custom, passed, .. } = metadata;
+    // Round up, because a time-out of 0 ms would already have passed.
+    let timeout = timeout.as_micros().div_ceil(1_000);
+    let mut line = String::with_capacity(act.len() + 2 * instance.len() + 256);
+    push(&mut line, &["/", transaction, r#"","kind":"act","origin":""#, instance]);
+    push(&mut line, &[r#"","track":[""#, instance]);
+    // Writing to a string does not fail.
+    let _ = write!(line, r#""],"time":{{"client_sent":{now}}},"sync":{sync},"timeout":{timeout}"#);
+    if !passed.is_empty() {
+        // Serializing strings does not fail.
+        let passed = serde_json::to_string(passed).unwrap_or_default();
+        push(&mut line, &[r#","passed":"#, &passed]);
+    }
+    line.push_str(r#","act":"#);
+    match (custom, act.strip_suffix('}')) {
+        (Some(custom), Some(rest)) => {
+            let separator = if rest == "{" { "" } else { "," };
+            push(&mut line, &[rest, separator, r#""custom$":"#, custom, "}}\n"]);
+        }
+        _ => push(&mut line, &[act, "}\n"]),
+    }
+    line
+}
+
+/// Returns the line of a request. `id` is the first half of its id.
+pub(crate) fn with_id(id: &str, request: &str) -> Vec<u8> {
+    [r#"{"id":""#, id, request].concat().into_bytes()
+}
+
+/// The result of an action as JSON, or an error.
+pub(crate) type Outcome = Result<String, ActError>;
+
+fn push(line: &mut String, parts: &[&str]) {
+    parts.iter().for_each(|part| line.push_str(part));
+}
+
+/// Returns a response with its line feed. `head` is the head for the request, and `now` is in
+/// milliseconds since 1970.
+pub(crate) fn answer(head: &str, now: u64, outcome: &Outcome) -> Vec<u8> {
+    match outcome {
+        Ok(result) => finish(head, now, r#","res":"#, result),
+        Err(error) => finish_with_error(head, now, is_not_run(error), errors::sent(error)),
+    }
+}
+
+/// Returns whether the call may move to another provider, because no action was run here.
+pub(crate) fn is_not_run(error: &ActError) -> bool {
+    match error {
+        ActError::NotFound { .. } | ActError::Overloaded { .. } => true,
+        ActError::Failed(failure) => failure.is_not_run(),
+        _ => false,
+    }
+}
+
+/// Returns a response to a refused request, or to a line that is not a request.
+pub(crate) fn refusal(head: &str, now: u64, code: &str, problem: &str) -> Vec<u8> {
+    finish_with_error(head, now, true, errors::standard(code, problem))
+}
+
+/// Returns a response to a request of more than `limit` bytes.
+pub(crate) fn too_long(head: &str, now: u64, limit: usize) -> Vec<u8> {
+    let problem = format!("the limit is {limit} bytes (`line_bytes`)");
+    let mut error = errors::standard(code::LINE_TOO_LONG, &problem);
+    error.insert("limit".to_owned(), limit.into());
+    finish_with_error(head, now, true, error)
+}
+
+fn finish_with_error(head: &str, now: u64, is_not_run: bool, error: Message) -> Vec<u8> {
+    // `not_run` is not a field of the error: Seneca's handlers pass on errors of their own calls
+    // unchanged, and these handlers were run.
+    let name = if is_not_run { r#","not_run":true,"error":"# } else { r#","error":"# };
+    finish(head, now, name, &Value::from(error).to_string())
+}
+
+fn finish(head: &str, now: u64, name: &str, value: &str) -> Vec<u8> {
+    let mut line = String::with_capacity(head.len() + name.len() + value.len() + 48);
+    // Writing to a string does not fail.
+    let _ = write!(line, r#"{head}"listen_sent":{now}}}"#);
+    push(&mut line, &[name, value, "}\n"]);
+    line.into_bytes()
+}
+
+/// A received response.
+#[derive(Debug)]
+pub(crate) struct Response<'a> {
+    /// The id without its quotes. The ids of this library have no escapes.
+    pub(crate) id: &'a str,
+    pub(crate) outcome: Result<&'a str, WireError>,
+}
+
+/// The reason why a line is not a response to a call.
+#[derive(Debug)]
+pub(crate) enum NoResponse {
+    /// An error without the id of a request, for example after a line that took too long. The
+    /// provider usually closes the connection next.
+    Refusal(String),
+    /// The provider asks for another connection.
+    Reconnect,
+    Junk(String),
+}
+
+impl<'a> Response<'a> {
+    pub(crate) fn read(line: &'a [u8]) -> Result<Response<'a>, NoResponse> {
+        let line = read_line(line).map_err(NoResponse::Junk)?;
+        let is_not_run = line.get("not_run") == Some("true");
+        let error = line.get("error").map(|error| WireError::read(error, is_not_run));
+        let Some(id) = line.get("id").and_then(unquoted) else {
+            return Err(match &error {
+                Some(error) if error.says_reconnect() => NoResponse::Reconnect,
+                Some(error) if error.message().is_some() => {
+                    NoResponse::Refusal(error.message().unwrap_or_default().to_owned())
+                }
+                _ => NoResponse::Junk("it has no `id`".to_owned()),
+            });
+        };
+        if line.get("kind") != Some("\"res\"") {
+            return Err(NoResponse::Junk("`kind` is not \"res\"".to_owned()));
+        }
+        Ok(Response { id, outcome: error.map_or(Ok(line.get("res").unwrap_or("null")), Err) })
+    }
+
+    /// Returns the id of a response of which only the beginning was kept.
+    pub(crate) fn id_of_beginning(line: &'a [u8]) -> Option<&'a str> {
+        unquoted(read_beginning(line).get("id")?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

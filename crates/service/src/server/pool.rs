@@ -1,0 +1,257 @@
+//! The threads that run handlers.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::threads;
+
+/// A thread without work ends after this time.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// For each thread that may run a handler, this many others may wait for the result of a call.
+const MAX_WAITING: usize = 64;
+
+/// A task for the pool. It is called with `false` if it must not run, because the queue is full or
+/// the pool is closed.
+type Task = Box<dyn FnOnce(bool) + Send>;
+
+pub(crate) struct Pool {
+    most: usize,
+    queue: usize,
+    state: Mutex<State>,
+    wake: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Task>,
+    threads: usize,
+    idle: usize,
+    /// Threads whose handler waits for the result of a call.
+    blocked: usize,
+    /// Whether a thread was woken or started, and does not run yet. If there is more work, it wakes
+    /// the next one: waking a thread for each task would cost the caller more than the task.
+    is_waking: bool,
+    closed: bool,
+}
+
+impl State {
+    /// Returns how many more threads may run a handler. The limit is `most`, and handlers that wait
+    /// for the result of a call do not count. The number is negative if such handlers have
+    /// continued after others took their place.
+    fn free(&self, most: usize) -> isize {
+        (most + self.blocked.min(most * MAX_WAITING)) as isize - (self.threads - self.idle) as isize
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(most: usize, queue: usize) -> Arc<Pool> {
+        Arc::new(Pool { most, queue, state: Mutex::default(), wake: Condvar::new() })
+    }
+
+    /// Runs a task on the next free thread.
+    pub(crate) fn run(self: &Arc<Self>, task: impl FnOnce(bool) + Send + 'static) {
+        let mut state = self.state.lock();
+        if state.closed || state.waiting.len() >= self.queue {
+            drop(state);
+            return task(false);
+        }
+        state.waiting.push_back(Box::new(task));
+        self.wake_thread(state);
+    }
+
+    /// Runs a task before all others, because a handler waits for it. The limit of the queue does
+    /// not apply, because the handler keeps its thread until the task ends or times out.
+    pub(crate) fn run_first(self: &Arc<Self>, task: impl FnOnce(bool) + Send + 'static) {
+        let mut state = self.state.lock();
+        if state.closed {
+            drop(state);
+            return task(false);
+        }
+        state.waiting.push_front(Box::new(task));
+        self.wake_thread(state);
+    }
+
+    /// Waits for the result of a call on behalf of a handler. Another handler may run meanwhile.
+    /// Otherwise two services whose handlers call each other could block each other's threads.
+    pub(crate) fn wait<R>(self: &Arc<Self>, wait: impl FnOnce() -> R) -> R {
+        let mut state = self.state.lock();
+        state.blocked += 1;
+        self.wake_thread(state);
+        let result = wait();
+        self.state.lock().blocked -= 1;
+        result
+    }
+
+    /// Wakes or starts another thread, if there is work for one and none is coming.
+    fn wake_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.waiting.is_empty() || state.is_waking || state.free(self.most) <= 0 {
+            return;
+        }
+        state.is_waking = true;
+        if state.idle > 0 {
+            drop(state);
+            return self.wake.notify_one();
+        }
+        state.threads += 1;
+        drop(state);
+        self.start_thread();
+    }
+
+    fn start_thread(self: &Arc<Self>) {
+        let pool = self.clone();
+        if let Err(error) = threads::spawn_worker(move || pool.work()) {
+            let mut state = self.state.lock();
+            state.threads -= 1;
+            state.is_waking = false;
+            // The other threads do the work, if there are any.
+            let refused = if state.threads == 0 {
+                std::mem::take(&mut state.waiting)
+            } else {
+                VecDeque::new()
+            };
+            drop(state);
+            log::warn!("cannot start a thread for handlers: {error}");
+            refused.into_iter().for_each(|task| task(false));
+        }
+    }
+
+    fn work(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.is_waking = false;
+        loop {
+            // Handlers that waited for a call continue, so there are too many threads.
+            if state.free(self.most) < 0 {
+                break;
+            }
+            if let Some(task) = state.waiting.pop_front() {
+                self.wake_thread(state);
+                // Values that a handler owns may panic when they are dropped.
+                if let Err(text) = threads::caught(|| task(true)) {
+                    log::error!("a handler panicked when it was dropped: {text}");
+                }
+                state = self.state.lock();
+                continue;
+            }
+            if state.closed || state.threads > self.most + state.blocked {
+                break;
+            }
+            state.idle += 1;
+            let timed_out;
+            (state, timed_out) = self.wake.wait_for(state, IDLE_TIME);
+            state.idle -= 1;
+            state.is_waking = false;
+            if timed_out && state.waiting.is_empty() {
+                break;
+            }
+        }
+        state.threads -= 1;
+    }
+
+    /// Returns how many calls wait for a thread.
+    pub(crate) fn waiting(&self) -> usize {
+        self.state.lock().waiting.len()
+    }
+
+    /// Refuses all waiting and future work.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        let refused = std::mem::take(&mut state.waiting);
+        drop(state);
+        self.wake.notify_all();
+        refused.into_iter().for_each(|task| task(false));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::{self, AtomicU64, Ordering, Sender, bounded};
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn limits_threads_and_queue() {
+        let pool = Pool::new(3, 2);
+        let (begun, all_begun) = bounded(9);
+        let (may_end, end) = bounded::<()>(0);
+        let refused = Arc::new(AtomicU64::new(0));
+        let run = || {
+            let (begun, end, refused) = (begun.clone(), end.clone(), refused.clone());
+            pool.run(move |may_run| match may_run {
+                true => {
+                    begun.send(()).unwrap();
+                    let _ = end.recv();
+                }
+                false => drop(refused.fetch_add(1, Ordering::SeqCst)),
+            });
+        };
+        for _ in 0..3 {
+            run();
+            assert_eq!(all_begun.recv_timeout(LONG), Ok(()));
+        }
+        // The queue takes two tasks.
+        (0..3).for_each(|_| run());
+        assert_eq!((pool.waiting(), refused.load(Ordering::SeqCst)), (2, 1));
+        drop(may_end);
+        for _ in 0..2 {
+            assert_eq!(all_begun.recv_timeout(LONG), Ok(()));
+        }
+        pool.close();
+        run();
+        assert_eq!(refused.load(Ordering::SeqCst), 2);
+    }
+
+    /// The caller wakes or starts only one thread. That thread brings the next one.
+    #[test]
+    fn simultaneous_tasks_start_immediately() {
+        let pool = Pool::new(3, 9);
+        for _ in 0..2 {
+            let (begun, all_begun) = bounded(9);
+            let (may_end, end) = bounded::<()>(0);
+            for _ in 0..3 {
+                let (begun, end) = (begun.clone(), end.clone());
+                pool.run(move |_| {
+                    begun.send(()).unwrap();
+                    let _ = end.recv();
+                });
+            }
+            for _ in 0..3 {
+                assert_eq!(all_begun.recv_timeout(LONG), Ok(()));
+            }
+            drop(may_end);
+            // The second round wakes idle threads.
+            let deadline = sync::now() + LONG;
+            while pool.state.lock().idle < 3 {
+                assert!(sync::now() < deadline);
+                sync::thread::yield_now();
+            }
+        }
+    }
+
+    /// Each task waits for the next one, so that all threads are blocked.
+    #[test]
+    fn tasks_start_while_all_threads_wait_for_results() {
+        fn chain(pool: &Arc<Pool>, left: usize, done: &Sender<()>) {
+            if left > 0 {
+                let (answer, answered) = bounded(1);
+                let next = pool.clone();
+                pool.run(move |_| chain(&next, left - 1, &answer));
+                pool.wait(|| answered.recv_timeout(LONG)).unwrap();
+            }
+            done.send(()).unwrap();
+        }
+        let pool = Pool::new(2, 100);
+        let (done, all_done) = bounded(1);
+        let first = pool.clone();
+        pool.run(move |_| chain(&first, 50, &done));
+        assert_eq!(all_done.recv_timeout(LONG), Ok(()));
+        let deadline = sync::now() + LONG;
+        while pool.state.lock().threads > 2 {
+            assert!(sync::now() < deadline, "threads that are not needed end");
+            sync::thread::yield_now();
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The state that all parts of a running service share.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use grapevine::{Extension, Node};
+
+use crate::client::directory::Directory;
+use crate::config::ServiceConfig;
+use crate::error::ActError;
+use crate::lock::Mutex;
+use crate::net::budget::MemoryBudget;
+use crate::net::encryption::Keys;
+use crate::pattern::Pattern;
+use crate::pattern::compare::Compared;
+use crate::seneca;
+use crate::server::actions::Actions;
+use crate::server::answers::Answers;
+use crate::server::group::Group;
+use crate::server::pool::Pool;
+use crate::server::queue::Queue;
+use crate::stats::Counters;
+use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
+
+pub(crate) struct Shared {
+    pub(super) node: Node,
+    /// The reserved key under which the actions are published. `None` if the service does not
+    /// listen, or is closed.
+    pub(super) extension: Mutex<Option<Extension>>,
+    /// The address for calls from other nodes. `None` if the service does not listen. An
+    /// unspecified IP address stands for the address of the node, which may still change.
+    pub(super) addr: Option<SocketAddr>,
+    pub(super) config: ServiceConfig,
+    /// The name of this service in messages, in Seneca's format: id, start time, process id and
+    /// version.
+    pub(super) instance: String,
+    pub(super) actions: Actions,
+    pub(super) inboxes: Mutex<Vec<Weak<Queue>>>,
+    /// The inboxes by the patterns that they serve. Locked before `publishing`.
+    pub(super) groups: Mutex<BTreeMap<Pattern, Arc<Group>>>,
+    pub(super) pool: Arc<Pool>,
+    pub(super) answers: Answers,
+    /// The memory budget for received messages.
+    pub(super) budget: Arc<MemoryBudget>,
+    /// The memory budget for data that waits for slow readers.
+    pub(super) unsent: Arc<MemoryBudget>,
+    pub(super) directory: Directory,
+    pub(super) keys: Keys,
+    pub(super) counters: Arc<Counters>,
+    /// The number of own calls and received requests that have not ended.
+    pending: AtomicU64,
+    withdrawn: AtomicBool,
+    /// Held while the actions are published, so that the latest list is published last.
+    pub(super) publishing: Mutex<()>,
+    closed: AtomicBool,
+    /// Dropped when the service is closed. No value is sent.
+    open: Mutex<Option<Sender<()>>>,
+    pub(super) ended: Receiver<()>,
+    /// The start of the service on both clocks, so that the wall clock is read only once.
+    began: (Instant, u64),
+}
+
+/// A call or a request that has not ended.
+pub(super) struct Pending {
+    pub(super) shared: Arc<Shared>,
+}
+
+impl Pending {
+    pub(super) fn begin(shared: &Arc<Shared>) -> Pending {
+        shared.pending.fetch_add(1, Ordering::SeqCst);
+        Pending { shared: shared.clone() }
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.shared.pending.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Shared {
+    pub(super) fn new(
+        node: Node,
+        extension: Option<Extension>,
+        addr: Option<SocketAddr>,
+        config: ServiceConfig,
+    ) -> Shared {
+        let (counters, keys) = (Arc::new(Counters::default()), Keys::of(&node));
+        let began = (sync::now(), sync::wall_clock());
+        let (name, process, version) =
+            (seneca::random_name(), std::process::id(), env!("CARGO_PKG_VERSION"));
+        let (open, ended) = bounded(0);
+        let unsent = MemoryBudget::new(config.buffered_bytes);
+        Shared {
+            node,
+            extension: Mutex::new(extension),
+            addr,
+            instance: format!("{name}/{}/{process}/grapevine-{version}/-", began.1),
+            actions: Actions::default(),
+            inboxes: Mutex::default(),
+            groups: Mutex::default(),
+            pool: Pool::new(config.workers, config.queue),
+            answers: Answers::new(),
+            budget: MemoryBudget::new(config.buffered_bytes),
+            directory: Directory::new(&config, keys.clone(), &counters, &unsent),
+            unsent,
+            keys,
+            counters,
+            config,
+            pending: AtomicU64::new(0),
+            withdrawn: AtomicBool::new(false),
+            publishing: Mutex::default(),
+            closed: AtomicBool::new(false),
+            open: Mutex::new(Some(open)),
+            ended,
+            began,
+        }
+    }
+
+    /// Returns the address at which other nodes call this service.
+    pub(super) fn advertised(&self) -> Option<SocketAddr> {
+        let mut addr = self.addr?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(self.node.peer().addr().ip());
+        }
+        Some(addr)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Publishes that this service offers no actions any more.
+    pub(super) fn withdraw(&self) {
+        self.withdrawn.store(true, Ordering::SeqCst);
+        if let Some(extension) = self.extension.lock().as_ref() {
+            // This fails only if the node has stopped, which withdraws the actions as well.
+            let _ = extension.delete();
+        }
+    }
+
+    pub(super) fn inboxes(&self) -> Vec<Arc<Queue>> {
+        self.inboxes.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn stop_lingering(&self) {
+        self.groups.lock().values().for_each(|group| group.stop_lingering());
+    }
+
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.withdrawn.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn has_pending(&self) -> bool {
+        self.pending.load(Ordering::SeqCst) > 0
+    }
+
+    /// Closes the service. Returns `false` if it was closed before.
+    pub(super) fn close(&self) -> bool {
+        drop(self.open.lock().take());
+        !self.closed.swap(true, Ordering::SeqCst)
+    }
+
+    /// Converts a time to milliseconds since 1970.
+    pub(super) fn milliseconds(&self, at: Instant) -> u64 {
+        let (began, wall_clock) = self.began;
+        let since = at.saturating_duration_since(began).as_millis();
+        wall_clock.saturating_add(u64::try_from(since).unwrap_or(u64::MAX))
+    }
+
+    /// Returns the patterns that other nodes can call.
+    pub(super) fn offered(&self) -> Vec<Pattern> {
+        let actions = self.actions.patterns();
+        let mut offered: Vec<Pattern> =
+            actions.iter().flat_map(|pattern| self.offered_as(pattern)).collect();
+        offered.sort();
+        offered.dedup();
+        offered
+    }
+
+    /// Returns the patterns under which other nodes find an action of this program.
+    pub(super) fn offered_as(&self, own: &Pattern) -> Vec<Pattern> {
+        match self.config.pins.as_slice() {
+            _ if self.addr.is_none() => Vec::new(),
+            [] => vec![own.clone()],
+            pins => pins.iter().filter_map(|pin| own.pinned_by(pin)).collect(),
+        }
+    }
+
+    /// Returns the error for calls that this service has no capacity for.
+    pub(super) fn overloaded(&self) -> ActError {
+        ActError::Overloaded { addr: self.node.peer().to_string() }
+    }
+
+    /// Returns whether the pins permit other nodes to call with this message.
+    pub(super) fn is_open_to_others(&self, message: &impl Compared) -> bool {
+        self.config.pins.is_empty()
+            || self.config.pins.iter().any(|pin| pin.matches_fields(message))
+    }
+}

@@ -1,0 +1,228 @@
+//! The counters of a service.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use grapevine::support::milliseconds;
+use serde::{Serialize, Serializer};
+
+use crate::lock::Mutex;
+use crate::sync::{AtomicU64, Ordering};
+
+/// For each reason, the log has at most one line in this time.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+
+/// The counters of a [`Service`](crate::Service) since its start, and some current values.
+///
+/// With serde, the durations of calls are whole microseconds in the fields `call_us` and
+/// `request_us`.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ServiceStats {
+    /// The number of calls that this program made, and that have ended. Calls by
+    /// [`Call::tell`](crate::Call::tell) are not counted.
+    pub calls: u64,
+    /// The number of these calls that ended with an error.
+    pub call_errors: u64,
+    /// The number of times that a call failed over to another provider.
+    pub failovers: u64,
+    /// The duration of these calls.
+    #[serde(rename = "call_us")]
+    pub call_time: Latency,
+    /// The number of calls received from other nodes.
+    pub requests: u64,
+    /// The number of received calls that ended with an error.
+    pub request_errors: u64,
+    /// The number of received calls that were not run, because they had timed out.
+    pub requests_expired: u64,
+    /// The duration of received calls, from the message to the result.
+    #[serde(rename = "request_us")]
+    pub request_time: Latency,
+    /// The current number of calls that wait for a thread, those of this program included.
+    pub queue: usize,
+    /// The current number of connections from other nodes.
+    pub connections: usize,
+    /// The number of refused messages, connections and published patterns, by reason.
+    pub refused: BTreeMap<&'static str, u64>,
+    /// The calls to each provider.
+    pub providers: Vec<ProviderStats>,
+}
+
+/// The calls of this program to one provider.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct ProviderStats {
+    /// The address of the provider, `HOST:PORT`.
+    pub addr: String,
+    /// The number of calls sent to the provider.
+    pub calls: u64,
+    /// The number of calls without a connection or a result.
+    pub unanswered: u64,
+    /// The current number of calls that wait for a result.
+    pub in_flight: usize,
+    /// The current number of connections.
+    pub connections: usize,
+    /// The remaining back-off after failed calls.
+    #[serde(rename = "back_off_ms", serialize_with = "milliseconds")]
+    pub back_off: Duration,
+}
+
+/// The distribution of durations. Percentiles are interpolated within the buckets of `counts`, as
+/// Prometheus does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+#[allow(missing_docs)]
+pub struct Latency {
+    #[serde(serialize_with = "microseconds")]
+    pub p50: Duration,
+    #[serde(serialize_with = "microseconds")]
+    pub p90: Duration,
+    #[serde(serialize_with = "microseconds")]
+    pub p99: Duration,
+    #[serde(serialize_with = "microseconds")]
+    pub max: Duration,
+    /// The number of durations.
+    #[serde(skip)]
+    pub count: u64,
+    /// The sum of all durations.
+    #[serde(skip)]
+    pub sum: Duration,
+    /// The number of durations up to each of [`Latency::BOUNDS`].
+    #[serde(skip)]
+    pub counts: [u64; Latency::BOUNDS.len()],
+}
+
+impl Latency {
+    /// The upper bounds of `counts`.
+    pub const BOUNDS: [Duration; 13] = [
+        Duration::from_micros(100),
+        Duration::from_micros(250),
+        Duration::from_micros(500),
+        Duration::from_millis(1),
+        Duration::from_micros(2_500),
+        Duration::from_millis(5),
+        Duration::from_millis(10),
+        Duration::from_millis(25),
+        Duration::from_millis(50),
+        Duration::from_millis(100),
+        Duration::from_millis(500),
+        Duration::from_millis(2_500),
+        Duration::from_secs(10),
+    ];
+}
+
+fn microseconds<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_u64(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
+}
+
+impl fmt::Display for Latency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Latency { p50, p90, p99, max, .. } = self;
+        write!(f, "p50 {p50:.1?}, p90 {p90:.1?}, p99 {p99:.1?}, max {max:.1?}")
+    }
+}
+
+/// The counters of a running service.
+#[derive(Default)]
+pub(super) struct Counters {
+    pub(super) calls: AtomicU64,
+    pub(super) call_errors: AtomicU64,
+    pub(super) failovers: AtomicU64,
+    pub(super) call_time: Times,
+    pub(super) requests: AtomicU64,
+    pub(super) request_errors: AtomicU64,
+    pub(super) requests_expired: AtomicU64,
+    pub(super) request_time: Times,
+    refused: Mutex<BTreeMap<&'static str, Refusals>>,
+}
+
+#[derive(Default)]
+struct Refusals {
+    count: u64,
+    logged: Option<Instant>,
+}
+
+impl Counters {
+    /// Counts a refusal, and logs it at most once a minute for each reason.
+    pub(super) fn refuse(
+        &self,
+        reason: &'static str,
+        from: Option<SocketAddr>,
+        problem: &dyn fmt::Display,
+    ) {
+        let now = crate::sync::now();
+        let mut refused = self.refused.lock();
+        let refusals = refused.entry(reason).or_default();
+        refusals.count += 1;
+        if refusals.logged.is_some_and(|logged| now - logged < LOG_PERIOD) {
+            return;
+        }
+        refusals.logged = Some(now);
+        drop(refused);
+        match from {
+            Some(from) => log::warn!("{reason} from {from}: {problem}"),
+            None => log::warn!("{reason}: {problem}"),
+        }
+    }
+
+    pub(super) fn refused(&self) -> BTreeMap<&'static str, u64> {
+        self.refused.lock().iter().map(|(reason, refusals)| (*reason, refusals.count)).collect()
+    }
+}
+
+pub(super) fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(super) fn read(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+/// A histogram of durations.
+#[derive(Default)]
+pub(super) struct Times(Mutex<Latency>);
+
+impl Times {
+    pub(super) fn add(&self, time: Duration) {
+        let all = &mut *self.0.lock();
+        (all.count, all.sum, all.max) =
+            (all.count + 1, all.sum.saturating_add(time), all.max.max(time));
+        let first = Latency::BOUNDS.partition_point(|bound| *bound < time);
+        all.counts[first..].iter_mut().for_each(|count| *count += 1);
+    }
+
+    pub(super) fn latency(&self) -> Latency {
+        let all = *self.0.lock();
+        let [p50, p90, p99] = [0.5, 0.9, 0.99].map(|share| {
+            let (rank, mut below) = (share * all.count as f64, (Duration::ZERO, 0));
+            let buckets = Latency::BOUNDS.into_iter().zip(all.counts).chain([(all.max, all.count)]);
+            for (bound, count) in buckets {
+                if count as f64 >= rank && count > below.1 {
+                    let within = (rank - below.1 as f64) / (count - below.1) as f64;
+                    return below.0 + (bound.min(all.max) - below.0).mul_f64(within);
+                }
+                below = (bound, count);
+            }
+            Duration::ZERO
+        });
+        Latency { p50, p90, p99, ..all }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentiles_of_even_durations_are_exact() {
+        let times = Times::default();
+        assert_eq!(times.latency(), Latency::default());
+        (1..=1_000).for_each(|millis| times.add(Duration::from_millis(millis)));
+        let Latency { p50, p90, p99, max, count, sum, counts } = times.latency();
+        let millis = [p50, p90, p99, max, sum].map(|time| (time.as_secs_f64() * 1e3).round());
+        assert_eq!(millis, [500.0, 900.0, 990.0, 1_000.0, 500_500.0]);
+        assert_eq!((count, counts[3], counts[9], counts[12]), (1_000, 1, 100, 1_000));
+    }
+}

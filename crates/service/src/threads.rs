@@ -1,0 +1,56 @@
+//! The threads of services. No other file of `service` starts threads or catches panics.
+
+use std::any::Any;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use grapevine::support;
+
+use crate::sync::{self, thread};
+
+/// Enough for the deepest message that is permitted, in a build without optimisation.
+const STACK_BYTES: usize = 512 << 10;
+/// The longest time that closing a service waits for each of these: its accepting thread, its
+/// callers, and requests that are being sent.
+pub(super) const CLOSING_TIME: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// Starts a thread that runs no user code.
+pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let builder = thread::Builder::new().name(format!("grapevine-{name}"));
+    support::spawn(builder.stack_size(STACK_BYTES), work).map(drop)
+}
+
+/// Starts a thread for handlers, with the default stack size.
+pub(super) fn spawn_worker(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    support::spawn(thread::Builder::new().name("grapevine-handler".to_owned()), work).map(drop)
+}
+
+/// Waits until a condition ends, for at most `timeout`.
+pub(super) fn wait_while(timeout: Duration, holds: impl Fn() -> bool) {
+    let deadline = sync::now() + timeout;
+    while holds() && sync::now() < deadline {
+        thread::sleep(PAUSE);
+    }
+}
+
+/// Runs user code. Returns the message of a panic as an error.
+pub(super) fn caught<R>(code: impl FnOnce() -> R) -> Result<R, String> {
+    catch_unwind(AssertUnwindSafe(code)).map_err(|panic| {
+        let text = text_of(&*panic);
+        // The panic's payload belongs to user code, and may panic again when it is dropped.
+        if let Err(another) = catch_unwind(AssertUnwindSafe(|| drop(panic))) {
+            std::mem::forget(another);
+        }
+        text
+    })
+}
+
+fn text_of(panic: &(dyn Any + Send)) -> String {
+    let text = panic
+        .downcast_ref::<&str>()
+        .copied()
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    text.unwrap_or("a panic without a message").to_owned()
+}

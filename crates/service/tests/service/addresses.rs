@@ -1,0 +1,31 @@
+//! Services on a node whose address changes before it has joined.
+
+use std::net::UdpSocket;
+
+use grapevine::Node;
+use grapevine::internals::change_address;
+use grapevine_service::{Service, ServiceConfig};
+
+use crate::common::secs;
+use crate::harness::with_others;
+
+#[test]
+fn service_publishes_the_new_address() {
+    let _others = with_others();
+    // This seed never answers, so the node keeps joining.
+    let seed = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let node = Node::builder().name("web-1").seed(seed.local_addr().unwrap()).start().unwrap();
+    let mut config = ServiceConfig::default();
+    config.listen = "0.0.0.0:0".parse().ok();
+    let service = Service::start(config, &node).unwrap();
+    service.add("cmd:echo", |message: serde_json::Value| Ok(message)).unwrap();
+
+    change_address(&node, "127.0.0.2:9000".parse().unwrap());
+    let expected = format!("127.0.0.2:{}", service.local_addr().unwrap().port());
+    let is_published = |node: &Node| {
+        let entry = node.entry(node.peer(), "grapevine/service").unwrap();
+        entry.decode::<serde_json::Value>().unwrap()["addr"] == expected
+    };
+    assert!(node.wait_until(secs(10), is_published));
+    assert_eq!(service.services()[0].addr, expected);
+}

@@ -1,0 +1,31 @@
+//! Services on real sockets. Each guarantee and each limit has a test.
+//!
+//! Every wait is for a condition, and has a time-out far above the usual time. So the tests also
+//! succeed on a busy machine.
+
+#[path = "../common/mod.rs"]
+mod common;
+mod harness;
+
+mod addresses;
+mod bad_lines;
+mod bad_providers;
+mod calling;
+mod choosing;
+mod context;
+mod discovery;
+mod ending;
+#[cfg(target_os = "linux")]
+mod event_loops;
+mod handlers;
+mod key_changes;
+mod keyed;
+mod keyed_attacks;
+mod limits;
+mod moving;
+mod repeats;
+mod reserved;
+mod sharding;
+mod stats;
+mod time_outs;
+mod zones;

@@ -1,0 +1,99 @@
+//! Calls stay in the zone of their caller while it has a provider that works.
+
+use std::collections::BTreeSet;
+
+use grapevine_service::{Service, ServiceBuilder};
+use serde_json::Value;
+
+use crate::harness::{Gate, by, calm, echo, finds_offers, refused, server, until, with_others};
+
+fn caller(settings: ServiceBuilder) -> Service {
+    settings.gossip(calm().zone("a")).start().unwrap()
+}
+
+fn join_in(zone: &str, caller: &Service, settings: ServiceBuilder) -> Service {
+    settings.gossip(calm().zone(zone).seed(caller.node().peer())).start().unwrap()
+}
+
+/// A provider of `cmd:who` that answers with its name. The first letter is its zone.
+fn provider(caller: &Service, name: &str) -> Service {
+    let provider = join_in(&name[..1], caller, server());
+    echo(&provider, "cmd:who", name);
+    provider
+}
+
+/// The names of the providers that get some of 200 calls.
+fn called(caller: &Service) -> String {
+    let call = |_| by(&caller.call("cmd:who").idempotent().send().unwrap()).to_owned();
+    Vec::from_iter((0..200).map(call).collect::<BTreeSet<_>>()).join(" ")
+}
+
+#[test]
+fn calls_leave_the_zone_only_while_it_has_no_working_provider() {
+    let _others = with_others();
+    let caller = caller(Service::builder());
+    let [one, two, _far, _farther] = ["a1", "a2", "b1", "c1"].map(|name| provider(&caller, name));
+    finds_offers(&caller, "cmd:who", 4);
+    assert_eq!(called(&caller), "a1 a2");
+
+    // They crash, and the caller still lists them as alive.
+    for near in [one, two] {
+        near.node().stop();
+        near.close();
+    }
+    assert_eq!(called(&caller), "b1 c1");
+
+    let _new = provider(&caller, "a3");
+    until("the new provider is called", || called(&caller) == "a3");
+}
+
+/// Its late answers keep it from getting a backoff.
+#[test]
+fn calls_leave_the_zone_while_its_provider_answers_too_late() {
+    let _others = with_others();
+    let caller = caller(Service::builder());
+    let near = provider(&caller, "a1");
+    let gate = Gate::new(&near, "cmd:slow");
+    let _far = provider(&caller, "b1");
+    finds_offers(&caller, "cmd:who", 2);
+    finds_offers(&caller, "cmd:slow", 1);
+    assert_eq!(called(&caller), "a1");
+
+    until("a call leaves the zone", || {
+        for _ in 0..3 {
+            let late = refused(&caller.stats(), "late_response");
+            assert!(caller.act::<Value>("cmd:slow,timeout$:50").is_err());
+            until("it is answered", || {
+                gate.let_any_end();
+                refused(&caller.stats(), "late_response") > late
+            });
+        }
+        by(&caller.act::<Value>("cmd:who").unwrap()) == "b1"
+    });
+    until("calls stay in the zone again", || called(&caller) == "a1");
+    gate.open();
+}
+
+#[test]
+fn preference_for_the_zone_can_be_turned_off() {
+    let _others = with_others();
+    let caller = caller(Service::builder().prefer_zone(false));
+    let _providers = ["a1", "b1"].map(|name| provider(&caller, name));
+    finds_offers(&caller, "cmd:who", 2);
+    assert_eq!(called(&caller), "a1 b1");
+}
+
+#[test]
+fn call_that_an_overloaded_zone_refuses_goes_to_another() {
+    let _others = with_others();
+    let caller = caller(Service::builder());
+    let near = join_in("a", &caller, server().workers(1).queue(1));
+    let gate = Gate::new(&near, "cmd:who");
+    let _far = provider(&caller, "b1");
+    finds_offers(&caller, "cmd:who", 2);
+    caller.call("cmd:who").tell().unwrap();
+    gate.begun();
+    caller.call("cmd:who").tell().unwrap();
+    assert_eq!(by(&caller.act::<Value>("cmd:who").unwrap()), "b1");
+    gate.open();
+}
