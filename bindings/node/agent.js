@@ -270,7 +270,8 @@ function splitLines(onLine) {
 function notStarted(program, error) {
   const text =
     error.code === 'ENOENT'
-      ? `cannot find the program ${program}; install it with \`cargo install --path crates/cli\`, or set the option ` +
+      ? `cannot find the program ${program}; install it with ` +
+        '`cargo install --path crates/cli --profile small`, or set the option ' +
         '`program` or the variable GRAPEVINE to its path'
       : `cannot run ${program}: ${error.message}`
   return refused('no_agent', text, { isTemporary: SHORTAGES.has(error.code) })

@@ -21,7 +21,7 @@
 FROM rust:1-slim-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo install --path crates/cli --locked --root /grapevine
+RUN cargo install --path crates/cli --profile small --locked --root /grapevine
 
 FROM debian:bookworm-slim
 COPY --from=build /grapevine/bin/grapevine /usr/local/bin/
