@@ -10,7 +10,6 @@ use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
 use crate::member::{Peer, PeerInfo, PeerState};
-use crate::protocol::context::Context;
 use crate::protocol::core::Core;
 use crate::protocol::incidents::History;
 use crate::protocol::join::{Answer, JoinId};
@@ -85,7 +84,7 @@ impl Core {
         result: Result<&[SocketAddr], &str>,
         out: &mut Output,
     ) {
-        let _ = self.unless_left_core(now, out, |core| {
+        let _ = self.unless_left(now, out, |core| {
             core.joiner.resolved(&mut core.cx, name, result);
         });
     }
@@ -125,7 +124,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<JoinId, Error> {
         let seeds = seeds.iter().map(|seed| seed_with_port(seed)).collect::<Result<_, _>>()?;
-        self.unless_left_core(now, out, |core| core.joiner.begin(&mut core.cx, seeds))
+        self.unless_left(now, out, |core| core.joiner.begin(&mut core.cx, seeds))
     }
 
     /// Contacts an address once, like a seed.
@@ -162,7 +161,7 @@ impl Core {
         peer: Peer,
         out: &mut Output,
     ) -> Result<PingId, Error> {
-        self.unless_left_core(now, out, |core| core.pings.begin(&mut core.cx, peer))
+        self.unless_left(now, out, |core| core.pings.begin(&mut core.cx, peer))
     }
 
     /// The round trip of a ping, once it has been answered.
@@ -204,7 +203,7 @@ impl Core {
         deadline: Option<Instant>,
         out: &mut Output,
     ) -> Result<u64, Error> {
-        self.unless_left(now, out, |cx| maps::set(cx, key, value, deadline))?
+        self.unless_left(now, out, |core| maps::set(&mut core.cx, key, value, deadline))?
     }
 
     /// [`Core::set`], unless earlier changes are still waiting to be passed on.
@@ -248,7 +247,7 @@ impl Core {
         key: &str,
         out: &mut Output,
     ) -> Result<Option<u64>, Error> {
-        self.unless_left(now, out, |cx| maps::delete(cx, key))
+        self.unless_left(now, out, |core| maps::delete(&mut core.cx, key))
     }
 
     /// Sets several keys, and deletes those without a value. After an error nothing has changed.
@@ -262,7 +261,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<(), Error> {
         changes.keys().try_for_each(|key| check_not_reserved(key))?;
-        self.unless_left(now, out, |cx| maps::set_many(cx, changes))?
+        self.unless_left(now, out, |core| maps::set_many(&mut core.cx, changes))?
     }
 
     /// [`Core::set_many`] for changes that all members receive at once.
@@ -276,7 +275,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<(), Error> {
         changes.keys().try_for_each(|key| check_not_reserved(key))?;
-        self.unless_left(now, out, |cx| maps::update(cx, changes))?
+        self.unless_left(now, out, |core| maps::update(&mut core.cx, changes))?
     }
 
     /// Removes a peer that is not alive, on all members.
@@ -365,16 +364,8 @@ impl Core {
         peers.filter(|(_, state)| *state != PeerState::Forgotten)
     }
 
+    /// Runs a [step](Core::step), or returns [`Error::Stopped`] if this node has left.
     fn unless_left<R>(
-        &mut self,
-        now: Instant,
-        out: &mut Output,
-        call: impl FnOnce(&mut Context) -> R,
-    ) -> Result<R, Error> {
-        self.unless_left_core(now, out, |core| call(&mut core.cx))
-    }
-
-    fn unless_left_core<R>(
         &mut self,
         now: Instant,
         out: &mut Output,

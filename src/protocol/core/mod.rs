@@ -421,7 +421,8 @@ impl Core {
         }
     }
 
-    /// Runs one call into the core: notices a pause before it, and sends all that is due after it.
+    /// Runs one call into the core. It checks for a pause first, and afterwards sends everything
+    /// that has become due.
     fn step<R>(&mut self, now: Instant, out: &mut Output, call: impl FnOnce(&mut Core) -> R) -> R {
         self.enter(now, out);
         let result = call(self);
