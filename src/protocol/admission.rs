@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use crate::config::Config;
 use crate::event::Event;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
@@ -11,8 +12,12 @@ use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
+use crate::protocol::state::Contact;
 use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash, name_hash};
 use crate::stats::Refusal;
+
+/// The id in a retry that answers a message other than a request.
+const NO_REQUEST: u32 = 0;
 
 /// What to do with a datagram that wasn't refused.
 pub(super) enum Admitted {
@@ -28,9 +33,17 @@ pub(super) enum Admitted {
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     other_cluster_events: Limiter,
-    /// The number of datagrams that each key has decrypted.
+    /// One counter for each key, in the order of the keyring.
     #[cfg(feature = "encryption")]
-    decrypted: Vec<(KeyId, u64)>,
+    keys: Vec<KeyCounter>,
+}
+
+/// The number of datagrams that a key has decrypted.
+#[cfg(feature = "encryption")]
+#[derive(Debug)]
+struct KeyCounter {
+    id: KeyId,
+    decrypted: u64,
 }
 
 impl Admission {
@@ -40,70 +53,76 @@ impl Admission {
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
-        Opened { header, message, key }: &Opened<'_>,
+        opened: &Opened<'_>,
         size: usize,
         is_open: impl FnOnce(&Context) -> bool,
     ) -> Result<Admitted, Refusal> {
-        cx.stats.encrypted_received += u64::from(key.is_some());
-        #[cfg(feature = "encryption")]
-        if let Some((_, count)) = key.and_then(|key| self.decrypted.get_mut(key)) {
-            *count += 1;
+        let Opened { header, message, key } = opened;
+        if key.is_some() {
+            cx.stats.encrypted_received += 1;
         }
+        #[cfg(feature = "encryption")]
+        if let Some(counter) = key.and_then(|index| self.keys.get_mut(index)) {
+            counter.decrypted += 1;
+        }
+
         let Header { sender: peer, generation, .. } = *header;
-        let known = cx.members.get(peer).map(|member| member.generation());
-        let is_stranger = known != Some(generation);
-        let validated = header.echo.and_then(|echo| cx.tokens.validate(cx.now, from, echo));
+        let known_generation = cx.members.get(peer).map(|member| member.generation());
+        let is_stranger = known_generation != Some(generation);
+        let validated_until = header.echo.and_then(|echo| cx.tokens.validate(cx.now, from, echo));
+        let needs_token = is_stranger || validated_until.is_none();
         let path = Path {
             to: from,
             receiver: generation_hash(peer, generation),
             echo: header.token,
-            token: (is_stranger || validated.is_none()).then(|| cx.tokens.give(cx.now, from)),
-            is_validated: validated.is_some(),
+            token: needs_token.then(|| cx.tokens.give(cx.now, from)),
+            is_validated: validated_until.is_some(),
         };
+        let mut sender = Sender { peer, generation, from, path, size, is_stranger };
+
         if key.is_none() && header.cluster != cx.config.cluster {
             self.report_other_cluster(cx, &path, header.cluster, message);
             return Err(Refusal::WrongCluster);
         }
-        if (peer, generation) == (cx.me(), cx.generation()) {
-            let Message::Compare(compare) = message else { return Err(Refusal::OwnMessage) };
-            return Ok(Admitted::Echo(compare.id));
+        if peer == cx.me() && generation == cx.generation() {
+            return match message {
+                Message::Compare(compare) => Ok(Admitted::Echo(compare.id)),
+                _ => Err(Refusal::OwnMessage),
+            };
         }
         if !cx.can_reach(peer) {
             return Err(Refusal::BadAddress);
         }
         if header.receiver != generation_hash(cx.me(), cx.generation()) {
             // The datagram may be a replay, so nothing in it is used. But the sender may have
-            // missed a restart, and a retry shows it the present generation.
-            let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
-            // A stranger that looks for an earlier node at this address may belong to another
-            // cluster. Without the present generation, it cannot merge the two.
-            let own_name = cx.config.name.as_deref().map(name_hash);
-            let is_first_contact = header.receiver == 0 || Some(header.receiver) == own_name;
-            let is_welcome = is_first_contact || !is_stranger || is_open(cx);
-            let id = message.request_id().or(is_watching.then_some(0));
-            if let Some(id) = id.filter(|_| is_welcome) {
-                cx.send(&path, &Message::Retry(Retry { id }));
+            // missed a restart, and a retry shows it the current generation.
+            if is_first_contact(header, &cx.config) {
+                show_generation(cx, &path, message);
+                return Ok(Admitted::FirstContact);
             }
-            return is_first_contact
-                .then_some(Admitted::FirstContact)
-                .ok_or(Refusal::WrongReceiver);
+            // A stranger that is looking for an earlier node at this address may belong to another
+            // cluster. As long as it doesn't learn the current generation, it can't merge the two.
+            if !is_stranger || is_open(cx) {
+                show_generation(cx, &path, message);
+            }
+            return Err(Refusal::WrongReceiver);
         }
-        if known > Some(generation) && !matches!(message, Message::Records(_)) {
-            // The clock of the sender may have been set back. The record of its earlier start
-            // makes it take a higher generation. Its own records may do the same for this node.
-            cx.send_records(&path, cx.members.record(peer).as_slice());
+        let is_former_generation = known_generation.is_some_and(|known| known > generation);
+        if is_former_generation && !matches!(message, Message::Records(_)) {
+            // The sender's clock may have been set back. The record of its earlier start makes it
+            // take a higher generation. Its own records may do the same for this node.
+            cx.send_record_of(&path, peer);
             return Err(Refusal::FormerGeneration);
         }
-        let mut sender = Sender { peer, generation, from, path, size, is_stranger };
-        if !is_stranger {
-            note_contact(cx, &mut sender, validated);
+
+        if !is_stranger && let Some(contact) = cx.members.contact_mut(peer) {
+            note_contact(contact, &mut sender, validated_until);
         }
         check_address(cx, &sender, message)?;
-        if message.is_well_formed() {
-            Ok(Admitted::Message(sender))
-        } else {
-            Err(Refusal::Malformed)
+        if !message.is_well_formed() {
+            return Err(Refusal::Malformed);
         }
+        Ok(Admitted::Message(sender))
     }
 
     /// Reports a node of another cluster, and answers it, so that it reports this node too.
@@ -118,53 +137,99 @@ impl Admission {
         if is_due {
             cx.out.events.push(Event::WrongCluster { addr: path.to, cluster: cluster.to_owned() });
         }
-        if let Some(id) = message.request_id().or(is_due.then_some(0)) {
-            cx.send(path, &Message::Retry(Retry { id }));
+        if is_due || message.request_id().is_some() {
+            send_retry(cx, path, message);
         }
     }
 }
 
 #[cfg(feature = "encryption")]
 impl Admission {
-    /// Counts for these keys from now on. Those that stay keep their counters.
+    /// Counts datagrams for these keys from now on. Keys that stay keep their counters.
     pub(super) fn set_keyring(&mut self, keyring: Option<&Keyring>) {
-        let counted = |id| self.decrypted.iter().copied().find(|(other, _)| *other == id);
-        let ids = keyring.into_iter().flat_map(Keyring::keys).map(|key| key.id());
-        self.decrypted = ids.map(|id| counted(id).unwrap_or((id, 0))).collect();
+        let old_keys = std::mem::take(&mut self.keys);
+        let Some(keyring) = keyring else { return };
+        for key in keyring.keys() {
+            let id = key.id();
+            let old = old_keys.iter().find(|counter| counter.id == id);
+            let decrypted = old.map_or(0, |counter| counter.decrypted);
+            self.keys.push(KeyCounter { id, decrypted });
+        }
     }
 
     pub(super) fn secret_keys(&self) -> impl Iterator<Item = SecretKeyInfo> + '_ {
-        let keys = self.decrypted.iter().copied().enumerate();
-        keys.map(|(n, (id, decrypted))| SecretKeyInfo { id, is_primary: n == 0, decrypted })
+        self.keys.iter().enumerate().map(|(index, counter)| SecretKeyInfo {
+            id: counter.id,
+            is_primary: index == 0,
+            decrypted: counter.decrypted,
+        })
     }
+}
+
+/// Whether a datagram is meant for any node at this address, or for any run with this node's name.
+fn is_first_contact(header: &Header<'_>, config: &Config) -> bool {
+    let own_name = config.name.as_deref().map(name_hash);
+    header.receiver == 0 || Some(header.receiver) == own_name
+}
+
+/// Tells a sender the current generation of this node, if it is waiting for an answer or is
+/// watching this node.
+fn show_generation(cx: &mut Context, path: &Path, message: &Message<'_>) {
+    let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
+    if is_watching || message.request_id().is_some() {
+        send_retry(cx, path, message);
+    }
+}
+
+fn send_retry(cx: &mut Context, path: &Path, refused: &Message<'_>) {
+    let id = refused.request_id().unwrap_or(NO_REQUEST);
+    cx.send(path, &Message::Retry(Retry { id }));
 }
 
 /// Updates the contact data of a peer, and completes the path back to it.
-fn note_contact(cx: &mut Context, sender: &mut Sender, validated_until: Option<Instant>) {
-    let Some(contact) = cx.members.contact_mut(sender.peer) else { return };
+fn note_contact(contact: &mut Contact, sender: &mut Sender, validated_until: Option<Instant>) {
     contact.bytes_received += sender.size as u64;
-    if Peer::from(sender.from) == sender.peer {
-        contact.token = sender.path.echo.or(contact.token);
-        contact.validated_until = contact.validated_until.max(validated_until.unwrap_or_default());
-        sender.path.echo = contact.token;
+    if !is_at_advertised_address(sender) {
+        return;
     }
+    if let Some(token) = sender.path.echo {
+        contact.token = Some(token);
+    }
+    if let Some(until) = validated_until {
+        contact.validated_until = contact.validated_until.max(until);
+    }
+    sender.path.echo = contact.token;
 }
 
-/// Refuses requests from addresses that are not validated, and records of strangers from there:
-/// answers may have a hundred times the size of a request, and records may add members. Also
+/// Refuses two kinds of messages from an address that is not validated: requests, because an answer
+/// may be a hundred times as large, and a stranger's records, because they may add members. Also
 /// refuses repeated requests.
 fn check_address(cx: &mut Context, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
+    let request_id = message.request_id();
     let adds_members =
         sender.is_stranger && matches!(message, Message::Rumor(_) | Message::Records(_));
-    let Some(id) = message.request_id().or(adds_members.then_some(0)) else { return Ok(()) };
-    if !sender.path.is_validated {
-        cx.send(&sender.path, &Message::Retry(Retry { id }));
+    let needs_validation = request_id.is_some() || adds_members;
+    if needs_validation && !sender.path.is_validated {
+        send_retry(cx, &sender.path, message);
         return Err(Refusal::UnvalidatedAddress);
     }
-    let contact = cx.members.contact_mut(sender.peer).filter(|_| !sender.is_stranger);
-    let is_first = contact.is_none_or(|contact| match Peer::from(sender.from) == sender.peer {
-        true => contact.requests.is_first(id),
-        false => contact.elsewhere.get_or_insert_default().is_first(id),
-    });
-    if is_first { Ok(()) } else { Err(Refusal::Unsolicited) }
+    if let Some(id) = request_id
+        && !sender.is_stranger
+        && let Some(contact) = cx.members.contact_mut(sender.peer)
+    {
+        let window = if is_at_advertised_address(sender) {
+            &mut contact.requests
+        } else {
+            contact.elsewhere.get_or_insert_default()
+        };
+        if !window.is_first(id) {
+            return Err(Refusal::Unsolicited);
+        }
+    }
+    Ok(())
+}
+
+/// Whether a datagram came from its sender's own address, and not through NAT, for example.
+fn is_at_advertised_address(sender: &Sender) -> bool {
+    Peer::from(sender.from) == sender.peer
 }

@@ -1,4 +1,4 @@
-//! A clock without the pauses of this node, and a limit on how often something happens.
+//! A clock that leaves out the time during which this node was paused, and a rate limiter.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// A clock that stands still while this node is paused: stopped, swapped out, or left without CPU
 /// time.
 ///
-/// Without it, a node would take its own pause for the silence of all others.
+/// Without it, a node would mistake its own pause for the silence of all its peers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AwakeClock {
     last_entry: Instant,
@@ -21,7 +21,7 @@ pub(super) struct AwakeClock {
 }
 
 impl AwakeClock {
-    /// The shortest pause that matters to a program.
+    /// The shortest pause that matters to the application.
     pub(super) const LONG_PAUSE: Duration = Duration::from_secs(1);
     /// The time that it takes to read the datagrams that have waited during a long pause.
     pub(super) const RESUMING: Duration = Duration::from_millis(250);
@@ -35,12 +35,14 @@ impl AwakeClock {
     pub(super) fn enter(&mut self, now: Instant, due: Instant) -> Option<Duration> {
         let late = now - due.max(self.last_entry);
         self.last_entry = self.last_entry.max(now);
-        let pause = (late >= MIN_PAUSE).then_some(late);
-        self.paused += pause.unwrap_or_default();
+        if late < MIN_PAUSE {
+            return None;
+        }
+        self.paused += late;
         if late >= AwakeClock::LONG_PAUSE {
             self.resumed = Some(self.at(now));
         }
-        pause
+        Some(late)
     }
 
     /// Whether the datagrams that arrive now may have waited in the socket during a long pause.
@@ -67,6 +69,7 @@ pub(super) struct Limiter {
 }
 
 impl Limiter {
+    /// Returns whether the action is allowed now, and counts it if so. `burst` must be at least 1.
     pub(super) fn allows(&mut self, now: Instant, period: Duration, burst: u32) -> bool {
         let next = self.next.max(now);
         let is_allowed = next - now <= period * (burst - 1);

@@ -1,4 +1,4 @@
-//! The state that all components share, and their means to send, log and inform each other.
+//! The state that all components share. They also use it to send, to log and to notify each other.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -17,19 +17,19 @@ use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
 use crate::protocol::state::{KeyCache, Members, Progress, Record};
 use crate::protocol::wire::{
-    FIELD_BYTES, Header, Message, NO_KEY, RecordsMessage, SAFE_DATAGRAM, Seal, generation_hash,
-    put_record, room_for_record,
+    FIELD_BYTES, Header, Message, NO_KEY, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
+    generation_hash, put_record, room_for_record,
 };
 use crate::stats::{Refusal, Stats};
 
-/// A finding of one component that concerns others.
+/// Something that one component has found out, and that others need to know.
 #[derive(Clone, Debug)]
 pub(crate) enum Notice {
     /// The record of a member has changed, and other members may not know that.
     RecordChanged(Peer),
     /// A map has changed after this version, and other members may not know that.
     MapChanged(Peer, u64),
-    /// A peer has become alive, or is alive no longer.
+    /// A peer has become alive, or is no longer alive.
     StateChanged(Peer),
     /// A known peer has a new generation.
     Restarted(Peer),
@@ -51,7 +51,10 @@ pub(crate) enum Notice {
     SignOfLife(Peer),
 }
 
-/// The surroundings of a component.
+/// The state that all components share.
+///
+/// A function takes the whole context if it sends datagrams or notices, or needs many of the
+/// fields. Otherwise it takes only what it needs.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) config: Config,
@@ -61,19 +64,19 @@ pub(crate) struct Context {
     pub(crate) awake: Instant,
     /// The wall clock at [`Instant::ZERO`], in milliseconds since 1970.
     pub(crate) epoch_ms: u64,
-    /// Whether this node has had the state of its cluster, or has started one.
+    /// Whether this node has received the state of its cluster, or has started a cluster.
     pub(crate) has_joined: bool,
     /// Whether the address of this node is only a placeholder, which no peer may learn.
     pub(crate) is_provisional: bool,
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
-    /// The round trip to any member.
+    /// The estimated round trip to an arbitrary member.
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,
     pub(crate) seal: Arc<Seal>,
     pub(crate) key_cache: KeyCache,
-    /// The output of the present call into the core.
+    /// The output of the current call into the core.
     pub(crate) out: Output,
     notices: VecDeque<Notice>,
     last_request: u32,
@@ -129,25 +132,16 @@ impl Context {
         self.notices.pop_front()
     }
 
-    /// Whether all members can have this peer. A loopback address means another node on each host,
-    /// so either all members have one, or none.
+    /// Whether every member could reach this peer. A loopback address means a different node on
+    /// each host, so either all members use loopback addresses or none does.
     pub(crate) fn can_reach(&self, peer: Peer) -> bool {
         let is_loopback = |peer: Peer| peer.addr().ip().is_loopback();
         peer.unreachable_because().is_none() && is_loopback(peer) == is_loopback(self.me())
     }
 
-    /// Draws up to `count` different live peers (Floyd's algorithm).
+    /// Draws up to `count` different live peers.
     pub(crate) fn sample(&mut self, count: usize) -> Vec<Peer> {
-        let peers = self.members.alive();
-        if peers.len() <= count {
-            return peers.to_vec();
-        }
-        let mut drawn = Vec::with_capacity(count);
-        for last in peers.len() - count..peers.len() {
-            let peer = peers[self.rng.usize(..=last)];
-            drawn.push(if drawn.contains(&peer) { peers[last] } else { peer });
-        }
-        drawn
+        sample(self.members.alive(), count, &mut self.rng)
     }
 
     /// Adds the round trip to a peer to the estimate for any member.
@@ -163,19 +157,20 @@ impl Context {
 
     /// The path to a peer, or to an address of which nothing is known.
     pub(crate) fn path_to(&self, peer: Peer) -> Path {
-        let (to, member) = (peer.addr(), self.members.get(peer));
+        let to = peer.addr();
+        let member = self.members.get(peer);
         let is_validated = member.is_some_and(|member| self.now < member.contact.validated_until);
         Path {
             to,
             receiver: member.map_or(0, |member| generation_hash(peer, member.generation())),
             echo: member.and_then(|member| member.contact.token),
-            token: (!is_validated).then(|| self.tokens.give(self.now, to)),
+            token: if is_validated { None } else { Some(self.tokens.give(self.now, to)) },
             is_validated,
         }
     }
 
     /// The path for requests to the sender of a datagram. A source address that is not validated
-    /// may be that of a victim.
+    /// may be forged, and belong to a victim.
     pub(crate) fn source(&self, sender: &Sender) -> Path {
         if sender.path.is_validated { sender.path } else { self.path_to(sender.peer) }
     }
@@ -212,18 +207,31 @@ impl Context {
         count
     }
 
-    /// The room for the sequences of a message that passes any path, in bytes.
+    /// Sends this node's record of a member, if it has one.
+    pub(crate) fn send_record_of(&mut self, path: &Path, member: Peer) {
+        if let Some(record) = self.members.record(member) {
+            self.send_records(path, &[record]);
+        }
+    }
+
+    /// Asks a peer to answer with a heartbeat.
+    pub(crate) fn send_probe(&mut self, peer: Peer) {
+        let path = self.path_to(peer).bare();
+        self.send(&path, &Message::Probe(Probe { peer }));
+    }
+
+    /// The bytes available for the lists in a message, if the datagram has to fit any path.
     pub(crate) fn room(&self) -> usize {
         self.room_in(SAFE_DATAGRAM)
     }
 
-    /// The room for the sequences of a message in a datagram of at most this size.
+    /// The bytes available for the lists in a message, in a datagram of at most `size` bytes.
     pub(crate) fn room_in(&self, size: usize) -> usize {
         let header = header(&self.config, &self.members, &self.seal).bytes();
         size.min(self.config.max_datagram).saturating_sub(header + FIELD_BYTES)
     }
 
-    /// The id of the next request. Ids rise, so that receivers recognise repeated requests.
+    /// The id of the next request. Ids rise, so that receivers recognize repeated requests.
     pub(crate) fn next_request(&mut self) -> u32 {
         self.last_request = self.last_request.wrapping_add(1).max(1);
         self.last_request
@@ -231,7 +239,8 @@ impl Context {
 
     /// Counts a refusal, and logs it at most once a minute for each reason.
     pub(crate) fn refuse(&mut self, reason: Refusal, from: SocketAddr) {
-        let (count, name) = (self.stats.refused.count(reason), reason.as_str());
+        let count = self.stats.refused.count(reason);
+        let name = reason.as_str();
         if self.refusal_logs[reason as usize].allows_once_a_minute(self.now) {
             let level = if reason.is_usual() { Level::Debug } else { Level::Warn };
             let text = format!("refused a datagram of {from}: {reason} ({name}: {count} so far)");
@@ -240,9 +249,24 @@ impl Context {
     }
 }
 
+/// Draws up to `count` different peers (Floyd's algorithm).
+pub(super) fn sample(peers: &[Peer], count: usize, rng: &mut Rng) -> Vec<Peer> {
+    if peers.len() <= count {
+        return peers.to_vec();
+    }
+    let mut drawn = Vec::with_capacity(count);
+    for last in peers.len() - count..peers.len() {
+        let candidate = peers[rng.usize(..=last)];
+        let peer = if drawn.contains(&candidate) { peers[last] } else { candidate };
+        drawn.push(peer);
+    }
+    drawn
+}
+
 /// The header of this node's datagrams, without the fields of a path.
 fn header<'a>(config: &'a Config, members: &Members, seal: &Seal) -> Header<'a> {
-    let (key_id, generation) = (seal.key_id(), members.own().progress().generation);
+    let key_id = seal.key_id();
+    let generation = members.own().progress().generation;
     let cluster = if key_id == NO_KEY { config.cluster.as_str() } else { "" };
     let sender = members.me();
     Header { key_id, cluster, sender, generation, receiver: 0, echo: None, token: None }
@@ -269,11 +293,14 @@ mod tests {
 
     #[test]
     fn samples_are_different_and_even() {
-        let (mut cx, mut counts) = (Context::with_peers(20), [0; 20]);
+        let mut cx = Context::with_peers(20);
+        let mut counts = [0; 20];
         for _ in 0..20_000 {
             let drawn: std::collections::BTreeSet<Peer> = cx.sample(3).into_iter().collect();
             assert_eq!(drawn.len(), 3);
-            drawn.iter().for_each(|peer| counts[usize::from(peer.addr().port()) - 1] += 1);
+            for peer in drawn {
+                counts[usize::from(peer.addr().port()) - 1] += 1;
+            }
         }
         assert!(counts.iter().all(|count| (2_700..3_300).contains(count)), "{counts:?}");
     }

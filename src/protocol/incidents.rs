@@ -11,10 +11,10 @@ use crate::protocol::output::Output;
 
 /// The counts of a member are dropped when it has had no incident for this long.
 const KEPT_FOR: Duration = Duration::from_secs(3_600);
-/// The most members that have counts.
+/// The maximum number of members for which counts are kept.
 const MAX_MEMBERS: usize = 1_024;
 /// A member is unstable if it has more than `BURST` incidents in a row, less than `PERIOD` apart
-/// on average. One crash makes two: the failure and the restart.
+/// on average. A crash counts twice: once as a failure, and once as a restart.
 const PERIOD: Duration = Duration::from_secs(300);
 const BURST: u32 = 4;
 
@@ -34,6 +34,12 @@ pub(crate) struct History {
     rate: Limiter,
 }
 
+impl History {
+    fn new(name: Name, now: Instant) -> Self {
+        History { name, failures: 0, restarts: 0, last: now, rate: Limiter::default() }
+    }
+}
+
 /// The members that have had incidents lately, the latest one last. They are kept by name, because
 /// a pod that crash-loops may get a new address each time.
 #[derive(Debug, Default)]
@@ -43,6 +49,7 @@ pub(crate) struct Incidents {
 }
 
 impl Incidents {
+    /// Counts an incident, and logs a warning if the member has them too often.
     pub(super) fn count(
         &mut self,
         now: Instant,
@@ -53,17 +60,15 @@ impl Incidents {
         self.members.retain(|history| now - history.last < KEPT_FOR);
         let mut history = match self.members.iter().position(|history| history.name == *name) {
             Some(index) => self.members.remove(index),
-            None => {
-                let rate = Limiter::default();
-                History { name: name.clone(), failures: 0, restarts: 0, last: now, rate }
-            }
+            None => History::new(name.clone(), now),
         };
         history.last = now;
         match incident {
             Incident::Failure => history.failures += 1,
             Incident::Restart => history.restarts += 1,
         }
-        if !history.rate.allows(now, PERIOD, BURST) && self.warnings.allows_once_a_minute(now) {
+        let is_unstable = !history.rate.allows(now, PERIOD, BURST);
+        if is_unstable && self.warnings.allows_once_a_minute(now) {
             let History { failures, restarts, .. } = history;
             let text = format!(
                 "{name} is unstable: it has failed {failures} times and restarted {restarts} \

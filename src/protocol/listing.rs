@@ -23,11 +23,15 @@ use crate::protocol::state::{Change, Listed, Member, Members, ServedMap};
 const HANDOVER_INTERVALS: u32 = 3;
 
 /// Reports a new generation of a peer. Call it before the entries of the old one change.
-pub(super) fn begin_generation(cx: &mut Context, peer: Peer, generation: u64) {
-    cx.out.events.push(Event::NewPeer { peer, generation });
-    let was_shown_alive = cx.members.is_listed_alive(peer);
-    let listed = if was_shown_alive { Listed::Restarting } else { Listed::Joining };
-    cx.members.change(peer, |member| member.listed = listed);
+pub(super) fn begin_generation(
+    members: &mut Members,
+    peer: Peer,
+    generation: u64,
+    events: &mut Vec<Event>,
+) {
+    events.push(Event::NewPeer { peer, generation });
+    let listed = if members.is_listed_alive(peer) { Listed::Restarting } else { Listed::Joining };
+    members.change(peer, |member| member.listed = listed);
 }
 
 /// Brings the listing of a peer up to date with its state. `phi` goes into a failure event.
@@ -36,7 +40,8 @@ pub(super) fn update(cx: &mut Context, peer: Peer, phi: Option<f64>) {
     // The application has never counted on such a peer, so its end is no news.
     let is_stranger = !member.was_confirmed || cx.members.is_duplicate(peer);
     if is_stranger && has_ended(member) {
-        return forget(cx, peer);
+        forget(cx, peer);
+        return;
     }
     let listed = due_listing(member, cx.members.is_doubted(peer));
     if listed != member.listed {
@@ -48,6 +53,7 @@ pub(super) fn update(cx: &mut Context, peer: Peer, phi: Option<f64>) {
     }
 }
 
+/// The listing that a peer should have now.
 fn due_listing(member: &Member, is_doubted: bool) -> Listed {
     match (member.state(), member.listed) {
         (PeerState::Failed, _) => Listed::Failed,
@@ -75,32 +81,35 @@ fn announce(cx: &mut Context, peer: Peer, phi: Option<f64>) {
         name = peer.into();
     }
     if listed == Listed::Failed {
-        count(cx, peer, &name, Incident::Failure);
+        count_incident(cx, peer, &name, Incident::Failure);
     }
-    cx.out.events.push(match listed {
+    let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },
         Listed::Alive => Event::PeerAlive { peer, name, generation },
         Listed::Failed => Event::PeerFailed { peer, name, generation, phi },
         Listed::Left => Event::PeerLeft { peer, name, generation },
         Listed::Forgotten => Event::PeerForgotten { peer, name, generation },
-    });
+    };
+    cx.out.events.push(event);
 }
 
 fn forget(cx: &mut Context, peer: Peer) {
     let now = cx.now;
-    cx.members.change(peer, |it| it.change_state(now, it.status(), PeerState::Forgotten));
+    cx.members
+        .change(peer, |member| member.change_state(now, member.status(), PeerState::Forgotten));
     cx.notify(Notice::StateChanged(peer));
     update(cx, peer, None);
 }
 
-fn count(cx: &mut Context, peer: Peer, name: &Name, incident: Incident) {
+fn count_incident(cx: &mut Context, peer: Peer, name: &Name, incident: Incident) {
     match incident {
         Incident::Failure => cx.stats.failures += 1,
         Incident::Restart => cx.stats.restarts += 1,
     }
     // When a node loses all of its peers at once, it is the one to blame.
     let peers = cx.members.alive().len() + cx.members.in_state(PeerState::Failed).len();
-    if incident == Incident::Failure && cx.members.is_out_of_reach(peer) && peers > 1 {
+    let was_isolated = cx.members.is_out_of_reach(peer) && peers > 1;
+    if incident == Incident::Failure && was_isolated {
         return;
     }
     cx.incidents.count(cx.now, name, incident, &mut cx.out);
@@ -133,12 +142,11 @@ pub(super) fn review_changes(cx: &mut Context, peer: Peer, first: usize, is_name
         return;
     }
     let Some(name) = member.name_in_map(peer) else { return };
-    let old_name = cx.members.name(peer);
     cx.members.change(peer, |member| member.named_in = generation);
     let was_named = named_in != 0;
-    if name == old_name {
+    if name == cx.members.name(peer) {
         if was_named && named_in != generation {
-            count(cx, peer, &name, Incident::Restart);
+            count_incident(cx, peer, &name, Incident::Restart);
         }
         return;
     }
@@ -146,6 +154,12 @@ pub(super) fn review_changes(cx: &mut Context, peer: Peer, first: usize, is_name
     if was_named {
         end_name(cx, peer, named_in);
     }
+    rename(cx, peer, name);
+}
+
+/// Gives a peer a new name. It starts out as a duplicate, until the name is settled in its favor.
+fn rename(cx: &mut Context, peer: Peer, name: Name) {
+    let old_name = cx.members.name(peer);
     cx.members.set_name(peer, name.clone());
     cx.members.set_duplicate(peer, true);
     settle(cx, &old_name);
@@ -162,11 +176,11 @@ pub(super) fn review_changes(cx: &mut Context, peer: Peer, first: usize, is_name
 fn end_name(cx: &mut Context, peer: Peer, generation: u64) {
     let name = cx.members.name(peer);
     if cx.members.is_listed_alive(peer) {
-        count(cx, peer, &name, Incident::Failure);
+        count_incident(cx, peer, &name, Incident::Failure);
         cx.out.events.push(Event::PeerFailed { peer, name, generation, phi: None });
     }
     if !cx.members.is_duplicate(peer) {
-        withdraw(cx, peer, generation);
+        withdraw(&cx.members, peer, generation, &mut cx.out.events);
     }
     cx.members.change(peer, |member| {
         member.listed = Listed::Joining;
@@ -175,28 +189,33 @@ fn end_name(cx: &mut Context, peer: Peer, generation: u64) {
 }
 
 /// Takes back everything that the events have said about a member under its name.
-fn withdraw(cx: &mut Context, peer: Peer, generation: u64) {
-    cx.out.events.push(Event::PeerForgotten { peer, name: cx.members.name(peer), generation });
-    if let Some(generation) = cx.members.get(peer).map(Member::generation) {
-        cx.out.events.push(Event::NewPeer { peer, generation });
+fn withdraw(members: &Members, peer: Peer, generation: u64, events: &mut Vec<Event>) {
+    events.push(Event::PeerForgotten { peer, name: members.name(peer), generation });
+    if let Some(member) = members.get(peer) {
+        events.push(Event::NewPeer { peer, generation: member.generation() });
     }
 }
 
 /// Reports every entry of this node as deleted, without changing the map.
-pub(super) fn report_own_entries_as_deleted(cx: &mut Context) {
-    let me = cx.me();
-    let name = cx.members.name(me);
-    for (key, entry, _) in cx.members.own().map().readable("", Instant::ZERO) {
+pub(super) fn report_own_entries_as_deleted(
+    members: &Members,
+    now: Instant,
+    events: &mut Vec<Event>,
+) {
+    let me = members.me();
+    let name = members.name(me);
+    let generation = members.own().progress().generation;
+    for (key, entry, _) in members.own().map().readable("", Instant::ZERO) {
         let change = Change::Delete { key: key.clone(), version: entry.version };
-        cx.out.events.push(event_of(me, &name, cx.generation(), cx.now, change));
+        events.push(event_of(me, &name, generation, now, change));
     }
 }
 
 /// Reports every entry of a member as set. That includes values whose TTL has just ended, because
 /// the event for that is still to come.
-pub(super) fn report_entries(cx: &mut Context, peer: Peer) {
-    let Some(ServedMap { progress, map, .. }) = cx.members.map_to_serve(peer) else { return };
-    let name = cx.members.name(peer);
+pub(super) fn report_entries(members: &Members, now: Instant, peer: Peer, events: &mut Vec<Event>) {
+    let Some(ServedMap { progress, map, .. }) = members.map_to_serve(peer) else { return };
+    let name = members.name(peer);
     for (key, entry, value) in map.readable("", Instant::ZERO) {
         let change = Change::Update {
             key: key.clone(),
@@ -204,7 +223,7 @@ pub(super) fn report_entries(cx: &mut Context, peer: Peer) {
             version: entry.version,
             deadline: entry.deadline,
         };
-        cx.out.events.push(event_of(peer, &name, progress.generation, cx.now, change));
+        events.push(event_of(peer, &name, progress.generation, now, change));
     }
 }
 
@@ -241,10 +260,15 @@ enum Claim {
 }
 
 fn claim_of(members: &Members, peer: Peer) -> Claim {
-    match members.get(peer).map(|member| member.listed) {
-        _ if members.is_duplicate(peer) && members.is_doubted(peer) => Claim::Weak,
-        None | Some(Listed::Alive | Listed::Restarting) => Claim::Alive,
-        Some(Listed::Joining) if !members.is_doubted(peer) => Claim::Joining,
+    let is_doubted = members.is_doubted(peer);
+    if is_doubted && members.is_duplicate(peer) {
+        return Claim::Weak;
+    }
+    // The only claimant that isn't a peer is this node.
+    let Some(member) = members.get(peer) else { return Claim::Alive };
+    match member.listed {
+        Listed::Alive | Listed::Restarting => Claim::Alive,
+        Listed::Joining if !is_doubted => Claim::Joining,
         _ => Claim::Weak,
     }
 }
@@ -258,43 +282,70 @@ pub(super) fn settle_names(cx: &mut Context) {
 
 /// Gives a name to the member with the best claim.
 fn settle(cx: &mut Context, name: &Name) {
-    let members = &cx.members;
+    let Some(best) = best_claimant(&cx.members, name, cx.has_joined) else { return };
+    match cx.members.select(name) {
+        None => show(cx, best),
+        Some(holder) => {
+            if holder != best && is_handover_due(cx, holder, best) {
+                hand_over(cx, name, holder, best);
+            }
+        }
+    }
+}
+
+/// The member with the best claim to a name. `has_joined` refers to this node.
+fn best_claimant(members: &Members, name: &Name, has_joined: bool) -> Option<Peer> {
     let started = |peer: Peer| match members.get(peer) {
         Some(member) => member.generation(),
-        None if cx.has_joined => cx.generation(),
+        None if has_joined => members.own().progress().generation,
         // Whatever the clocks say, the members that this node finds were there before it.
         None => u64::MAX,
     };
+    // The strongest claim wins, then the earliest start, and then the lowest address.
     let rank = |peer: &Peer| (claim_of(members, *peer), Reverse(started(*peer)), Reverse(*peer));
-    let Some(best) = members.claimants(name).max_by_key(rank) else { return };
-    let Some(holder) = members.select(name) else { return show(cx, best) };
-    if holder == best {
-        return;
+    members.claimants(name).max_by_key(rank)
+}
+
+/// Whether the best claimant of a name may take it from its holder now.
+fn is_handover_due(cx: &Context, holder: Peer, best: Peer) -> bool {
+    let claim = claim_of(&cx.members, best);
+    if claim != claim_of(&cx.members, holder) {
+        return true;
     }
-    let since = |peer: Peer| members.get(peer).map(Member::since);
-    let is_settled = since(best).is_none_or(|time| {
-        Some(time) <= since(holder) || cx.now - time >= cx.config.interval * HANDOVER_INTERVALS
-    });
-    let is_senior = claim_of(members, best) == Claim::Alive && (is_settled || !cx.has_joined);
-    if claim_of(members, best) == claim_of(members, holder) && !is_senior {
-        return;
+    // Among equals, the name only passes to a live member whose seniority is no longer in doubt.
+    if claim != Claim::Alive {
+        return false;
     }
-    if members.get(holder).is_some_and(has_ended) {
-        if best != cx.me() {
-            count(cx, best, name, Incident::Restart);
+    // This node needn't wait for itself, and it doesn't wait at all while it is joining.
+    let Some(claimant) = cx.members.get(best) else { return true };
+    if !cx.has_joined {
+        return true;
+    }
+    let came_first =
+        cx.members.get(holder).is_some_and(|holder| claimant.since() <= holder.since());
+    let has_waited = cx.now - claimant.since() >= cx.config.interval * HANDOVER_INTERVALS;
+    came_first || has_waited
+}
+
+/// Takes a name from its holder, and gives it to `successor`.
+fn hand_over(cx: &mut Context, name: &Name, holder: Peer, successor: Peer) {
+    if cx.members.get(holder).is_some_and(has_ended) {
+        if successor != cx.me() {
+            count_incident(cx, successor, name, Incident::Restart);
         }
         // This settles the name once more, without the holder.
-        return forget(cx, holder);
+        forget(cx, holder);
+        return;
     }
-    let generation = members.get(holder).map_or(cx.generation(), Member::generation);
-    withdraw(cx, holder, generation);
+    let generation = cx.members.get(holder).map_or(cx.generation(), Member::generation);
+    withdraw(&cx.members, holder, generation, &mut cx.out.events);
     cx.members.set_duplicate(holder, true);
     cx.members.change(holder, |member| {
         if member.listed == Listed::Restarting {
             member.listed = Listed::Joining;
         }
     });
-    show(cx, best);
+    show(cx, successor);
 }
 
 /// Makes a duplicate the holder of its name, and reports what the events have left out.
@@ -308,7 +359,7 @@ fn show(cx: &mut Context, peer: Peer) {
             member.listed = Listed::Joining;
         }
     });
-    report_entries(cx, peer);
+    report_entries(&cx.members, cx.now, peer, &mut cx.out.events);
     if cx.members.get(peer).is_some_and(|member| member.listed == Listed::Alive) {
         announce(cx, peer, None);
     }

@@ -1,8 +1,8 @@
-//! The protocol, without clock, socket, thread or randomness of its own.
+//! The protocol, as a state machine with no clock, socket, thread or randomness of its own.
 //!
 //! Each mechanism is a component that owns its state and its next deadline. Components share a
-//! `Context`, and inform each other by a `Notice`. [`Core`] only routes messages, deadlines and
-//! notices.
+//! `Context`, and inform each other with a `Notice`. [`Core`] only routes messages, deadlines
+//! and notices.
 
 // Each module uses only those before it; see `tests/layers.rs`.
 // Shared by all components.

@@ -17,7 +17,7 @@ pub struct Output {
     bytes: Vec<u8>,
     sealed: Vec<u8>,
     datagrams: Vec<Outgoing>,
-    /// The events, in their order.
+    /// The events, in the order in which they happened.
     pub events: Vec<Event>,
     /// Seeds whose names should be resolved, as `HOST:PORT`, for
     /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
@@ -80,7 +80,8 @@ impl Output {
     /// repeat, such as random bytes of the system. Call this when no lock is held.
     ///
     /// # Errors
-    /// Those of `fill`. The remaining datagrams then stay out of [`Output::datagrams`].
+    /// Returns the first error from `fill`. The remaining datagrams are then left out of
+    /// [`Output::datagrams`].
     #[cfg_attr(not(feature = "encryption"), allow(dead_code))]
     pub fn seal<E>(
         &mut self,
@@ -92,7 +93,8 @@ impl Output {
                 fill(&mut nonce)?;
                 let start = self.sealed.len();
                 seal.seal(&self.bytes[datagram.range.clone()], &nonce, &mut self.sealed);
-                (datagram.range, datagram.form) = (start..self.sealed.len(), Form::Sealed);
+                datagram.range = start..self.sealed.len();
+                datagram.form = Form::Sealed;
             }
         }
         Ok(())
@@ -129,12 +131,13 @@ impl Output {
         let start = self.bytes.len();
         write(&mut self.bytes);
         let range = start..self.bytes.len();
-        let (form, more) = match seal.key_id() {
-            NO_KEY => (Form::Plain, 0),
-            // `write` has written the head already.
-            _ => (Form::Unsealed(seal.clone()), SEALED_ENVELOPE_BYTES - HEAD_BYTES),
-        };
-        let size = range.len() + more;
+        let mut size = range.len();
+        let mut form = Form::Plain;
+        if seal.key_id() != NO_KEY {
+            // `write` has already written the head of the envelope.
+            size += SEALED_ENVELOPE_BYTES - HEAD_BYTES;
+            form = Form::Unsealed(seal.clone());
+        }
         self.datagrams.push(Outgoing { to, range, form });
         size
     }

@@ -34,7 +34,8 @@ impl Pings {
     pub(super) fn begin(&mut self, cx: &mut Context, peer: Peer) -> PingId {
         self.last_id = self.last_id.wrapping_add(1);
         let id = PingId(self.last_id);
-        cx.send(&cx.path_to(peer).bare(), &Message::Ping(Ping { id: id.0, is_answer: false }));
+        let ping = Ping { id: id.0, is_answer: false };
+        cx.send(&cx.path_to(peer).bare(), &Message::Ping(ping));
         self.sent.push(Sent { id, peer, at: cx.now, round_trip: None });
         id
     }
@@ -48,7 +49,7 @@ impl Pings {
         self.sent.retain(|sent| sent.id != id);
     }
 
-    /// Answers the ping of a peer, or takes its answer.
+    /// Answers a peer's ping, or records its answer to one of this node's pings.
     pub(super) fn handle(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
         if !ping.is_answer {
             cx.send(&sender.path.bare(), &Message::Ping(Ping { is_answer: true, ..ping }));

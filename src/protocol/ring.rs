@@ -8,14 +8,16 @@ use crate::protocol::state::Members;
 /// The bits of a position that the zone decides.
 const ZONE_BITS: u64 = u64::MAX << 32;
 
-/// The members next to one member on a ring.
+/// The nearest members on both sides of one member of a ring, its center.
 #[derive(Debug)]
 pub(super) struct Ring {
     number: u64,
+    /// The position of the center.
     position: u64,
+    /// How many members are kept on each side.
     count: usize,
-    /// The successors and the predecessors with their distances, the nearest first.
-    sides: [Vec<(u64, Peer)>; 2],
+    successors: Side,
+    predecessors: Side,
 }
 
 impl Ring {
@@ -37,7 +39,13 @@ impl Ring {
         members: &Members,
     ) -> Self {
         let position = position(number, center, members);
-        let mut ring = Ring { number, position, count, sides: Default::default() };
+        let mut ring = Ring {
+            number,
+            position,
+            count,
+            successors: Side::default(),
+            predecessors: Side::default(),
+        };
         for peer in peers.iter().filter(|peer| **peer != center) {
             ring.place(*peer, members);
         }
@@ -47,45 +55,80 @@ impl Ring {
     /// Follows the state of a peer on a ring around this node. Returns whether the nearest members
     /// have changed.
     pub(super) fn update(&mut self, peer: Peer, members: &Members) -> bool {
-        let is_alive = members.is_alive(peer);
-        // A peer moves when it restarts in another zone.
-        let has_gone = self.sides.iter().zip(self.distances(peer, members)).any(|(side, now)| {
-            side.iter().any(|(before, other)| *other == peer && (!is_alive || *before != now))
-        });
-        if has_gone {
+        if self.is_out_of_place(peer, members) {
             *self = Ring::new(self.number, members.me(), self.count, members.alive(), members);
             return true;
         }
-        is_alive && self.place(peer, members)
+        if !members.is_alive(peer) {
+            return false;
+        }
+        self.place(peer, members)
     }
 
     pub(super) fn successors(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.sides[0].iter().map(|(_, peer)| *peer)
+        self.successors.peers()
     }
 
     pub(super) fn predecessors(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.sides[1].iter().map(|(_, peer)| *peer)
+        self.predecessors.peers()
     }
 
-    /// The distance to a peer as a successor, and as a predecessor.
-    fn distances(&self, peer: Peer, members: &Members) -> [u64; 2] {
-        let distance = position(self.number, peer, members).wrapping_sub(self.position);
-        [distance, distance.wrapping_neg()]
+    /// The distance from the center forward to a peer. Its negation is the distance backward.
+    fn distance(&self, peer: Peer, members: &Members) -> u64 {
+        position(self.number, peer, members).wrapping_sub(self.position)
     }
 
-    fn place(&mut self, peer: Peer, members: &Members) -> bool {
-        let distances = self.distances(peer, members);
-        let mut is_near = false;
-        for (side, distance) in self.sides.iter_mut().zip(distances) {
-            if let Err(index) = side.binary_search(&(distance, peer))
-                && index < self.count
-            {
-                side.truncate(self.count - 1);
-                side.insert(index, (distance, peer));
-                is_near = true;
-            }
+    /// Whether one of the nearest members is no longer alive, or has moved. A peer moves when it
+    /// restarts in another zone.
+    fn is_out_of_place(&self, peer: Peer, members: &Members) -> bool {
+        if !members.is_alive(peer) {
+            return self.successors().chain(self.predecessors()).any(|other| other == peer);
         }
-        is_near
+        let distance = self.distance(peer, members);
+        self.successors.has_elsewhere(peer, distance)
+            || self.predecessors.has_elsewhere(peer, distance.wrapping_neg())
+    }
+
+    /// Adds a peer to each side on which it is among the nearest. Returns whether it was added.
+    fn place(&mut self, peer: Peer, members: &Members) -> bool {
+        let distance = self.distance(peer, members);
+        let is_successor = self.successors.insert(peer, distance, self.count);
+        let is_predecessor = self.predecessors.insert(peer, distance.wrapping_neg(), self.count);
+        is_successor || is_predecessor
+    }
+}
+
+/// The members on one side of the center, the nearest first.
+#[derive(Debug, Default)]
+struct Side(Vec<Placed>);
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Placed {
+    distance: u64,
+    peer: Peer,
+}
+
+impl Side {
+    fn peers(&self) -> impl Iterator<Item = Peer> + '_ {
+        self.0.iter().map(|placed| placed.peer)
+    }
+
+    /// Whether the peer is on this side at some other distance.
+    fn has_elsewhere(&self, peer: Peer, distance: u64) -> bool {
+        self.0.iter().any(|placed| placed.peer == peer && placed.distance != distance)
+    }
+
+    /// Adds a peer if it is new and among the `count` nearest. Returns whether it was added.
+    fn insert(&mut self, peer: Peer, distance: u64, count: usize) -> bool {
+        let placed = Placed { distance, peer };
+        match self.0.binary_search(&placed) {
+            Err(index) if index < count => {
+                self.0.truncate(count - 1);
+                self.0.insert(index, placed);
+                true
+            }
+            _ => false,
+        }
     }
 }
 
@@ -97,7 +140,8 @@ fn position(ring: u64, peer: Peer, members: &Members) -> u64 {
     if Ring::MESH.contains(&ring)
         && let Some(zone) = members.zone(peer)
     {
-        return (hasher.hash(zone.as_str().as_bytes()) & ZONE_BITS) | (of_address & !ZONE_BITS);
+        let of_zone = hasher.hash(zone.as_str().as_bytes());
+        return (of_zone & ZONE_BITS) | (of_address & !ZONE_BITS);
     }
     of_address
 }
@@ -113,8 +157,8 @@ mod tests {
     #[test]
     fn nearest_members_follow_every_change() {
         let Context { mut members, mut rng, now, .. } = Context::with_peers(12);
-        let (all, me) = (members.alive().to_vec(), members.me());
-        let mut ring = Ring::new(1, me, 3, &all, &members);
+        let all = members.alive().to_vec();
+        let mut ring = Ring::new(1, members.me(), 3, &all, &members);
         for _ in 0..2_000 {
             // Several members may change before the ring learns of the first.
             let changed = [(); 3].map(|()| all[rng.usize(..all.len())]);
@@ -127,9 +171,11 @@ mod tests {
                     member.change_state(now, member.status(), state);
                 });
             }
-            changed.into_iter().for_each(|peer| _ = ring.update(peer, &members));
+            for peer in changed {
+                ring.update(peer, &members);
+            }
             let mut sorted = members.alive().to_vec();
-            sorted.sort_by_key(|peer| ring.distances(*peer, &members)[0]);
+            sorted.sort_by_key(|peer| ring.distance(*peer, &members));
             assert!(ring.successors().eq(sorted.iter().copied().take(3)));
             assert!(ring.predecessors().eq(sorted.iter().copied().rev().take(3)));
         }

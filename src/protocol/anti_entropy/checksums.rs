@@ -7,20 +7,21 @@ use crate::protocol::maps::{change_copy, is_short_of_memory};
 use crate::protocol::path::Sender;
 use crate::protocol::state::Record;
 
-/// The most repairs and questions at once. One more of each is allowed in each interval.
+/// How many repairs and questions are allowed at once. Each interval allows one more of each.
 const BURST: u32 = 4;
 
 /// Finds and repairs differences between two copies of a map.
 #[derive(Debug, Default)]
 pub(super) struct Checksums {
-    /// Maps that are fetched again, because they differ from those of their owners.
+    /// Maps that are fetched again, because they differ from the owner's map.
     repairs: Limiter,
     /// Records that are sent to their owners, which correct them.
     questions: Limiter,
 }
 
 impl Checksums {
-    /// `is_recent` if other members may lack the same entries as this node.
+    /// Compares this node's copy of a map with a record of it, and fetches what is missing.
+    /// `is_recent` tells whether other members may lack the same entries.
     pub(super) fn check(
         &mut self,
         cx: &mut Context,
@@ -28,41 +29,70 @@ impl Checksums {
         record: &Record,
         is_recent: bool,
     ) {
-        let (owner, progress, interval) = (record.peer, record.progress, cx.config.interval);
+        let owner = record.peer;
+        let progress = record.progress;
         let Some(member) = cx.members.of_generation(owner, progress.generation) else { return };
-        let (mut mine, expected) = (member.record(owner), member.map().owner_version);
+        let mine = member.record(owner);
         let mut is_missing = mine.progress.is_behind(&progress);
-        let mut question = None;
+        let are_sums_comparable = mine.progress == progress && record.sum.is_some();
         if progress.gc_version > mine.progress.gc_version {
-            // A forged GC version keeps the sender's copy in transfer. Only the owner can end that.
-            let is_beyond =
-                progress.in_transfer() && progress.gc_version > mine.progress.max_version;
-            question = (is_beyond && mine.sum.is_some()).then_some(*record);
-            change_copy(cx, owner, |copy, _| {
-                copy.adopt_gc_version(progress.generation, progress.gc_version)
-            });
-        } else if mine.progress != progress || record.sum.is_none() || mine.sum == record.sum {
-            // The checksums cannot be compared, or are equal.
-        } else if record.sum == Some(member.map().sum()) {
-            // This copy has all entries. It may have waited for a version that was forged.
-            change_copy(cx, owner, |copy, changed| copy.complete(changed));
-        } else if member.may_refetch(|bytes| !is_short_of_memory(cx, bytes)) {
-            if sender.peer != owner || expected > progress.max_version {
-                // Only the owner knows which copy is right, and whether it has ever reached the
-                // version that this one waits for. It answers with its own record.
-                mine.progress.max_version = progress.max_version.max(expected);
-                question = Some(mine);
-            } else if self.repairs.allows(cx.now, interval, BURST) {
-                change_copy(cx, owner, |copy, _| copy.refetch(progress.max_version));
-                is_missing = true;
-            }
-        }
-        if question.is_some() && self.questions.allows(cx.now, interval, BURST) {
-            cx.send_records(&cx.path_to(owner), question.as_slice());
+            self.adopt_gc_version(cx, &mine, record);
+        } else if are_sums_comparable && mine.sum != record.sum {
+            is_missing |= self.repair(cx, sender, record);
         }
         if is_missing {
             let source = cx.source(sender);
             cx.notify(Notice::MissingEntries { owner, progress, source, is_recent });
+        }
+    }
+
+    fn adopt_gc_version(&mut self, cx: &mut Context, mine: &Record, theirs: &Record) {
+        let progress = theirs.progress;
+        change_copy(cx, theirs.peer, |copy, _| {
+            copy.adopt_gc_version(progress.generation, progress.gc_version);
+        });
+        // A forged GC version keeps the sender's copy in transfer. Only the owner can end that.
+        let may_be_forged =
+            progress.in_transfer() && progress.gc_version > mine.progress.max_version;
+        if may_be_forged && mine.sum.is_some() {
+            self.ask_owner(cx, *theirs);
+        }
+    }
+
+    /// Handles a record with the same versions as this node's copy, but a different checksum.
+    /// Returns whether the map has to be fetched again.
+    fn repair(&mut self, cx: &mut Context, sender: &Sender, theirs: &Record) -> bool {
+        let owner = theirs.peer;
+        let version = theirs.progress.max_version;
+        let Some(member) = cx.members.get(owner) else { return false };
+        if theirs.sum == Some(member.map().sum()) {
+            // This copy has all entries. It may have waited for a version that was forged.
+            change_copy(cx, owner, |copy, changed| copy.complete(changed));
+            return false;
+        }
+        if !member.may_refetch(|bytes| !is_short_of_memory(cx, bytes)) {
+            return false;
+        }
+        let awaited_version = member.map().owner_version;
+        if sender.peer != owner || awaited_version > version {
+            // Only the owner knows which copy is right, and whether it has ever reached the version
+            // that this copy is waiting for.
+            let mut mine = member.record(owner);
+            mine.progress.max_version = version.max(awaited_version);
+            self.ask_owner(cx, mine);
+            return false;
+        }
+        if !self.repairs.allows(cx.now, cx.config.interval, BURST) {
+            return false;
+        }
+        change_copy(cx, owner, |copy, _| copy.refetch(version));
+        true
+    }
+
+    /// Sends a doubtful record to its owner, which answers with its own if that one is wrong.
+    fn ask_owner(&mut self, cx: &mut Context, record: Record) {
+        if self.questions.allows(cx.now, cx.config.interval, BURST) {
+            cx.send_records(&cx.path_to(record.peer), &[record]);
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Anti-entropy: two nodes compare the records of all members when they join, or when their
-//! fingerprints differ. This repairs all that rumors have missed.
+//! fingerprints differ. This repairs whatever rumors have missed.
 
 mod checksums;
 mod ranges;
@@ -7,25 +7,27 @@ mod ranges;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Record, Span};
+use crate::protocol::state::{Members, Record, Span};
 use crate::protocol::wire::{Compare, Message, PART_BYTES, Part, put_sum};
 use crate::stats::Refusal;
 
 use checksums::Checksums;
 use ranges::describe;
 
-/// The most datagrams of each kind that answer one comparison. The rest follows when the other side
-/// compares again.
+/// The maximum number of datagrams of each kind in the answer to one comparison. The rest follows
+/// when the other side compares again.
 const MAX_ANSWERS: usize = 8;
-/// The most comparisons that wait for a retry.
+/// The maximum number of comparisons that wait for a retry.
 const MAX_PENDING: usize = 1_024;
 /// The time between two comparisons of maps in a busy cluster, in intervals. Fingerprints always
-/// differ there, because rumors are on their way.
+/// differ there, because rumors are in flight.
 const BUSY_INTERVALS: u32 = 20;
 /// The longest time between two reviews of the members that have ended, in intervals.
 const REVIEW_INTERVALS: u32 = 128;
@@ -45,7 +47,7 @@ pub(super) struct AntiEntropy {
     crowded_comparisons: Limiter,
     /// The time of the next comparison if the cluster stays busy.
     next_when_busy: Instant,
-    /// The number of intervals since a member has returned.
+    /// The number of intervals since a member last returned.
     calm: u32,
     /// The number of intervals until the next review.
     review_in: u32,
@@ -61,7 +63,8 @@ impl AntiEntropy {
 
     /// Notes that this node or a peer was out of reach, and may have missed rumors.
     pub(super) fn catch_up(&mut self) {
-        (self.calm, self.review_in) = (0, self.review_in.min(CATCH_UP_INTERVALS));
+        self.calm = 0;
+        self.review_in = self.review_in.min(CATCH_UP_INTERVALS);
     }
 
     /// Compares with a peer that may have failed or restarted. It then answers with a retry.
@@ -71,7 +74,7 @@ impl AntiEntropy {
             // It may have returned a token without knowing this node, and so without keeping it.
             path.token = Some(cx.tokens.give(cx.now, path.to));
         }
-        if peer != cx.me() && self.may_compare(cx) {
+        if peer != cx.me() && self.may_compare(cx.now, &cx.members) {
             self.compare(cx, &path);
         }
     }
@@ -82,6 +85,8 @@ impl AntiEntropy {
         self.compare(cx, path);
     }
 
+    /// Compares with a peer whose fingerprint differs from this node's. `is_busy` tells whether
+    /// maps are changing so often that this is to be expected.
     pub(super) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
@@ -89,27 +94,32 @@ impl AntiEntropy {
         fingerprint: u64,
         is_busy: bool,
     ) {
-        let difference = fingerprint ^ cx.members.fingerprint();
-        // The lower half covers the members, and not their maps.
-        let can_wait = is_busy && difference as u32 == 0 && self.calm >= CATCH_UP_INTERVALS;
-        if difference == 0 {
-            self.postpone(cx);
-        } else if !can_wait || cx.now >= self.next_when_busy {
-            self.compare_at_times(cx, &cx.path_to(peer));
+        if fingerprint == cx.members.fingerprint() {
+            self.postpone(cx.now, cx.config.interval, &mut cx.rng);
+            return;
+        }
+        let only_maps_differ = agrees_on_members(&cx.members, fingerprint);
+        let has_caught_up = self.calm >= CATCH_UP_INTERVALS;
+        let can_wait = is_busy && only_maps_differ && has_caught_up;
+        if !can_wait || cx.now >= self.next_when_busy {
+            self.compare_if_allowed(cx, &cx.path_to(peer));
         }
     }
 
-    /// A node that is cut off from its neighbours gets changes from a `substitute`.
+    /// A node that is cut off from its neighbors gets changes from a `substitute`.
     pub(super) fn handle_interval(&mut self, cx: &mut Context, substitute: Option<Peer>) {
-        (self.calm, self.review_in) =
-            (self.calm.saturating_add(1), self.review_in.saturating_sub(1));
-        if let Some(peer) = substitute.filter(|peer| cx.members.is_alive(*peer)) {
+        self.calm = self.calm.saturating_add(1);
+        self.review_in = self.review_in.saturating_sub(1);
+        if let Some(peer) = substitute
+            && cx.members.is_alive(peer)
+        {
             self.compare(cx, &cx.path_to(peer));
         }
         if self.review_in == 0 {
             // Reviews become rarer and smaller while no member returns.
             self.review_in = self.calm.clamp(CATCH_UP_INTERVALS, REVIEW_INTERVALS);
-            review(cx, if self.calm <= 2 * CATCH_UP_INTERVALS { MAX_ANSWERS } else { 1 });
+            let datagrams = if self.calm <= 2 * CATCH_UP_INTERVALS { MAX_ANSWERS } else { 1 };
+            review(cx, datagrams);
         }
     }
 
@@ -127,12 +137,14 @@ impl AntiEntropy {
         }
         // The retry may answer a heartbeat, a probe or a rumor. The member has then restarted, or
         // does not know this generation of the node.
-        cx.members.get(sender.peer).ok_or(Refusal::Unsolicited)?;
-        self.compare_at_times(cx, &sender.path);
+        if cx.members.get(sender.peer).is_none() {
+            return Err(Refusal::Unsolicited);
+        }
+        self.compare_if_allowed(cx, &sender.path);
         Ok(())
     }
 
-    /// [`Checksums::check`].
+    /// Compares this node's copy of a map with a record of it; see [`Checksums::check`].
     pub(super) fn check_map(
         &mut self,
         cx: &mut Context,
@@ -143,23 +155,27 @@ impl AntiEntropy {
         self.checksums.check(cx, sender, record, is_recent);
     }
 
-    fn compare_at_times(&mut self, cx: &mut Context, path: &Path) {
-        if self.comparisons.allows(cx.now, cx.config.interval, 1) && self.may_compare(cx) {
-            self.postpone(cx);
+    /// Compares at most once in an interval.
+    fn compare_if_allowed(&mut self, cx: &mut Context, path: &Path) {
+        if self.comparisons.allows(cx.now, cx.config.interval, 1)
+            && self.may_compare(cx.now, &cx.members)
+        {
+            self.postpone(cx.now, cx.config.interval, &mut cx.rng);
             self.compare(cx, path);
         }
     }
 
     /// While many maps are on their way, nearly every range differs. A comparison then lists all
     /// members, only to find what this node is already fetching, and slows those fetches down.
-    fn may_compare(&mut self, cx: &Context) -> bool {
-        let is_crowded = cx.members.pending().nth(CROWD).is_some();
-        !is_crowded || self.crowded_comparisons.allows(cx.now, CROWDED_PAUSE, 1)
+    fn may_compare(&mut self, now: Instant, members: &Members) -> bool {
+        let is_crowded = members.pending().nth(CROWD).is_some();
+        !is_crowded || self.crowded_comparisons.allows(now, CROWDED_PAUSE, 1)
     }
 
-    fn postpone(&mut self, cx: &mut Context) {
-        let intervals = cx.rng.u32(BUSY_INTERVALS / 2..=BUSY_INTERVALS * 3 / 2);
-        self.next_when_busy = cx.now + cx.config.interval * intervals;
+    /// Schedules the next comparison for a busy cluster.
+    fn postpone(&mut self, now: Instant, interval: Duration, rng: &mut Rng) {
+        let intervals = rng.u32(BUSY_INTERVALS / 2..=BUSY_INTERVALS * 3 / 2);
+        self.next_when_busy = now + interval * intervals;
     }
 
     fn compare(&mut self, cx: &mut Context, path: &Path) {
@@ -173,13 +189,19 @@ impl AntiEntropy {
     }
 }
 
+/// Whether the sender of a fingerprint knows the same live members as this node. The lower half of
+/// a fingerprint covers the members, but not their maps.
+pub(super) fn agrees_on_members(members: &Members, fingerprint: u64) -> bool {
+    fingerprint as u32 == members.fingerprint() as u32
+}
+
 /// Sends a comparison of all members, and returns its id. An address that is not validated gets
 /// only the fingerprint.
 pub(super) fn send_comparison(cx: &mut Context, path: &Path) -> u32 {
     let id = cx.next_request();
     let mut parts = Vec::with_capacity(cx.room());
     if path.is_validated {
-        describe(&cx.members, Span::ALL, cx.room(), cx.generation(), &mut parts);
+        describe(&cx.members, Span::ALL, cx.room(), &mut parts);
     } else {
         put_sum(&mut parts, None, Some(cx.members.fingerprint()));
     }
@@ -193,10 +215,13 @@ fn review(cx: &mut Context, datagrams: usize) {
     let Some(peer) = cx.sample(1).pop() else { return };
     let mut records: Vec<Record> =
         cx.members.ended().flat_map(|peer| cx.members.record(peer)).collect();
-    // The receiver would add a member that was alive when this node became isolated.
-    records.iter_mut().for_each(|record| {
-        record.status = record.status.max(record.status.with(PeerState::Failed))
-    });
+    for record in &mut records {
+        // A peer that failed because this node was isolated still has the status *alive*, which
+        // would make the receiver add it.
+        if record.status.state() == PeerState::Alive {
+            record.status = record.status.with(PeerState::Failed);
+        }
+    }
     cx.rng.shuffle(&mut records);
     send_records(cx, &cx.path_to(peer), &records, datagrams);
 }
@@ -210,71 +235,100 @@ fn send_records(cx: &mut Context, path: &Path, records: &[Record], datagrams: us
     sent
 }
 
-/// Answers a comparison whose records, `theirs`, were applied: sends the records that are newer
-/// here, and describes the ranges that differ.
+/// Answers a comparison: sends the records that are newer here, and describes the ranges that
+/// differ. `theirs` are all the records in the comparison, which have been applied already.
 pub(super) fn answer(cx: &mut Context, sender: &Sender, compare: &Compare<'_>, theirs: &[Record]) {
-    let (members, mut different, mut newer) = (&cx.members, Vec::new(), Vec::new());
+    let mut different = Vec::new();
+    let mut newer = Vec::new();
+    // For each record in `newer`, the rest of its range.
+    let mut remainders = Vec::new();
     for (span, part) in compare.parts(sender.generation).flatten() {
         match part {
-            Part::Sum(sum) if sum != members.sum(span) => different.push(span),
+            Part::Sum(sum) if sum != cx.members.sum(span) => different.push(span),
             Part::Skipped | Part::Sum(_) => {}
             Part::Records(records) => {
-                // Members that both know may have failed or left here.
-                let is_outdated = |theirs: &Record| {
-                    members.is_wrong_copy(theirs)
-                        || members.record(theirs.peer).is_some_and(|mine| is_newer(&mine, theirs))
-                };
-                newer.extend(records.flatten().filter(is_outdated).map(|old| (old.peer, span.to)));
-                let is_unknown =
-                    |peer: &Peer| theirs.binary_search_by_key(peer, |its| its.peer).is_err();
-                let unknown = members.live(span).map(|(peer, _)| peer).filter(is_unknown);
-                newer.extend(unknown.map(|peer| (peer, span.to)));
+                let corrections = records.flatten().filter_map(|old| correction(&cx.members, &old));
+                for record in corrections.chain(missing_from(theirs, &cx.members, span)) {
+                    newer.push(record);
+                    remainders.push(Span { from: record.peer, to: span.to });
+                }
             }
         }
     }
-    let records: Vec<Record> = newer.iter().flat_map(|(peer, _)| members.record(*peer)).collect();
-    let sent = send_records(cx, &sender.path, &records, MAX_ANSWERS);
-    different.extend(newer.get(sent).map(|(from, to)| Span { from: *from, to: *to }));
+    let sent = send_records(cx, &sender.path, &newer, MAX_ANSWERS);
+    if let Some(unsent) = remainders.get(sent) {
+        different.push(*unsent);
+    }
     describe_ranges(cx, &sender.path, different);
 }
 
+/// This node's record of a member, if the other node's record is outdated or wrong.
+fn correction(members: &Members, theirs: &Record) -> Option<Record> {
+    let mine = members.record(theirs.peer)?;
+    let is_same_generation = mine.progress.generation == theirs.progress.generation;
+    let has_newer_map = mine.progress.max_version > theirs.progress.max_version
+        || mine.progress.gc_version > theirs.progress.gc_version;
+    let is_outdated = mine.is_later_than(theirs) || (is_same_generation && has_newer_map);
+    (is_outdated || members.is_wrong_copy(theirs)).then_some(mine)
+}
+
+/// The records of the live members in a range that aren't among `theirs`, which is sorted.
+fn missing_from(theirs: &[Record], members: &Members, span: Span) -> impl Iterator<Item = Record> {
+    members
+        .live(span)
+        .filter(|(peer, _)| theirs.binary_search_by_key(peer, |record| record.peer).is_err())
+        .filter_map(|(peer, _)| members.record(peer))
+}
+
+/// Sends comparisons of these ranges, in at most [`MAX_ANSWERS`] datagrams.
 fn describe_ranges(cx: &mut Context, path: &Path, mut spans: Vec<Span>) {
     spans.sort_unstable_by_key(|span| span.from);
     if spans.len() > MAX_ANSWERS {
-        // Perhaps not all of them fit. Start anywhere, so that each range has its turn.
+        // They may not all fit. Start anywhere, so that each range gets its turn.
         let start = cx.rng.usize(..spans.len());
         spans.rotate_left(start);
     }
-    let (room, base, mut spans) = (cx.room(), cx.generation(), spans.into_iter().peekable());
+    let mut spans = VecDeque::from(spans);
     for _ in 0..MAX_ANSWERS {
-        let Some(from) = spans.peek().map(|span| span.from) else { return };
-        let (mut parts, mut end) = (Vec::with_capacity(room), Some(from));
-        while let Some(span) = spans.peek().filter(|span| span.from >= from)
-            && parts.len() + 2 * PART_BYTES <= room
-        {
-            let before = parts.len();
-            if end != Some(span.from) {
-                put_sum(&mut parts, Some(span.from), None);
-            }
-            if !describe(&cx.members, *span, room - parts.len(), base, &mut parts) && before > 0 {
-                // This range gets a datagram of its own.
-                parts.truncate(before);
-                break;
-            }
-            end = span.to;
-            spans.next();
-        }
+        let Some(from) = spans.front().map(|span| span.from) else { return };
+        let parts = describe_next_ranges(&cx.members, from, &mut spans, cx.room());
         let id = cx.next_request();
         cx.send(path, &Message::Compare(Compare { id, from: Some(from), parts: &parts }));
     }
 }
 
-/// Whether the other node should learn this node's record.
-fn is_newer(mine: &Record, theirs: &Record) -> bool {
-    mine.is_later_than(theirs)
-        || mine.progress.generation == theirs.progress.generation
-            && (mine.progress.max_version > theirs.progress.max_version
-                || mine.progress.gc_version > theirs.progress.gc_version)
+/// Takes as many ranges from the front of `spans` as fit into one comparison that starts at `from`,
+/// and returns its parts.
+fn describe_next_ranges(
+    members: &Members,
+    from: Peer,
+    spans: &mut VecDeque<Span>,
+    room: usize,
+) -> Vec<u8> {
+    let mut parts = Vec::with_capacity(room);
+    let mut end = Some(from);
+    while let Some(span) = spans.front().copied() {
+        // The ranges in a comparison must be in ascending order.
+        let has_wrapped_around = span.from < from;
+        let is_full = parts.len() + 2 * PART_BYTES > room;
+        if has_wrapped_around || is_full {
+            break;
+        }
+        let before = parts.len();
+        if end != Some(span.from) {
+            // A part without a sum skips the addresses between two ranges.
+            put_sum(&mut parts, Some(span.from), None);
+        }
+        let is_useful = describe(members, span, room - parts.len(), &mut parts);
+        if !is_useful && before > 0 {
+            // This range gets a datagram of its own.
+            parts.truncate(before);
+            break;
+        }
+        end = span.to;
+        spans.pop_front();
+    }
+    parts
 }
 
 #[cfg(test)]
@@ -298,11 +352,13 @@ mod tests {
 
     #[test]
     fn busy_cluster_compares_its_maps_rarely() {
-        let (cx, mut anti_entropy) = (&mut Context::with_peers(1), AntiEntropy::default());
+        let cx = &mut Context::with_peers(1);
+        let mut anti_entropy = AntiEntropy::default();
         for _ in 0..200 {
             cx.now = cx.now + cx.config.interval;
             anti_entropy.handle_interval(cx, None);
-            let (peer, fingerprint) = (cx.members.alive()[0], cx.members.fingerprint() ^ 1 << 40);
+            let peer = cx.members.alive()[0];
+            let fingerprint = cx.members.fingerprint() ^ (1 << 40);
             anti_entropy.handle_heartbeat(cx, peer, fingerprint, true);
         }
         assert!((8..=22).contains(&cx.stats.datagrams_sent), "{}", cx.stats.datagrams_sent);

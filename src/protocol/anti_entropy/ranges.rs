@@ -1,53 +1,59 @@
 //! Comparing the members of two nodes: sums over ranges of addresses, and records where the sums
 //! differ.
 //!
-//! The cost is proportional to the number of differences, and not to that of the members.
+//! The cost is proportional to the number of differences, not to the number of members.
 
 use crate::protocol::state::{Members, Span};
 use crate::protocol::wire::{PART_BYTES, RECORD_BYTES, put_list, put_record, put_sum};
 
-/// A range with fewer members than this is not divided further: their records take about as much as
-/// the sums of the parts.
+/// A range with fewer members than this is not divided further: their records take about as much
+/// space as the sums of the parts.
 const MIN_MEMBERS: usize = 4;
 
 /// Appends a description of the live members in a range, in at most `room` bytes: their records if
-/// they fit, or else sums over parts of the range. `base` is the generation in the header of the
-/// message.
+/// they fit, or else sums over parts of the range.
 ///
-/// `room` has to be at least `PART_BYTES`. If there is no room for more than one sum, this returns
-/// `false`: the receiver would learn nothing from it.
-pub(super) fn describe(
-    members: &Members,
-    span: Span,
-    room: usize,
-    base: u64,
-    out: &mut Vec<u8>,
-) -> bool {
+/// `room` has to be at least `PART_BYTES`. Returns whether the description is useful. It isn't if
+/// there was only room for a single sum, because the receiver would learn nothing from that.
+pub(super) fn describe(members: &Members, span: Span, room: usize, out: &mut Vec<u8>) -> bool {
     let mut records = Vec::with_capacity(out.capacity() + RECORD_BYTES);
-    let most = room.saturating_sub(PART_BYTES);
-    let live = members.live(span);
-    for (peer, _) in live.clone() {
-        members.record(peer).iter().for_each(|record| put_record(&mut records, record, base));
-        if records.len() > most {
-            break;
-        }
-    }
-    if records.len() <= most {
+    if put_records(members, span, room.saturating_sub(PART_BYTES), &mut records) {
         put_list(out, span.to, &records);
         return true;
     }
     let parts = (room / PART_BYTES).max(1);
-    let size = live.clone().count().div_ceil(parts).max(MIN_MEMBERS);
+    put_sums(members, span, parts, out);
+    parts > 1
+}
+
+/// Writes the records of the live members in a range. Returns whether they fit into `room` bytes.
+fn put_records(members: &Members, span: Span, room: usize, records: &mut Vec<u8>) -> bool {
+    let own_generation = members.own().progress().generation;
+    for (peer, _) in members.live(span) {
+        if let Some(record) = members.record(peer) {
+            put_record(records, &record, own_generation);
+        }
+        if records.len() > room {
+            return false;
+        }
+    }
+    true
+}
+
+/// Divides a range into at most `parts` parts, and appends the sum of each.
+fn put_sums(members: &Members, span: Span, parts: usize, out: &mut Vec<u8>) {
+    let live = members.live(span);
+    let members_per_part = live.clone().count().div_ceil(parts).max(MIN_MEMBERS);
     let mut sum = 0_u64;
-    for (n, (peer, hash)) in live.enumerate() {
-        if n > 0 && n % size == 0 {
+    for (index, (peer, hash)) in live.enumerate() {
+        let starts_next_part = index > 0 && index % members_per_part == 0;
+        if starts_next_part {
             put_sum(out, Some(peer), Some(sum));
             sum = 0;
         }
         sum = sum.wrapping_add(hash);
     }
     put_sum(out, span.to, Some(sum));
-    parts > 1
 }
 
 #[cfg(test)]
@@ -63,7 +69,8 @@ mod tests {
         let mut members = Members::new(peer(500), None, OwnMap::new(1));
         for port in (1..=others).filter(|port| *port != 500) {
             let progress = Progress { generation: 1, max_version: 1, gc_version: 0 };
-            let (status, software) = (Status::ALIVE, Software::current());
+            let status = Status::ALIVE;
+            let software = Software::current();
             members.insert(
                 Instant::ZERO,
                 &Record { peer: peer(port), status, software, progress, sum: Some(0), zone: None },
@@ -78,7 +85,7 @@ mod tests {
             let members = members(others);
             for room in [PART_BYTES, 100, 600, 1_300] {
                 let mut out = Vec::new();
-                describe(&members, Span::ALL, room, 1, &mut out);
+                describe(&members, Span::ALL, room, &mut out);
                 assert!(out.len() <= room, "{} bytes of {room} for {others}", out.len());
                 let parts: Vec<_> = Parts::new(&out, None, 1).map(Result::unwrap).collect();
                 assert!(Parts::new(&out, None, 1).are_well_formed());

@@ -1,25 +1,27 @@
-//! The link to one neighbour: rumors in flight, acks, and the repair of losses.
+//! The link to one neighbor: rumors in flight, acks, and the repair of losses.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::broadcast::queue::{Item, Queue};
+use crate::protocol::broadcast::queue::{Due, Item, Queue};
 use crate::protocol::context::Context;
 use crate::protocol::path::RoundTrip;
+use crate::protocol::state::Members;
 use crate::protocol::wire::{Message, Rumor, put_ack};
+use crate::stats::Stats;
 
-/// The most rumors in flight. Each time-out in a row halves it.
+/// The maximum number of rumors in flight. Each timeout in a row halves it.
 const WINDOW: usize = 32;
 /// This many rumors are acked at once. It is also the window before the first ack, because the
-/// address may be that of a victim.
+/// address may be forged, and belong to a victim.
 const ACKS: usize = 4;
 /// This many timeouts in a row are more than random loss.
 const BROKEN_AFTER: u32 = 3;
-/// After this many time-outs in a row, the waiting changes are left to anti-entropy.
+/// After this many timeouts in a row, the waiting changes are left to anti-entropy.
 const MAX_TIMEOUTS: u32 = 5;
-/// A queue that has not been empty for this time is a backlog. A neighbour that is behind says so
+/// A queue that has not been empty for this time is a backlog. A neighbor that is behind says so
 /// twice in this time.
 const BACKLOG_AFTER: Duration = Duration::from_millis(500);
 /// How long an ack waits for the next batch, unless its rumor allows more. It doesn't shrink with
@@ -29,7 +31,7 @@ const ACK_DELAY: Duration = Duration::from_millis(125);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);
 
-/// A rumor that is not acked.
+/// A rumor that the neighbor hasn't acked yet.
 #[derive(Debug)]
 struct Sent {
     id: u16,
@@ -38,6 +40,19 @@ struct Sent {
     timed_from: Instant,
     /// Empty once they are queued again. A late ack still measures the round trip.
     items: Vec<Item>,
+}
+
+impl Sent {
+    fn is_in_flight(&self) -> bool {
+        !self.items.is_empty()
+    }
+}
+
+/// A rumor from the neighbor that this node hasn't acked yet.
+#[derive(Debug)]
+struct Received {
+    id: u16,
+    at: Instant,
 }
 
 #[derive(Debug)]
@@ -50,18 +65,17 @@ pub(super) struct Link {
     round_trip: RoundTrip,
     sent: VecDeque<Sent>,
     last_sent: Instant,
-    /// The number of time-outs since the last ack.
+    /// The number of timeouts since the last ack.
     timeouts: u32,
-    /// The last ack or time-out. The loss of an earlier rumor is no further time-out.
+    /// The last ack or timeout. Losing a rumor that was sent before it isn't another timeout.
     last_outcome: Instant,
     window: usize,
-    /// The rumors of the neighbour that are not acked yet, with the times of their arrival.
-    unacked: Vec<(u16, Instant)>,
-    /// The time at which the first of their acks is due.
+    unacked: Vec<Received>,
+    /// The time at which the first ack for `unacked` is due.
     ack_at: Option<Instant>,
     /// The first batch in a row that left changes in the queue.
     blocked_since: Option<Instant>,
-    /// The time until which the neighbour counts as behind.
+    /// The time until which the neighbor counts as behind.
     behind_until: Instant,
 }
 
@@ -85,11 +99,11 @@ impl Link {
         }
     }
 
-    /// Queues a change. Of its own changes, the neighbour needs only the report that it has failed.
-    pub(super) fn add(&mut self, cx: &Context, item: Item) {
+    /// Queues a change. Of its own changes, the neighbor needs only the report that it has failed.
+    pub(super) fn add(&mut self, members: &Members, item: Item) {
         let is_needed = match item {
             Item::Record(peer) if peer == self.peer => {
-                cx.members.get(peer).is_some_and(|member| member.is_suspected())
+                members.get(peer).is_some_and(|member| member.is_suspected())
             }
             Item::Record(_) => true,
             Item::Map(owner, _) => owner != self.peer,
@@ -99,7 +113,7 @@ impl Link {
         }
     }
 
-    /// The changes that the neighbour has not acked.
+    /// The changes that the neighbor has not acked.
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
         self.queue.items().chain(self.sent.iter().flat_map(|sent| sent.items.iter().copied()))
     }
@@ -114,12 +128,14 @@ impl Link {
         self.leads_to_another_zone && self.timeouts >= BROKEN_AFTER
     }
 
-    /// Whether changes are made faster than this neighbour gets them.
+    /// Whether changes are made faster than this neighbor gets them.
     pub(super) fn has_backlog(&self, now: Instant) -> bool {
         // What one batch leaves behind is no backlog if the next one takes it.
         let patience = BACKLOG_AFTER.max(self.period * 2);
         let is_blocked = self.blocked_since.is_some_and(|since| now - since >= patience);
-        is_blocked && self.queue.maps() > 0 && !self.is_silent() || now < self.behind_until
+        let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.is_silent();
+        let is_neighbor_behind = now < self.behind_until;
+        is_queue_stuck || is_neighbor_behind
     }
 
     /// Whether the window has room for another rumor.
@@ -128,14 +144,13 @@ impl Link {
     }
 
     fn in_flight(&self) -> impl Iterator<Item = &Sent> {
-        self.sent.iter().filter(|sent| !sent.items.is_empty())
+        self.sent.iter().filter(|sent| sent.is_in_flight())
     }
 
     /// Sends the next rumor, and returns its size.
-    pub(super) fn send(&mut self, cx: &mut Context, head: Rumor<'_>, with_maps: bool) -> usize {
-        let Rumor { id, is_behind, .. } = head;
+    pub(super) fn send(&mut self, cx: &mut Context, id: u16, due: Due, is_behind: bool) -> usize {
         let ack_tenths = self.ack_tenths();
-        let batch = self.queue.take(cx, with_maps);
+        let batch = self.queue.take(cx.now, &cx.members, cx.room(), due);
         let size = self.send_with_acks(cx, Rumor { id, is_behind, ack_tenths, ..batch.rumor() });
         if self.sent.len() == WINDOW {
             // The window is open, so the oldest one has timed out.
@@ -159,61 +174,85 @@ impl Link {
     }
 
     /// Notes that a batch of maps was due, and whether the send budget is used up.
-    pub(super) fn end_batch(&mut self, now: Instant, is_exhausted: bool) {
-        let is_blocked = is_exhausted || self.queue.maps() > 0;
-        self.blocked_since = self.blocked_since.or(Some(now)).filter(|_| is_blocked);
+    pub(super) fn end_batch(&mut self, now: Instant, is_budget_exhausted: bool) {
+        let is_blocked = is_budget_exhausted || self.queue.has_maps();
+        if !is_blocked {
+            self.blocked_since = None;
+        } else if self.blocked_since.is_none() {
+            self.blocked_since = Some(now);
+        }
     }
 
-    /// Sends the acks that no rumor has taken along in time.
+    /// Sends the acks that can't wait for the next rumor any longer.
     pub(super) fn send_acks(&mut self, cx: &mut Context, is_behind: bool) {
         let is_due = self.unacked.len() >= ACKS || self.ack_at.is_some_and(|due| due <= cx.now);
-        if is_due || is_behind && cx.now - self.last_sent >= BACKLOG_AFTER / 2 {
+        let needs_reminder = is_behind && cx.now - self.last_sent >= BACKLOG_AFTER / 2;
+        if is_due || needs_reminder {
             self.send_with_acks(cx, Rumor { is_behind, ..Rumor::default() });
         }
     }
 
     fn send_with_acks(&mut self, cx: &mut Context, rumor: Rumor<'_>) -> usize {
         let mut acks = Vec::new();
-        self.unacked.drain(..).for_each(|(id, at)| put_ack(&mut acks, id, cx.now - at));
+        for received in self.unacked.drain(..) {
+            put_ack(&mut acks, received.id, cx.now - received.at);
+        }
         self.ack_at = None;
         self.last_sent = cx.now;
         cx.send(&cx.path_to(self.peer), &Message::Rumor(Rumor { acks: &acks, ..rumor }))
     }
 
-    /// Takes the acks in a rumor of the neighbour, and notes that it needs one itself.
+    /// Processes the acks in a rumor from the neighbor, and schedules the ack for the rumor itself.
     pub(super) fn handle_rumor(&mut self, cx: &mut Context, rumor: &Rumor<'_>) {
+        let now = cx.now;
         if rumor.id != 0 {
-            self.unacked.push((rumor.id, cx.now));
-            let due = cx.now + ack_delay(rumor.ack_tenths);
+            self.unacked.push(Received { id: rumor.id, at: now });
+            let due = now + ack_delay(rumor.ack_tenths);
             self.ack_at = Some(self.ack_at.map_or(due, |earlier| earlier.min(due)));
         }
-        self.behind_until = cx.now + BACKLOG_AFTER * u32::from(rumor.is_behind);
+        self.behind_until = if rumor.is_behind { now + BACKLOG_AFTER } else { now };
         for (id, delay) in rumor.acks().flatten() {
-            let index = self.sent.iter().position(|sent| sent.id == id);
-            let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { continue };
-            let sample = (cx.now - sent.at).saturating_sub(delay);
-            self.round_trip.sample(cx.now, sample);
-            cx.note_round_trip(self.peer, sample);
-            (self.timeouts, self.window, self.last_outcome) = (0, WINDOW, cx.now);
+            if let Some(round_trip) = self.handle_ack(now, id, delay) {
+                cx.note_round_trip(self.peer, round_trip);
+            }
         }
+    }
+
+    /// Processes an ack that the neighbor held back for `delay`. Returns the round trip, or `None`
+    /// if the id is unknown.
+    fn handle_ack(&mut self, now: Instant, id: u16, delay: Duration) -> Option<Duration> {
+        let index = self.sent.iter().position(|sent| sent.id == id)?;
+        let sent = self.sent.remove(index)?;
+        let round_trip = (now - sent.at).saturating_sub(delay);
+        self.round_trip.sample(now, round_trip);
+        self.timeouts = 0;
+        self.window = WINDOW;
+        self.last_outcome = now;
+        Some(round_trip)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let first = self.in_flight().map(|sent| sent.timed_from).min();
-        first.map(|from| from + self.timeout()).into_iter().chain(self.ack_at).min()
+        let oldest = self.in_flight().map(|sent| sent.timed_from).min();
+        let timeout_at = oldest.map(|from| from + self.timeout());
+        [timeout_at, self.ack_at].into_iter().flatten().min()
     }
 
-    /// Queues the changes again whose acks are overdue.
-    pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
-        let now = cx.now;
+    /// Queues changes again if their acks are overdue.
+    pub(super) fn handle_deadline(&mut self, now: Instant, stats: &mut Stats) {
         let timeout = self.timeout();
-        let is_lost = |sent: &&mut Sent| !sent.items.is_empty() && sent.timed_from + timeout <= now;
-        for sent in self.sent.iter_mut().filter(is_lost) {
-            cx.stats.retries += 1;
-            std::mem::take(&mut sent.items).into_iter().for_each(|item| self.queue.add(item));
+        for sent in &mut self.sent {
+            let is_lost = sent.is_in_flight() && sent.timed_from + timeout <= now;
+            if !is_lost {
+                continue;
+            }
+            stats.retries += 1;
+            for item in std::mem::take(&mut sent.items) {
+                self.queue.add(item);
+            }
             if sent.at >= self.last_outcome {
                 self.timeouts = (self.timeouts + 1).min(MAX_TIMEOUTS + 1);
-                (self.window, self.last_outcome) = (self.window.div_ceil(2), now);
+                self.window = self.window.div_ceil(2);
+                self.last_outcome = now;
             }
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();
@@ -223,8 +262,8 @@ impl Link {
 
     /// A single timeout is usually a random loss, so the backoff begins with the second.
     fn timeout(&self) -> Duration {
-        let backoff = 1 << self.timeouts.saturating_sub(1).min(3);
-        (self.round_trip.timeout() + ACK_DELAY) * backoff
+        let doublings = self.timeouts.saturating_sub(1).min(3);
+        (self.round_trip.timeout() + ACK_DELAY) * 2_u32.pow(doublings)
     }
 }
 
@@ -240,8 +279,10 @@ mod tests {
     /// Queues 500 records, and sends as many as the window allows. Returns the number of rumors.
     fn fill(cx: &mut Context, link: &mut Link) -> usize {
         let send = |id: &u16| {
-            cx.members.alive().iter().for_each(|peer| link.add(cx, Item::Record(*peer)));
-            link.is_open() && link.send(cx, Rumor { id: *id, ..Rumor::default() }, true) > 0
+            for peer in cx.members.alive() {
+                link.add(&cx.members, Item::Record(*peer));
+            }
+            link.is_open() && link.send(cx, *id, Due::ALL, false) > 0
         };
         (1..100).take_while(send).count()
     }
@@ -252,8 +293,8 @@ mod tests {
         let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_secs(1));
         link.window = WINDOW;
         let mut time_until_retry = |item| {
-            link.add(cx, item);
-            link.send(cx, Rumor::default(), true);
+            link.add(&cx.members, item);
+            link.send(cx, 0, Due::ALL, false);
             link.next_deadline().unwrap() - cx.now
         };
         let owner = Peer::LOWEST;
@@ -262,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn window_opens_with_an_ack_and_closes_with_time_outs() {
+    fn window_opens_with_an_ack_and_closes_with_timeouts() {
         let cx = &mut Context::with_peers(500);
         let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_millis(100));
         assert_eq!(fill(cx, link), 4);
@@ -270,7 +311,7 @@ mod tests {
         let rumors = [(); 6].map(|()| {
             let rumors = fill(cx, link);
             cx.now = link.next_deadline().unwrap();
-            link.handle_deadline(cx);
+            link.handle_deadline(cx.now, &mut cx.stats);
             rumors
         });
         assert_eq!(rumors, [32, 16, 8, 4, 2, 1]);

@@ -1,13 +1,14 @@
 //! Broadcast: every change floods a mesh, as in GossipSub (Vyzovitis et al. 2020) and on the eager
 //! links of Plumtree (Leitão, Pereira, Rodrigues 2007).
 //!
-//! The neighbours of a member are its predecessors and successors on two rings. It passes each
+//! The neighbors of a member are its predecessors and successors on two rings. It passes each
 //! change to those that have not sent it, so a change arrives about twice. A rare change also goes
-//! to a few random members, which shortens its way. Anti-entropy repairs all that is missed.
+//! to a few random members, which shortens its way. Anti-entropy repairs whatever is lost.
 //!
-//! With zones, most neighbours are in the same zone, and only a few links of the mesh connect the
+//! With zones, most neighbors are in the same zone, and only a few links of the mesh connect the
 //! zones. An owner therefore also sends its changes straight to one member of each other zone.
 
+mod ids;
 mod leave;
 mod link;
 mod pacer;
@@ -16,21 +17,26 @@ mod shortcuts;
 
 use std::time::Duration;
 
+use fastrand::Rng;
 use log::Level;
 
+use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
+use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ring::Ring;
+use crate::protocol::state::Members;
 use crate::protocol::wire::{Deltas, Message, Rumor, put_ack};
 
+use ids::RumorIds;
 use leave::{Leave, awaits_last_changes};
 use link::Link;
 use pacer::Pacer;
+use queue::Due;
 pub(super) use queue::Item;
-use queue::Queue;
 use shortcuts::Shortcuts;
 
 /// The default time between two batches in a busy cluster, unless the interval is short.
@@ -49,44 +55,58 @@ pub(super) struct Broadcast {
     maps: Pacer,
     /// The time from which the send budget allows another rumor.
     budget_at: Instant,
-    last_id: u16,
+    ids: RumorIds,
     leave: Option<Leave>,
     warnings: Limiter,
 }
 
 impl Broadcast {
-    pub(super) fn new(cx: &mut Context) -> Self {
-        let period = MAX_PERIOD.min(cx.config.interval / 4);
+    pub(super) fn new(config: &Config, members: &Members, rng: &mut Rng) -> Self {
+        let period = MAX_PERIOD.min(config.interval / 4);
         Broadcast {
-            rings: Ring::MESH.map(|number| Ring::new(number, cx.me(), 1, &[], &cx.members)),
+            rings: Ring::MESH.map(|number| Ring::new(number, members.me(), 1, &[], members)),
             links: Vec::new(),
-            shortcuts: Shortcuts::new(cx),
+            shortcuts: Shortcuts::new(members),
             period,
             records: Pacer::new(period),
-            maps: Pacer::new(cx.config.batch_period.unwrap_or(period)),
+            maps: Pacer::new(config.batch_period.unwrap_or(period)),
             budget_at: Instant::ZERO,
-            last_id: cx.rng.u16(..),
+            ids: RumorIds::after(rng.u16(..)),
             leave: None,
             warnings: Limiter::default(),
         }
     }
 
-    /// Follows the state of a peer. A new neighbour gets the changes that the old one did not ack.
+    /// Follows the state of a peer. A new neighbor gets the changes that the old one did not ack.
     pub(super) fn state_changed(&mut self, cx: &Context, peer: Peer) {
-        self.shortcuts.state_changed(cx, peer);
-        if self.rings.each_mut().map(|ring| ring.update(peer, &cx.members)) == [false; 2] {
-            return;
+        self.shortcuts.state_changed(&cx.members, peer);
+        let mut has_changed = false;
+        for ring in &mut self.rings {
+            has_changed |= ring.update(peer, &cx.members);
         }
-        let sides = self.rings.iter().flat_map(|ring| ring.successors().chain(ring.predecessors()));
-        let neighbours: Vec<Peer> = sides.collect();
-        let is_old = |link: &mut Link| !neighbours.contains(&link.peer);
-        let old: Vec<Link> = self.links.extract_if(.., is_old).collect();
-        for peer in neighbours {
-            if self.link(peer).is_none() {
-                let mut link = Link::new(cx, peer, self.maps.period());
-                old.iter().flat_map(Link::items).for_each(|item| link.add(cx, item));
-                self.links.push(link);
+        if has_changed {
+            self.update_links(cx);
+        }
+    }
+
+    /// Makes the links match the neighbors on the rings.
+    fn update_links(&mut self, cx: &Context) {
+        let mut neighbors = Vec::new();
+        for ring in &self.rings {
+            neighbors.extend(ring.successors());
+            neighbors.extend(ring.predecessors());
+        }
+        let is_old = |link: &mut Link| !neighbors.contains(&link.peer);
+        let old_links: Vec<Link> = self.links.extract_if(.., is_old).collect();
+        for peer in neighbors {
+            if self.link(peer).is_some() {
+                continue;
             }
+            let mut link = Link::new(cx, peer, self.maps.period());
+            for item in old_links.iter().flat_map(Link::items) {
+                link.add(&cx.members, item);
+            }
+            self.links.push(link);
         }
     }
 
@@ -94,18 +114,23 @@ impl Broadcast {
         self.links.iter_mut().find(|link| link.peer == peer)
     }
 
-    /// Queues a change for all neighbours.
-    pub(super) fn add(&mut self, cx: &Context, item: Item) {
+    /// Queues a change for all neighbors.
+    pub(super) fn add(&mut self, now: Instant, members: &Members, item: Item) {
         if self.links.is_empty() {
             // A member that joins later compares all records.
             return;
         }
-        self.links.iter_mut().for_each(|link| link.add(cx, item));
-        let pacer = if let Item::Record(_) = item { &mut self.records } else { &mut self.maps };
-        if pacer.count_change(cx.now) || self.is_cut_off() {
+        for link in &mut self.links {
+            link.add(members, item);
+        }
+        let is_rare = match item {
+            Item::Record(_) => self.records.count_change(now),
+            Item::Map(..) => self.maps.count_change(now),
+        };
+        if is_rare || self.is_cut_off() {
             self.shortcuts.add_random(item);
         }
-        self.shortcuts.add_if_own(cx, item);
+        self.shortcuts.add_if_own(now, members.me(), item);
     }
 
     /// Whether maps change so often that the fingerprints of members rarely agree.
@@ -113,7 +138,7 @@ impl Broadcast {
         self.maps.is_busy(now)
     }
 
-    /// Whether the mesh may not get changes to this node or its zone, or out of it.
+    /// Whether the mesh may fail to carry changes to or from this node, or its zone.
     pub(super) fn is_cut_off(&self) -> bool {
         self.most_links(Link::is_silent) || self.has_broken_bridge()
     }
@@ -129,33 +154,34 @@ impl Broadcast {
             || self.links.iter().any(|link| link.peer != peer && link.is_silent())
     }
 
-    /// The time that a writer should wait, if most neighbours are behind. A single slow member
+    /// The time that a writer should wait, if most neighbors are behind. A single slow member
     /// holds up no writer.
     pub(super) fn retry_after(&self, now: Instant) -> Option<Duration> {
         self.most_links(|link| link.has_backlog(now)).then_some(self.maps.period())
     }
 
-    /// The number of maps whose changes wait.
+    /// The number of maps with changes that are waiting to be sent.
     pub(super) fn backlog(&self) -> usize {
         self.links.iter().map(|link| link.queue.maps()).max().unwrap_or(0)
     }
 
     fn most_links(&self, holds: impl Fn(&Link) -> bool) -> bool {
-        2 * self.links.iter().filter(|link| holds(link)).count() > self.links.len()
+        let count = self.links.iter().filter(|link| holds(link)).count();
+        count > self.links.len() / 2
     }
 
-    /// Acks a rumor that was applied, and does not send its changes back.
+    /// Acks a rumor that was applied, and makes sure that its changes aren't sent back.
     pub(super) fn handle_rumor(&mut self, cx: &mut Context, sender: &Sender, rumor: &Rumor<'_>) {
-        self.leave.iter_mut().for_each(|leave| leave.handle_rumor(cx, sender, rumor));
-        self.skip(cx, sender.peer, rumor.deltas(sender.generation));
+        if let Some(leave) = &mut self.leave {
+            leave.handle_rumor(cx.now, &cx.members, sender.peer, rumor);
+        }
+        self.skip(&cx.members, sender.peer, rumor.deltas(sender.generation));
         if let Some(link) = self.link(sender.peer) {
             link.handle_rumor(cx, rumor);
             for theirs in rumor.records(sender.generation).flatten() {
-                if cx.members.record(theirs.peer).is_some_and(|mine| !mine.is_later_than(&theirs)) {
-                    link.queue.skip_record(theirs.peer);
-                }
+                link.queue.skip_record(&cx.members, &theirs);
             }
-        } else if rumor.id != 0 && !awaits_last_changes(cx, sender, rumor) {
+        } else if rumor.id != 0 && !awaits_last_changes(&cx.members, sender, rumor) {
             // The sender is leaving, or has other members on its rings.
             let mut acks = Vec::new();
             put_ack(&mut acks, rumor.id, Duration::ZERO);
@@ -164,104 +190,148 @@ impl Broadcast {
     }
 
     /// Notes that a peer has these deltas.
-    pub(super) fn skip(&mut self, cx: &Context, peer: Peer, deltas: Deltas<'_>) {
+    pub(super) fn skip(&mut self, members: &Members, peer: Peer, deltas: Deltas<'_>) {
         let Some(link) = self.link(peer) else { return };
         for part in deltas.flatten() {
-            link.queue.skip_entries(cx, part.owner, part.delta.progress());
+            link.queue.skip_entries(members, part.owner, part.delta.progress());
         }
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let open = || self.links.iter().filter(|link| link.is_open());
-        let records = open().any(|link| link.queue.has_records()).then(|| self.records.next());
+        let open_links = || self.links.iter().filter(|link| link.is_open());
+        let has_records = open_links().any(|link| link.queue.has_records());
+        let has_maps = open_links().any(|link| link.queue.has_maps());
         // In a busy cluster the next change is certain. Expecting it saves waking a thread twice.
-        let is_expected = self.maps.is_busy(now) && now < self.maps.next();
-        let maps = (is_expected || open().any(|link| link.queue.maps() > 0))
-            .then(|| self.maps.next().max(self.budget_at));
+        let expects_maps = self.maps.is_busy(now) && now < self.maps.next();
+
+        let records = has_records.then_some(self.records.next());
+        let maps = (has_maps || expects_maps).then_some(self.maps.next().max(self.budget_at));
         let leave = self.leave.as_ref().map(Leave::next_deadline);
-        let links = self.links.iter().map(Link::next_deadline);
-        links.chain([records, maps, leave]).flatten().min()
+        let links = self.links.iter().filter_map(Link::next_deadline).min();
+        [records, maps, leave, links].into_iter().flatten().min()
     }
 
-    /// Sends all that is due. `is_behind` if this node cannot fetch changes as fast as they come.
+    /// Sends everything that is due. `is_behind` tells whether changes are being made faster than
+    /// this node can fetch them.
     pub(super) fn flush(&mut self, cx: &mut Context, is_behind: bool) {
         let now = cx.now;
-        self.links.iter_mut().for_each(|link| link.handle_deadline(cx));
-        // A node that leaves may stop before the next batch.
-        let [records_due, maps_due] =
-            [&self.records, &self.maps].map(|pacer| now >= pacer.next() || self.has_left());
-        loop {
-            let with_maps = maps_due && now >= self.budget_at;
-            let has_batch =
-                |queue: &Queue| records_due && queue.has_records() || with_maps && queue.maps() > 0;
-            let ready = self.links.iter().position(|link| link.is_open() && has_batch(&link.queue));
-            let queue = ready.map_or(self.shortcuts.next(), |index| &self.links[index].queue);
-            if !has_batch(queue) {
-                break;
-            }
-            if queue.has_records() && now >= self.records.next() {
-                self.records.sent(now, cx.rng.f64());
-            }
-            if with_maps && queue.maps() > 0 && now >= self.maps.next() {
-                self.maps.sent(now, cx.rng.f64());
-            }
-            let size = match ready {
-                Some(index) => {
-                    let head =
-                        Rumor { id: next_id(&mut self.last_id), is_behind, ..Rumor::default() };
-                    let size = self.links[index].send(cx, head, with_maps);
-                    // Links take turns, in case the budget does not last for all.
-                    self.links[index..].rotate_left(1);
-                    size
-                }
-                None => self.send_shortcuts(cx),
-            };
-            let period = cx.config.budget_period();
-            let cost = period.mul_f64(size as f64 / cx.config.rumor_bytes as f64);
-            self.budget_at = (self.budget_at.max(now - period) + cost).min(now + period);
+        for link in &mut self.links {
+            link.handle_deadline(now, &mut cx.stats);
+        }
+        let due = self.due(now);
+        self.send_batches(cx, due, is_behind);
+        if due.maps {
+            self.note_backlogs(now);
         }
         for link in &mut self.links {
-            if maps_due {
-                link.end_batch(now, self.budget_at + self.period > now);
-            }
             link.send_acks(cx, is_behind);
         }
         if let Some(leave) = &mut self.leave {
-            leave.announce(cx, now + self.period, || next_id(&mut self.last_id));
+            leave.announce(cx, now + self.period, &mut self.ids);
         }
-        if (is_behind || self.retry_after(now).is_some()) && self.warnings.allows_once_a_minute(now)
-        {
-            let text = "overloaded: changes are made faster than they can be passed on, so they \
-                        arrive late and values are skipped; write less, or raise `rumor_bytes` and \
-                        `limits.transfer_datagrams`";
-            cx.out.log(Level::Warn, text.to_owned());
+        if is_behind || self.retry_after(now).is_some() {
+            self.warn_of_overload(now, &mut cx.out);
         }
+    }
+
+    /// The kinds of changes that the pacers allow now.
+    fn due(&self, now: Instant) -> Due {
+        if self.has_left() {
+            // This node may stop before the next batch.
+            return Due::ALL;
+        }
+        Due { records: now >= self.records.next(), maps: now >= self.maps.next() }
+    }
+
+    /// Sends rumors until nothing that is due is left, to the neighbors first and then on
+    /// shortcuts. Changes of maps also have to stay within the send budget.
+    fn send_batches(&mut self, cx: &mut Context, mut due: Due, is_behind: bool) {
+        let now = cx.now;
+        let are_maps_due = due.maps;
+        loop {
+            due.maps = are_maps_due && now >= self.budget_at;
+            let ready_link =
+                self.links.iter().position(|link| link.is_open() && link.queue.has_any(due));
+            let queue = match ready_link {
+                Some(index) => &self.links[index].queue,
+                None if self.shortcuts.next().has_any(due) => self.shortcuts.next(),
+                None => return,
+            };
+            let contents = Due { records: queue.has_records(), maps: due.maps && queue.has_maps() };
+            self.advance_pacers(now, contents, &mut cx.rng);
+            let size = match ready_link {
+                Some(index) => self.send_on_link(cx, index, due, is_behind),
+                None => self.send_shortcuts(cx),
+            };
+            self.charge_budget(now, &cx.config, size);
+        }
+    }
+
+    /// Tells the pacers about a rumor with these contents. Only the first rumor of a batch counts.
+    fn advance_pacers(&mut self, now: Instant, contents: Due, rng: &mut Rng) {
+        if contents.records && now >= self.records.next() {
+            self.records.sent(now, rng.f64());
+        }
+        if contents.maps && now >= self.maps.next() {
+            self.maps.sent(now, rng.f64());
+        }
+    }
+
+    /// Sends one rumor to a neighbor, and returns its size.
+    fn send_on_link(&mut self, cx: &mut Context, index: usize, due: Due, is_behind: bool) -> usize {
+        let size = self.links[index].send(cx, self.ids.next(), due, is_behind);
+        // Move the link to the back, so that links take turns if the budget doesn't cover them all.
+        self.links[index..].rotate_left(1);
+        size
     }
 
     fn send_shortcuts(&mut self, cx: &mut Context) -> usize {
-        let neighbours: Vec<Peer> = self.links.iter().map(|link| link.peer).collect();
-        self.shortcuts.send(cx, &neighbours, self.is_cut_off())
+        let neighbors: Vec<Peer> = self.links.iter().map(|link| link.peer).collect();
+        self.shortcuts.send(cx, &neighbors, self.is_cut_off())
     }
 
-    /// Begins to announce that this node leaves.
-    pub(super) fn leave(&mut self, cx: &mut Context) {
-        cx.members.set_own_status(cx.members.own_record().status.with(PeerState::Left));
-        self.leave.get_or_insert_with(|| Leave::new(cx.now));
+    /// Charges `size` bytes to the send budget. Both credit and debt are limited to one period.
+    fn charge_budget(&mut self, now: Instant, config: &Config, size: usize) {
+        let period = config.budget_period();
+        let cost = period.mul_f64(size as f64 / config.rumor_bytes as f64);
+        let start = self.budget_at.max(now - period);
+        self.budget_at = (start + cost).min(now + period);
+    }
+
+    /// Notes which links the batch that was just sent has left with a backlog.
+    fn note_backlogs(&mut self, now: Instant) {
+        let is_budget_exhausted = self.budget_at + self.period > now;
+        for link in &mut self.links {
+            link.end_batch(now, is_budget_exhausted);
+        }
+    }
+
+    fn warn_of_overload(&mut self, now: Instant, out: &mut Output) {
+        if self.warnings.allows_once_a_minute(now) {
+            let text = "overloaded: changes are made faster than they can be passed on, so they \
+                        arrive late and values are skipped; write less, or raise `rumor_bytes` and \
+                        `limits.transfer_datagrams`";
+            out.log(Level::Warn, text.to_owned());
+        }
+    }
+
+    /// Begins to announce that this node is leaving.
+    pub(super) fn leave(&mut self, now: Instant, members: &mut Members) {
+        let status = members.own_record().status;
+        members.set_own_status(status.with(PeerState::Left));
+        if self.leave.is_none() {
+            self.leave = Some(Leave::new(now));
+        }
     }
 
     pub(super) fn has_left(&self) -> bool {
         self.leave.is_some()
     }
 
-    /// Whether enough of so many members know that this node leaves.
+    /// Whether enough peers have acknowledged the leave, given that `listeners` of them could.
     pub(super) fn is_leave_confirmed(&self, listeners: usize) -> bool {
         self.leave.as_ref().is_some_and(|leave| leave.is_confirmed(listeners))
     }
-}
-
-fn next_id(last: &mut u16) -> u16 {
-    *last = last.wrapping_add(1).max(1);
-    *last
 }
 
 #[cfg(test)]
@@ -270,11 +340,14 @@ mod tests {
     use crate::protocol::membership;
 
     #[test]
-    fn new_neighbour_gets_what_the_old_one_did_not_ack() {
+    fn new_neighbor_gets_what_the_old_one_did_not_ack() {
         let cx = &mut Context::with_peers(50);
-        let (mut broadcast, item) = (Broadcast::new(cx), Item::Record(cx.me()));
-        cx.members.alive().iter().for_each(|peer| broadcast.state_changed(cx, *peer));
-        broadcast.add(cx, item);
+        let mut broadcast = Broadcast::new(&cx.config, &cx.members, &mut cx.rng);
+        for peer in cx.members.alive() {
+            broadcast.state_changed(cx, *peer);
+        }
+        let item = Item::Record(cx.me());
+        broadcast.add(cx.now, &cx.members, item);
         broadcast.flush(cx, false);
         let old = broadcast.links[0].peer;
         membership::report(cx, old, PeerState::Failed, None);

@@ -6,7 +6,7 @@ use crate::instant::Instant;
 
 /// The number of times that the gap between batches doubles until it is a whole period.
 const STEPS: u32 = 7;
-/// A change is rare if there is about one in this many periods. As many may come at once.
+/// A change is rare if there is about one in this many periods. The same number may come at once.
 const RARE: u32 = 3;
 
 /// Decides when the next batch may be sent. The gap doubles with each batch up to one period, and
@@ -14,6 +14,7 @@ const RARE: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Pacer {
     period: Duration,
+    /// How often the gap has doubled, from 0 to [`STEPS`].
     step: u32,
     next: Instant,
     /// Moves ahead of the present while changes are frequent.
@@ -34,18 +35,22 @@ impl Pacer {
         self.next
     }
 
-    /// Notes a batch. `jitter`, from 0 to 1, varies the gap. Neighbours would otherwise send in
+    /// Notes a batch. `jitter`, from 0 to 1, varies the gap. Neighbors would otherwise send in
     /// step, and each hop would take a whole period.
     pub(super) fn sent(&mut self, now: Instant, jitter: f64) {
-        let idle = (now - self.next).div_duration_f64(self.period) as u32;
-        self.step = (self.step + 1).saturating_sub(idle).min(STEPS);
-        self.next = now + self.period.mul_f64(0.75 + jitter / 2.0) / (1 << (STEPS - self.step));
+        let idle_periods = (now - self.next).div_duration_f64(self.period) as u32;
+        self.step = (self.step + 1).saturating_sub(idle_periods).min(STEPS);
+        let longest_gap = self.period.mul_f64(0.75 + jitter / 2.0);
+        self.next = now + longest_gap / 2_u32.pow(STEPS - self.step);
     }
 
     /// Counts a change, and returns whether it is a rare one.
     pub(super) fn count_change(&mut self, now: Instant) -> bool {
-        let (is_rare, cost) = (!self.is_busy(now), self.period * RARE);
-        self.busy_until = (self.busy_until.max(now) + cost).min(now + cost * 2 * RARE);
+        let is_rare = !self.is_busy(now);
+        let cost = self.period * RARE;
+        // The limit lets the pacer calm down soon after a long burst.
+        let limit = now + cost * 2 * RARE;
+        self.busy_until = (self.busy_until.max(now) + cost).min(limit);
         is_rare
     }
 
@@ -60,7 +65,8 @@ mod tests {
 
     #[test]
     fn gaps_grow_under_load_and_shrink_after_it() {
-        let (mut pacer, mut now) = (Pacer::new(Duration::from_millis(128)), Instant::ZERO);
+        let mut pacer = Pacer::new(Duration::from_millis(128));
+        let mut now = Instant::ZERO;
         for _ in 0..2 {
             now = now + Duration::from_secs(2);
             let gaps = [(); 10].map(|()| {

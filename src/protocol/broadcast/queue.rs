@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::context::Context;
-use crate::protocol::state::Progress;
+use crate::protocol::state::{Members, Progress, Record};
 use crate::protocol::wire::{Digest, Packed, Packer, Rumor, put_record, room_for_record};
 
-/// The most records that wait. There are more only while thousands of members start together, and
-/// anti-entropy is cheaper then.
+/// The maximum number of queued records. There are more only while thousands of members start
+/// together, and anti-entropy is cheaper then.
 const MAX_RECORDS: usize = 512;
 
 /// A change of a member.
@@ -21,8 +21,19 @@ pub(crate) enum Item {
     Map(Peer, u64),
 }
 
-/// Names the members that have changed, and holds no entries. So it is bounded by the number of
-/// members, and overwritten values are never sent.
+/// The kinds of changes whose turn has come.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Due {
+    pub(super) records: bool,
+    pub(super) maps: bool,
+}
+
+impl Due {
+    pub(super) const ALL: Due = Due { records: true, maps: true };
+}
+
+/// Lists the members that have changed, but holds no entries. Its size is therefore bounded by the
+/// number of members, and overwritten values are never sent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     records: BTreeSet<Peer>,
@@ -55,6 +66,15 @@ impl Queue {
         !self.records.is_empty()
     }
 
+    pub(super) fn has_maps(&self) -> bool {
+        !self.maps.is_empty()
+    }
+
+    /// Whether any of the queued changes are due.
+    pub(super) fn has_any(&self, due: Due) -> bool {
+        (due.records && self.has_records()) || (due.maps && self.has_maps())
+    }
+
     /// The number of maps with changes.
     pub(super) fn maps(&self) -> usize {
         self.maps.len()
@@ -75,78 +95,103 @@ impl Queue {
             // The first map of a member is of no use without its record.
             Item::Map(owner, 0) if is_full && !self.records.contains(&owner) => {}
             Item::Map(owner, from) => {
-                self.maps.entry(owner).and_modify(|old| *old = from.min(*old)).or_insert(from);
+                let queued_from = self.maps.entry(owner).or_insert(from);
+                *queued_from = from.min(*queued_from);
             }
         }
     }
 
-    /// Notes that the receiver has the present record of a member.
-    pub(super) fn skip_record(&mut self, peer: Peer) {
-        self.records.remove(&peer);
+    /// Notes that the receiver has this record, so it only needs a later one.
+    pub(super) fn skip_record(&mut self, members: &Members, theirs: &Record) {
+        let Some(mine) = members.record(theirs.peer) else { return };
+        if !mine.is_later_than(theirs) {
+            self.records.remove(&theirs.peer);
+        }
     }
 
     /// Notes how far the receiver has a map.
-    pub(super) fn skip_entries(&mut self, cx: &Context, owner: Peer, theirs: Progress) {
+    pub(super) fn skip_entries(&mut self, members: &Members, owner: Peer, theirs: Progress) {
         let Some(from) = self.maps.get_mut(&owner) else { return };
-        let Some(member) = cx.members.of_generation(owner, theirs.generation) else { return };
+        let Some(member) = members.of_generation(owner, theirs.generation) else { return };
         *from = theirs.max_version.max(*from);
         if *from >= member.progress().max_version {
             self.maps.remove(&owner);
         }
     }
 
-    /// Takes out as much as fits into a datagram, records first. The map of a member goes with its
-    /// record; other maps only `with_maps`.
-    pub(super) fn take(&mut self, cx: &Context, with_maps: bool) -> Batch {
-        let room = cx.room();
+    /// Takes out as many changes as fit into `room` bytes, records first.
+    ///
+    /// Records are included even if they aren't due, and each brings its member's map along. Other
+    /// maps are only included if they are due.
+    pub(super) fn take(&mut self, now: Instant, members: &Members, room: usize, due: Due) -> Batch {
+        let own_generation = members.own().progress().generation;
         let packer = Packer::for_rumors(room);
         let mut batch = Batch { items: Vec::new(), records: Vec::new(), packer };
         while let Some(peer) = self.records.first().copied() {
-            let used = batch.records.len() + room_for_record(cx.members.zone(peer));
-            let fits = used + batch.packer.deltas().len() <= room
-                && self.put_map(cx, peer, used, &mut batch);
-            if !fits && !batch.items.is_empty() {
+            let record_bytes = batch.records.len() + room_for_record(members.zone(peer));
+            let record_fits = record_bytes + batch.packer.deltas().len() <= room;
+            let both_fit =
+                record_fits && self.put_map(now, members, peer, record_bytes, &mut batch);
+            if !both_fit && !batch.items.is_empty() {
                 return batch;
             }
             self.records.remove(&peer);
             batch.items.push(Item::Record(peer));
-            if let Some(record) = cx.members.record(peer) {
-                put_record(&mut batch.records, &record, cx.generation());
+            if let Some(record) = members.record(peer) {
+                put_record(&mut batch.records, &record, own_generation);
             }
         }
-        while let Some(owner) = self.next_owner().filter(|_| with_maps)
-            && self.put_map(cx, owner, batch.records.len(), &mut batch)
-        {
+        if !due.maps {
+            return batch;
+        }
+        while let Some(owner) = self.next_owner() {
+            let fits = self.put_map(now, members, owner, batch.records.len(), &mut batch);
+            if !fits {
+                break;
+            }
             self.last = Some(owner);
         }
         batch
     }
 
+    /// The owner after the one that was sent last, or else the first one.
     fn next_owner(&self) -> Option<Peer> {
-        let later = (self.last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        self.maps.range(later).chain(&self.maps).next().map(|(owner, _)| *owner)
+        let start = self.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.maps.range((start, Bound::Unbounded)).next();
+        let (owner, _) = later.or_else(|| self.maps.first_key_value())?;
+        Some(*owner)
     }
 
-    /// Adds the changes of a map. Returns `false` if they have to wait for the next datagram. If
-    /// they exceed a whole one, the receiver fetches the rest.
-    fn put_map(&mut self, cx: &Context, owner: Peer, used: usize, batch: &mut Batch) -> bool {
+    /// Adds the changes of a map to a batch, leaving `record_bytes` for its records. Returns
+    /// `false` if they have to wait for the next datagram. If they exceed a whole datagram, the
+    /// receiver fetches the rest.
+    fn put_map(
+        &mut self,
+        now: Instant,
+        members: &Members,
+        owner: Peer,
+        record_bytes: usize,
+        batch: &mut Batch,
+    ) -> bool {
         let Some(from) = self.maps.get(&owner).copied() else { return true };
-        let mine = cx.members.map_to_serve(owner).map(|served| served.progress);
+        let mine = members.map_to_serve(owner).map(|served| served.progress);
         let progress = Progress { max_version: from, ..mine.unwrap_or_default() };
-        let is_first = used + batch.packer.deltas().len() == 0;
-        let digest = &mut Digest { owner, progress, until: 0 };
-        let fits = batch.packer.put(&cx.members, cx.now, digest, used) == Packed::All || is_first;
-        if fits {
-            self.maps.remove(&owner);
-            batch.items.push(Item::Map(owner, from));
+        let had_whole_datagram = record_bytes == 0 && batch.packer.deltas().is_empty();
+        let mut digest = Digest { owner, progress, until: 0 };
+        let packed = batch.packer.put(members, now, &mut digest, record_bytes);
+        if packed != Packed::All && !had_whole_datagram {
+            return false;
         }
-        fits
+        self.maps.remove(&owner);
+        batch.items.push(Item::Map(owner, from));
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::context::Context;
 
     #[test]
     fn full_queue_drops_a_new_member_together_with_its_map() {

@@ -1,16 +1,20 @@
-//! Shortcuts: rumors without acks to members that aren't neighbours. They only make changes arrive
+//! Shortcuts: rumors without acks to members that aren't neighbors. They only make changes arrive
 //! sooner, because the mesh delivers every change anyway.
 
 use std::time::Duration;
 
+use fastrand::Rng;
+
+use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::broadcast::queue::{Batch, Item, Queue};
-use crate::protocol::context::Context;
+use crate::protocol::broadcast::queue::{Batch, Due, Item, Queue};
+use crate::protocol::context::{Context, sample};
 use crate::protocol::ring::Ring;
+use crate::protocol::state::Members;
 use crate::protocol::wire::Message;
 
-/// The most zones to which an owner sends its changes directly.
+/// The maximum number of zones to which an owner sends its changes directly.
 const MAX_ZONES: usize = 16;
 /// An owner looks for members of other zones among this many successors. So no member gets
 /// shortcuts from more owners than that, however small its zone is.
@@ -42,20 +46,21 @@ pub(super) struct Shortcuts {
 }
 
 impl Shortcuts {
-    pub(super) fn new(cx: &Context) -> Self {
-        let ring = |_| Ring::new(Ring::SHORTCUTS, cx.me(), CANDIDATES, &[], &cx.members);
+    pub(super) fn new(members: &Members) -> Self {
+        let has_zone = members.own_zone().is_some();
+        let new_ring = || Ring::new(Ring::SHORTCUTS, members.me(), CANDIDATES, &[], members);
         Shortcuts {
             random: Queue::default(),
             other_zones: Queue::default(),
-            candidates: cx.members.own_zone().map(ring),
+            candidates: has_zone.then(new_ring),
             paid_at: Instant::ZERO,
             paused_until: Instant::ZERO,
         }
     }
 
-    pub(super) fn state_changed(&mut self, cx: &Context, peer: Peer) {
+    pub(super) fn state_changed(&mut self, members: &Members, peer: Peer) {
         if let Some(ring) = &mut self.candidates {
-            ring.update(peer, &cx.members);
+            ring.update(peer, members);
         }
     }
 
@@ -64,10 +69,11 @@ impl Shortcuts {
         self.random.add(item);
     }
 
-    /// Queues a change for the other zones, if it is one of this node's map.
-    pub(super) fn add_if_own(&mut self, cx: &Context, item: Item) {
-        let is_own = matches!(item, Item::Map(owner, _) if owner == cx.me());
-        if is_own && self.candidates.is_some() && cx.now >= self.paused_until {
+    /// Queues a change for the other zones, if it is a change of this node's map.
+    pub(super) fn add_if_own(&mut self, now: Instant, me: Peer, item: Item) {
+        let is_own = matches!(item, Item::Map(owner, _) if owner == me);
+        let has_zone = self.candidates.is_some();
+        if is_own && has_zone && now >= self.paused_until {
             self.other_zones.add(item);
         }
     }
@@ -77,43 +83,44 @@ impl Shortcuts {
         if self.random.is_empty() { &self.other_zones } else { &self.random }
     }
 
-    /// Sends one rumor to members that aren't neighbours, and returns the size of all copies.
-    /// `is_cut_off` if the neighbours don't answer.
-    pub(super) fn send(
-        &mut self,
-        cx: &mut Context,
-        neighbours: &[Peer],
-        is_cut_off: bool,
-    ) -> usize {
+    /// Sends one rumor to members that aren't neighbors, and returns the size of all copies.
+    /// `is_cut_off` tells whether the neighbors have stopped answering.
+    pub(super) fn send(&mut self, cx: &mut Context, neighbors: &[Peer], is_cut_off: bool) -> usize {
         if self.random.is_empty() {
-            let batch = std::mem::take(&mut self.other_zones).take(cx, true);
-            let receivers = self.one_of_each_other_zone(cx);
-            self.charge(cx, changed_bytes(cx, &batch).saturating_mul(receivers.len()));
-            return send(cx, &batch, receivers, neighbours);
+            let batch = only_batch(cx, &mut self.other_zones);
+            let receivers = self.one_of_each_other_zone(&cx.members);
+            let bytes = changed_bytes(&cx.members, &batch, cx.config.rumor_bytes);
+            self.charge(cx.now, &cx.config, bytes.saturating_mul(receivers.len()));
+            return send(cx, &batch, receivers, neighbors);
         }
         // Records are urgent everywhere, and a node that is cut off needs any way out.
         let may_go_anywhere = self.candidates.is_none() || self.random.has_records() || is_cut_off;
-        let batch = std::mem::take(&mut self.random).take(cx, true);
-        let receivers = if may_go_anywhere { cx.sample(cx.config.fanout) } else { sample_near(cx) };
-        send(cx, &batch, receivers, neighbours)
+        let batch = only_batch(cx, &mut self.random);
+        let fanout = cx.config.fanout;
+        let receivers = if may_go_anywhere {
+            cx.sample(fanout)
+        } else {
+            sample_near(&cx.members, fanout, &mut cx.rng)
+        };
+        send(cx, &batch, receivers, neighbors)
     }
 
     /// Counts bytes that go to other zones, and begins a pause if they are too many.
-    fn charge(&mut self, cx: &Context, bytes: usize) {
-        let periods = bytes as f64 / (cx.config.rumor_bytes as f64 * BUDGET_SHARE);
-        self.paid_at = self.paid_at.max(cx.now) + cx.config.budget_period().mul_f64(periods);
-        if self.paid_at - cx.now > BURST {
-            self.paid_at = cx.now;
-            self.paused_until = cx.now + PAUSE;
+    fn charge(&mut self, now: Instant, config: &Config, bytes: usize) {
+        let periods = bytes as f64 / (config.rumor_bytes as f64 * BUDGET_SHARE);
+        self.paid_at = self.paid_at.max(now) + config.budget_period().mul_f64(periods);
+        if self.paid_at - now > BURST {
+            self.paid_at = now;
+            self.paused_until = now + PAUSE;
         }
     }
 
     /// The result only changes with the members, so that the receivers see no gaps.
-    fn one_of_each_other_zone(&self, cx: &Context) -> Vec<Peer> {
-        let mut zones = vec![cx.members.own_zone()];
+    fn one_of_each_other_zone(&self, members: &Members) -> Vec<Peer> {
+        let mut zones = vec![members.own_zone()];
         let mut chosen = Vec::new();
         for peer in self.candidates.iter().flat_map(Ring::successors) {
-            let zone = cx.members.zone(peer);
+            let zone = members.zone(peer);
             if chosen.len() < MAX_ZONES && !zones.contains(&zone) {
                 zones.push(zone);
                 chosen.push(peer);
@@ -123,30 +130,47 @@ impl Shortcuts {
     }
 }
 
+/// Takes one batch from a queue and drops the rest, which the mesh delivers anyway.
+fn only_batch(cx: &Context, queue: &mut Queue) -> Batch {
+    let batch = queue.take(cx.now, &cx.members, cx.room(), Due::ALL);
+    *queue = Queue::default();
+    batch
+}
+
 /// The size of the changes of this node's map in a batch, including what a receiver has to fetch.
-fn changed_bytes(cx: &Context, batch: &Batch) -> usize {
+/// Counting stops once it exceeds `limit`.
+fn changed_bytes(members: &Members, batch: &Batch, limit: usize) -> usize {
     let Some(Item::Map(_, from)) = batch.items.first() else { return 0 };
     let mut bytes = RUMOR_OVERHEAD;
-    for (key, entry) in cx.members.own().map().after(*from) {
-        bytes += key.len() + if entry.is_renewal { 0 } else { entry.content.size() };
-        if bytes > cx.config.rumor_bytes {
+    for (key, entry) in members.own().map().after(*from) {
+        bytes += key.len();
+        if !entry.is_renewal {
+            bytes += entry.content.size();
+        }
+        if bytes > limit {
             break;
         }
     }
     bytes
 }
 
-/// Draws up to `fanout` members in the zone of this node.
-fn sample_near(cx: &mut Context) -> Vec<Peer> {
-    let mut peers = cx.sample(cx.config.fanout * DRAWS);
-    peers.retain(|peer| cx.members.is_near(*peer));
-    cx.rng.shuffle(&mut peers);
-    peers.truncate(cx.config.fanout);
+/// Draws up to `count` live peers in the zone of this node.
+fn sample_near(members: &Members, count: usize, rng: &mut Rng) -> Vec<Peer> {
+    let mut peers = sample(members.alive(), count * DRAWS, rng);
+    peers.retain(|peer| members.is_near(*peer));
+    rng.shuffle(&mut peers);
+    peers.truncate(count);
     peers
 }
 
-fn send(cx: &mut Context, batch: &Batch, mut receivers: Vec<Peer>, neighbours: &[Peer]) -> usize {
-    receivers.retain(|peer| !neighbours.contains(peer));
+/// Sends a batch to the receivers that aren't neighbors, and returns the size of all copies.
+fn send(cx: &mut Context, batch: &Batch, receivers: Vec<Peer>, neighbors: &[Peer]) -> usize {
     let rumor = Message::Rumor(batch.rumor());
-    receivers.into_iter().map(|peer| cx.send(&cx.path_to(peer), &rumor)).sum()
+    let mut bytes = 0;
+    for peer in receivers {
+        if !neighbors.contains(&peer) {
+            bytes += cx.send(&cx.path_to(peer), &rumor);
+        }
+    }
+    bytes
 }

@@ -19,8 +19,8 @@ impl Core {
     /// Gives this node another identity, and gives its seeds the full time to answer again. Does
     /// nothing unless [`Core::can_change_address`].
     ///
-    /// Each own entry is reported as deleted at the old address, and then as set at the new one.
-    /// There are no events if the address is the same.
+    /// Each of its entries is reported as deleted at the old address, and then as set at the new
+    /// one. There are no events if the address is the same.
     pub fn change_address(&mut self, now: Instant, new: Peer, out: &mut Output) {
         if !self.can_change_address() {
             return;
@@ -47,16 +47,16 @@ impl Core {
     fn move_to(&mut self, new: Peer) {
         let cx = &mut self.cx;
         maps::expire(cx);
-        listing::report_own_entries_as_deleted(cx);
+        listing::report_own_entries_as_deleted(&cx.members, cx.now, &mut cx.out.events);
         // Without peers, the map, the name and the zone are all that the table holds.
         let own = cx.members.change_own(|own| std::mem::replace(own, OwnMap::new(0)));
         cx.members = Members::new(new, cx.members.own_zone().copied(), own);
         if let Some(name) = cx.config.name.as_deref() {
             cx.members.set_name(new, name.into());
         }
-        listing::report_entries(cx, new);
+        listing::report_entries(&cx.members, cx.now, new, &mut cx.out.events);
         // Their rings are centered on this node.
-        self.observers = Observers::new(cx);
-        self.broadcast = Broadcast::new(cx);
+        self.observers = Observers::new(cx.now, &cx.config, &cx.members, &mut cx.rng);
+        self.broadcast = Broadcast::new(&cx.config, &cx.members, &mut cx.rng);
     }
 }

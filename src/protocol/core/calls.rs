@@ -1,4 +1,4 @@
-//! The calls of the program: writing the map, reading all maps, leaving.
+//! The calls that the application makes: writing its map, reading all maps, joining and leaving.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -49,34 +49,31 @@ impl Core {
         &self.cx.members
     }
 
-    /// The counters, except those of the sockets and subscriptions.
+    /// The counters, except for those that sockets and subscriptions keep.
     pub fn stats(&self) -> Stats {
-        let (members, now) = (self.members(), self.cx.now);
+        let members = self.members();
+        let backlogs = [self.broadcast.backlog(), self.transfers.backlog(), self.server.backlog()];
         Stats {
             peers: members.len() - members.in_state(PeerState::Forgotten).len(),
             alive: self.peers().filter(|(_, state)| *state == PeerState::Alive).count(),
             own_keys: members.own().map().len(),
-            backlog: self
-                .broadcast
-                .backlog()
-                .max(self.transfers.backlog())
-                .max(self.server.backlog()),
-            overloaded: self.broadcast.retry_after(now).is_some() || self.is_behind(),
+            backlog: backlogs.into_iter().max().unwrap_or(0),
+            overloaded: self.broadcast.retry_after(self.cx.now).is_some() || self.is_behind(),
             isolated: self.is_isolated(),
             ..self.cx.stats
         }
     }
 
-    /// Whether no datagram of any member arrives, or all peers have failed.
+    /// Whether this node hears from no member at all, or all its peers have failed.
     pub fn is_isolated(&self) -> bool {
-        match self.members().alive() {
-            [] => !self.members().in_state(PeerState::Failed).is_empty(),
-            _ => self.isolation.is_isolated(),
+        if self.members().alive().is_empty() {
+            return !self.members().in_state(PeerState::Failed).is_empty();
         }
+        self.isolation.is_isolated()
     }
 
-    /// Takes the addresses that a name in [`Output::resolve`] was resolved to, or the reason for
-    /// none.
+    /// Takes the addresses that a name in [`Output::resolve`] resolved to, or the reason why the
+    /// lookup failed.
     pub fn seed_resolved(
         &mut self,
         now: Instant,
@@ -84,9 +81,9 @@ impl Core {
         result: Result<&[SocketAddr], &str>,
         out: &mut Output,
     ) {
-        let _ = self.unless_left(now, out, |core| {
-            core.joiner.resolved(&mut core.cx, name, result);
-        });
+        if !self.has_left() {
+            self.step(now, out, |core| core.joiner.resolved(&mut core.cx, name, result));
+        }
     }
 
     /// Takes the [peers](Core::remembered) that the last run has remembered. Call it before
@@ -100,7 +97,7 @@ impl Core {
 
     /// The peers for the next run to contact, as text. `None` without [`Core::recall`].
     pub(crate) fn remembered(&mut self) -> Option<String> {
-        self.joiner.remembered(&self.cx)
+        self.joiner.remembered(&self.cx.members, &self.cx.config.cluster)
     }
 
     /// The members that have failed or restarted in the last hour, with their counts.
@@ -133,7 +130,9 @@ impl Core {
     /// [`Error::Config`] for an invalid address, and [`Error::Stopped`] after [`Core::leave`].
     #[cfg(any(feature = "sim", all(test, not(shuttle))))]
     pub fn join(&mut self, now: Instant, addr: SocketAddr, out: &mut Output) -> Result<(), Error> {
-        self.begin_join(now, &[addr.to_string()], out).map(|id| self.end_join(id))
+        let id = self.begin_join(now, &[addr.to_string()], out)?;
+        self.end_join(id);
+        Ok(())
     }
 
     pub(crate) fn end_join(&mut self, id: JoinId) {
@@ -286,13 +285,18 @@ impl Core {
         if peer == self.me() || self.members().is_alive(peer) {
             return Err(Error::StillAlive(self.members().name(peer)));
         }
-        let member =
-            self.members().get(peer).filter(|member| member.state() != PeerState::Forgotten);
-        let status =
-            member.ok_or(Error::UnknownPeer(peer.into()))?.status().with(PeerState::Forgotten);
-        self.step(now, out, |Core { cx, .. }| match cx.members.is_out_of_reach(peer) {
-            true => membership::report(cx, peer, PeerState::Forgotten, None),
-            false => membership::set_status(cx, peer, status),
+        let status = match self.members().get(peer) {
+            Some(member) if member.state() != PeerState::Forgotten => member.status(),
+            _ => return Err(Error::UnknownPeer(peer.into())),
+        };
+        self.step(now, out, |core| {
+            let cx = &mut core.cx;
+            if cx.members.is_out_of_reach(peer) {
+                // The other members may still reach the peer, so they aren't told.
+                membership::report(cx, peer, PeerState::Forgotten, None);
+            } else {
+                membership::set_status(cx, peer, status.with(PeerState::Forgotten));
+            }
         });
         Ok(())
     }
@@ -300,18 +304,18 @@ impl Core {
     /// Leaves the cluster. The node reports this to a few members at each [`Core::next_gossip`],
     /// until [`Core::is_leave_confirmed`].
     pub fn leave(&mut self, now: Instant, out: &mut Output) {
-        self.step(now, out, |core| core.broadcast.leave(&mut core.cx));
+        self.step(now, out, |core| core.broadcast.leave(now, &mut core.cx.members));
     }
 
-    /// Whether enough confirmations have arrived that this node leaves. The members that sent them
-    /// inform the others. Several may come from the same member.
+    /// Whether the leave has been acknowledged often enough. The peers that acknowledged it inform
+    /// the others. Several acks may come from the same peer.
     pub fn is_leave_confirmed(&self) -> bool {
-        let listeners = match self.members().is_empty() {
-            // A node that has answered may list this node already. It has to learn that this node
-            // leaves, or it would report a failure.
-            true => usize::from(self.anti_entropy.is_introduced()),
-            false => self.members().alive().len(),
-        };
+        let mut listeners = self.members().alive().len();
+        if self.members().is_empty() && self.anti_entropy.is_introduced() {
+            // A node that has answered may already list this node. It has to learn of the leave,
+            // or it would report a failure.
+            listeners = 1;
+        }
         self.broadcast.is_leave_confirmed(listeners)
     }
 
@@ -329,6 +333,8 @@ impl Core {
             return None;
         }
         let awake = self.clock.at(now);
+        let is_in_doubt =
+            member.is_some_and(|member| member.is_suspected() || self.isolation.is_isolated());
         Some(PeerInfo {
             peer,
             name: self.members().name(peer),
@@ -336,9 +342,7 @@ impl Core {
             generation: progress.generation,
             is_self: member.is_none(),
             state,
-            suspected: state == PeerState::Alive
-                && member
-                    .is_some_and(|member| member.is_suspected() || self.isolation.is_isolated()),
+            suspected: state == PeerState::Alive && is_in_doubt,
             duplicate: self.members().is_duplicate(peer),
             since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
@@ -355,7 +359,7 @@ impl Core {
 
     /// The time since the last heartbeat of a peer, if this node observes it.
     pub fn last_heartbeat(&self, now: Instant, peer: Peer) -> Option<Duration> {
-        self.observers.last_heartbeat(peer).map(|(_, at)| self.clock.at(now) - at)
+        self.observers.last_heartbeat(peer).map(|at| self.clock.at(now) - at)
     }
 
     /// All peers with their states, in the order of their addresses.
@@ -387,9 +391,10 @@ impl Core {
 
     /// Replaces the keyring. `None` turns encryption off.
     pub fn set_keyring(&mut self, keyring: Option<Keyring>) {
-        let seal = keyring
-            .as_ref()
-            .map_or(Seal::NONE, |keyring| Seal::new(keyring, &self.cx.config.cluster));
+        let seal = match &keyring {
+            Some(keyring) => Seal::new(keyring, &self.cx.config.cluster),
+            None => Seal::NONE,
+        };
         self.admission.set_keyring(keyring.as_ref());
         // Allocate the buffer now, so that forged datagrams cannot cause allocations.
         self.opened.reserve(self.cx.config.max_datagram);
@@ -404,7 +409,8 @@ impl Core {
             None => "the keyring was removed: encryption is off".to_owned(),
             Some(keyring) => {
                 let ids: Vec<String> = keyring.keys().map(|key| key.id().to_string()).collect();
-                let (ids, mode) = (ids.join(", "), keyring.encryption());
+                let ids = ids.join(", ");
+                let mode = keyring.encryption();
                 format!("the keyring has changed: {ids} (encryption: {mode})")
             }
         };

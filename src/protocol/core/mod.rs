@@ -1,15 +1,15 @@
 //! One member of a cluster, as a state machine that routes messages, deadlines and notices to its
 //! components.
 //!
-//! Three methods do the work in the background. In a running node each is called by a thread of its
-//! own, and in the simulator on virtual time:
+//! Three methods do the background work. A running node calls each of them from a dedicated thread,
+//! and the simulator calls them on virtual time:
 //!
 //! 1. [`Core::handle_datagram`] when a datagram has arrived;
 //! 2. [`Core::gossip`] at [`Core::next_gossip`]: heartbeats, rumors, repeated requests;
 //! 3. [`Core::detect`] at [`Core::next_detect`]: failures, TTLs, the grace period.
 //!
-//! The calls of the program, such as [`Core::set`], are in `calls`. All of them fill an [`Output`]:
-//! its events are published in their order, and then its datagrams are sent.
+//! The calls that the application makes, such as [`Core::set`], are in `calls`. Every call fills an
+//! [`Output`]. The caller publishes its events in order, and then sends its datagrams.
 
 mod address;
 mod calls;
@@ -30,23 +30,24 @@ use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
 use crate::protocol::join::{Answer, Joiner};
-use crate::protocol::membership::{self, NameConflicts, Refutation, hearsay};
+use crate::protocol::membership::hearsay::{self, SentAs};
+use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ping::Pings;
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
-use crate::protocol::wire::{Message, Opened, Part, Retry, Rumor};
+use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
 use crate::protocol::{listing, maps};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, Value};
 use crate::zone::Zone;
 
-/// The most new members in one comparison that start rumors. If there are more, this node itself
-/// has just joined.
+/// New members in a comparison start rumors only if there are at most this many. If there are more,
+/// it is this node that has just joined.
 const MAX_NEW: usize = 8;
 
-/// One member of a cluster, without its surroundings.
+/// The protocol state of one member of a cluster. It does no I/O.
 #[derive(Debug)]
 pub struct Core {
     cx: Context,
@@ -70,11 +71,11 @@ pub struct Core {
 
 impl Core {
     /// Creates a node with the identity `me`, which starts at `now`. `unix_ms` is the wall clock in
-    /// milliseconds since 1970. `seed` is that of the RNG.
+    /// milliseconds since 1970. `seed` seeds the RNG.
     ///
     /// # Errors
-    /// [`Error::Config`] if a setting is out of its range or `me` cannot be reached. Those of
-    /// [`Core::set`] for an initial key.
+    /// [`Error::Config`] if a setting is out of its range or `me` cannot be reached, and the
+    /// errors of [`Core::set`] for an initial key.
     pub fn new(
         config: Config,
         me: Peer,
@@ -100,11 +101,11 @@ impl Core {
             joiner: Joiner::new(&mut cx),
             name_conflicts: NameConflicts::default(),
             refutation: Refutation::default(),
-            observers: Observers::new(&mut cx),
+            observers: Observers::new(now, &cx.config, &cx.members, &mut cx.rng),
             suspicions: Suspicions::default(),
             isolation: Isolation::default(),
             round_trip_check: RoundTripCheck::default(),
-            broadcast: Broadcast::new(&mut cx),
+            broadcast: Broadcast::new(&cx.config, &cx.members, &mut cx.rng),
             anti_entropy: AntiEntropy::default(),
             transfers: Transfers::default(),
             server: Server::default(),
@@ -126,56 +127,78 @@ impl Core {
 
     /// The time at which [`Core::gossip`] has something to do.
     pub fn next_gossip(&self) -> Instant {
-        let heartbeat = (!self.has_left()).then(|| self.observers.next_heartbeat());
-        let deadlines = [
-            heartbeat,
-            self.joiner.next_deadline(&self.cx).filter(|_| !self.has_left()),
+        if self.is_leave_confirmed() {
+            return Instant::MAX;
+        }
+        let next_send = earliest([
             self.broadcast.next_deadline(self.cx.now),
             self.transfers.next_deadline(),
             self.server.next_deadline(),
-        ];
-        if self.is_leave_confirmed() { Instant::MAX } else { earliest(deadlines) }
+        ]);
+        if self.has_left() {
+            return next_send;
+        }
+        let next_join = self.joiner.next_deadline().unwrap_or(Instant::MAX);
+        next_send.min(next_join).min(self.observers.next_heartbeat())
     }
 
     /// Does the work that is due: heartbeats, joining, rumors, repeated requests. Call it at
     /// [`Core::next_gossip`]; an earlier or later call does no harm.
     pub fn gossip(&mut self, now: Instant, out: &mut Output) {
         self.step(now, out, |core| {
-            let cx = &mut core.cx;
-            if !core.broadcast.has_left() {
-                core.joiner.handle_deadline(cx);
+            if core.has_left() {
+                return;
             }
-            if now >= core.observers.next_heartbeat() && !core.broadcast.has_left() {
-                core.observers.beat(cx);
-                core.round_trip_check.handle_interval(cx);
-                core.joiner.handle_interval(cx, core.observers.silent());
-                listing::settle_names(cx);
-                NameConflicts::handle_interval(cx);
-                let substitute = if core.broadcast.has_broken_bridge() {
-                    core.isolation.last_distant_sender()
-                } else {
-                    core.isolation.last_sender().filter(|_| core.broadcast.is_cut_off())
-                };
-                core.anti_entropy.handle_interval(cx, substitute);
-                core.transfers.handle_interval(cx);
-                core.server.handle_interval(cx);
+            core.joiner.handle_deadline(&mut core.cx);
+            if now >= core.observers.next_heartbeat() {
+                core.handle_interval();
             }
         });
     }
 
+    /// Does the work that is due once in each interval.
+    fn handle_interval(&mut self) {
+        let substitute = self.substitute_neighbor();
+        let cx = &mut self.cx;
+        self.observers.beat(cx);
+        self.round_trip_check.handle_interval(cx);
+        self.joiner.handle_interval(cx, self.observers.silent());
+        listing::settle_names(cx);
+        NameConflicts::handle_interval(cx);
+        self.anti_entropy.handle_interval(cx, substitute);
+        self.transfers.handle_interval(cx);
+        self.server.handle_interval(cx);
+    }
+
+    /// The peer to get changes from while the mesh doesn't deliver them.
+    fn substitute_neighbor(&self) -> Option<Peer> {
+        if self.broadcast.has_broken_bridge() {
+            self.isolation.last_distant_sender()
+        } else if self.broadcast.is_cut_off() {
+            self.isolation.last_sender()
+        } else {
+            None
+        }
+    }
+
     /// The time at which [`Core::detect`] has something to do.
     pub fn next_detect(&self) -> Instant {
-        let awake = earliest([self.observers.next_deadline(), self.next_failure()]);
-        let check = (!self.has_left()).then(|| self.clock.when(awake));
-        let forgotten = membership::next_forgotten(&self.cx).map(|(due, _)| due);
-        earliest([check, forgotten, maps::next_deadline(&self.cx)])
+        let forgotten = membership::next_forgotten(&self.cx.members, self.cx.config.grace);
+        let next_expiry = earliest([forgotten.map(|(due, _)| due), maps::next_deadline(&self.cx)]);
+        if self.has_left() {
+            return next_expiry;
+        }
+        // The detector's deadlines are on the clock that stands still in pauses.
+        let next_check = earliest([self.observers.next_deadline(), self.next_failure()]);
+        next_expiry.min(self.clock.when(next_check))
     }
 
     /// Suspicions stand still while this node is isolated, because no refutation can reach it.
     fn next_failure(&self) -> Option<Instant> {
-        match self.isolation.is_isolated() {
-            true => self.isolation.next_deadline(),
-            false => self.suspicions.next_deadline(),
+        if self.isolation.is_isolated() {
+            self.isolation.next_deadline()
+        } else {
+            self.suspicions.next_deadline()
         }
     }
 
@@ -193,7 +216,7 @@ impl Core {
 
     /// Asks all silent peers again, because the system has dropped datagrams that arrived here.
     pub fn probe_again(&mut self) {
-        if self.isolation.excuses_silence(&self.cx) {
+        if self.isolation.excuses_silence(self.cx.awake, self.cx.config.interval) {
             self.observers.probe_again();
             self.suspicions.ask_again();
         }
@@ -211,7 +234,8 @@ impl Core {
             }
             core.observers.handle_deadline(cx, &mut core.isolation);
             if core.isolation.is_isolated() {
-                return core.isolation.handle_deadline(cx);
+                core.isolation.handle_deadline(cx);
+                return;
             }
             // A new report must replace the suspicion that an earlier one has left behind.
             core.route_notices();
@@ -237,9 +261,9 @@ impl Core {
                 return;
             }
             let mut buffer = std::mem::take(&mut core.opened);
-            let opened = Message::open(datagram, &core.cx.seal, &mut buffer);
-            if let Err(reason) = opened.and_then(|opened| core.admit(from, &opened, datagram.len()))
-            {
+            let result = Message::open(datagram, &core.cx.seal, &mut buffer)
+                .and_then(|opened| core.handle_opened(from, &opened, datagram.len()));
+            if let Err(reason) = result {
                 core.cx.refuse(reason, from);
                 core.joiner.refused(&core.cx, from, reason);
             }
@@ -247,108 +271,145 @@ impl Core {
         });
     }
 
-    fn admit(&mut self, from: SocketAddr, opened: &Opened<'_>, size: usize) -> Result<(), Refusal> {
+    fn handle_opened(
+        &mut self,
+        from: SocketAddr,
+        opened: &Opened<'_>,
+        size: usize,
+    ) -> Result<(), Refusal> {
         let cx = &mut self.cx;
-        let admitted = self.admission.admit(cx, from, opened, size, |cx| self.joiner.is_open(cx));
-        if let (Err(Refusal::WrongCluster), Message::Retry(retry)) = (&admitted, &opened.message) {
-            let cluster = opened.header.cluster.to_owned();
-            self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
-        }
-        let sender = match admitted? {
-            Admitted::Message(sender) => sender,
-            Admitted::FirstContact => {
+        match self.admission.admit(cx, from, opened, size, |cx| self.joiner.is_open(cx)) {
+            Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
+            Ok(Admitted::FirstContact) => {
                 self.joiner.contacted();
-                return Ok(());
+                Ok(())
             }
-            Admitted::Echo(id) => {
+            Ok(Admitted::Echo(id)) => {
                 self.joiner.answered(cx, id, &Answer::Echo);
-                return Ok(());
+                Ok(())
             }
-        };
+            Err(reason) => {
+                if reason == Refusal::WrongCluster
+                    && let Message::Retry(retry) = &opened.message
+                {
+                    let cluster = opened.header.cluster.to_owned();
+                    self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
+                }
+                Err(reason)
+            }
+        }
+    }
+
+    fn handle_admitted(&mut self, sender: &Sender, opened: &Opened<'_>) -> Result<(), Refusal> {
+        let cx = &mut self.cx;
         if sender.peer == cx.me() {
             // Another node has the same address.
             let claim = Progress { generation: sender.generation, ..Progress::default() };
-            self.refutation.check(cx, from, claim, Status::ALIVE);
+            self.refutation.check(cx, sender.from, claim, Status::ALIVE);
             return Err(Refusal::OwnMessage);
         }
-        if self.isolation.hear(cx, sender.peer) {
+        let was_isolated = self.isolation.hear(cx, sender.peer);
+        if was_isolated {
             self.observers.probe_again();
             self.suspicions.ask_again();
         }
         membership::free_memory(cx);
-        let result = self.route_message(&sender, &opened.message);
-        let members = &self.cx.members;
-        if members.is_doubted(sender.peer)
-            && members.of_generation(sender.peer, sender.generation).is_some()
-        {
-            self.cx.notify(Notice::SignOfLife(sender.peer));
+
+        let result = self.route_message(sender, &opened.message);
+
+        // The message may have added its sender as a peer, so the rest has to come after it.
+        let cx = &mut self.cx;
+        let is_known_generation =
+            cx.members.of_generation(sender.peer, sender.generation).is_some();
+        if is_known_generation && cx.members.is_doubted(sender.peer) {
+            cx.notify(Notice::SignOfLife(sender.peer));
         }
         if sender.is_stranger
-            && let Some(contact) = self.cx.members.contact_mut(sender.peer)
+            && let Some(contact) = cx.members.contact_mut(sender.peer)
+            && contact.token.is_none()
         {
-            // The message has added its sender as a peer.
-            contact.token = contact.token.or(opened.header.token);
+            contact.token = opened.header.token;
         }
         result
     }
 
     fn route_message(&mut self, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
-        let (cx, peer, base) = (&mut self.cx, sender.peer, sender.generation);
+        let cx = &mut self.cx;
         match message {
-            Message::Heartbeat(heartbeat) => {
-                if membership::heartbeat(cx, sender, heartbeat.status) {
-                    self.observers.handle_heartbeat(cx, peer, heartbeat);
-                    self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
-                    self.name_conflicts.handle_heartbeat(cx, peer);
-                    self.joiner.handle_heartbeat(cx, peer, heartbeat);
-                    let is_busy = self.broadcast.is_busy(cx.now);
-                    self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
-                }
-            }
+            Message::Heartbeat(heartbeat) => self.route_heartbeat(sender, heartbeat),
             Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Ping(ping) => self.pings.handle(cx, sender, *ping),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
-                let records: Vec<Record> = message.records(base).flatten().collect();
-                self.route_records(sender, &records, false);
+                let records: Vec<Record> = message.records(sender.generation).flatten().collect();
+                self.route_records(sender, &records, SentAs::Repair);
                 membership::correct(&mut self.cx, sender, &records);
             }
-            Message::Compare(compare) => {
-                let mut records = Vec::new();
-                for (_, part) in compare.parts(base).flatten() {
-                    if let Part::Records(list) = part {
-                        records.extend(list.flatten());
-                    }
-                }
-                self.route_records(sender, &records, false);
-                anti_entropy::answer(&mut self.cx, sender, compare, &records);
-            }
+            Message::Compare(compare) => self.route_comparison(sender, compare),
             Message::Digest(message) => self.server.handle_digests(cx, sender, message),
             Message::Delta(message) => {
                 self.transfers.handle_delta(cx, sender, message)?;
+                // Queue the changes for all neighbors first, so that the sender can be skipped.
                 self.route_notices();
-                self.broadcast.skip(&self.cx, peer, message.deltas(base));
+                self.broadcast.skip(
+                    &self.cx.members,
+                    sender.peer,
+                    message.deltas(sender.generation),
+                );
             }
             Message::Fetch(fetch) => self.server.handle_fetch(cx, sender, fetch, &self.transfers),
             Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
-            Message::Retry(Retry { id })
-                if self.joiner.answered(cx, *id, &Answer::Member(peer)) =>
-            {
-                self.anti_entropy.introduce(cx, &sender.path);
-            }
-            Message::Retry(Retry { id }) => {
-                let repeated = self.transfers.handle_retry(cx, sender, *id);
-                repeated.or_else(|_| self.anti_entropy.handle_retry(cx, sender, *id))?;
-            }
+            Message::Retry(retry) => self.route_retry(sender, retry.id)?,
         }
         Ok(())
     }
 
+    fn route_heartbeat(&mut self, sender: &Sender, heartbeat: &Heartbeat) {
+        let cx = &mut self.cx;
+        let is_sign_of_life = membership::heartbeat(cx, sender, heartbeat.status);
+        if !is_sign_of_life {
+            return;
+        }
+        let peer = sender.peer;
+        self.observers.handle_heartbeat(cx, peer, heartbeat);
+        self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
+        self.name_conflicts.handle_heartbeat(cx, peer);
+        self.joiner.handle_heartbeat(cx, peer, heartbeat);
+        let is_busy = self.broadcast.is_busy(cx.now);
+        self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
+    }
+
+    fn route_comparison(&mut self, sender: &Sender, compare: &Compare<'_>) {
+        let mut records = Vec::new();
+        for (_, part) in compare.parts(sender.generation).flatten() {
+            if let Part::Records(list) = part {
+                records.extend(list.flatten());
+            }
+        }
+        self.route_records(sender, &records, SentAs::Repair);
+        anti_entropy::answer(&mut self.cx, sender, compare, &records);
+    }
+
+    /// Offers a retry to each component that sends requests, until one recognizes its id.
+    fn route_retry(&mut self, sender: &Sender, id: u32) -> Result<(), Refusal> {
+        let cx = &mut self.cx;
+        let was_first_contact = self.joiner.answered(cx, id, &Answer::Member(sender.peer));
+        if was_first_contact {
+            self.anti_entropy.introduce(cx, &sender.path);
+            return Ok(());
+        }
+        if self.transfers.handle_retry(cx, sender, id).is_ok() {
+            return Ok(());
+        }
+        self.anti_entropy.handle_retry(cx, sender, id)
+    }
+
     fn route_rumor(&mut self, sender: &Sender, rumor: &Rumor<'_>) {
         let records: Vec<Record> = rumor.records(sender.generation).flatten().collect();
-        self.route_records(sender, &records, true);
-        let (source, cx) = (self.cx.source(sender), &mut self.cx);
+        self.route_records(sender, &records, SentAs::Rumor);
+        let cx = &mut self.cx;
+        let source = cx.source(sender);
         membership::correct(cx, sender, &records);
         for part in rumor.deltas(sender.generation).flatten() {
             // A part of the latest changes would move the copy past the snapshot that completes it.
@@ -362,39 +423,50 @@ impl Core {
             }
             self.transfers.fetch_entries(cx, part.owner, part.delta.owner_progress(), source, true);
         }
+        // Queue the changes for all neighbors first, so that the sender can be skipped.
         self.route_notices();
         self.broadcast.handle_rumor(&mut self.cx, sender, rumor);
     }
 
-    fn route_records(&mut self, sender: &Sender, records: &[Record], is_rumor: bool) {
+    fn route_records(&mut self, sender: &Sender, records: &[Record], sent_as: SentAs) {
         let cx = &mut self.cx;
         let unknown = records.iter().filter(|record| cx.members.get(record.peer).is_none());
-        let are_recent = is_rumor || unknown.count() <= MAX_NEW;
+        let are_recent = sent_as == SentAs::Rumor || unknown.count() <= MAX_NEW;
         for record in records {
             if record.peer == cx.me() {
                 self.refutation.check(cx, sender.from, record.progress, record.status);
                 continue;
             }
             match membership::apply(cx, record) {
-                Ok(true) if are_recent => cx.notify(Notice::RecordChanged(record.peer)),
+                Ok(is_new) if is_new && are_recent => cx.notify(Notice::RecordChanged(record.peer)),
                 Ok(_) => {}
                 Err(reason) => cx.refuse(reason, sender.from),
             }
             // After a pause, even first-hand news may have waited in the socket for hours.
             if !self.clock.is_resuming() {
-                hearsay::weigh(cx, sender.peer, record, is_rumor);
+                hearsay::weigh(cx, sender.peer, record, sent_as);
             }
             self.anti_entropy.check_map(cx, sender, record, are_recent);
         }
     }
 
+    /// Delivers the queued notices, including any that they cause in turn.
+    ///
+    /// Components don't call each other, so they queue notices instead. [`Core::finish`] delivers
+    /// those at the end of every step, and none is left for the next step.
+    /// Call this earlier only if the code that follows depends on their effects, and say why.
     fn route_notices(&mut self) {
         let cx = &mut self.cx;
         while let Some(notice) = cx.next_notice() {
             match notice {
-                Notice::RecordChanged(peer) if hearsay::is_all_there_is(&cx.members, peer) => {}
-                Notice::RecordChanged(peer) => self.broadcast.add(cx, Item::Record(peer)),
-                Notice::MapChanged(owner, from) => self.broadcast.add(cx, Item::Map(owner, from)),
+                Notice::RecordChanged(peer) => {
+                    if !hearsay::is_unconfirmed(&cx.members, peer) {
+                        self.broadcast.add(cx.now, &cx.members, Item::Record(peer));
+                    }
+                }
+                Notice::MapChanged(owner, from) => {
+                    self.broadcast.add(cx.now, &cx.members, Item::Map(owner, from))
+                }
                 Notice::StateChanged(peer) => {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
@@ -402,8 +474,8 @@ impl Core {
                 Notice::Restarted(peer) => self.observers.restarted(cx, peer),
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
-                    self.observers.refuted(cx, peer);
-                    self.suspicions.refuted(cx);
+                    self.observers.refuted(cx.awake, &cx.members, peer);
+                    self.suspicions.refuted(cx.awake, &cx.members);
                     self.anti_entropy.catch_up();
                 }
                 Notice::MissingEntries { owner, progress, source, is_recent } => {
@@ -415,8 +487,12 @@ impl Core {
                 Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
                 Notice::MapArriving(peer) => membership::check_arrival(cx, peer),
                 Notice::Compare(peer) => self.anti_entropy.reconnect(cx, peer),
-                Notice::SignOfLife(_) if self.clock.is_resuming() => {}
-                Notice::SignOfLife(peer) => hearsay::confirm(cx, peer),
+                Notice::SignOfLife(peer) => {
+                    // A datagram that has waited in the socket during a pause proves nothing.
+                    if !self.clock.is_resuming() {
+                        hearsay::confirm(cx, peer);
+                    }
+                }
             }
         }
     }
@@ -430,31 +506,50 @@ impl Core {
         result
     }
 
+    /// Begins a step: borrows the caller's output, sets the clocks, and checks for a pause.
     fn enter(&mut self, now: Instant, out: &mut Output) {
-        let pause = self.clock.enter(now, self.next_gossip().min(self.next_detect()));
+        let due = self.next_gossip().min(self.next_detect());
+        let pause = self.clock.enter(now, due);
         std::mem::swap(&mut self.cx.out, out);
-        (self.cx.now, self.cx.awake) = (now, self.clock.at(now));
-        self.cx.stats.pauses += u64::from(pause.is_some());
-        if let Some(pause) = pause.filter(|pause| *pause >= AwakeClock::LONG_PAUSE) {
-            self.cx.out.paused(pause);
-            self.transfers.resume();
-            self.anti_entropy.catch_up();
-            self.joiner.wait_again(now);
-            self.observers.resume(self.cx.awake + AwakeClock::RESUMING);
-            hearsay::doubt_unreported(&mut self.cx.members);
+        self.cx.now = now;
+        self.cx.awake = self.clock.at(now);
+        if let Some(pause) = pause {
+            self.cx.stats.pauses += 1;
+            if pause >= AwakeClock::LONG_PAUSE {
+                self.resume(pause);
+            }
         }
     }
 
+    /// Recovers from a long pause, during which this node may have missed anything.
+    fn resume(&mut self, pause: Duration) {
+        self.cx.out.paused(pause);
+        self.transfers.resume();
+        self.anti_entropy.catch_up();
+        self.joiner.wait_again(self.cx.now);
+        self.observers.resume(self.cx.awake + AwakeClock::RESUMING);
+        hearsay::doubt_unreported(&mut self.cx.members);
+    }
+
+    /// Ends a step: lets each component send what has become due, and returns the caller's output.
+    ///
+    /// Each stage acts on the notices of the stages before it, so they are delivered in between.
     fn finish(&mut self, out: &mut Output) {
+        // The call may have found entries or values to fetch.
         self.route_notices();
         let is_joining = self.joiner.needs_state(&self.cx.members);
         self.transfers.flush(&mut self.cx, is_joining);
+
+        // A transfer may have delivered a large value, for which a peer or a join is waiting.
         self.route_notices();
         self.server.flush(&mut self.cx);
         self.joiner.advance(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+
+        // A join may have changed this node's generation, or the holder of a name. The rest of this
+        // function passes such changes on, and causes no notices of its own.
         self.route_notices();
         if !self.clock.is_resuming() {
-            self.observers.probe_doubted(&self.cx);
+            self.observers.probe_doubted(self.cx.awake, &self.cx.members);
         }
         let is_behind = self.is_behind();
         let sent = self.cx.stats.bytes_sent;

@@ -20,7 +20,7 @@ pub(super) fn phi_of(z: f64) -> f64 {
     -ln_upper_tail(z) / LN_10
 }
 
-/// The z at which φ reaches `phi`, so that the equivalent time-out of a normal detector is μ + z·σ.
+/// The z at which φ reaches `phi`, so that the equivalent timeout of a normal detector is μ + z·σ.
 ///
 /// Newton's method: −ln Q is increasing and convex, and Q(z) ≤ exp(−z²/2), so that the start lies
 /// above the root and the iteration comes down to it without overshooting: 4 to 8 steps for φ from

@@ -1,6 +1,8 @@
 //! Isolation: no datagram of any member arrives. The network is then more likely to have failed
 //! than all peers.
 
+use std::time::Duration;
+
 use log::Level;
 
 use crate::event::Event;
@@ -17,8 +19,9 @@ const MAX_EXCUSE: u32 = 10;
 /// Whether this node receives datagrams. Times are on the clock that stands still in pauses.
 #[derive(Debug, Default)]
 pub(crate) struct Isolation {
-    /// The time and the sender of the last datagram.
-    heard: Option<(Instant, Peer)>,
+    /// When the last datagram arrived.
+    last_heard: Option<Instant>,
+    last_sender: Option<Peer>,
     /// The last sender that is not in the zone of this node.
     distant_sender: Option<Peer>,
     is_isolated: bool,
@@ -34,12 +37,12 @@ impl Isolation {
     }
 
     pub(super) fn has_heard_since(&self, time: Instant) -> bool {
-        self.heard.is_some_and(|(heard, _)| heard >= time)
+        self.last_heard.is_some_and(|heard| heard >= time)
     }
 
     /// The member that is most likely to answer.
     pub(crate) fn last_sender(&self) -> Option<Peer> {
-        self.heard.map(|(_, peer)| peer)
+        self.last_sender
     }
 
     /// The member outside this node's zone that is most likely to answer.
@@ -49,35 +52,46 @@ impl Isolation {
 
     /// Notes a datagram. Returns whether it ends an isolation.
     pub(crate) fn hear(&mut self, cx: &mut Context, sender: Peer) -> bool {
-        (self.heard, self.deadline) = (Some((cx.awake, sender)), None);
+        self.last_heard = Some(cx.awake);
+        self.last_sender = Some(sender);
         if !cx.members.is_near(sender) {
             self.distant_sender = Some(sender);
         }
-        if self.is_isolated {
-            cx.out.events.push(Event::Reconnected);
-            cx.out.log(Level::Info, format!("no longer isolated: {sender} is within reach"));
-            cx.notify(Notice::Returned(cx.me()));
+        if !self.is_isolated {
+            return false;
         }
-        std::mem::take(&mut self.is_isolated)
+        self.is_isolated = false;
+        self.deadline = None;
+        cx.out.events.push(Event::Reconnected);
+        cx.out.log(Level::Info, format!("no longer isolated: {sender} is within reach"));
+        cx.notify(Notice::Returned(cx.me()));
+        true
     }
 
     /// Notes that the system has dropped datagrams. Returns whether silent peers get another
     /// chance.
-    pub(crate) fn excuses_silence(&mut self, cx: &Context) -> bool {
-        let longest = cx.config.interval * MAX_EXCUSE;
-        self.dropping_since.take_if(|since| cx.awake - *since >= longest * 2);
-        cx.awake - *self.dropping_since.get_or_insert(cx.awake) < longest
+    pub(crate) fn excuses_silence(&mut self, awake: Instant, interval: Duration) -> bool {
+        let longest = interval * MAX_EXCUSE;
+        // Once the excuse has run out, it takes as long again before a new series can begin.
+        let since = match self.dropping_since {
+            Some(since) if awake - since < longest * 2 => since,
+            _ => awake,
+        };
+        self.dropping_since = Some(since);
+        awake - since < longest
     }
 
     pub(super) fn begin(&mut self, cx: &mut Context) {
-        if std::mem::replace(&mut self.is_isolated, true) {
+        if self.is_isolated {
             return;
         }
-        // The failure of a single peer is as likely as that of the network. But the answer to the
-        // last probe may be on its way.
-        let wait = match cx.members.alive().len() {
-            0 | 1 => round(cx),
-            _ => cx.config.interval.mul_f64(cx.config.detector.isolation),
+        self.is_isolated = true;
+        let wait = if cx.members.alive().len() <= 1 {
+            // A single peer is as likely to fail as the network, so only wait for the answer to
+            // the last probe.
+            round(cx.config.interval, cx.round_trip.mean())
+        } else {
+            cx.config.interval.mul_f64(cx.config.detector.isolation)
         };
         self.deadline = Some(cx.awake + wait);
         cx.out.events.push(Event::Isolated);
@@ -94,13 +108,16 @@ impl Isolation {
     /// Reports all peers as failed. Other members do not receive these reports, which end with the
     /// next sign of life of each peer.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context) {
-        if self.deadline.take_if(|due| *due <= cx.awake).is_some() {
-            // Duplicates go first, so that no name passes to one that is about to fail as well.
-            let (duplicates, holders): (Vec<Peer>, Vec<Peer>) =
-                cx.members.alive().iter().partition(|peer| cx.members.is_duplicate(**peer));
-            for peer in duplicates.into_iter().chain(holders) {
-                membership::report(cx, peer, PeerState::Failed, None);
-            }
+        let is_due = self.deadline.is_some_and(|due| due <= cx.awake);
+        if !is_due {
+            return;
+        }
+        self.deadline = None;
+        // Duplicates go first, so that no name passes to one that is about to fail as well.
+        let (duplicates, holders): (Vec<Peer>, Vec<Peer>) =
+            cx.members.alive().iter().partition(|peer| cx.members.is_duplicate(**peer));
+        for peer in duplicates.into_iter().chain(holders) {
+            membership::report(cx, peer, PeerState::Failed, None);
         }
     }
 }

@@ -4,8 +4,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use fastrand::Rng;
 use log::Level;
 
+use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::clock::Limiter;
@@ -15,8 +17,10 @@ use crate::protocol::detector::phi::{Detector, Parameters};
 use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
 use crate::protocol::membership;
+use crate::protocol::output::Output;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::ring::Ring;
+use crate::protocol::state::Members;
 use crate::protocol::wire::{Heartbeat, Message, Probe, Report};
 
 /// The number of observers of a member. In clusters of up to four members, all observe each other.
@@ -36,9 +40,10 @@ const UNANSWERED: u8 = 3;
 const RELAYS: usize = 2;
 /// The number of random members that are probed after each failure that this node detects.
 const SWEPT_PER_FAILURE: usize = 4;
-/// The most members that are probed at once, for this node and for others.
+/// The maximum number of members that are probed at once, for this node and for others.
 const MAX_PROBED: usize = 256;
-/// The most doubted peers that are probed at once. Their answers must fit into the socket buffer.
+/// The maximum number of doubted peers that are probed at once. Their answers must fit into the
+/// socket buffer.
 const MAX_DOUBTED: usize = 64;
 /// The time for which a refuted report makes its observer more patient, in intervals.
 const REPORT_MEMORY: u32 = 60;
@@ -49,7 +54,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct Observed {
     peer: Peer,
-    /// The last heartbeat. 0 before the first one.
+    /// The counter in the last heartbeat. 0 before the first one.
     counter: u64,
     detector: Detector,
     /// The time at which this node began to observe the current generation.
@@ -61,6 +66,13 @@ struct Observed {
     /// This node began to probe it without being its observer.
     is_swept: bool,
     probes: Probes,
+}
+
+impl Observed {
+    /// Whether it has left a probe unanswered.
+    fn is_silent(&self) -> bool {
+        self.probes.count > 1
+    }
 }
 
 /// The probes of a member since its last sign of life.
@@ -76,7 +88,33 @@ struct Probes {
     asked_others: Option<Instant>,
 }
 
-/// Sends heartbeats, and observes those of others. Silence is measured on the clock that stands
+/// A heartbeat that this node has received, or that another member has reported.
+#[derive(Clone, Copy, Debug)]
+struct SignOfLife {
+    counter: u64,
+    at: Instant,
+    /// The member that reported it.
+    relay: Option<Peer>,
+    /// Whether it answers a probe, and so says nothing about the rhythm of the heartbeats.
+    is_answer: bool,
+}
+
+/// A member that this node probes on behalf of one of its observers.
+#[derive(Debug)]
+struct Relayed {
+    since: Instant,
+    peer: Peer,
+    observer: Path,
+}
+
+/// A member that this node has reported as failed.
+#[derive(Debug)]
+struct Reported {
+    at: Instant,
+    peer: Peer,
+}
+
+/// Sends heartbeats, and observes those of peers. Silence is measured on the clock that stands
 /// still in pauses.
 #[derive(Debug)]
 pub(crate) struct Observers {
@@ -86,12 +124,11 @@ pub(crate) struct Observers {
     next_heartbeat: Instant,
     /// The predecessors on the ring, and other members until their next sign of life.
     observed: Vec<Observed>,
-    /// The members that this node probes for an observer, with the path to the observer.
-    relayed: Vec<(Instant, Peer, Path)>,
+    relayed: Vec<Relayed>,
     /// When this node had caught up after its last long pause.
     resumed: Instant,
-    /// The members that this node has reported lately.
-    reported: VecDeque<(Instant, Peer)>,
+    /// The recent reports of this node, the latest first.
+    reported: VecDeque<Reported>,
     timeouts: Timeouts,
     /// The first of the heartbeats in a row that were answers to probes.
     only_answers_since: Option<Instant>,
@@ -101,16 +138,16 @@ pub(crate) struct Observers {
 impl Observers {
     /// The first heartbeat is due at a random time, so that nodes which start together do not send
     /// in step.
-    pub(crate) fn new(cx: &mut Context) -> Self {
+    pub(crate) fn new(now: Instant, config: &Config, members: &Members, rng: &mut Rng) -> Self {
         Observers {
-            ring: ring_around(cx, cx.me(), &[]),
+            ring: ring_around(members, members.me(), &[]),
             counter: 0,
-            next_heartbeat: cx.now + cx.config.interval.mul_f64(cx.rng.f64()),
+            next_heartbeat: now + config.interval.mul_f64(rng.f64()),
             observed: Vec::new(),
             relayed: Vec::new(),
             resumed: Instant::ZERO,
             reported: VecDeque::new(),
-            timeouts: Timeouts::new(cx),
+            timeouts: Timeouts::new(config),
             only_answers_since: None,
             warnings: Limiter::default(),
         }
@@ -126,219 +163,309 @@ impl Observers {
         // Skip the heartbeats that were due in a pause.
         self.next_heartbeat = if next > cx.now { next } else { cx.now + cx.config.interval };
         cx.stats.heartbeats += 1;
-        self.only_answers_since.take_if(|_| cx.members.alive().is_empty());
-        let heartbeat = self.heartbeat(cx, false);
+        if cx.members.alive().is_empty() {
+            self.only_answers_since = None;
+        }
+        let heartbeat = Message::Heartbeat(self.new_heartbeat(&cx.members, cx.has_joined));
         for observer in self.ring.successors() {
             cx.send(&cx.path_to(observer).bare(), &heartbeat);
         }
-        self.reported.retain(|(at, _)| cx.awake - *at < cx.config.interval * REPORT_MEMORY);
+        let memory = cx.config.interval * REPORT_MEMORY;
+        self.reported.retain(|reported| cx.awake - reported.at < memory);
     }
 
-    fn heartbeat(&mut self, cx: &Context, is_answer: bool) -> Message<'static> {
+    fn new_heartbeat(&mut self, members: &Members, has_joined: bool) -> Heartbeat {
         self.counter += 1;
-        let (status, fingerprint) = (cx.members.own_record().status, cx.members.fingerprint());
-        let (counter, is_joining) = (self.counter, !cx.has_joined);
-        Message::Heartbeat(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
+        Heartbeat {
+            counter: self.counter,
+            status: members.own_record().status,
+            fingerprint: members.fingerprint(),
+            is_joining: !has_joined,
+            is_answer: false,
+        }
     }
 
     /// Follows the state of a peer.
     pub(crate) fn state_changed(&mut self, cx: &mut Context, peer: Peer) {
         if self.is_observer_of(peer) && cx.members.state(peer) == Some(PeerState::Left) {
             // Another node with its address may have left. The peer then refutes this.
-            cx.send_records(&cx.path_to(peer), cx.members.record(peer).as_slice());
+            cx.send_record_of(&cx.path_to(peer), peer);
         }
         if !cx.members.is_alive(peer) {
-            self.observed.retain(|observed| observed.peer != peer);
+            self.stop_observing(peer);
         }
-        if self.ring.update(peer, &cx.members) {
-            let wanted: Vec<Peer> = self.ring.predecessors().collect();
-            // A silent member stays, because its new observer has to begin from the start.
-            let stays = |observed: &Observed| observed.is_swept || observed.probes.count > 1;
-            self.observed.retain(|observed| wanted.contains(&observed.peer) || stays(observed));
-            wanted.into_iter().for_each(|peer| self.observe(cx, peer));
+        let has_changed = self.ring.update(peer, &cx.members);
+        if has_changed {
+            self.observe_predecessors(cx.awake);
         }
     }
 
-    /// Resets the heartbeats of a peer. It has also forgotten the silence of those that it
-    /// observes, and may restart again before it detects a failure. So this node probes them once.
+    /// Makes the observed members match the ring.
+    fn observe_predecessors(&mut self, awake: Instant) {
+        let predecessors: Vec<Peer> = self.ring.predecessors().collect();
+        // A silent member stays, because its new observer has to begin from the start.
+        self.observed.retain(|observed| {
+            predecessors.contains(&observed.peer) || observed.is_swept || observed.is_silent()
+        });
+        for peer in predecessors {
+            self.observe(awake, peer);
+        }
+    }
+
+    /// Starts over with a peer that has restarted.
+    ///
+    /// The peer has forgotten how long the members that it observes have been silent, and it may
+    /// restart again before it detects a failure. So this node probes those members once.
     pub(crate) fn restarted(&mut self, cx: &Context, peer: Peer) {
-        self.observed.retain(|observed| observed.peer != peer);
-        self.reported.retain(|(_, other)| *other != peer);
+        self.stop_observing(peer);
+        self.reported.retain(|reported| reported.peer != peer);
         if !self.is_observer_of(peer) {
             return;
         }
-        self.observe(cx, peer);
+        self.observe(cx.awake, peer);
         let settled = cx.now - self.timeouts.first;
         let mut older = cx.members.alive().to_vec();
         older.retain(|peer| cx.members.get(*peer).is_some_and(|member| member.since() < settled));
-        self.sweep(cx, ring_around(cx, peer, &older).predecessors());
+        self.sweep(cx.awake, ring_around(&cx.members, peer, &older).predecessors());
     }
 
     /// Publishes the failure of a suspect. If this node has reported it, it probes random members,
     /// whose observers may have failed too. A few survivors would otherwise detect all failures one
     /// after the other.
     pub(crate) fn failed(&mut self, cx: &mut Context, peer: Peer) {
-        let Some(status) = cx.members.get(peer).map(|member| member.status()) else { return };
-        let is_silent = |observed: &Observed| cx.awake >= self.timeouts.fails_at(observed);
-        let phi = self
-            .phi(cx.awake, peer)
-            .filter(|phi| *phi > 0.0 && self.get(peer).is_some_and(is_silent));
-        membership::report(cx, peer, status.state(), phi);
-        if self.reported.iter().any(|(_, other)| *other == peer) {
+        let Some(member) = cx.members.get(peer) else { return };
+        let state = member.status().state();
+        let phi = self.phi_of_failure(cx.awake, peer);
+        membership::report(cx, peer, state, phi);
+        if self.reports_of(peer) > 0 {
             let others = cx.sample(SWEPT_PER_FAILURE);
-            self.sweep(cx, others.into_iter());
+            self.sweep(cx.awake, others.into_iter());
         }
     }
 
+    /// The φ of a failed peer, if this node has observed its silence for the whole timeout.
+    fn phi_of_failure(&self, awake: Instant, peer: Peer) -> Option<f64> {
+        let observed = self.get(peer)?;
+        if awake < self.timeouts.fails_at(observed) {
+            return None;
+        }
+        self.phi(awake, peer).filter(|phi| *phi > 0.0)
+    }
+
     /// Probes the peers that are only known from hearsay, a batch at a time.
-    pub(crate) fn probe_doubted(&mut self, cx: &Context) {
+    pub(crate) fn probe_doubted(&mut self, awake: Instant, members: &Members) {
         if self.observed.len() <= MAX_DOUBTED / 2 {
-            self.sweep(cx, cx.members.doubted().take(MAX_DOUBTED));
+            self.sweep(awake, members.doubted().take(MAX_DOUBTED));
         }
     }
 
     /// The peers that have not answered a probe.
     pub(crate) fn silent(&self) -> Vec<Peer> {
-        let silent = self.observed.iter().filter(|observed| observed.probes.count > 1);
+        let silent = self.observed.iter().filter(|observed| observed.is_silent());
         silent.map(|observed| observed.peer).collect()
     }
 
-    fn sweep(&mut self, cx: &Context, peers: impl Iterator<Item = Peer>) {
+    /// Observes these peers until their next sign of life, as far as there is room.
+    fn sweep(&mut self, awake: Instant, peers: impl Iterator<Item = Peer>) {
         let room = MAX_PROBED.saturating_sub(self.observed.len());
-        peers.take(room).for_each(|peer| self.observe(cx, peer));
+        for peer in peers.take(room) {
+            self.observe(awake, peer);
+        }
     }
 
-    fn observe(&mut self, cx: &Context, peer: Peer) {
-        if self.get(peer).is_none() {
-            let (counter, detector, relay, probes) = Default::default();
-            let (since, patience) = (cx.awake, self.patience(peer));
-            let is_swept = !self.is_observer_of(peer);
-            let new =
-                Observed { peer, counter, detector, since, patience, relay, is_swept, probes };
-            self.observed.push(new);
+    fn observe(&mut self, awake: Instant, peer: Peer) {
+        if self.get(peer).is_some() {
+            return;
         }
+        self.observed.push(Observed {
+            peer,
+            counter: 0,
+            detector: Detector::default(),
+            since: awake,
+            patience: self.patience(peer),
+            relay: None,
+            is_swept: !self.is_observer_of(peer),
+            probes: Probes::default(),
+        });
+    }
+
+    fn stop_observing(&mut self, peer: Peer) {
+        self.observed.retain(|observed| observed.peer != peer);
     }
 
     /// The fault may lie with an observer whose reports are refuted, so it waits longer each time
     /// (after Lifeguard: Dadgar, Phillips, Currey 2018, section IV).
     fn patience(&self, peer: Peer) -> Duration {
-        let reports = self.reported.iter().filter(|(_, other)| *other == peer).count();
-        self.timeouts.interval * ((1 << reports.min(4)) - 1)
+        let intervals = match self.reports_of(peer) {
+            0 => 0,
+            1 => 1,
+            2 => 3,
+            3 => 7,
+            _ => 15,
+        };
+        self.timeouts.interval * intervals
+    }
+
+    /// How often this node has reported a peer lately.
+    fn reports_of(&self, peer: Peer) -> usize {
+        self.reported.iter().filter(|reported| reported.peer == peer).count()
     }
 
     fn get(&self, peer: Peer) -> Option<&Observed> {
         self.observed.iter().find(|observed| observed.peer == peer)
     }
 
+    fn get_mut(&mut self, peer: Peer) -> Option<&mut Observed> {
+        self.observed.iter_mut().find(|observed| observed.peer == peer)
+    }
+
     fn is_observer_of(&self, peer: Peer) -> bool {
         self.ring.predecessors().any(|other| other == peer)
     }
 
-    /// The last heartbeat of a observed peer, and when it arrived.
-    pub(crate) fn last_heartbeat(&self, peer: Peer) -> Option<(u64, Instant)> {
-        self.get(peer).and_then(|observed| Some((observed.counter, observed.detector.last()?)))
+    /// When the last heartbeat of an observed peer arrived.
+    pub(crate) fn last_heartbeat(&self, peer: Peer) -> Option<Instant> {
+        self.get(peer)?.detector.last()
     }
 
-    /// The suspicion level φ of a observed peer.
+    /// The suspicion level φ of an observed peer.
     pub(crate) fn phi(&self, awake: Instant, peer: Peer) -> Option<f64> {
         Some(self.get(peer)?.detector.phi(awake, &self.timeouts.failure))
     }
 
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
         let Heartbeat { counter, is_answer, .. } = *heartbeat;
-        self.check_reachability(cx, is_answer);
-        self.sign_of_life(peer, counter, cx.awake, None, is_answer);
-        for (.., observer) in self.relayed.extract_if(.., |(_, other, _)| *other == peer) {
-            cx.send(&observer, &Message::Report(Report { peer, counter, age: Duration::ZERO }));
+        if !is_answer {
+            self.only_answers_since = None;
+        } else if self.gets_only_answers(cx.awake) {
+            self.warn_of_wrong_address(cx.now, cx.me(), &mut cx.out);
+        }
+        self.note_sign_of_life(peer, SignOfLife { counter, at: cx.awake, relay: None, is_answer });
+        let report = Message::Report(Report { peer, counter, age: Duration::ZERO });
+        for relayed in self.relayed.extract_if(.., |relayed| relayed.peer == peer) {
+            cx.send(&relayed.observer, &report);
         }
     }
 
-    /// Answers go to the address that a probe came from, and other heartbeats to the advertised
-    /// one.
-    fn check_reachability(&mut self, cx: &mut Context, is_answer: bool) {
-        let since = self.only_answers_since.unwrap_or(cx.awake);
-        self.only_answers_since = is_answer.then_some(since);
-        let is_long = cx.awake - since >= UNREACHABLE_AFTER.max(cx.config.interval * 3);
-        if is_answer && is_long && self.warnings.allows_once_a_minute(cx.now) {
+    /// Notes a heartbeat that answers a probe, and returns whether no other kind has arrived for a
+    /// long time.
+    fn gets_only_answers(&mut self, awake: Instant) -> bool {
+        let since = *self.only_answers_since.get_or_insert(awake);
+        awake - since >= UNREACHABLE_AFTER.max(self.timeouts.interval * 3)
+    }
+
+    /// Answers go to the address that a probe came from, but other heartbeats go to the advertised
+    /// address. So if only answers arrive, that address doesn't work.
+    fn warn_of_wrong_address(&mut self, now: Instant, me: Peer, out: &mut Output) {
+        if self.warnings.allows_once_a_minute(now) {
             let text = format!(
-                "members answer this node, but cannot reach it at its advertised address {}; \
-                 check `advertise`, and that firewalls and NAT let UDP pass to it",
-                cx.me()
+                "members answer this node, but cannot reach it at its advertised address {me}; \
+                 check `advertise`, and that firewalls and NAT let UDP pass to it"
             );
-            cx.out.log(Level::Warn, text);
+            out.log(Level::Warn, text);
         }
     }
 
-    /// A later heartbeat than the one known here is a sign of life. Otherwise the report of another
-    /// observer confirms the silence.
+    /// Processes another member's answer to a probe. If that member has seen a later heartbeat than
+    /// this node has, that is a sign of life. Otherwise another observer has confirmed the silence.
     pub(crate) fn handle_report(&mut self, cx: &mut Context, sender: &Sender, report: &Report) {
-        let (Report { peer, counter, .. }, at) = (*report, cx.awake - report.age);
-        let is_probed =
-            |observed: &&mut Observed| observed.peer == peer && observed.probes.count > 0;
-        let Some(observed) = self.observed.iter_mut().find(is_probed) else { return };
-        observed.probes.is_confirmed |= counter > 0;
-        // The length of a suspicion depends on it, and a quiet cluster has few other samples.
+        let Report { peer, counter, age } = *report;
+        let Some(observed) = self.get_mut(peer) else { return };
+        if observed.probes.count == 0 {
+            return;
+        }
+        let has_seen_heartbeat = counter > 0;
+        if has_seen_heartbeat {
+            observed.probes.is_confirmed = true;
+        }
+        // The length of a suspicion depends on the round trip, and a quiet cluster has few other
+        // samples.
         if let Some(asked) = observed.probes.asked_others.take() {
             cx.note_round_trip(sender.peer, cx.awake - asked);
         }
         // A heartbeat from before `since` belongs to an earlier generation.
-        if at > observed.since {
-            self.sign_of_life(peer, counter, at, Some(sender.peer), true);
-            if counter > 0 {
-                cx.notify(Notice::SignOfLife(peer));
-            }
+        let at = cx.awake - age;
+        if has_seen_heartbeat && at > observed.since {
+            let sign = SignOfLife { counter, at, relay: Some(sender.peer), is_answer: true };
+            self.note_sign_of_life(peer, sign);
+            cx.notify(Notice::SignOfLife(peer));
         }
     }
 
-    fn sign_of_life(
-        &mut self,
-        peer: Peer,
-        counter: u64,
-        at: Instant,
-        relay: Option<Peer>,
-        is_answer: bool,
-    ) {
-        let is_later = |observed: &Observed| observed.peer == peer && counter > observed.counter;
-        let Some(index) = self.observed.iter().position(is_later) else { return };
+    /// Ends the probes of a peer, unless this node already knows of this heartbeat or a later one.
+    fn note_sign_of_life(&mut self, peer: Peer, sign: SignOfLife) {
+        let Some(index) = self.observed.iter().position(|observed| observed.peer == peer) else {
+            return;
+        };
+        if sign.counter <= self.observed[index].counter {
+            return;
+        }
         if !self.is_observer_of(peer) {
             self.observed.swap_remove(index);
             return;
         }
-        let (patience, observed) = (self.patience(peer), &mut self.observed[index]);
+        let patience = self.patience(peer);
+        let observed = &mut self.observed[index];
         // The answer to a probe comes between two regular heartbeats.
-        match std::mem::take(&mut observed.probes).count {
-            0 if !is_answer => observed.detector.heartbeat(at, &self.timeouts.failure),
-            _ => observed.detector.alive(at),
+        let is_regular = !sign.is_answer && observed.probes.count == 0;
+        if is_regular {
+            observed.detector.heartbeat(sign.at, &self.timeouts.failure);
+        } else {
+            observed.detector.alive(sign.at);
         }
-        (observed.counter, observed.relay, observed.patience) = (counter, relay, patience);
+        observed.probes = Probes::default();
+        observed.counter = sign.counter;
+        observed.relay = sign.relay;
+        observed.patience = patience;
     }
 
+    /// Answers a probe: with a heartbeat if it asks about this node, and otherwise with a report.
     pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: Peer) {
         let path = sender.path.bare();
         if peer == cx.me() {
-            cx.send(&path, &self.heartbeat(cx, true));
+            let heartbeat = self.new_heartbeat(&cx.members, cx.has_joined);
+            cx.send(&path, &Message::Heartbeat(Heartbeat { is_answer: true, ..heartbeat }));
             return;
         }
-        let last = self.last_heartbeat(peer).filter(|(_, at)| *at >= self.resumed);
-        let (counter, at) = last.unwrap_or((0, cx.awake));
-        cx.send(&path, &Message::Report(Report { peer, counter, age: cx.awake - at }));
+        let report = self.report_on(cx.awake, peer);
+        cx.send(&path, &Message::Report(report));
         if cx.awake < self.resumed {
             return;
         }
-        // Perhaps only the observer cannot reach the peer. This node then reports its answer.
-        self.relayed.retain(|(since, ..)| cx.awake - *since < cx.config.interval);
-        let is_known = self
+        self.relayed.retain(|relayed| cx.awake - relayed.since < cx.config.interval);
+        let has_seen_heartbeat = report.counter > 0;
+        if !has_seen_heartbeat && cx.members.is_alive(peer) {
+            self.relay_probe(cx, peer, path);
+        }
+    }
+
+    /// The last heartbeat of a peer that this node can vouch for. Without one, the counter is 0.
+    fn report_on(&self, awake: Instant, peer: Peer) -> Report {
+        if let Some(observed) = self.get(peer)
+            && let Some(at) = observed.detector.last()
+            && at >= self.resumed
+        {
+            return Report { peer, counter: observed.counter, age: awake - at };
+        }
+        Report { peer, counter: 0, age: Duration::ZERO }
+    }
+
+    /// Probes a peer for an observer, which may be the only member that can't reach it. The
+    /// observer gets a report when the peer answers.
+    fn relay_probe(&mut self, cx: &mut Context, peer: Peer, observer: Path) {
+        let is_repeated = self
             .relayed
             .iter()
-            .any(|(_, other, observer)| (*other, observer.to) == (peer, path.to));
-        if counter == 0 && cx.members.is_alive(peer) && !is_known && self.relayed.len() < MAX_PROBED
-        {
-            // One probe answers all observers. The address may be that of a victim.
-            if self.relayed.iter().all(|(_, other, _)| *other != peer) {
-                cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
-            }
-            self.relayed.push((cx.awake, peer, path));
+            .any(|relayed| relayed.peer == peer && relayed.observer.to == observer.to);
+        if is_repeated || self.relayed.len() >= MAX_PROBED {
+            return;
         }
+        // One probe serves all observers, because the address may belong to a victim.
+        let is_probed = self.relayed.iter().any(|relayed| relayed.peer == peer);
+        if !is_probed {
+            cx.send_probe(peer);
+        }
+        self.relayed.push(Relayed { since: cx.awake, peer, observer });
     }
 
     /// Stops vouching for heartbeats that are read before `awake`. This node was paused, so they
@@ -354,8 +481,9 @@ impl Observers {
 
     /// Whether [`Observers::handle_deadline`] may report a member now.
     pub(crate) fn may_report(&self, awake: Instant) -> bool {
-        let due = |observed| self.timeouts.reports_at(observed).max(self.timeouts.due(observed));
-        self.observed.iter().any(|observed| awake >= due(observed))
+        self.observed.iter().any(|observed| {
+            awake >= self.timeouts.due(observed) && awake >= self.timeouts.reports_at(observed)
+        })
     }
 
     /// Starts the probes again, because this node may have lost the answers.
@@ -370,75 +498,106 @@ impl Observers {
     /// Probes the members whose heartbeats are late, and reports those that stay silent.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context, isolation: &mut Isolation) {
         for index in 0..self.observed.len() {
-            let observed = &mut self.observed[index];
-            if cx.awake < self.timeouts.due(observed) {
-                continue;
-            }
-            let (peer, probes) = (observed.peer, observed.probes);
-            let Probes { last, count, unheard, is_confirmed, .. } = probes;
-            let has_heard = count == 0 || isolation.has_heard_since(last);
-            let unheard = if has_heard { 0 } else { unheard.saturating_add(1) };
-            let is_late = cx.awake >= self.timeouts.reports_at(observed);
-            observed.probes =
-                Probes { last: cx.awake, count: count.saturating_add(1), unheard, ..probes };
-            let mut receivers = vec![peer];
-            let others_from = self.timeouts.asks_others_from(observed);
-            if count > 0 && cx.awake >= others_from {
-                if count == 1 || last < others_from {
-                    observed.probes.asked_others = Some(cx.awake);
-                }
-                receivers.extend(ring_around(cx, peer, cx.members.alive()).successors());
-                receivers.extend(cx.sample(RELAYS).into_iter().chain(observed.relay));
-                // Its answer shows that this node is not isolated, even if most members have
-                // failed.
-                receivers.extend(isolation.last_sender());
-                receivers.retain(|receiver| cx.members.is_alive(*receiver));
-                receivers.sort_unstable();
-                receivers.dedup();
-            }
-            for receiver in receivers {
-                cx.send(&cx.path_to(receiver).bare(), &Message::Probe(Probe { peer }));
-            }
-            if unheard >= UNANSWERED && cx.awake >= self.timeouts.fails_at(observed) {
-                isolation.begin(cx);
-            } else if is_late && has_heard && (is_confirmed || count >= UNANSWERED) {
-                self.report(cx, index);
+            if cx.awake >= self.timeouts.due(&self.observed[index]) {
+                self.handle_silence(cx, index, isolation);
             }
         }
     }
 
-    fn report(&mut self, cx: &mut Context, index: usize) {
-        let peer = self.observed[index].peer;
-        let Some(member) = cx.members.get(peer).filter(|member| !member.is_suspected()) else {
+    /// Probes an observed member once more, and decides what its silence so far means.
+    fn handle_silence(&mut self, cx: &mut Context, index: usize, isolation: &mut Isolation) {
+        let observed = &mut self.observed[index];
+        let earlier = observed.probes;
+        let has_heard_anyone = earlier.count == 0 || isolation.has_heard_since(earlier.last);
+        observed.probes.unheard =
+            if has_heard_anyone { 0 } else { earlier.unheard.saturating_add(1) };
+        let asks_others_from = self.timeouts.asks_others_from(observed);
+        probe(cx, observed, asks_others_from, isolation.last_sender());
+
+        let is_everyone_silent = observed.probes.unheard >= UNANSWERED;
+        let is_silence_proven = earlier.is_confirmed || earlier.count >= UNANSWERED;
+        let is_report_due = cx.awake >= self.timeouts.reports_at(observed);
+        if is_everyone_silent && cx.awake >= self.timeouts.fails_at(observed) {
+            isolation.begin(cx);
+        } else if is_report_due && is_silence_proven && has_heard_anyone {
+            let peer = observed.peer;
+            self.report_failure(cx, peer);
+        }
+    }
+
+    /// Tells the cluster that a peer has failed, unless it is under suspicion already.
+    fn report_failure(&mut self, cx: &mut Context, peer: Peer) {
+        let Some(member) = cx.members.get(peer) else { return };
+        if member.is_suspected() {
             return;
-        };
+        }
         membership::set_status(cx, peer, member.status().with(PeerState::Failed));
         self.reported.truncate(MAX_PROBED - 1);
-        self.reported.push_front((cx.awake, peer));
+        self.reported.push_front(Reported { at: cx.awake, peer });
     }
 
     /// Notes that a peer has refuted a report. That is a sign of life, even if it is out of reach.
-    pub(crate) fn refuted(&mut self, cx: &Context, peer: Peer) {
-        if cx.members.is_doubted(peer) && self.get(peer).is_some_and(|it| it.counter == 0) {
-            // The refutation is hearsay too, so the probes go on, but with the full time to answer.
-            self.observed.retain(|observed| observed.peer != peer);
-            return self.observe(cx, peer);
-        }
+    pub(crate) fn refuted(&mut self, awake: Instant, members: &Members, peer: Peer) {
         let patience = self.patience(peer);
-        if let Some(observed) = self.observed.iter_mut().find(|observed| observed.peer == peer) {
-            observed.detector.alive(cx.awake);
-            observed.detector.skip_interval();
-            (observed.probes, observed.patience) = (Probes::default(), patience);
+        let Some(observed) = self.get_mut(peer) else { return };
+        if members.is_doubted(peer) && observed.counter == 0 {
+            // The refutation is hearsay too, so the probes go on, but with the full time to answer.
+            self.stop_observing(peer);
+            self.observe(awake, peer);
+            return;
         }
+        observed.detector.alive(awake);
+        observed.detector.skip_interval();
+        observed.probes = Probes::default();
+        observed.patience = patience;
         if !self.is_observer_of(peer) {
-            self.observed.retain(|observed| observed.peer != peer);
+            self.stop_observing(peer);
         }
     }
 }
 
+/// Sends the next probe of a silent member. The first probe goes only to the member itself. Later
+/// ones also go to other members, from `asks_others_from` on.
+fn probe(
+    cx: &mut Context,
+    observed: &mut Observed,
+    asks_others_from: Instant,
+    last_sender: Option<Peer>,
+) {
+    let peer = observed.peer;
+    let earlier = observed.probes;
+    observed.probes.last = cx.awake;
+    observed.probes.count = earlier.count.saturating_add(1);
+    if earlier.count == 0 || cx.awake < asks_others_from {
+        cx.send_probe(peer);
+        return;
+    }
+    let has_asked_others = earlier.count > 1 && earlier.last >= asks_others_from;
+    if !has_asked_others {
+        observed.probes.asked_others = Some(cx.awake);
+    }
+
+    let mut receivers = vec![peer];
+    receivers.extend(ring_around(&cx.members, peer, cx.members.alive()).successors());
+    receivers.extend(cx.sample(RELAYS));
+    if let Some(relay) = observed.relay {
+        receivers.push(relay);
+    }
+    // Its answer shows that this node is not isolated, even if most members have failed.
+    if let Some(last_sender) = last_sender {
+        receivers.push(last_sender);
+    }
+    receivers.retain(|receiver| cx.members.is_alive(*receiver));
+    receivers.sort_unstable();
+    receivers.dedup();
+    for receiver in receivers {
+        cx.send(&cx.path_to(receiver).bare(), &Message::Probe(Probe { peer }));
+    }
+}
+
 /// The observers of `center` among `peers`, and the members that it observes.
-fn ring_around(cx: &Context, center: Peer, peers: &[Peer]) -> Ring {
-    Ring::new(Ring::OBSERVERS, center, OBSERVERS, peers, &cx.members)
+fn ring_around(members: &Members, center: Peer, peers: &[Peer]) -> Ring {
+    Ring::new(Ring::OBSERVERS, center, OBSERVERS, peers, members)
 }
 
 /// The times at which a silent member is probed and reported.
@@ -452,25 +611,32 @@ struct Timeouts {
 }
 
 impl Timeouts {
-    fn new(cx: &Context) -> Self {
-        let (interval, threshold) = (cx.config.interval, cx.config.detector.threshold);
-        let tolerance = cx.config.detector.tolerance.max(MIN_TOLERANCE.div_duration_f64(interval));
-        let parameters = |threshold, tolerance| {
-            Parameters::new(&Tuning { threshold, tolerance, ..Tuning::default() }, interval)
+    fn new(config: &Config) -> Self {
+        let interval = config.interval;
+        let threshold = config.detector.threshold;
+        let tolerance = config.detector.tolerance.max(MIN_TOLERANCE.div_duration_f64(interval));
+        let probe = Tuning {
+            threshold: FIRST_PROBE_PHI.min(threshold),
+            tolerance: 0.0,
+            ..Tuning::default()
         };
-        let (probe, failure) =
-            (parameters(FIRST_PROBE_PHI.min(threshold), 0.0), parameters(threshold, tolerance));
-        Timeouts { interval, probe, failure, first: interval.mul_f64(1.5 + tolerance.max(1.0)) }
+        let failure = Tuning { threshold, tolerance, ..Tuning::default() };
+        Timeouts {
+            interval,
+            probe: Parameters::new(&probe, interval),
+            failure: Parameters::new(&failure, interval),
+            first: interval.mul_f64(1.5 + tolerance.max(1.0)),
+        }
     }
 
     /// The time at which the next probe or the report is due.
     fn due(&self, observed: &Observed) -> Instant {
         let Probes { last, count, is_confirmed, .. } = observed.probes;
-        let next_probe = match count {
-            0 => return observed.detector.suspect_at(&self.probe).unwrap_or(observed.since),
-            1 => last + (self.interval / 10).max(MIN_PROBE_GAP),
-            _ => last + (self.interval / 4).max(MIN_PROBE_GAP),
-        };
+        if count == 0 {
+            return observed.detector.suspect_at(&self.probe).unwrap_or(observed.since);
+        }
+        let gap = if count == 1 { self.interval / 10 } else { self.interval / 4 };
+        let next_probe = last + gap.max(MIN_PROBE_GAP);
         // The report does not have to wait for the next probe.
         let report = self.reports_at(observed);
         if is_confirmed && report > last { next_probe.min(report) } else { next_probe }
@@ -487,8 +653,12 @@ impl Timeouts {
     /// A confirmed silence is reported so early that the suspicion ends when φ reaches the
     /// threshold.
     fn reports_at(&self, observed: &Observed) -> Instant {
-        let lead = shortest_suspicion(self.interval) * u32::from(observed.probes.is_confirmed);
-        self.fails_at(observed) + observed.patience - lead
+        let deadline = self.fails_at(observed) + observed.patience;
+        if observed.probes.is_confirmed {
+            deadline - shortest_suspicion(self.interval)
+        } else {
+            deadline
+        }
     }
 
     fn fails_at(&self, observed: &Observed) -> Instant {
@@ -503,8 +673,8 @@ mod tests {
     #[test]
     fn member_that_has_never_answered_is_probed_directly_at_first() {
         let cx = &mut Context::with_peers(20);
-        let mut observers = Observers::new(cx);
-        observers.observe(cx, cx.members.alive()[0]);
+        let mut observers = Observers::new(cx.now, &cx.config, &cx.members, &mut cx.rng);
+        observers.observe(cx.awake, cx.members.alive()[0]);
         let datagrams_of_each_probe = [(); 5].map(|()| {
             let before = cx.stats.datagrams_sent;
             cx.awake = observers.next_deadline().unwrap();

@@ -5,7 +5,7 @@
 //! P(a live peer is silent for so long).
 //!
 //! The caller measures time on a clock that stands still while its own node is paused. Otherwise it
-//! would take its own pause for the silence of others.
+//! would mistake its own pause for the silence of its peers.
 
 #[cfg(test)]
 mod tests;
@@ -16,6 +16,12 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::protocol::detector::gauss;
 use crate::protocol::detector::tuning::Tuning;
+
+/// The standard deviation of the first two intervals, as a fraction of their mean. Akka uses the
+/// same.
+const LIKELY_DEVIATION: f64 = 0.25;
+/// The smallest standard deviation, in microseconds. It can't be 0, because φ divides by it.
+const MIN_STD_DEV: f64 = 1.0;
 
 /// The parameters of the detectors of a node: a valid [`Tuning`] for one expected interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -32,7 +38,7 @@ pub struct Parameters {
 }
 
 impl Parameters {
-    /// Creates the rule for peers that send a heartbeat every `interval`.
+    /// Creates the parameters for peers that send a heartbeat every `interval`.
     pub fn new(tuning: &Tuning, interval: Duration) -> Self {
         let expected = micros(interval).max(1) as f64;
         Parameters {
@@ -73,7 +79,8 @@ impl Detector {
         }
         if let Some(last) = self.last_heartbeat {
             let interval = micros(at - last) as f64;
-            if interval <= parameters.max_sample * self.moments().0.max(parameters.expected) {
+            let usual = self.moments().mean.max(parameters.expected);
+            if interval <= parameters.max_sample * usual {
                 self.record(interval, parameters);
             }
         }
@@ -96,13 +103,13 @@ impl Detector {
     pub fn phi(&self, now: Instant, parameters: &Parameters) -> f64 {
         let Some(last) = self.last else { return 0.0 };
         let silence = micros(now - last) as f64;
-        let (mean, std_dev) = self.limited_moments(parameters);
+        let Moments { mean, std_dev } = self.limited_moments(parameters);
         gauss::phi_of((silence - mean - parameters.tolerance) / std_dev)
     }
 
     /// The silence after which φ reaches the threshold.
     pub fn timeout(&self, parameters: &Parameters) -> Duration {
-        let (mean, std_dev) = self.limited_moments(parameters);
+        let Moments { mean, std_dev } = self.limited_moments(parameters);
         let timeout = mean + parameters.tolerance + parameters.reach * std_dev;
         Duration::from_micros(timeout.ceil() as u64)
     }
@@ -131,35 +138,32 @@ impl Detector {
         self.sum_of_squares += u128::from(u64::from(interval).pow(2));
     }
 
-    /// Mean and standard deviation of the window, in microseconds. The sums are integers, so that
-    /// no error adds up.
-    fn moments(&self) -> (f64, f64) {
+    /// The moments of the window. The sums are integers, so that rounding errors don't add up.
+    fn moments(&self) -> Moments {
         let count = self.window.len().max(1) as f64;
         let spread = self.window.len() as u128 * self.sum_of_squares - u128::from(self.sum).pow(2);
-        (self.sum as f64 / count, libm::sqrt(spread as f64) / count)
+        Moments { mean: self.sum as f64 / count, std_dev: libm::sqrt(spread as f64) / count }
     }
 
-    /// The same within the limits of the rule. Neither is 0.
-    fn limited_moments(&self, parameters: &Parameters) -> (f64, f64) {
-        let (mean, std_dev) = match self.window.is_empty() {
-            true => (parameters.expected, parameters.expected * LIKELY_DEVIATION),
-            false => self.moments(),
+    /// The moments, within the limits that the parameters set. Neither of them is 0.
+    fn limited_moments(&self, parameters: &Parameters) -> Moments {
+        let Moments { mean, std_dev } = if self.window.is_empty() {
+            Moments { mean: parameters.expected, std_dev: parameters.expected * LIKELY_DEVIATION }
+        } else {
+            self.moments()
         };
-        (
-            mean.max(1.0),
-            std_dev
-                .min(parameters.max_std_dev)
-                .max(parameters.min_std_dev_ratio * mean)
-                .max(MIN_STD_DEV),
-        )
+        let min_std_dev = (parameters.min_std_dev_ratio * mean).max(MIN_STD_DEV);
+        // If the limits contradict each other, the lower limit wins. `clamp` would panic.
+        let std_dev = std_dev.min(parameters.max_std_dev).max(min_std_dev);
+        Moments { mean: mean.max(1.0), std_dev }
     }
 }
 
-/// The standard deviation of the first two intervals, as a fraction of their mean. Akka uses the
-/// same.
-const LIKELY_DEVIATION: f64 = 0.25;
-/// The smallest standard deviation in microseconds: φ divides by it.
-const MIN_STD_DEV: f64 = 1.0;
+/// The mean and the standard deviation of the intervals between heartbeats, in microseconds.
+struct Moments {
+    mean: f64,
+    std_dev: f64,
+}
 
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)

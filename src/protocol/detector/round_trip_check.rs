@@ -3,7 +3,7 @@
 //! The length of a suspicion depends on the estimate, but heartbeats are not answered, so they
 //! don't measure it. Without these probes, a quiet cluster would detect failures slowly for good
 //! after one period of congestion. A node with a zone needs them even in a busy cluster, because
-//! its neighbours are close by, and their acks say nothing about the other zones.
+//! its neighbors are close by, and their acks say nothing about the other zones.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::detector::suspicion::shortest_suspicion;
-use crate::protocol::wire::{Heartbeat, Message, Probe};
+use crate::protocol::wire::Heartbeat;
 
 /// The number of intervals between two checks. They add about 2 % to the heartbeats.
 const PERIOD: u32 = 30;
@@ -27,18 +27,26 @@ pub(crate) struct RoundTripCheck {
     /// no probes. Once they have begun they continue, because a few samples from nearby peers
     /// don't prove that all peers are near.
     due: Option<Instant>,
-    /// The peer that was probed last, and when, until it answers.
-    pending: Option<(Peer, Instant)>,
+    /// The last check, until it is answered.
+    pending: Option<Check>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Check {
+    peer: Peer,
+    sent: Instant,
 }
 
 impl RoundTripCheck {
     pub(crate) fn handle_interval(&mut self, cx: &mut Context) {
         let has_zone = cx.members.own_zone().is_some();
-        let is_due =
-            self.due.map_or(has_zone || matters(cx, cx.round_trip.mean()), |due| due <= cx.now);
+        let is_due = match self.due {
+            Some(due) => due <= cx.now,
+            None => has_zone || matters(cx.round_trip.mean(), cx.config.interval),
+        };
         if is_due && let Some(peer) = cx.sample(1).pop() {
-            cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
-            self.pending = Some((peer, cx.now));
+            cx.send_probe(peer);
+            self.pending = Some(Check { peer, sent: cx.now });
             let period = if has_zone { PERIOD_IN_A_ZONE } else { PERIOD };
             self.due = Some(cx.now + cx.config.interval * period);
         }
@@ -47,18 +55,21 @@ impl RoundTripCheck {
     /// Takes the answer to a check. While the estimate is far off, the next check follows in the
     /// next interval.
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
-        let answered = self.pending.take_if(|(probed, _)| heartbeat.is_answer && *probed == peer);
-        let Some((_, sent)) = answered else { return };
-        let sample = cx.now - sent;
+        let Some(check) = self.pending else { return };
+        if !heartbeat.is_answer || check.peer != peer {
+            return;
+        }
+        self.pending = None;
+        let sample = cx.now - check.sent;
         if sample > MAX_WAIT {
             return;
         }
         cx.round_trip.sample(cx.now, sample);
         let mean = cx.round_trip.mean();
-        let is_too_high = sample < mean / 2 && matters(cx, mean);
-        // Without a zone, the acks of neighbours correct an estimate that is too low.
-        let is_too_low =
-            mean < sample / 2 && matters(cx, sample) && cx.members.own_zone().is_some();
+        let is_too_high = sample < mean / 2 && matters(mean, cx.config.interval);
+        // Without a zone, the acks of neighbors correct an estimate that is too low.
+        let has_zone = cx.members.own_zone().is_some();
+        let is_too_low = has_zone && mean < sample / 2 && matters(sample, cx.config.interval);
         if is_too_high || is_too_low {
             self.due = Some(cx.now);
         }
@@ -67,6 +78,6 @@ impl RoundTripCheck {
 
 /// Whether a round trip makes a suspicion longer by more than a quarter. A suspicion includes
 /// three round trips.
-fn matters(cx: &Context, round_trip: Duration) -> bool {
-    round_trip * 3 > shortest_suspicion(cx.config.interval) / 4
+fn matters(round_trip: Duration, interval: Duration) -> bool {
+    round_trip * 3 > shortest_suspicion(interval) / 4
 }

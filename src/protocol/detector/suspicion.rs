@@ -1,7 +1,7 @@
-//! Suspicion: a member that is reported as failed gets time to refute that, before programs see it
-//! (SWIM: Das, Gupta, Motivala 2002, section 4.2).
+//! Suspicion: a member that is reported as failed gets time to refute that before the application
+//! sees it (SWIM: Das, Gupta, Motivala 2002, section 4.2).
 //!
-//! A suspicion has three rounds. Its neighbours and a few other members send the report to the
+//! A suspicion has three rounds. Its neighbors and a few other members send the report to the
 //! suspect, and all receive its refutation as a rumor. A node that may miss rumors asks too.
 //!
 //! A zone that returns after an outage reports all other members as failed at once. Refutations
@@ -15,10 +15,11 @@ use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
+use crate::protocol::state::Members;
 
 const ROUNDS: u32 = 3;
-/// The number of members that ask a suspect, on average. It is also the most suspects that one
-/// member asks in a round.
+/// The number of members that ask a suspect, on average. One member also asks at most this many
+/// suspects in a round.
 const ASKING: u32 = 32;
 /// The shortest round. A busy machine delays threads for about as long.
 const MIN_ROUND: Duration = Duration::from_millis(25);
@@ -28,7 +29,7 @@ const EXTENSION: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Suspicion {
-    /// The end of the present round.
+    /// The end of the current round.
     due: Instant,
     rounds: u32,
     /// How often this node has asked the suspect. `None` while it relies on others.
@@ -52,29 +53,31 @@ pub(super) fn shortest_suspicion(interval: Duration) -> Duration {
 }
 
 /// The time for one question and its answer.
-pub(super) fn round(cx: &Context) -> Duration {
-    shortest_suspicion(cx.config.interval) / ROUNDS + cx.round_trip.mean()
+pub(super) fn round(interval: Duration, round_trip: Duration) -> Duration {
+    shortest_suspicion(interval) / ROUNDS + round_trip
 }
 
 impl Suspicions {
     pub(crate) fn begin(&mut self, cx: &mut Context, peer: Peer) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
-        let due = cx.awake + round(cx);
+        let due = cx.awake + round(cx.config.interval, cx.round_trip.mean());
         let asked = asks.then_some(0);
         self.suspects.insert(peer, Suspicion { due, rounds: 0, asked, is_extended: false });
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
     }
 
     /// Notes that this node or a peer has refuted a report.
-    pub(crate) fn refuted(&mut self, cx: &Context) {
-        if cx.members.own_zone().is_some() {
-            self.extends_until = cx.awake + EXTENSION;
+    pub(crate) fn refuted(&mut self, awake: Instant, members: &Members) {
+        if members.own_zone().is_some() {
+            self.extends_until = awake + EXTENSION;
         }
     }
 
     /// Starts all suspicions again, because this node may have lost their refutations.
     pub(crate) fn ask_again(&mut self) {
-        self.suspects.values_mut().for_each(|suspicion| suspicion.asked = Some(0));
+        for suspicion in self.suspects.values_mut() {
+            suspicion.asked = Some(0);
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -88,35 +91,49 @@ impl Suspicions {
         cx: &mut Context,
         may_miss: impl Fn(Peer) -> bool,
     ) -> Vec<Peer> {
-        let (mut failed, round) = (Vec::new(), round(cx));
-        self.suspects.retain(|peer, suspicion| {
-            if cx.awake < suspicion.due {
-                return true;
+        let awake = cx.awake;
+        self.drop_refuted(awake, &cx.members);
+        let round = round(cx.config.interval, cx.round_trip.mean());
+        let mut failed = Vec::new();
+        for (&peer, suspicion) in &mut self.suspects {
+            if awake < suspicion.due {
+                continue;
             }
-            if !cx.members.get(*peer).is_some_and(|member| member.is_suspected()) {
-                return false;
+            suspicion.due = awake + round;
+            suspicion.rounds += 1;
+            if suspicion.asked.is_none() && may_miss(peer) {
+                suspicion.asked = Some(0);
             }
-            (suspicion.due, suspicion.rounds) = (cx.awake + round, suspicion.rounds + 1);
-            suspicion.asked = suspicion.asked.or(may_miss(*peer).then_some(0));
-            let Some(asked) = suspicion.asked.as_mut().filter(|asked| **asked < ROUNDS - 1) else {
-                if suspicion.rounds < ROUNDS {
-                    return true;
+            // A suspect doesn't fail before this node has asked all its questions.
+            if let Some(asked) = &mut suspicion.asked
+                && *asked < ROUNDS - 1
+            {
+                if self.questions.allows(awake, round / ASKING, ASKING) {
+                    *asked += 1;
+                    cx.send_record_of(&cx.path_to(peer), peer);
                 }
-                if cx.awake < self.extends_until && !suspicion.is_extended {
-                    suspicion.is_extended = true;
-                    suspicion.due = cx.awake + EXTENSION;
-                    return true;
-                }
-                failed.push(*peer);
-                return false;
-            };
-            if self.questions.allows(cx.awake, round / ASKING, ASKING) {
-                *asked += 1;
-                cx.send_records(&cx.path_to(*peer), cx.members.record(*peer).as_slice());
+                continue;
             }
-            true
-        });
+            if suspicion.rounds < ROUNDS {
+                continue;
+            }
+            if awake < self.extends_until && !suspicion.is_extended {
+                suspicion.is_extended = true;
+                suspicion.due = awake + EXTENSION;
+            } else {
+                failed.push(peer);
+            }
+        }
+        for peer in &failed {
+            self.suspects.remove(peer);
+        }
         self.deadline = self.suspects.values().map(|suspicion| suspicion.due).min();
         failed
+    }
+
+    /// Drops the suspicions whose round has ended, if their peer is no longer suspected.
+    fn drop_refuted(&mut self, awake: Instant, members: &Members) {
+        let is_suspected = |peer| members.get(peer).is_some_and(|member| member.is_suspected());
+        self.suspects.retain(|peer, suspicion| awake < suspicion.due || is_suspected(*peer));
     }
 }

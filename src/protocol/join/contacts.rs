@@ -9,7 +9,7 @@ use crate::protocol::anti_entropy;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
 
-/// The most contacts that wait for an answer. Beyond that, the oldest one counts as lost.
+/// The maximum number of contacts that wait for an answer. Beyond that, the oldest counts as lost.
 const MAX_PENDING: usize = 1_024;
 /// A later answer doesn't count. The contact may have been replayed to an address that belongs to
 /// another cluster by now.
@@ -32,14 +32,21 @@ pub(super) struct Contact {
     pub(super) sent: Instant,
 }
 
+impl Contact {
+    fn has_expired(&self, now: Instant) -> bool {
+        now - self.sent > MAX_DELAY
+    }
+}
+
 impl Contacts {
-    /// Contacts an address. The node there answers with a retry if `receiver` means it.
+    /// Contacts an address. The node there answers with a retry if `receiver` matches it.
     pub(super) fn send(&mut self, cx: &mut Context, to: SocketAddr, receiver: u32) {
         let token = Some(cx.tokens.give(cx.now, to));
         let path = Path { to, receiver, echo: None, token, is_validated: false };
-        while self.pending.len() == MAX_PENDING
-            || self.pending.front().is_some_and(|oldest| cx.now - oldest.sent > MAX_DELAY)
-        {
+        if self.pending.len() == MAX_PENDING {
+            self.pending.pop_front();
+        }
+        while self.pending.front().is_some_and(|oldest| oldest.has_expired(cx.now)) {
             self.pending.pop_front();
         }
         let id = anti_entropy::send_comparison(cx, &path);
@@ -49,6 +56,6 @@ impl Contacts {
     /// Returns the contact with this id. Only the first answer counts.
     pub(super) fn take(&mut self, now: Instant, id: u32) -> Option<Contact> {
         let index = self.pending.iter().rposition(|contact| contact.id == id)?;
-        self.pending.remove(index).filter(|contact| now - contact.sent <= MAX_DELAY)
+        self.pending.remove(index).filter(|contact| !contact.has_expired(now))
     }
 }

@@ -9,11 +9,13 @@ mod seed;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use fastrand::Rng;
 use log::Level;
 
-use crate::config::seed_with_port;
+use crate::config::{Config, seed_with_port};
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
+use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
@@ -22,7 +24,7 @@ use crate::protocol::wire::{Heartbeat, name_hash};
 use crate::stats::Refusal;
 
 use contacts::{Contact, Contacts};
-use progress::{Join, patience};
+use progress::Join;
 use remembered::Remembered;
 pub(super) use seed::Answer;
 use seed::Seed;
@@ -35,7 +37,7 @@ const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
 /// three intervals, so in a large cluster it is missed with a probability of e⁻¹². In a small
 /// cluster every member looks.
 const SEARCHERS: usize = 4;
-/// The most lost seeds that one member looks for in an interval.
+/// The maximum number of lost seeds that one member looks for in an interval.
 const MAX_LOST_SEEDS: usize = 8;
 /// How many addresses of a seed are contacted at once after the join.
 const CONTACTS_PER_SEED: usize = 6;
@@ -49,12 +51,18 @@ const ROUTINE_INTERVALS: usize = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinId(u64);
 
+/// A join that a call of the application is waiting for.
+#[derive(Debug)]
+struct Request {
+    id: JoinId,
+    join: Join,
+}
+
 #[derive(Debug)]
 pub(super) struct Joiner {
     /// The join through the configured seeds, which begins when the node starts.
     initial: Join,
-    /// The joins that calls of the application are waiting for.
-    requested: Vec<(JoinId, Join)>,
+    requests: Vec<Request>,
     requests_so_far: u64,
     /// `None` unless the node keeps a file of peers.
     remembered: Option<Remembered>,
@@ -75,13 +83,13 @@ impl Joiner {
         let seeds: Vec<String> =
             cx.config.seeds.iter().flat_map(|seed| seed_with_port(seed)).collect();
         cx.has_joined = seeds.is_empty();
-        let mut initial = Join::new(cx, seeds);
+        let mut initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         if cx.has_joined {
             initial.end();
         }
         Joiner {
             initial,
-            requested: Vec::new(),
+            requests: Vec::new(),
             requests_so_far: 0,
             remembered: None,
             has_recalled_peers: false,
@@ -105,14 +113,14 @@ impl Joiner {
     pub(super) fn begin(&mut self, cx: &mut Context, seeds: Vec<String>) -> JoinId {
         self.requests_so_far += 1;
         let id = JoinId(self.requests_so_far);
-        let mut join = Join::new(cx, seeds);
+        let mut join = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         join.attempt(cx, &mut self.contacts);
-        self.requested.push((id, join));
+        self.requests.push(Request { id, join });
         id
     }
 
     pub(super) fn end(&mut self, id: JoinId) {
-        self.requested.retain(|(other, _)| *other != id);
+        self.requests.retain(|request| request.id != id);
     }
 
     /// Whether a join has ended. `None` stands for the initial one.
@@ -122,8 +130,7 @@ impl Joiner {
 
     /// Whether a join is waiting for maps or values.
     pub(super) fn needs_state(&self, members: &Members) -> bool {
-        let requested = self.requested.iter().map(|(_, join)| join);
-        requested.chain([&self.initial]).any(|join| join.needs_state(members))
+        self.joins().any(|join| join.needs_state(members))
     }
 
     /// Says why a join hasn't ended.
@@ -136,8 +143,14 @@ impl Joiner {
     }
 
     fn get(&self, id: Option<JoinId>) -> &Join {
-        let requested = self.requested.iter().find(|(other, _)| Some(*other) == id);
-        requested.map_or(&self.initial, |(_, join)| join)
+        let request = self.requests.iter().find(|request| Some(request.id) == id);
+        request.map_or(&self.initial, |request| &request.join)
+    }
+
+    /// The initial join, and then the requested ones.
+    fn joins(&self) -> impl Iterator<Item = &Join> {
+        let requested = self.requests.iter().map(|request| &request.join);
+        std::iter::once(&self.initial).chain(requested)
     }
 
     // Remembered peers.
@@ -151,17 +164,17 @@ impl Joiner {
         self.remembered = Some(remembered);
         if self.has_recalled_peers && self.initial.is_done() {
             // Even without seeds, this node is not the first of its cluster.
-            self.initial = Join::new(cx, Vec::new());
+            self.initial = Join::new(cx.now, &cx.members, cx.config.interval, Vec::new());
             cx.has_joined = false;
         }
         Ok(())
     }
 
     /// The text for the next run to [recall](Joiner::recall).
-    pub(super) fn remembered(&mut self, cx: &Context) -> Option<String> {
+    pub(super) fn remembered(&mut self, members: &Members, cluster: &str) -> Option<String> {
         let remembered = self.remembered.as_mut()?;
-        remembered.refresh(&cx.members);
-        Some(remembered.to_text(&cx.config.cluster))
+        remembered.refresh(members);
+        Some(remembered.to_text(cluster))
     }
 
     // Answers.
@@ -170,8 +183,10 @@ impl Joiner {
     pub(super) fn answered(&mut self, cx: &Context, id: u32, answer: &Answer) -> bool {
         let Some(Contact { to, sent, .. }) = self.contacts.take(cx.now, id) else { return false };
         // A datagram that really leads back to this node went to its port, and returns at once.
-        let is_own_port = [cx.me().addr().port(), cx.config.bind.port()].contains(&to.port());
-        if *answer != Answer::Echo || is_own_port && cx.now - sent <= MAX_ECHO_DELAY {
+        let is_own_port = to.port() == cx.me().addr().port() || to.port() == cx.config.bind.port();
+        let is_prompt = cx.now - sent <= MAX_ECHO_DELAY;
+        let is_replay = *answer == Answer::Echo && !(is_own_port && is_prompt);
+        if !is_replay {
             self.note_answer(to, answer);
         }
         true
@@ -179,9 +194,9 @@ impl Joiner {
 
     /// Notes the result of contacting an address, in case it belongs to a seed.
     pub(super) fn note_answer(&mut self, to: SocketAddr, answer: &Answer) {
-        let requested = self.requested.iter_mut().flat_map(|(_, join)| &mut join.seeds);
-        for seed in self.initial.seeds.iter_mut().chain(requested) {
-            seed.answered(to, answer);
+        self.initial.note_answer(to, answer);
+        for request in &mut self.requests {
+            request.join.note_answer(to, answer);
         }
     }
 
@@ -193,30 +208,36 @@ impl Joiner {
         result: Result<&[SocketAddr], &str>,
     ) {
         self.initial.resolved(cx, &mut self.contacts, name, result);
-        for (_, join) in &mut self.requested {
-            join.resolved(cx, &mut self.contacts, name, result);
+        for request in &mut self.requests {
+            request.join.resolved(cx, &mut self.contacts, name, result);
         }
-        let index = self.initial.seeds.iter().position(|seed| seed.name() == name);
-        if let Some(index) = index.filter(|_| cx.has_joined && result.is_ok()) {
+        if cx.has_joined
+            && result.is_ok()
+            && let Some(index) = self.initial.seeds.iter().position(|seed| seed.name() == name)
+        {
             self.contact_seed(cx, index);
         }
     }
 
-    /// A heartbeat with this node's own fingerprint of the members shows that it knows them all.
+    /// Ends the search of each join if a heartbeat shows that this node knows all members.
     pub(super) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
-        // The lower half covers the members, but not their maps.
-        if heartbeat.fingerprint as u32 != cx.members.fingerprint() as u32 {
+        if !agrees_on_members(&cx.members, heartbeat.fingerprint) {
             return;
         }
-        // Two newcomers must not take each other for the cluster, unless there seems to be none.
+        // Two newcomers must not mistake each other for the cluster, unless there seems to be none.
+        let peer_has_joined = !heartbeat.is_joining;
         if self.initial.is_searching() {
             let may_start = self.initial.is_seed() || self.has_recalled_peers;
-            if !heartbeat.is_joining || may_start && self.initial.has_waited(cx) {
+            let starts_cluster = may_start && self.initial.has_waited(cx.now, cx.me());
+            if peer_has_joined || starts_cluster {
                 self.initial.agree(cx, peer, heartbeat);
             }
         }
-        for (_, join) in self.requested.iter_mut().filter(|(_, join)| join.is_searching()) {
-            let has_cluster = !heartbeat.is_joining || join.has_waited(cx);
+        for Request { join, .. } in &mut self.requests {
+            if !join.is_searching() {
+                continue;
+            }
+            let has_cluster = peer_has_joined || join.has_waited(cx.now, cx.me());
             if has_cluster && join.knows_the_seeds(&cx.members, peer) {
                 join.agree(cx, peer, heartbeat);
             }
@@ -230,15 +251,19 @@ impl Joiner {
     /// answers only if it has no better way to find its cluster.
     pub(super) fn is_open(&self, cx: &Context) -> bool {
         let seeds = &self.initial.seeds;
-        let is_fixed_seed = |seed: &Seed| !seed.is_hostname() && seed.includes(cx.me());
-        let is_where_others_come =
-            seeds.iter().all(|seed| seed.is_only(cx.me())) || seeds.iter().any(is_fixed_seed);
+        let is_fixed_seed = seeds.iter().any(|seed| !seed.is_hostname() && seed.includes(cx.me()));
+        let is_meeting_point = is_fixed_seed || !self.has_other_seeds(cx.me());
         if cx.members.is_empty() {
-            return is_where_others_come || self.initial.has_waited(cx);
+            return is_meeting_point || self.initial.has_waited(cx.now, cx.me());
         }
         // A member with a name is asked for by that name.
         let cannot_be_named = cx.config.name.is_none() && self.requests_so_far == 0;
-        is_where_others_come && (!cx.has_joined || cannot_be_named)
+        is_meeting_point && (!cx.has_joined || cannot_be_named)
+    }
+
+    /// Whether any configured seed may lead somewhere other than to this node.
+    fn has_other_seeds(&self, me: Peer) -> bool {
+        self.initial.seeds.iter().any(|seed| !seed.is_only(me))
     }
 
     /// Gives the seeds the full time to answer again, because this node was paused or had another
@@ -259,32 +284,34 @@ impl Joiner {
             return;
         }
         let is_seed = |seed: &Seed| seed.addresses().any(|peer| peer.addr() == from);
-        self.has_heard_of_a_cluster |= match reason {
+        let shows_cluster = match reason {
             Refusal::WrongReceiver => self.is_open(cx),
             Refusal::UnknownKey | Refusal::Unencrypted | Refusal::WrongCluster => {
                 self.initial.seeds.iter().any(is_seed)
             }
             _ => false,
         };
+        if shows_cluster {
+            self.has_heard_of_a_cluster = true;
+        }
     }
 
     // Progress.
 
-    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
-        let requested = self.requested.iter().map(|(_, join)| join);
-        requested.chain([&self.initial]).filter_map(|join| join.next_attempt(&cx.config)).min()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.joins().filter_map(Join::next_attempt).min()
     }
 
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         let fan_out = self.initial.attempt(cx, &mut self.contacts);
         // Seeds are safer than old addresses, so they get a head start.
-        let head_start = patience(&cx.config) / 6;
+        let head_start = self.initial.patience() / 6;
         let is_their_turn = self.initial.seeds.is_empty() || cx.now - self.started() >= head_start;
-        if let Some(remembered) = self.remembered.as_mut().filter(|_| is_their_turn) {
+        if is_their_turn && let Some(remembered) = &mut self.remembered {
             remembered.contact(cx, &mut self.contacts, fan_out);
         }
-        for (_, join) in &mut self.requested {
-            join.attempt(cx, &mut self.contacts);
+        for request in &mut self.requests {
+            request.join.attempt(cx, &mut self.contacts);
         }
     }
 
@@ -294,7 +321,10 @@ impl Joiner {
         if cx.is_provisional {
             return;
         }
-        for (_, join) in self.requested.iter_mut().filter(|(_, join)| !join.is_done()) {
+        for Request { join, .. } in &mut self.requests {
+            if join.is_done() {
+                continue;
+            }
             join.advance(cx, &is_fetching);
             if join.is_done() {
                 cx.out.join_has_ended = true;
@@ -305,18 +335,23 @@ impl Joiner {
             return;
         }
         self.initial.advance(cx, &is_fetching);
-        let may_start = self.initial.is_seed() || self.initial.seeds.is_empty();
-        let has_waited = if self.has_heard_of_a_cluster {
-            self.initial.has_waited_long(cx)
-        } else {
-            self.initial.has_waited(cx)
-        };
-        if may_start && cx.members.alive().is_empty() && has_waited {
+        if self.should_start_cluster(cx.now, &cx.members) {
             self.initial.end();
         }
         if self.initial.is_done() {
             become_ready(cx);
         }
+    }
+
+    /// Whether this node should stop searching, and become the first member of a cluster.
+    fn should_start_cluster(&self, now: Instant, members: &Members) -> bool {
+        let may_start = self.initial.is_seed() || self.initial.seeds.is_empty();
+        let has_waited = if self.has_heard_of_a_cluster {
+            self.initial.has_waited_long(now)
+        } else {
+            self.initial.has_waited(now, members.me())
+        };
+        may_start && has_waited && members.alive().is_empty()
     }
 
     // Looking for the rest of the cluster.
@@ -335,25 +370,14 @@ impl Joiner {
         self.warn(cx);
     }
 
-    /// All members together contact a peer that failed n intervals ago with the probability 1/n in
-    /// each interval, and at least one failed peer.
+    /// Contacts some of the failed peers. The live members share this work.
     fn look_for_failed_peers(&mut self, cx: &mut Context) {
-        let age =
-            |peer: Peer| cx.members.get(peer).map_or(Duration::ZERO, |it| cx.now - it.since());
-        // A peer may have been forgotten only because this node couldn't reach it.
-        let forgotten = cx.members.in_state(PeerState::Forgotten).iter().rev();
-        let cut_off = forgotten
-            .take_while(|peer| age(**peer) < cx.config.grace)
-            .filter(|peer| cx.members.is_out_of_reach(**peer));
-        let failed = cx.members.in_state(PeerState::Failed).iter().chain(cut_off);
-        let least = 1.0 / failed.clone().count() as f64;
-        let chance =
-            |peer: &Peer| cx.config.interval.div_duration_f64(age(*peer)).min(1.0).max(least);
-        let chances: Vec<(Peer, f64)> = failed.map(|peer| (*peer, chance(peer))).collect();
-        let sum: f64 = chances.iter().map(|(_, chance)| chance).sum();
-        let share = (MAX_FAILED_CONTACTS / sum).min(1.0 / (cx.members.alive().len() + 1) as f64);
+        let chances = contact_chances(cx.now, &cx.members, &cx.config);
+        let expected_contacts: f64 = chances.iter().map(|(_, chance)| chance).sum();
+        let live_members = cx.members.alive().len() + 1;
+        let own_share = (1.0 / live_members as f64).min(MAX_FAILED_CONTACTS / expected_contacts);
         for (peer, chance) in chances {
-            if cx.rng.f64() < chance * share {
+            if cx.rng.f64() < chance * own_share {
                 self.look_for(cx, peer);
             }
         }
@@ -368,23 +392,24 @@ impl Joiner {
         }
     }
 
-    /// A seed that leads to no live member is lost. It may restart at any moment, and it would
-    /// start a second cluster unless this one finds it first. Other seeds are checked rarely.
+    /// Contacts the seeds that are [lost](Joiner::is_lost), and now and then the others too. A lost
+    /// seed may restart at any moment, and would start a second cluster unless this one finds it
+    /// first.
     fn look_for_seeds(&mut self, cx: &mut Context) {
         let peers = cx.members.alive().len();
         let is_searcher = cx.rng.usize(..=peers) < SEARCHERS;
-        let is_routine = self.is_routine_due(cx);
-        let mut lost = 0;
+        let is_routine = self.is_routine_due(peers, &mut cx.rng);
+        let mut are_all_lost = true;
         let mut due = Vec::new();
         for (index, seed) in self.initial.seeds.iter().enumerate() {
-            let is_lost = !seed.includes(cx.me())
-                && !seed.members().any(|peer| is_in_touch(cx, &self.silent, peer));
+            let is_lost = self.is_lost(seed, &cx.members);
+            if !is_lost {
+                are_all_lost = false;
+            }
             // The others won't know until its failure is reported, so its observers go first.
             let is_observer = seed.members().any(|peer| self.silent.contains(&peer));
-            if is_lost {
-                lost += 1;
-            }
-            if is_routine || is_lost && (is_searcher || is_observer) {
+            let is_wanted = is_lost && (is_searcher || is_observer);
+            if is_routine || is_wanted {
                 due.push(index);
             }
         }
@@ -397,23 +422,30 @@ impl Joiner {
                 self.contact_seed(cx, index);
             }
         }
-        let needs_stand_ins = lost == self.initial.seeds.len() || peers == 0;
-        if let Some(remembered) =
-            self.remembered.as_mut().filter(|_| needs_stand_ins && is_searcher)
+        let needs_stand_ins = are_all_lost || peers == 0;
+        if needs_stand_ins
+            && is_searcher
+            && let Some(remembered) = &mut self.remembered
         {
             remembered.contact(cx, &mut self.contacts, 1);
         }
     }
 
+    /// Whether a seed leads to no live member.
+    fn is_lost(&self, seed: &Seed, members: &Members) -> bool {
+        let leads_to_peer = seed.members().any(|peer| is_in_touch(members, &self.silent, peer));
+        !leads_to_peer && !seed.includes(members.me())
+    }
+
     /// Counts an interval. Routine checks come soon after the start, and then ever more rarely.
-    fn is_routine_due(&mut self, cx: &mut Context) -> bool {
+    fn is_routine_due(&mut self, peers: usize, rng: &mut Rng) -> bool {
         self.intervals_since_routine += 1;
         if self.intervals_since_routine < self.intervals_between_routines {
             return false;
         }
         // Members that started together spread out.
-        let mean = ROUTINE_INTERVALS.max(cx.members.alive().len());
-        let longest = cx.rng.usize(mean / 2..=mean * 3 / 2);
+        let mean = ROUTINE_INTERVALS.max(peers);
+        let longest = rng.usize(mean / 2..=mean * 3 / 2);
         self.intervals_since_routine = 0;
         self.intervals_between_routines = (self.intervals_between_routines * 2).min(longest);
         true
@@ -424,13 +456,13 @@ impl Joiner {
     /// turn, this node also asks for a member that it knew at one of them.
     fn look_up_seed(&mut self, cx: &mut Context, index: usize) {
         let seed = &mut self.initial.seeds[index];
-        let was_answered = seed.look_up(cx);
+        let was_answered = seed.look_up(&mut cx.out);
         let mut known: Vec<Peer> = seed.addresses().collect();
         if was_answered && known.len() <= CONTACTS_PER_SEED {
             return;
         }
         known.retain(|peer| {
-            cx.members.get(*peer).is_some() && !is_in_touch(cx, &self.silent, *peer)
+            cx.members.get(*peer).is_some() && !is_in_touch(&cx.members, &self.silent, *peer)
         });
         if let Some(peer) = cx.rng.choice(known) {
             self.look_for(cx, peer);
@@ -438,14 +470,14 @@ impl Joiner {
     }
 
     fn contact_seed(&mut self, cx: &mut Context, index: usize) {
-        let is_in_touch = |cx: &Context, peer| is_in_touch(cx, &self.silent, peer);
+        let is_in_touch = |members: &Members, peer| is_in_touch(members, &self.silent, peer);
         self.initial.seeds[index].contact(cx, &mut self.contacts, CONTACTS_PER_SEED, is_in_touch);
     }
 
     /// Logs that no seed has answered since the start, with the likely causes.
     fn warn(&mut self, cx: &mut Context) {
         // The first node of a cluster may have only itself as a seed.
-        let has_other_seeds = !self.initial.seeds.iter().all(|seed| seed.is_only(cx.me()));
+        let has_other_seeds = self.has_other_seeds(cx.me());
         let is_late = cx.now - self.started() >= SEED_TIMEOUT;
         let is_stuck = cx.members.is_empty() && has_other_seeds && is_late;
         if is_stuck && self.warnings.allows_once_a_minute(cx.now) {
@@ -455,10 +487,31 @@ impl Joiner {
     }
 }
 
+/// The failed peers, each with the probability that some member contacts it in this interval.
+///
+/// That is 1/n for a peer that failed n intervals ago, but high enough that the cluster contacts at
+/// least one failed peer in each interval, on average.
+fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(Peer, f64)> {
+    let age = |peer: Peer| members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
+    let mut failed = members.in_state(PeerState::Failed).to_vec();
+    // A peer may have been forgotten only because this node couldn't reach it.
+    for &peer in members.in_state(PeerState::Forgotten).iter().rev() {
+        if age(peer) >= config.grace {
+            break;
+        }
+        if members.is_out_of_reach(peer) {
+            failed.push(peer);
+        }
+    }
+    let min_chance = 1.0 / failed.len() as f64;
+    let chance = |peer| config.interval.div_duration_f64(age(peer)).min(1.0).max(min_chance);
+    failed.into_iter().map(|peer| (peer, chance(peer))).collect()
+}
+
 /// Whether a peer is alive, and nothing suggests otherwise.
-fn is_in_touch(cx: &Context, silent: &[Peer], peer: Peer) -> bool {
-    let is_suspected = cx.members.get(peer).is_some_and(|member| member.is_suspected());
-    cx.members.is_alive(peer) && !is_suspected && !silent.contains(&peer)
+fn is_in_touch(members: &Members, silent: &[Peer], peer: Peer) -> bool {
+    let is_suspected = members.get(peer).is_some_and(|member| member.is_suspected());
+    members.is_alive(peer) && !is_suspected && !silent.contains(&peer)
 }
 
 /// Ends the initial join.

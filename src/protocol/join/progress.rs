@@ -10,15 +10,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
-use crate::protocol::join::seed::Seed;
+use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
 use crate::protocol::state::{Member, Members, Progress};
-use crate::protocol::wire::{Heartbeat, Message, Probe};
+use crate::protocol::wire::Heartbeat;
 
 /// The backoff after the first attempt. It doubles up to one interval.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
@@ -31,6 +30,8 @@ const LONG_PATIENCE: u32 = 10;
 #[derive(Debug)]
 pub(super) struct Join {
     pub(super) seeds: Vec<Seed>,
+    /// The heartbeat interval, which the backoff and the patience depend on.
+    interval: Duration,
     phase: Phase,
     began: Instant,
     next_attempt: Instant,
@@ -63,18 +64,24 @@ enum Phase {
 }
 
 impl Join {
-    /// `seeds` are `HOST:PORT`.
-    pub(super) fn new(cx: &Context, seeds: Vec<String>) -> Join {
+    /// Begins a join through these seeds, which are `HOST:PORT`.
+    pub(super) fn new(
+        now: Instant,
+        members: &Members,
+        interval: Duration,
+        seeds: Vec<String>,
+    ) -> Join {
         Join {
             seeds: seeds.into_iter().map(Seed::new).collect(),
+            interval,
             phase: Phase::Searching,
-            began: cx.now,
-            next_attempt: cx.now,
-            backoff: FIRST_BACKOFF.min(cx.config.interval / 2),
+            began: now,
+            next_attempt: now,
+            backoff: FIRST_BACKOFF.min(interval / 2),
             fan_out: FIRST_FAN_OUT,
-            waiting_since: cx.now,
+            waiting_since: now,
             is_seed: false,
-            is_newcomer: cx.members.alive().is_empty(),
+            is_newcomer: members.alive().is_empty(),
             has_yielded: false,
         }
     }
@@ -116,16 +123,30 @@ impl Join {
         self.is_seed = false;
     }
 
-    /// Whether a running cluster has had the time to answer, or to find this node as its seed.
-    pub(super) fn has_waited(&self, cx: &Context) -> bool {
-        let is_untried = self.seeds.iter().any(|seed| seed.is_untried(cx.me()));
-        // DNS may be slow, or have very many addresses.
-        !is_untried && cx.now >= self.waiting_since + patience(&cx.config)
-            || self.has_waited_long(cx)
+    /// The time in which a running cluster answers, or notices that its seed is gone and looks for
+    /// it.
+    pub(super) fn patience(&self) -> Duration {
+        (self.interval * 3).max(Duration::from_secs(1))
     }
 
-    pub(super) fn has_waited_long(&self, cx: &Context) -> bool {
-        cx.now >= self.waiting_since + patience(&cx.config) * LONG_PATIENCE
+    /// Whether a running cluster has had the time to answer, or to find this node as its seed.
+    pub(super) fn has_waited(&self, now: Instant, me: Peer) -> bool {
+        if self.seeds.iter().any(|seed| seed.is_untried(me)) {
+            // DNS may be slow, or have very many addresses.
+            return self.has_waited_long(now);
+        }
+        now >= self.waiting_since + self.patience()
+    }
+
+    pub(super) fn has_waited_long(&self, now: Instant) -> bool {
+        now >= self.waiting_since + self.patience() * LONG_PATIENCE
+    }
+
+    /// Notes the result of contacting an address, in case it belongs to a seed.
+    pub(super) fn note_answer(&mut self, to: SocketAddr, answer: &Answer) {
+        for seed in &mut self.seeds {
+            seed.answered(to, answer);
+        }
     }
 
     /// Takes the result of a lookup while searching, and contacts the addresses.
@@ -142,31 +163,36 @@ impl Join {
             let was_seed = self.is_seed || seed.includes(cx.me());
             seed.resolved(result, &mut cx.rng);
             // Other new addresses don't count. If DNS returns a few at a time, they never end.
-            let is_news = !had_addresses || !was_seed && seed.includes(cx.me());
+            let has_become_seed = !was_seed && seed.includes(cx.me());
+            let is_news = !had_addresses || has_become_seed;
             if result.is_ok() && is_news {
                 self.waiting_since = cx.now;
             }
             if is_searching && seed.is_untried(cx.me()) {
-                seed.contact(cx, contacts, self.fan_out, is_alive);
+                seed.contact(cx, contacts, self.fan_out, Members::is_alive);
             }
         }
     }
 
-    pub(super) fn next_attempt(&self, config: &Config) -> Option<Instant> {
+    pub(super) fn next_attempt(&self) -> Option<Instant> {
         // Many nodes may start together, so the first quick attempts go on after the join has ended.
-        let goes_on = !self.is_done() || self.backoff < config.interval && !self.seeds.is_empty();
-        goes_on.then_some(self.next_attempt)
+        let has_quick_attempts_left = self.backoff < self.interval && !self.seeds.is_empty();
+        if self.is_done() && !has_quick_attempts_left {
+            return None;
+        }
+        Some(self.next_attempt)
     }
 
     /// Makes an attempt if one is due: contacts the seeds, compares the members with a peer, and
     /// asks for its fingerprint. Returns how many addresses of each seed had their turn.
     pub(super) fn attempt(&mut self, cx: &mut Context, contacts: &mut Contacts) -> usize {
-        if self.next_attempt(&cx.config).is_none_or(|due| cx.now < due) {
+        let is_due = self.next_attempt().is_some_and(|due| due <= cx.now);
+        if !is_due {
             return 0;
         }
-        self.schedule_attempt(cx);
-        let any = cx.sample(1).pop();
-        if let Some(peer) = any {
+        self.schedule_attempt(cx.now);
+        let random_peer = cx.sample(1).pop();
+        if let Some(peer) = random_peer {
             cx.notify(Notice::Compare(peer));
         }
         if !self.is_searching() {
@@ -175,26 +201,31 @@ impl Join {
         let fan_out = self.fan_out;
         self.fan_out = (fan_out * 2).min(MAX_FAN_OUT);
         for seed in &mut self.seeds {
-            seed.contact(cx, contacts, fan_out, is_alive);
+            seed.contact(cx, contacts, fan_out, Members::is_alive);
             if seed.is_hostname() {
-                seed.look_up(cx);
+                seed.look_up(&mut cx.out);
             }
         }
-        let answered: Vec<Peer> = self.live_seeds(&cx.members).collect();
-        let seed = cx.rng.choice(answered).filter(|seed| Some(*seed) != any);
-        for peer in seed.into_iter().chain(any) {
-            cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
+        // A probe is answered with a heartbeat, which contains the fingerprint.
+        let live_seeds: Vec<Peer> = self.live_seeds(&cx.members).collect();
+        if let Some(seed) = cx.rng.choice(live_seeds)
+            && Some(seed) != random_peer
+        {
+            cx.send_probe(seed);
+        }
+        if let Some(peer) = random_peer {
+            cx.send_probe(peer);
         }
         fan_out
     }
 
-    fn schedule_attempt(&mut self, cx: &Context) {
-        self.next_attempt = cx.now + self.backoff;
-        let patience_ends = self.waiting_since + patience(&cx.config);
-        if cx.now < patience_ends {
+    fn schedule_attempt(&mut self, now: Instant) {
+        self.next_attempt = now + self.backoff;
+        let patience_ends = self.waiting_since + self.patience();
+        if now < patience_ends {
             self.next_attempt = self.next_attempt.min(patience_ends);
         }
-        self.backoff = (self.backoff * 2).min(cx.config.interval);
+        self.backoff = (self.backoff * 2).min(self.interval);
     }
 
     fn live_seeds<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = Peer> + 'a {
@@ -208,7 +239,8 @@ impl Join {
         self.live_seeds(members).any(|seed| is_new || seed == peer)
     }
 
-    /// Notes that this node agrees with a peer on the members, and fetches what that peer has more.
+    /// Notes that this node agrees with a peer on the members, and fetches any entries that the
+    /// peer has and this node lacks.
     pub(super) fn agree(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
         self.phase = Phase::Entries { agreed: cx.now };
         if heartbeat.fingerprint == cx.members.fingerprint() {
@@ -230,38 +262,52 @@ impl Join {
         if self.is_done() {
             return;
         }
-        let members = &cx.members;
-        self.is_seed |= self.seeds.iter().any(|seed| seed.includes(cx.me()));
+        if self.seeds.iter().any(|seed| seed.includes(cx.me())) {
+            self.is_seed = true;
+        }
+        self.advance_phase(&cx.members, is_fetching);
+        // A newcomer yields its name once at first sight, before the others hand the name over, and
+        // once at the end. If it did so more often, two newcomers would keep outbidding each other.
+        let may_yield = self.is_newcomer && (!self.has_yielded || self.is_done());
+        if may_yield && membership::yield_name(cx) {
+            self.has_yielded = true;
+        }
+    }
+
+    fn advance_phase(&mut self, members: &Members, is_fetching: impl Fn(Instant) -> bool) {
         if members.alive().is_empty() {
             self.phase = Phase::Searching;
         }
         if let Phase::Entries { agreed } = self.phase {
-            let counts = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
-            if !members.pending().any(counts) && !is_fetching(agreed) {
-                let version = |peer| Some((peer, members.get(peer)?.progress().max_version));
-                let awaiting = members.awaiting().filter(|peer| counts(*peer));
-                self.phase = Phase::Values(awaiting.filter_map(version).collect());
+            let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
+            let has_all_entries = !members.pending().any(was_there) && !is_fetching(agreed);
+            if has_all_entries {
+                let mut versions = Vec::new();
+                for peer in members.awaiting() {
+                    if let Some(member) = members.get(peer)
+                        && was_there(peer)
+                    {
+                        versions.push((peer, member.progress().max_version));
+                    }
+                }
+                self.phase = Phase::Values(versions);
             }
         }
         if let Phase::Values(versions) = &mut self.phase {
             versions.retain(|(peer, version)| {
-                let member = members.get(*peer).filter(|_| members.is_alive(*peer));
-                member.is_some_and(|member| member.map().lacks_values_up_to(*version))
+                let Some(member) = members.get(*peer) else { return false };
+                members.is_alive(*peer) && member.map().lacks_values_up_to(*version)
             });
             if versions.is_empty() && over_limit(members).is_none() {
                 self.phase = Phase::Done;
             }
         }
-        // Once at first sight, before the others hand the name over, and once at the end. More
-        // often, and two newcomers would keep outbidding each other.
-        if self.is_newcomer && (!self.has_yielded || self.is_done()) {
-            self.has_yielded |= membership::yield_name(cx);
-        }
     }
 
     /// Says what has happened at each seed, and what is still missing.
     pub(super) fn report(&self, cx: &Context) -> Vec<String> {
-        let mut parts: Vec<String> = self.seeds.iter().map(|seed| seed.report(cx)).collect();
+        let mut parts: Vec<String> =
+            self.seeds.iter().map(|seed| seed.report(cx.me(), cx.is_provisional)).collect();
         if cx.is_provisional {
             let advice = "wait for the network and DNS, or set `interface` or `advertise`";
             parts.push(format!("this node only has a provisional address ({advice})"));
@@ -283,16 +329,7 @@ impl Join {
     }
 }
 
-/// The time in which a running cluster answers, or notices that its seed is gone and looks for it.
-pub(super) fn patience(config: &Config) -> Duration {
-    (config.interval * 3).max(Duration::from_secs(1))
-}
-
-fn is_alive(cx: &Context, peer: Peer) -> bool {
-    cx.members.is_alive(peer)
-}
-
-/// A live member of whose map this node had to skip some entries.
+/// A live member whose map exceeds this node's limits, so that some entries were skipped.
 fn over_limit(members: &Members) -> Option<Peer> {
     let is_over_limit = |peer: &Peer| members.get(*peer).is_some_and(Member::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)

@@ -10,7 +10,7 @@ use crate::protocol::join::contacts::{ANYONE, Contacts};
 use crate::protocol::state::Members;
 use crate::protocol::wire::{generation_hash, name_hash};
 
-/// One of this many peers is probably still there.
+/// How many peers are remembered. At least one of them is likely to be there at the next start.
 const MAX_PEERS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -22,24 +22,25 @@ pub(super) struct Remembered {
 }
 
 impl Remembered {
-    /// Reads what [`Remembered::to_text`] has written, and returns what is wrong with it otherwise.
+    /// Parses the output of [`Remembered::to_text`]. The error says what is wrong with the text.
     pub(super) fn from_text(text: &str, cluster: &str) -> Result<Remembered, String> {
         let mut lines = text.lines();
-        match lines.next() {
-            Some(line) if line != heading(cluster) && line.starts_with("cluster ") => {
+        if let Some(line) = lines.next()
+            && line != heading(cluster)
+        {
+            if line.starts_with("cluster ") {
                 return Err(format!("it belongs to another {line:.80}"));
             }
-            Some(line) if line != heading(cluster) => {
-                return Err("it is not a list of peers".to_owned());
-            }
-            _ => {}
+            return Err("it is not a list of peers".to_owned());
         }
-        let peers = lines.take(MAX_PEERS).map(|line| {
+        let mut peers = VecDeque::new();
+        for line in lines.take(MAX_PEERS) {
+            // A peer without a name goes by its address.
             let (address, name) = line.split_once(' ').unwrap_or((line, line));
             let peer = address.parse().map_err(|_| format!("{address:.80} is not an address"))?;
-            Ok((peer, Name::from(name)))
-        });
-        Ok(Remembered { peers: peers.collect::<Result<_, String>>()?, turn: 0 })
+            peers.push_back((peer, Name::from(name)));
+        }
+        Ok(Remembered { peers, turn: 0 })
     }
 
     /// The name of the cluster, and then a line with the address and the name of each peer.
@@ -66,8 +67,12 @@ impl Remembered {
         let me = members.me();
         let later = members.iter().filter(|(peer, _)| *peer > me);
         let earlier = members.iter().take_while(|(peer, _)| *peer < me);
-        let alive = later.chain(earlier).filter(|(peer, _)| members.is_listed_alive(*peer));
-        let alive: Vec<Peer> = alive.map(|(peer, _)| peer).take(MAX_PEERS).collect();
+        let alive: Vec<Peer> = later
+            .chain(earlier)
+            .map(|(peer, _)| peer)
+            .filter(|peer| members.is_listed_alive(*peer))
+            .take(MAX_PEERS)
+            .collect();
         for peer in alive.into_iter().rev() {
             let name = members.name(peer);
             self.peers.retain(|(other, its_name)| *other != peer && *its_name != name);
@@ -85,7 +90,8 @@ impl Remembered {
             }
             self.turn = (self.turn + 1) % self.peers.len();
             let (peer, name) = &self.peers[self.turn];
-            if *peer != cx.me() && cx.can_reach(*peer) && !cx.members.is_alive(*peer) {
+            let is_missing = *peer != cx.me() && !cx.members.is_alive(*peer);
+            if is_missing && cx.can_reach(*peer) {
                 contacts.send(cx, peer.addr(), receiver(&cx.members, *peer, name));
                 left -= 1;
             }
@@ -103,8 +109,13 @@ fn receiver(members: &Members, peer: Peer, name: &Name) -> u32 {
     if members.alive().is_empty() {
         return ANYONE;
     }
-    let last_run = members.get(peer).map(|member| generation_hash(peer, member.generation()));
-    name.as_given().map(name_hash).or(last_run).unwrap_or(ANYONE)
+    if let Some(name) = name.as_given() {
+        return name_hash(name);
+    }
+    match members.get(peer) {
+        Some(last_run) => generation_hash(peer, last_run.generation()),
+        None => ANYONE,
+    }
 }
 
 #[cfg(test)]

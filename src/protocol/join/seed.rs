@@ -9,10 +9,12 @@ use std::net::SocketAddr;
 use crate::member::Peer;
 use crate::protocol::context::Context;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
+use crate::protocol::output::Output;
+use crate::protocol::state::Members;
 
-/// The most addresses that are kept for one seed. Each lookup draws them anew.
+/// The maximum number of addresses that are kept for one seed. Each lookup draws them anew.
 const MAX_ADDRESSES: usize = 1_024;
-/// The most addresses of one seed that a report names.
+/// A report names at most this many addresses of one seed.
 const REPORTED: usize = 5;
 /// An address counts as this node's own once this many contacts in a row have come back. A single
 /// one proves nothing, because anyone on the path can send a datagram back.
@@ -107,7 +109,8 @@ impl Seed {
 
     /// Whether the seed hasn't had a chance to answer yet.
     pub(super) fn is_untried(&self, me: Peer) -> bool {
-        let is_untried = |it: &Address| it.answer == Answer::NotAsked && !it.is_own(me);
+        let is_untried =
+            |address: &Address| address.answer == Answer::NotAsked && !address.is_own(me);
         self.lookup == Lookup::Outstanding || self.addresses.iter().any(is_untried)
     }
 
@@ -116,9 +119,11 @@ impl Seed {
     }
 
     /// Asks for a lookup. Returns whether the previous one has succeeded.
-    pub(super) fn look_up(&mut self, cx: &mut Context) -> bool {
-        cx.out.resolve.push(self.name.clone());
-        std::mem::take(&mut self.is_answered)
+    pub(super) fn look_up(&mut self, out: &mut Output) -> bool {
+        out.resolve.push(self.name.clone());
+        let was_answered = self.is_answered;
+        self.is_answered = false;
+        was_answered
     }
 
     /// Takes the result of a lookup. New addresses get the next turns. After a failure the old
@@ -155,15 +160,18 @@ impl Seed {
         cx: &mut Context,
         contacts: &mut Contacts,
         count: usize,
-        is_in_touch: impl Fn(&Context, Peer) -> bool,
+        is_in_touch: impl Fn(&Members, Peer) -> bool,
     ) {
         let mut left = count;
         for _ in 0..self.addresses.len() {
-            let Some(address) = self.addresses.front_mut().filter(|_| left > 0) else { return };
+            if left == 0 {
+                return;
+            }
+            let address = &mut self.addresses[0];
             let peer = Peer::from(address.addr);
             if let Some(reason) = peer.unreachable_because() {
                 address.answer = Answer::NotSent(reason.to_owned());
-            } else if is_in_touch(cx, peer) {
+            } else if is_in_touch(&cx.members, peer) {
                 address.answer = Answer::Member(peer);
             } else if peer != cx.me() {
                 address.ask();
@@ -184,14 +192,17 @@ impl Seed {
         }
     }
 
-    /// Says what happened at each address.
-    pub(super) fn report(&self, cx: &Context) -> String {
+    /// Says what happened at each address. `is_provisional` tells whether `me` is a placeholder.
+    pub(super) fn report(&self, me: Peer, is_provisional: bool) -> String {
         // Silence says the least, so it comes last.
         let (silent, mut addresses): (Vec<&Address>, Vec<&Address>) =
             self.addresses.iter().partition(|address| address.answer == Answer::Pending);
         addresses.extend(silent);
-        let mut parts: Vec<String> =
-            addresses.iter().take(REPORTED).map(|address| address.report(cx)).collect();
+        let mut parts: Vec<String> = addresses
+            .iter()
+            .take(REPORTED)
+            .map(|address| address.report(me, is_provisional))
+            .collect();
         if addresses.len() > REPORTED {
             parts.push(format!("{} more", addresses.len() - REPORTED));
         }
@@ -225,10 +236,10 @@ impl Address {
         }
     }
 
-    fn report(&self, cx: &Context) -> String {
-        let is_on_loopback = cx.me().addr().ip().is_loopback() && !cx.is_provisional;
+    fn report(&self, me: Peer, is_provisional: bool) -> String {
+        let is_on_loopback = me.addr().ip().is_loopback() && !is_provisional;
         let outcome = match &self.answer {
-            _ if self.is_own(cx.me()) => "is this node itself",
+            _ if self.is_own(me) => "is this node itself",
             Answer::Echo => "sent this node's own datagram back",
             Answer::Member(_) => "has answered",
             Answer::OtherCluster(name) => &format!("belongs to the cluster {name:?}"),

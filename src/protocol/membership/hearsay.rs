@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
@@ -24,17 +25,31 @@ const LONGEST_START: Duration = Duration::from_secs(30);
 /// A peer that has been alive for this many intervals has caught up, so its rumors are recent.
 const ESTABLISHED_INTERVALS: u32 = 3;
 
-/// Believes a record that was just applied, if it is fresh. `is_rumor` tells whether the sender
-/// passed it on as news, rather than as part of everything that it knows.
-pub(crate) fn weigh(cx: &mut Context, sender: Peer, record: &Record, is_rumor: bool) {
+/// How a record reached this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SentAs {
+    /// The sender passed it on as news.
+    Rumor,
+    /// It was part of a comparison or a correction, so it may be of any age.
+    Repair,
+}
+
+/// Believes a record that was just applied, if it is fresh.
+pub(crate) fn weigh(cx: &mut Context, sender: Peer, record: &Record, sent_as: SentAs) {
     let peer = record.peer;
-    let current = cx.members.get(peer).map(|member| (member.generation(), member.status()));
-    let says_alive = record.status.state() == PeerState::Alive
-        && current == Some((record.progress.generation, record.status));
+    let Some(member) = cx.members.get(peer) else { return };
+    let is_current =
+        member.generation() == record.progress.generation && member.status() == record.status;
+    let says_alive = is_current && record.status.state() == PeerState::Alive;
     if !says_alive || !cx.members.is_doubted(peer) {
         return;
     }
-    if sender == peer || is_young(cx, record) || is_rumor && is_established(cx, sender) {
+    let interval = cx.config.interval;
+    let is_first_hand = sender == peer;
+    let is_recent_rumor =
+        sent_as == SentAs::Rumor && is_established(cx.now, &cx.members, interval, sender);
+    if is_first_hand || is_recent_rumor || is_young(cx.wall_clock(), &cx.members, interval, record)
+    {
         believe(cx, peer);
     }
 }
@@ -51,7 +66,7 @@ pub(crate) fn confirm(cx: &mut Context, peer: Peer) {
 }
 
 /// Whether the record of a peer says that it is alive, and there is only hearsay for that.
-pub(crate) fn is_all_there_is(members: &Members, peer: Peer) -> bool {
+pub(crate) fn is_unconfirmed(members: &Members, peer: Peer) -> bool {
     members.is_doubted(peer) && members.get(peer).is_some_and(|member| !member.is_suspected())
 }
 
@@ -59,7 +74,8 @@ pub(crate) fn is_all_there_is(members: &Members, peer: Peer) -> bool {
 /// heard of them before is old now.
 pub(crate) fn doubt_unreported(members: &mut Members) {
     let duplicates = members.duplicates().iter().copied().filter(|peer| members.is_alive(*peer));
-    for peer in members.pending().chain(duplicates).collect::<Vec<Peer>>() {
+    let unreported: Vec<Peer> = members.pending().chain(duplicates).collect();
+    for peer in unreported {
         members.set_doubted(peer, true);
     }
 }
@@ -70,16 +86,17 @@ fn believe(cx: &mut Context, peer: Peer) {
     listing::update(cx, peer, None);
 }
 
-/// A generation is the time of a start. If the clocks differ, the member just gets probed.
-fn is_young(cx: &Context, record: &Record) -> bool {
-    let age = Duration::from_millis(cx.wall_clock().abs_diff(record.progress.generation));
-    let cluster_start = (START_PER_MEMBER * cx.members.alive().len() as u32).min(LONGEST_START);
-    age <= MIN_YOUTH.max(cx.config.interval * YOUNG_INTERVALS).max(cluster_start)
+/// Whether a member started only recently. Its generation is the wall clock at its start, in
+/// milliseconds. If the clocks differ, the member just gets probed.
+fn is_young(wall_clock: u64, members: &Members, interval: Duration, record: &Record) -> bool {
+    let age = Duration::from_millis(wall_clock.abs_diff(record.progress.generation));
+    let cluster_start = (START_PER_MEMBER * members.alive().len() as u32).min(LONGEST_START);
+    age <= MIN_YOUTH.max(interval * YOUNG_INTERVALS).max(cluster_start)
 }
 
-fn is_established(cx: &Context, peer: Peer) -> bool {
-    let alive_for = cx.members.get(peer).map_or(Duration::ZERO, |member| cx.now - member.since());
-    cx.members.is_listed_alive(peer) && alive_for >= cx.config.interval * ESTABLISHED_INTERVALS
+fn is_established(now: Instant, members: &Members, interval: Duration, peer: Peer) -> bool {
+    let alive_for = members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
+    members.is_listed_alive(peer) && alive_for >= interval * ESTABLISHED_INTERVALS
 }
 
 #[cfg(test)]
@@ -91,7 +108,7 @@ mod tests {
         let is_young_after = |seconds, peers| {
             let mut cx = Context::with_peers(peers);
             cx.now = cx.now + Duration::from_secs(seconds);
-            is_young(&cx, &cx.members.own_record())
+            is_young(cx.wall_clock(), &cx.members, cx.config.interval, &cx.members.own_record())
         };
         assert!(!is_young_after(6, 16));
         assert!(is_young_after(20, 100));

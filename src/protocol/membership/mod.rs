@@ -4,13 +4,15 @@ pub(super) mod hearsay;
 mod names;
 mod refutation;
 
+use std::time::Duration;
+
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::maps::{change_member, is_short_of_memory};
 use crate::protocol::path::Sender;
-use crate::protocol::state::{Record, Status};
+use crate::protocol::state::{Members, Record, Status};
 use crate::stats::Refusal;
 
 pub(super) use names::{NameConflicts, yield_name};
@@ -19,18 +21,29 @@ pub(super) use refutation::{Refutation, first_generation};
 
 /// Applies the record of a peer. Returns whether it introduced the peer, or a restart of it.
 pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> {
-    let (peer, status, generation) = (record.peer, record.status, record.progress.generation);
-    let (member, is_alive) = (cx.members.get(peer), status.state() == PeerState::Alive);
-    let known = member.map_or(0, |member| member.generation());
-    if generation > known.max(cx.generation()).saturating_add(MAX_GENERATION_JUMP) {
+    let Record { peer, status, .. } = *record;
+    let generation = record.progress.generation;
+    let says_alive = status.state() == PeerState::Alive;
+    let member = cx.members.get(peer);
+    let known_generation = member.map_or(0, |member| member.generation());
+    let max_generation = known_generation.max(cx.generation()).saturating_add(MAX_GENERATION_JUMP);
+    if generation > max_generation {
         return Err(Refusal::FutureGeneration);
     }
     let Some(member) = member else {
         // Only members that are alive are added.
-        return if is_alive { add(cx, record).map(|()| true) } else { Ok(false) };
+        if !says_alive {
+            return Ok(false);
+        }
+        add(cx, record)?;
+        return Ok(true);
     };
+    if generation < known_generation {
+        return Ok(false);
+    }
+    let has_restarted = generation > known_generation;
     let is_forgotten = member.state() == PeerState::Forgotten;
-    if is_forgotten && generation > known && !is_alive {
+    if is_forgotten && has_restarted && !says_alive {
         // There is nothing to report, but the record keeps an older one from bringing the peer back.
         let now = cx.now;
         cx.members.change(peer, |member| {
@@ -39,45 +52,57 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
         });
         return Ok(false);
     }
-    let is_back = is_alive && is_forgotten && member.is_changed_by(status);
-    let is_new = generation > known || generation == known && is_back;
-    if is_new {
+    let is_back = is_forgotten && says_alive && member.is_changed_by(status);
+    if has_restarted || is_back {
         restart(cx, record);
-    } else if generation == known {
-        set_status(cx, peer, status);
+        return Ok(true);
     }
-    Ok(is_new)
+    set_status(cx, peer, status);
+    Ok(false)
 }
 
 /// Applies the status in a heartbeat. Returns whether the heartbeat counts as a sign of life.
 pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bool {
-    match cx.members.get(sender.peer).filter(|_| !sender.is_stranger) {
+    let member = if sender.is_stranger { None } else { cx.members.get(sender.peer) };
+    match member {
         Some(member) if status < member.status() => {
             // The sender does not know that it was reported as failed.
-            cx.send_records(&sender.path, &[member.record(sender.peer)]);
+            cx.send_record_of(&sender.path, sender.peer);
+            false
         }
         Some(member) if member.state() != PeerState::Forgotten => {
             set_status(cx, sender.peer, status);
-            return status.state() == PeerState::Alive;
+            status.state() == PeerState::Alive
         }
-        _ => cx.notify(Notice::Compare(sender.from.into())),
+        _ => {
+            // This node doesn't list the sender, so it needs the sender's record first.
+            cx.notify(Notice::Compare(sender.from.into()));
+            false
+        }
     }
-    false
 }
 
 /// Answers outdated records: the sender missed a change of status or the last entries of a member
 /// that has ended, or has a wrong copy of this node's map.
 pub(super) fn correct(cx: &mut Context, sender: &Sender, records: &[Record]) {
-    let later = records.iter().filter_map(|theirs| {
-        let mine = cx.members.record(theirs.peer)?;
-        let has_more =
-            matches!(cx.members.state(mine.peer), Some(PeerState::Failed | PeerState::Left))
-                && mine.status == theirs.status
-                && mine.progress.max_version > theirs.progress.max_version
-                && theirs.progress.is_behind(&mine.progress);
-        (mine.is_later_than(theirs) || has_more || cx.members.is_wrong_copy(theirs)).then_some(mine)
-    });
-    cx.send_records(&sender.path, &later.collect::<Vec<_>>());
+    let mut corrections = Vec::new();
+    for theirs in records {
+        if let Some(mine) = cx.members.record(theirs.peer)
+            && needs_correction(&cx.members, &mine, theirs)
+        {
+            corrections.push(mine);
+        }
+    }
+    cx.send_records(&sender.path, &corrections);
+}
+
+fn needs_correction(members: &Members, mine: &Record, theirs: &Record) -> bool {
+    let has_ended = matches!(members.state(mine.peer), Some(PeerState::Failed | PeerState::Left));
+    let lacks_last_entries = has_ended
+        && mine.status == theirs.status
+        && mine.progress.max_version > theirs.progress.max_version
+        && theirs.progress.is_behind(&mine.progress);
+    mine.is_later_than(theirs) || lacks_last_entries || members.is_wrong_copy(theirs)
 }
 
 fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
@@ -91,9 +116,15 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
     }
     cx.members.insert(cx.now, record);
     let peer = record.peer;
-    listing::begin_generation(cx, peer, record.progress.generation);
+    listing::begin_generation(
+        &mut cx.members,
+        peer,
+        record.progress.generation,
+        &mut cx.out.events,
+    );
     // An empty map shows at once that the peer has no name.
-    listing::review_changes(cx, peer, cx.out.events.len(), false);
+    let is_name_affected = false;
+    listing::review_changes(cx, peer, cx.out.events.len(), is_name_affected);
     cx.notify(Notice::StateChanged(peer));
     check_arrival(cx, peer);
     if cx.members.alive().len() == 1 {
@@ -112,7 +143,7 @@ fn restart(cx: &mut Context, record: &Record) {
         // Its old name has been reported gone already.
         cx.members.set_name(peer, peer.into());
     }
-    listing::begin_generation(cx, peer, generation);
+    listing::begin_generation(&mut cx.members, peer, generation, &mut cx.out.events);
     cx.members.set_doubted(peer, state == PeerState::Alive);
     let now = cx.now;
     change_member(cx, peer, Some(generation), |member, changed| {
@@ -127,27 +158,30 @@ fn restart(cx: &mut Context, record: &Record) {
 
 /// Updates the listing of a peer if its map has arrived.
 pub(super) fn check_arrival(cx: &mut Context, peer: Peer) {
-    if cx.members.change(peer, |member| member.finish_arrival()) == Some(true) {
+    let has_arrived = cx.members.change(peer, |member| member.finish_arrival()).unwrap_or(false);
+    if has_arrived {
         listing::update(cx, peer, None);
     }
 }
 
 /// Changes the status of a peer if the new one is higher, or confirms that it is alive.
 pub(super) fn set_status(cx: &mut Context, peer: Peer, status: Status) {
-    let member = cx.members.get(peer).filter(|member| member.is_changed_by(status));
-    let Some((old, before)) = member.map(|member| (member.status(), member.state())) else {
+    let Some(member) = cx.members.get(peer) else { return };
+    if !member.is_changed_by(status) {
         return;
-    };
-    let state = match before {
+    }
+    let old_status = member.status();
+    let old_state = member.state();
+    let state = match old_state {
         // Its status still rises, so that no record with a lower one brings it back.
-        PeerState::Forgotten => before,
+        PeerState::Forgotten => PeerState::Forgotten,
         _ => state_after(cx, peer, status),
     };
     cx.members.change(peer, |member| member.change_state(cx.now, status, state));
-    if state != before {
+    if state != old_state {
         publish(cx, peer, None);
     }
-    if status != old {
+    if status != old_status {
         cx.notify(Notice::RecordChanged(peer));
     }
     if status.state() == PeerState::Alive {
@@ -167,7 +201,7 @@ fn state_after(cx: &mut Context, peer: Peer, status: Status) -> PeerState {
     }
 }
 
-/// Reports a state to the program. The status that other members receive stays as it is.
+/// Reports a state to the application. The status that other members receive stays as it is.
 pub(super) fn report(cx: &mut Context, peer: Peer, state: PeerState, phi: Option<f64>) {
     if cx.members.state(peer) != Some(state) {
         cx.members.change(peer, |member| member.change_state(cx.now, member.status(), state));
@@ -180,23 +214,27 @@ fn publish(cx: &mut Context, peer: Peer, phi: Option<f64>) {
     listing::update(cx, peer, phi);
 }
 
-/// The next peer whose grace period ends, and when.
-pub(super) fn next_forgotten(cx: &Context) -> Option<(Instant, Peer)> {
-    let oldest =
-        [PeerState::Failed, PeerState::Left].map(|state| cx.members.in_state(state).first());
-    let due = |peer: &Peer| Some((cx.members.get(*peer)?.since() + cx.config.grace, *peer));
-    oldest.into_iter().flatten().filter_map(due).min()
+/// When the next grace period ends, and for which peer.
+pub(super) fn next_forgotten(members: &Members, grace: Duration) -> Option<(Instant, Peer)> {
+    let oldest_in = |state| {
+        let peer = *members.in_state(state).first()?;
+        let due = members.get(peer)?.since() + grace;
+        Some((due, peer))
+    };
+    [PeerState::Failed, PeerState::Left].into_iter().filter_map(oldest_in).min()
 }
 
 /// Forgets the peers whose grace period has ended.
 pub(super) fn forget_old_peers(cx: &mut Context) {
-    while let Some((_, peer)) = next_forgotten(cx).filter(|(due, _)| *due <= cx.now) {
+    while let Some((due, peer)) = next_forgotten(&cx.members, cx.config.grace)
+        && due <= cx.now
+    {
         report(cx, peer, PeerState::Forgotten, None);
     }
 }
 
-/// Forgets peers that left or failed while memory is short, so that there is some for the maps of
-/// live peers.
+/// Forgets peers that left or failed while memory is short, to make room for the maps of live
+/// peers.
 pub(super) fn free_memory(cx: &mut Context) {
     while is_short_of_memory(cx, 0) {
         let Some(peer) = cx.members.ended().find(|peer| !cx.members.is_out_of_reach(*peer)) else {

@@ -7,7 +7,6 @@ use crate::member::Peer;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::membership::refutation::take_generation_above;
-use crate::protocol::wire::{Message, Probe};
 
 /// Makes sure that the members who had this node's name before it joined come first. All members go
 /// by the generations, so a node whose clock is behind has to take a higher one. Returns whether it
@@ -15,8 +14,10 @@ use crate::protocol::wire::{Message, Probe};
 pub(crate) fn yield_name(cx: &mut Context) -> bool {
     let name = cx.members.name(cx.me());
     let others = cx.members.claimants(&name).filter_map(|peer| cx.members.get(peer));
-    let latest = others.map(|member| member.generation()).max();
-    let Some(latest) = latest.filter(|latest| *latest >= cx.generation()) else { return false };
+    let Some(latest) = others.map(|member| member.generation()).max() else { return false };
+    if latest < cx.generation() {
+        return false;
+    }
     take_generation_above(cx, latest);
     true
 }
@@ -29,19 +30,21 @@ pub(crate) struct NameConflicts {
 }
 
 impl NameConflicts {
+    /// Probes one of the live peers that have this node's name, to get a heartbeat from it.
     pub(crate) fn handle_interval(cx: &mut Context) {
         let name = cx.members.name(cx.me());
         let peers: Vec<Peer> =
             cx.members.claimants(&name).filter(|peer| cx.members.is_alive(*peer)).collect();
         if let Some(peer) = cx.rng.choice(peers) {
-            cx.send(&cx.path_to(peer).bare(), &Message::Probe(Probe { peer }));
+            cx.send_probe(peer);
         }
     }
 
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer) {
         let name = cx.members.name(cx.me());
         // A peer that is joining may still have the name of an earlier node at its address.
-        let is_named = cx.members.get(peer).is_some_and(|it| it.named_in == it.generation());
+        let is_named =
+            cx.members.get(peer).is_some_and(|member| member.named_in == member.generation());
         let has_name = is_named && cx.members.name(peer) == name;
         if has_name && self.events.allows_once_a_minute(cx.now) {
             let text = format!(

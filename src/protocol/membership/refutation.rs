@@ -10,7 +10,7 @@ use crate::event::Event;
 use crate::member::PeerState;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::state::{Progress, Status};
+use crate::protocol::state::{OwnMap, Progress, Status};
 use crate::protocol::wire::{OwnerDelta, WireEntry};
 use crate::stats::Refusal;
 
@@ -25,7 +25,8 @@ pub(super) const MAX_GENERATION_JUMP: u64 = 1 << 43;
 
 /// The generation of a node that starts now.
 pub(crate) fn first_generation(unix_ms: u64, rng: &mut Rng) -> u64 {
-    unix_ms.max(1) + if unix_ms < YEAR_2020_MS { rng.u64(..GENERATION_SPREAD) } else { 0 }
+    let is_clock_set = unix_ms >= YEAR_2020_MS;
+    if is_clock_set { unix_ms } else { unix_ms.max(1) + rng.u64(..GENERATION_SPREAD) }
 }
 
 /// Refutes false claims, at a limited rate. Members repeat a claim until it is refuted.
@@ -62,19 +63,14 @@ impl Refutation {
         if !is_ahead && status <= own.status {
             return;
         }
-        let Some(refuted) = status.refuted().filter(|_| !is_ahead) else {
+        // A higher incarnation only refutes a wrong status, and only until incarnations run out.
+        if !is_ahead && let Some(refuted) = status.refuted() {
+            self.raise_incarnation(cx, from, status.state(), refuted);
+        } else {
             // Members refuse a generation that is too far ahead, so the jump is limited. If the
             // claim is still higher, members repeat it, and this node jumps again.
             let reachable = mine.generation.saturating_add(MAX_GENERATION_JUMP / 2);
-            return self.raise_generation(cx, from, claim.generation.min(reachable));
-        };
-        if self.incarnations.allows(cx.now, cx.config.interval / 10, 10) {
-            cx.members.set_own_status(refuted);
-            cx.notify(Notice::RecordChanged(own.peer));
-            cx.notify(Notice::Returned(own.peer));
-            let state = status.state();
-            let text = format!("refuted a record of {from} that lists this node as {state}");
-            cx.out.log(Level::Info, text);
+            self.raise_generation(cx, from, claim.generation.min(reachable));
         }
     }
 
@@ -85,25 +81,36 @@ impl Refutation {
         from: SocketAddr,
         part: &OwnerDelta<'_>,
     ) {
-        let (own, map) = (cx.members.own().progress(), cx.members.own().map());
-        let is_own = |entry: WireEntry<'_>| {
-            entry.version <= map.get(entry.key).map_or(0, |own| own.version).max(own.gc_version)
-        };
-        let claim = part.delta.owner_progress();
-        if (claim.generation, claim.max_version) > (own.generation, own.max_version)
-            || claim.generation == own.generation && !part.entries.clone().flatten().all(is_own)
-        {
+        if has_foreign_changes(cx.members.own(), part) {
             cx.refuse(Refusal::OwnState, from);
-            self.check(cx, from, claim, Status::ALIVE);
+            self.check(cx, from, part.delta.owner_progress(), Status::ALIVE);
         }
+    }
+
+    /// Takes the status `refuted`, which overrides the claim that this node is in another state.
+    fn raise_incarnation(
+        &mut self,
+        cx: &mut Context,
+        from: SocketAddr,
+        claimed: PeerState,
+        refuted: Status,
+    ) {
+        if !self.incarnations.allows(cx.now, cx.config.interval / 10, 10) {
+            return;
+        }
+        cx.members.set_own_status(refuted);
+        cx.notify(Notice::RecordChanged(cx.me()));
+        cx.notify(Notice::Returned(cx.me()));
+        let text = format!("refuted a record of {from} that lists this node as {claimed}");
+        cx.out.log(Level::Info, text);
     }
 
     /// Takes a generation above `claimed`. Peers then fetch the whole map again.
     fn raise_generation(&mut self, cx: &mut Context, from: SocketAddr, claimed: u64) {
-        let (me, now) = (cx.me(), cx.now);
-        if !self.expected_generations.allows(now, Duration::from_secs(30), 3)
-            && self.conflict_events.allows_once_a_minute(now)
-        {
+        let now = cx.now;
+        let is_conflict = !self.expected_generations.allows(now, Duration::from_secs(30), 3);
+        if is_conflict && self.conflict_events.allows_once_a_minute(now) {
+            let me = cx.me();
             cx.out.events.push(Event::AddressConflict { addr: from, generation: claimed });
             let text = format!(
                 "another node seems to use the address {me} (reported by {from}); give one of them \
@@ -112,9 +119,9 @@ impl Refutation {
             cx.out.log(Level::Warn, text);
         }
         // The members have to learn each generation: they would refuse several jumps at once.
-        if !self.generations_at_once.allows(now, Duration::from_millis(500), 1)
-            || !self.generations.allows(now, Duration::from_secs(2), 3)
-        {
+        let is_allowed = self.generations_at_once.allows(now, Duration::from_millis(500), 1)
+            && self.generations.allows(now, Duration::from_secs(2), 3);
+        if !is_allowed {
             return;
         }
         let generation = take_generation_above(cx, claimed);
@@ -124,6 +131,20 @@ impl Refutation {
         );
         cx.out.log(Level::Info, text);
     }
+}
+
+/// Whether a delta of this node's map claims changes that this node hasn't made.
+fn has_foreign_changes(own: &OwnMap, part: &OwnerDelta<'_>) -> bool {
+    let mine = own.progress();
+    let claim = part.delta.owner_progress();
+    if claim.generation != mine.generation {
+        return claim.generation > mine.generation;
+    }
+    let is_foreign = |entry: WireEntry<'_>| {
+        let own_version = own.map().get(entry.key).map_or(0, |own_entry| own_entry.version);
+        entry.version > own_version.max(mine.gc_version)
+    };
+    claim.max_version > mine.max_version || part.entries.clone().flatten().any(is_foreign)
 }
 
 /// Starts a new generation of this node, and returns it.

@@ -22,18 +22,18 @@ pub(super) use round_trip::RoundTrip;
 
 /// A token is valid in the hour in which it was given, and in the next one.
 const EPOCH_MICROS: u64 = 3_600_000_000;
-/// A peer receives its next token this long before the last one ends.
+/// A peer receives its next token this long before the previous one expires.
 const OVERLAP: Duration = Duration::from_secs(1800);
 
 /// Computes the tokens of a node.
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    secret: (u64, u64),
+    secret: [u64; 2],
 }
 
 impl Tokens {
     pub(crate) fn new(rng: &mut Rng) -> Self {
-        Tokens { secret: (rng.u64(..), rng.u64(..)) }
+        Tokens { secret: [rng.u64(..), rng.u64(..)] }
     }
 
     /// The token for a receiver at this address.
@@ -49,15 +49,15 @@ impl Tokens {
         addr: SocketAddr,
         token: NonZeroU32,
     ) -> Option<Instant> {
-        let epoch = epoch(now);
-        let given = [epoch, epoch.saturating_sub(1)]
-            .into_iter()
-            .find(|epoch| token == self.of(*epoch, addr))?;
-        Some(Instant::from_micros((given + 2).saturating_mul(EPOCH_MICROS)) - OVERLAP)
+        let current = epoch(now);
+        let previous = current.saturating_sub(1);
+        let given = [current, previous].into_iter().find(|epoch| token == self.of(*epoch, addr))?;
+        let expires = Instant::from_micros((given + 2).saturating_mul(EPOCH_MICROS));
+        Some(expires - OVERLAP)
     }
 
     fn of(&self, epoch: u64, addr: SocketAddr) -> NonZeroU32 {
-        let mut hasher = SipHasher13::new_with_keys(self.secret.0, self.secret.1);
+        let mut hasher = SipHasher13::new_with_keys(self.secret[0], self.secret[1]);
         hasher.write(&Peer::from(addr).to_wire());
         hasher.write_u64(epoch);
         NonZeroU32::new(hasher.finish() as u32).unwrap_or(NonZeroU32::MIN)
@@ -84,7 +84,7 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    /// The same without tokens, for datagrams that need no answer.
+    /// This path without its tokens, for datagrams that need no answer.
     pub(crate) fn bare(self) -> Path {
         Path { echo: None, token: None, ..self }
     }

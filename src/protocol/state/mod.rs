@@ -15,8 +15,9 @@ mod record;
 mod replica;
 mod sorted;
 
+pub use contact::Contact;
 #[cfg(feature = "sim")]
-pub use contact::{Contact, Window};
+pub use contact::Window;
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
 pub use map::{Awaited, Map, MapSnapshot};

@@ -79,7 +79,8 @@ fn regular_peer_is_suspected_after_2_3_intervals() {
 #[test]
 fn phi_is_zero_before_the_first_heartbeat() {
     for form in every_form() {
-        let (parameters, detector) = (parameters(&form), Detector::default());
+        let parameters = parameters(&form);
+        let detector = Detector::default();
         assert_eq!(
             (detector.phi(Instant::MAX, &parameters), detector.suspect_at(&parameters)),
             (0.0, None)
