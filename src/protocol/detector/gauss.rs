@@ -1,18 +1,13 @@
 //! The upper tail of the standard normal distribution, as a logarithm, and its inverse.
 //!
-//! φ = −log10 Q(z), with Q(z) = P(X > z). The obvious 1 − F(z) loses all its digits at φ ≈ 15.95 (z
-//! ≈ 8.3), where F rounds to 1; a fixed series for erfc underflows at z ≈ 38. The logarithm itself
-//! does neither.
+//! φ = −log10 Q(z), where Q(z) = P(X > z) = erfc(z / √2) / 2. The obvious 1 − F(z) would lose all
+//! its digits at φ ≈ 15.95 (z ≈ 8.3), where F rounds to 1.
 
-use std::f64::consts::{LN_10, PI};
+use std::f64::consts::{LN_10, PI, SQRT_2};
 
-/// Above this the continued fraction is used, below it the power series. At 3 both are good to 13
-/// digits: the series has lost a factor 1/Q(3) = 741 to cancellation, and the fraction has
-/// converged after about 40 terms.
-const CROSSOVER: f64 = 3.0;
-
-/// Terms of the continued fraction: at z = 3 the truncation error is 2e-15, and it falls with z.
-const FRACTION_TERMS: u32 = 50;
+/// Beyond this z, `erfc` is about to underflow. No threshold comes close (φ = 100 is z ≈ 21.3), but
+/// the φ that is reported for a silent peer keeps growing.
+const MAX_Z_FOR_ERFC: f64 = 37.0;
 
 /// φ of a point `z` standard deviations above the mean: −log10 P(X > z). Finite for every |z| up to
 /// 1e150.
@@ -30,8 +25,7 @@ pub(super) fn z_of(phi: f64) -> f64 {
     let mut z = (2.0 * target).sqrt();
     for _ in 0..100 {
         let ln_tail = ln_upper_tail(z);
-        let ln_density = -0.5 * z * z - 0.5 * libm::log(2.0 * PI);
-        let step = (-ln_tail - target) / libm::exp(ln_density - ln_tail);
+        let step = (-ln_tail - target) / libm::exp(ln_density(z) - ln_tail);
         z -= step;
         if step.abs() <= 1e-14 * z.abs().max(1.0) {
             break;
@@ -41,36 +35,25 @@ pub(super) fn z_of(phi: f64) -> f64 {
 }
 
 /// ln P(X > z) for a standard normal X.
-pub(super) fn ln_upper_tail(z: f64) -> f64 {
-    if z > CROSSOVER {
-        -0.5 * z * z - 0.5 * libm::log(2.0 * PI) - libm::log(inverse_mills_ratio(z))
-    } else if z >= 0.0 {
-        libm::log(0.5 - central_area(z))
-    } else if z >= -CROSSOVER {
-        libm::log1p(-(0.5 - central_area(-z)))
+fn ln_upper_tail(z: f64) -> f64 {
+    if z < 0.0 {
+        // The result is close to 0, and `log1p` keeps its digits.
+        libm::log1p(-upper_tail(-z))
+    } else if z <= MAX_Z_FOR_ERFC {
+        libm::log(upper_tail(z))
     } else {
-        libm::log1p(-libm::exp(ln_upper_tail(-z)))
+        // This far out, the start of Laplace's continued fraction gives 13 digits.
+        let density_over_tail = z + 1.0 / (z + 2.0 / (z + 3.0 / z));
+        ln_density(z) - libm::log(density_over_tail)
     }
 }
 
-/// density(z) / Q(z) = z + 1/(z + 2/(z + 3/(z + …))), for z above [`CROSSOVER`] (Laplace's
-/// fraction).
-fn inverse_mills_ratio(z: f64) -> f64 {
-    (1..=FRACTION_TERMS).rev().fold(z, |tail, k| z + f64::from(k) / tail)
+fn upper_tail(z: f64) -> f64 {
+    libm::erfc(z / SQRT_2) / 2.0
 }
 
-/// P(0 < X < z) for 0 ≤ z ≤ [`CROSSOVER`]: density(z) · (z + z³/3 + z⁵/15 + …). All terms are
-/// positive, so nothing cancels; at z = 3 the series ends after 45 terms.
-fn central_area(z: f64) -> f64 {
-    let mut term = z;
-    let mut sum = z;
-    let mut odd = 1.0;
-    while term > sum * 1e-17 {
-        odd += 2.0;
-        term *= z * z / odd;
-        sum += term;
-    }
-    sum * libm::exp(-0.5 * z * z) / (2.0 * PI).sqrt()
+fn ln_density(z: f64) -> f64 {
+    -0.5 * z * z - 0.5 * libm::log(2.0 * PI)
 }
 
 #[cfg(test)]
@@ -81,7 +64,7 @@ mod tests {
 
     #[test]
     fn upper_tail_is_accurate_from_minus_ten_to_a_million() {
-        // From mpmath with 60 digits.
+        // Computed with 60 digits.
         let exact = [
             (-10.0, -7.61985302416053e-24),
             (-5.0, -2.86651612963764e-07),
@@ -102,6 +85,10 @@ mod tests {
             (5.0, -15.0649983939887),
             (8.0, -35.0134371599146),
             (10.0, -53.2312851505125),
+            (15.0, -116.131384845712),
+            (21.3, -230.824837738482),
+            (36.999_999, -689.030548549903),
+            (37.000_001, -689.030622603879),
             (37.6, -711.426648670776),
             (40.0, -804.608442013754),
             (100.0, -5005.52420869421),
@@ -119,6 +106,7 @@ mod tests {
     fn z_matches_the_table() {
         // Of the standard normal distribution's upper tail: 1.282 at 10 %, 2.326 at 1 %, …
         let table = [
+            (0.5, 0.478),
             (1.0, 1.282),
             (2.0, 2.326),
             (3.0, 3.090),
@@ -130,6 +118,9 @@ mod tests {
             (10.0, 6.361),
             (12.0, 7.034),
             (16.0, 8.222),
+            (30.0, 11.464),
+            (50.0, 14.933),
+            (100.0, 21.273),
         ];
         for (phi, z) in table {
             assert!((z_of(phi) - z).abs() < 6e-4, "phi {phi}: {}", z_of(phi));
@@ -138,7 +129,7 @@ mod tests {
 
     #[test]
     fn z_inverts_phi() {
-        for step in 1..10_000 {
+        for step in 1..=10_000 {
             let phi = f64::from(step) * 0.01;
             let error = phi_of(z_of(phi)) / phi - 1.0;
             assert!(error.abs() < 1e-12, "phi {phi}: off by {error:e}");
