@@ -66,6 +66,7 @@ mod node;
 pub mod support;
 // On top.
 #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+#[macro_use]
 pub mod sim;
 #[cfg(all(test, not(shuttle)))]
 mod tests;

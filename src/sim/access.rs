@@ -1,7 +1,8 @@
 //! Access to the nodes of the engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -81,7 +82,7 @@ impl Engine {
         at: Peer,
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> Result<R, Error> {
-        if self.hosts.get(&at).is_some_and(|host| host.paused.is_some()) {
+        if self.is_paused(at) {
             return Err(Error::Stopped);
         }
         self.steps += 1;
@@ -153,6 +154,21 @@ impl Engine {
     /// Returns the nodes that are running, paused ones and those that have left included.
     pub fn running(&self) -> Vec<Peer> {
         self.hosts.iter().filter(|(_, host)| host.node.is_some()).map(|(peer, _)| *peer).collect()
+    }
+
+    /// Whether a node is paused or its machine is asleep.
+    pub fn is_paused(&self, at: Peer) -> bool {
+        self.hosts.get(&at).is_some_and(|host| host.paused.is_some())
+    }
+
+    /// Returns the contents of a file in which a node has remembered its peers.
+    pub fn file(&self, path: &Path) -> Option<&str> {
+        self.files.get(path).map(String::as_str)
+    }
+
+    /// Returns the nodes that have had events or finished a join since the last call.
+    pub fn take_nodes_with_news(&mut self) -> BTreeSet<Peer> {
+        std::mem::take(&mut self.with_news)
     }
 
     /// Returns the time on a node's clock.

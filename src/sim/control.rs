@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::Error;
+use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::Core;
 use crate::sim::clock::EXACT;
@@ -12,12 +13,10 @@ use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
 use crate::sim::network::{Faults, Scope};
-use crate::sim::{Cause, Engine, Rule, Violation};
+use crate::sim::{Cause, Engine};
 
 /// The port of nodes whose address the simulator chooses.
 const PORT: u16 = 9_000;
-/// The time between two checks of [`Engine::settle`]. Each takes N² comparisons of maps.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Engine {
     // Starting and stopping.
@@ -164,8 +163,8 @@ impl Engine {
         let asleep = host.asleep;
         let Some(paused) = host.resume(self.now) else { return };
         self.trace.line(self.now, peer, "resume");
-        if let Some(checker) = self.checker.as_mut().filter(|_| asleep) {
-            checker.slept(self.now, paused);
+        if let Some(monitor) = self.monitor.as_mut().filter(|_| asleep) {
+            monitor.slept(self.now, paused);
         }
         self.schedule(peer);
     }
@@ -180,8 +179,8 @@ impl Engine {
             host.clock.set_rate(self.now, host.rate);
         }
         self.trace.line(self.now, peer, format_args!("drift {ppm} ppm"));
-        if let Some(checker) = &mut self.checker {
-            checker.drift(ppm);
+        if let Some(monitor) = &mut self.monitor {
+            monitor.drift(ppm);
         }
         self.schedule(peer);
     }
@@ -204,6 +203,11 @@ impl Engine {
         }
     }
 
+    /// Replaces all faults that [`Engine::faults_in`] has set.
+    pub fn replace_scoped_faults(&mut self, scoped: Vec<(Scope, Faults)>) {
+        self.network.scoped = (0..).zip(scoped).collect();
+    }
+
     /// Puts an address at a site, such as a zone or a region. That says where a node really is,
     /// whatever its setting `zone` claims.
     pub fn place(&mut self, peer: Peer, site: usize) {
@@ -214,6 +218,16 @@ impl Engine {
     /// the distance, so [`Engine::calm`] doesn't end them.
     pub fn connect_sites(&mut self, from: usize, to: usize, faults: Faults) {
         self.network.between_sites.insert((from, to), faults);
+    }
+
+    /// Ends all delays and other faults between sites.
+    pub fn clear_site_faults(&mut self) {
+        self.network.between_sites.clear();
+    }
+
+    /// Returns the addresses that a seed really had at `time`, whatever the faults of DNS were.
+    pub fn addresses_of(&self, time: Instant, seed: &str) -> Vec<SocketAddr> {
+        self.dns.addresses(time, seed)
     }
 
     /// Sets the addresses of a seed that is written as `HOST:PORT`. As in DNS, the port comes from
@@ -276,34 +290,8 @@ impl Engine {
         for peer in self.running() {
             self.resume(peer);
         }
-        if let Some(checker) = &mut self.checker {
-            checker.calm();
-        }
-    }
-
-    /// [Ends all faults](Engine::calm) and runs until all nodes agree on the live members and their
-    /// maps. Returns the time that this took.
-    ///
-    /// # Errors
-    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Engine::run_for`].
-    pub fn settle(&mut self, within: Duration) -> Result<Duration, Violation> {
-        self.calm();
-        let start = self.now;
-        while let Some(problem) = self.disagreement() {
-            if self.now - start >= within {
-                let text = format!("no agreement after {within:?}: {problem}");
-                return Err(Violation::new(Rule::Agreement, self.now, None, text));
-            }
-            self.run_for(CHECK_INTERVAL)?;
-        }
-        Ok(self.now - start)
-    }
-
-    /// Disables the checks of what nodes believe about third parties. Call it before you add an
-    /// intruder that has the keys of the cluster.
-    pub fn expect_lies(&mut self) {
-        if let Some(checker) = &mut self.checker {
-            checker.expect_lies();
+        if let Some(monitor) = &mut self.monitor {
+            monitor.calm();
         }
     }
 

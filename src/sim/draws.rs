@@ -11,7 +11,8 @@ use siphasher::sip::SipHasher13;
 
 /// The purpose of a random draw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+#[allow(missing_docs)] // The names say it all.
+pub enum Purpose {
     Boot,
     Loss,
     Duplication,
@@ -20,24 +21,21 @@ pub(super) enum Purpose {
     Corruption,
     Truncation,
     Replay,
-    #[cfg(any(feature = "lab", test))]
     Plan,
-    #[cfg(any(feature = "lab", test))]
     Program,
-    #[cfg(any(feature = "lab", test))]
     Lie,
-    Nonce = 11,
-    Lookup = 13,
-    #[cfg(any(feature = "lab", test))]
-    Recording = 12,
+    Nonce,
+    Recording,
+    Lookup,
 }
 
 /// The random draws for one datagram, node or fault.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Draws(u64);
+pub struct Draws(u64);
 
 impl Draws {
-    pub(super) fn new(seed: u64, which: [u64; 2]) -> Draws {
+    /// Creates the draws for the thing that `which` identifies.
+    pub fn new(seed: u64, which: [u64; 2]) -> Draws {
         let mut hasher = SipHasher13::new_with_keys(seed, 0);
         hasher.write_u64(which[0]);
         hasher.write_u64(which[1]);
@@ -45,14 +43,14 @@ impl Draws {
     }
 
     /// Returns the RNG for one purpose.
-    pub(super) fn rng(self, purpose: Purpose) -> Rng {
+    pub fn rng(self, purpose: Purpose) -> Rng {
         let mut hasher = SipHasher13::new_with_keys(self.0, purpose as u64);
         hasher.write_u8(purpose as u8);
         Rng::with_seed(hasher.finish())
     }
 
     /// Draws whether an event of this probability occurs. If so, returns the RNG for its details.
-    pub(super) fn happens(self, purpose: Purpose, probability: f64) -> Option<Rng> {
+    pub fn happens(self, purpose: Purpose, probability: f64) -> Option<Rng> {
         if probability <= 0.0 {
             return None;
         }

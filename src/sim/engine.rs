@@ -10,11 +10,11 @@ use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::{Core, Output};
 
-use crate::sim::checker::{Cause, Checker, Rule, Violation};
 use crate::sim::dns::Dns;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
 use crate::sim::intruder::Attacker;
+use crate::sim::monitor::{Cause, Monitor, Step, Violation};
 use crate::sim::network::{Datagram, Network};
 use crate::sim::statistics::Statistics;
 use crate::sim::trace::Trace;
@@ -33,7 +33,7 @@ pub struct Engine {
     /// The files in which nodes remember their peers.
     pub(super) files: BTreeMap<PathBuf, String>,
     pub(super) tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
-    pub(super) checker: Option<Checker>,
+    pub(super) monitor: Option<Box<dyn Monitor>>,
     pub(super) violation: Option<Violation>,
     pub(super) trace: Trace,
     pub(super) statistics: Statistics,
@@ -90,7 +90,7 @@ impl Engine {
             dns: Dns::default(),
             files: BTreeMap::new(),
             tap: None,
-            checker: None,
+            monitor: None,
             violation: None,
             trace: Trace::default(),
             statistics: Statistics::default(),
@@ -102,13 +102,19 @@ impl Engine {
         }
     }
 
-    /// Checks the invariants in [`Rule`] at every step. Call it before the first node starts.
-    ///
-    /// It doubles the run time.
-    #[must_use]
-    pub fn checked(mut self) -> Engine {
-        self.checker = Some(Checker::default());
-        self
+    /// Lets a monitor check every step. Call it before the first node starts.
+    pub fn set_monitor(&mut self, monitor: Box<dyn Monitor>) {
+        self.monitor = Some(monitor);
+    }
+
+    /// Returns the monitor, if there is one.
+    pub fn monitor(&self) -> Option<&dyn Monitor> {
+        self.monitor.as_deref()
+    }
+
+    /// Returns the monitor for changes, if there is one.
+    pub fn monitor_mut(&mut self) -> Option<&mut dyn Monitor> {
+        self.monitor.as_deref_mut()
     }
 
     /// Returns the virtual time. It starts at one second.
@@ -117,8 +123,7 @@ impl Engine {
     }
 
     /// Returns the number of steps of nodes, programs and intruders.
-    #[cfg(any(feature = "lab", test))]
-    pub(crate) fn steps(&self) -> u64 {
+    pub fn steps(&self) -> u64 {
         self.steps
     }
 
@@ -135,8 +140,7 @@ impl Engine {
     /// Runs the simulation for `duration`.
     ///
     /// # Errors
-    /// The first broken invariant, if the simulation is [checked](Engine::checked). It cannot
-    /// continue then.
+    /// The first broken invariant, which ends the simulation.
     pub fn run_for(&mut self, duration: Duration) -> Result<(), Violation> {
         let end = self.now + duration;
         while self.step(end)? {}
@@ -186,12 +190,7 @@ impl Engine {
         if self.standstill.1 > MAX_STANDSTILL {
             let text =
                 format!("no time has passed in {MAX_STANDSTILL} steps; {wake:?} is always due");
-            self.violated(Violation::new(
-                Rule::TimePasses,
-                self.now,
-                wake.map(|(_, peer)| peer),
-                text,
-            ));
+            self.violated(Violation::new("TimePasses", self.now, wake.map(|(_, peer)| peer), text));
         }
         match wake {
             Some((at, peer)) if at <= arrival => self.wake(peer),
@@ -209,7 +208,7 @@ impl Engine {
     ///
     /// # Errors
     /// The first broken invariant.
-    pub(crate) fn verdict(&self) -> Result<(), Violation> {
+    fn verdict(&self) -> Result<(), Violation> {
         self.violation.clone().map_or(Ok(()), Err)
     }
 
@@ -265,8 +264,8 @@ impl Engine {
     /// Passes the datagrams in the socket to the node.
     pub(super) fn drain(&mut self, peer: Peer) {
         while let Some(datagram) = self.hosts.get_mut(&peer).and_then(Host::take_datagram) {
-            if let Some(checker) = &mut self.checker {
-                checker.transit(self.now - datagram.sent);
+            if let Some(monitor) = &mut self.monitor {
+                monitor.transit(self.now - datagram.sent);
             }
             let Datagram { from, bytes, .. } = datagram;
             self.trace.datagram(self.now, peer, from, &bytes);
@@ -276,7 +275,7 @@ impl Engine {
     }
 
     /// Calls a method of a node's core, and processes the output. `None` if no node runs there.
-    pub(super) fn call<R>(
+    pub fn call<R>(
         &mut self,
         at: Peer,
         cause: Cause,
@@ -296,10 +295,11 @@ impl Engine {
             nonces.get_or_insert_with(|| draws.rng(Purpose::Nonce)).fill(nonce);
             Ok::<(), Infallible>(())
         });
-        if let (Some(checker), Some(host)) = (&mut self.checker, self.hosts.get(&at))
-            && let Err(violation) = checker.check_step(now, cause, host, &out)
-        {
-            self.violated(violation);
+        if let Some(monitor) = &mut self.monitor {
+            let step = Step { at, run: host.runs, now, local, cause, core: node, out: &out };
+            if let Err(violation) = monitor.check_step(&step) {
+                self.violated(violation);
+            }
         }
         self.emit(at, &mut out);
         self.out = out;

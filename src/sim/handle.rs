@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::DerefMut;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::sync::Mutex;
 /// A simulated network on virtual time. Clones are handles of the same one.
 #[derive(Clone)]
 pub struct Sim {
-    pub(super) engine: Arc<Mutex<Engine>>,
+    engine: Arc<Mutex<Engine>>,
     start: Instant,
 }
 
@@ -31,8 +32,16 @@ impl Sim {
         Sim::from_engine(engine)
     }
 
-    pub(super) fn from_engine(engine: Engine) -> Sim {
+    /// Wraps an engine. Like all of `internals`, any release may change this.
+    #[doc(hidden)]
+    pub fn from_engine(engine: Engine) -> Sim {
         Sim { start: engine.now(), engine: Arc::new(Mutex::new(engine)) }
+    }
+
+    /// Locks the engine. Like all of `internals`, any release may change this.
+    #[doc(hidden)]
+    pub fn engine(&self) -> impl DerefMut<Target = Engine> + '_ {
+        self.engine.lock()
     }
 
     /// Starts a node. Without a port in `bind`, it gets an address like `10.0.0.1:9000`.
@@ -44,7 +53,8 @@ impl Sim {
     }
 
     /// Starts a node whose wall clock is off by `wall_ms` milliseconds.
-    pub(super) fn start_with_clock(&self, builder: Builder, wall_ms: i64) -> Result<Node, Error> {
+    #[doc(hidden)]
+    pub fn start_with_clock(&self, builder: Builder, wall_ms: i64) -> Result<Node, Error> {
         let config = builder.into_config()?;
         let mut engine = self.engine.lock();
         let addr = config.advertise.unwrap_or(config.bind);
@@ -159,6 +169,11 @@ impl fmt::Debug for Sim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sim").field("elapsed", &self.elapsed()).finish_non_exhaustive()
     }
+}
+
+/// Reads the core of a node, even after it has stopped.
+pub fn with_core<R>(node: &Node, read: impl FnOnce(&Core, Instant) -> R) -> R {
+    node.with_core(read)
 }
 
 /// One start of a node.

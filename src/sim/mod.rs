@@ -32,7 +32,6 @@
 mod handle;
 
 mod access;
-mod agreement;
 mod checker;
 mod clock;
 mod control;
@@ -41,9 +40,13 @@ mod draws;
 mod engine;
 mod host;
 mod intruder;
+mod monitor;
 mod network;
 mod statistics;
 mod trace;
+#[cfg(any(feature = "lab", test))]
+#[macro_use]
+mod with;
 #[cfg(any(feature = "lab", test))]
 mod liar;
 #[cfg(any(feature = "lab", test))]
@@ -64,10 +67,15 @@ pub(crate) use internals::*;
 pub(crate) mod internals {
     #[cfg(feature = "sim")]
     pub use super::access::{PeerSnapshot, Snapshot};
-    pub use super::checker::{Cause, Rule, Violation};
+    pub use super::checker::{Checks, Rule};
     pub use super::clock::START_MS;
+    pub use super::draws::{Draws, Purpose};
     pub use super::engine::Engine;
+    #[cfg(feature = "sim")]
+    pub use super::handle::with_core;
     pub use super::intruder::{Intruder, Outbox};
+    pub use super::monitor::{Cause, Monitor, Step, Violation};
+    pub use super::network::REPLAY_AFTER;
     pub use super::statistics::Statistics;
     #[cfg(any(feature = "lab", all(test, feature = "sim")))]
     pub use super::torture::*;

@@ -13,7 +13,7 @@ use crate::sim::statistics::Statistics;
 /// The longest queue of a slow link, as the time to send it. Further datagrams are lost.
 const MAX_BACKLOG: Duration = Duration::from_secs(1);
 /// The time after which a replayed datagram arrives again.
-pub(super) const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(90);
+pub const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(90);
 
 /// The faults of a network. Probabilities are from 0 to 1, for each datagram. Default
 /// [`Faults::NONE`].

@@ -70,14 +70,18 @@ impl Engine {
         self.trace.text.get_or_insert_default();
     }
 
+    /// Adds a line to the trace, such as an action of a test.
+    pub fn note(&mut self, who: impl Display, what: impl Display) {
+        self.trace.line(self.now, who, what);
+    }
+
     /// Returns the recorded text. It is empty unless [`Engine::record`] was called.
     pub fn recorded(&self) -> &str {
         self.trace.text.as_deref().unwrap_or_default()
     }
 
     /// Returns a hash of the run and all its datagrams. Equal runs have equal hashes.
-    #[cfg(any(feature = "lab", test))]
-    pub(crate) fn trace_hash(&self) -> u64 {
+    pub fn trace_hash(&self) -> u64 {
         self.trace.hash.finish()
     }
 }

@@ -122,7 +122,7 @@ fn broken_link_causes_no_false_failure() {
         let mut nodes = vec![first];
         for host in 2..=6 + cluster % 3 {
             let seeds = vec![first.to_string()];
-            nodes.push(net.start_at(addr(host), Config { seeds, ..config() }, 0));
+            nodes.push(net.start_at(addr(host), with!(Config { seeds, ..config() }), 0));
         }
         net.run_for(secs(10));
         for member in &nodes {
@@ -140,8 +140,8 @@ fn broken_link_causes_no_false_failure() {
 #[test]
 fn configured_pause_also_applies_to_new_observers() {
     let mut net = Net::new(909);
-    let detector = DetectorConfig { tolerance: 10.0, ..DetectorConfig::default() };
-    let config = Config { detector, ..config() };
+    let detector = with!(DetectorConfig { tolerance: 10.0, ..DetectorConfig::default() });
+    let config = with!(Config { detector, ..config() });
     let nodes = net.cluster(3, config.clone());
     net.run_for(secs(20));
     net.pause(nodes[1]);
@@ -192,7 +192,7 @@ fn pause_is_reported_and_causes_no_false_failure() {
         assert_eq!(failures(&net, &nodes), 0, "{pause:?}");
         for node in &nodes {
             let is_pause = |event: &Event| {
-                matches!(event, Event::Paused { duration }
+                matches!(event, Event::Paused { duration, .. }
                 if duration.abs_diff(pause) < secs(2))
             };
             assert_eq!(net.count(*node, is_pause), usize::from(pause > secs(1)), "{pause:?}");

@@ -15,7 +15,7 @@ use crate::tests::common::{Net, config, ms, secs};
 
 /// The warnings of a node in its first minute, with their times. Its seed never answers.
 fn warnings(seed: &str) -> Vec<(Instant, String)> {
-    let config = Config { seeds: vec![seed.to_owned()], ..Config::default() };
+    let config = with!(Config { seeds: vec![seed.to_owned()], ..Config::default() });
     let mut core =
         Core::new(config, "127.0.0.1:9000".parse().unwrap(), Instant::ZERO, START_MS, 1).unwrap();
     let (mut out, mut warnings) = (Output::new(), Vec::new());
@@ -52,7 +52,8 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
     let mut net = Net::new(14);
     let nodes = net.cluster(3, config());
     let seeds = vec![nodes[0].to_string()];
-    let local = net.start_at("127.0.0.1:4000".parse().unwrap(), Config { seeds, ..config() }, 0);
+    let local =
+        net.start_at("127.0.0.1:4000".parse().unwrap(), with!(Config { seeds, ..config() }), 0);
     net.run_for(secs(20));
     assert!(net.node(local).members().is_empty());
     assert!(nodes.iter().all(|node| net.node(*node).members().len() == 2));
@@ -76,7 +77,7 @@ fn halves_meet_through_their_seed_however_many_peers_have_failed() {
 }
 
 fn seeded(name: &str) -> Config {
-    Config { seeds: vec![name.to_owned()], ..config() }
+    with!(Config { seeds: vec![name.to_owned()], ..config() })
 }
 
 /// The live addresses come after many dead ones.
@@ -145,9 +146,9 @@ fn replayed_contact_neither_disables_a_seed_nor_starts_a_cluster() {
         let mut net = Net::new(19);
         let node = reflect(&mut net, seed, count);
         net.run_for(secs(30));
-        assert!(!net.node(node).has_joined(None));
+        assert!(!net.is_ready(node));
         net.start_at(seed.parse().unwrap(), config(), 0);
-        assert!(net.run_until(secs(2), |net| net.node(node).has_joined(None)).is_some());
+        assert!(net.run_until(secs(2), |net| net.is_ready(node)).is_some());
     }
 }
 
@@ -156,7 +157,7 @@ fn replayed_contact_neither_disables_a_seed_nor_starts_a_cluster() {
 fn address_that_always_leads_back_makes_a_node_its_own_seed_but_not_for_good() {
     let mut net = Net::new(20);
     let node = reflect(&mut net, "10.0.0.9:9000", 10);
-    assert!(net.node(node).has_joined(None));
+    assert!(net.is_ready(node));
     let other = net.start_at("10.0.0.9:9000".parse().unwrap(), config(), 0);
     let has_met = |net: &Net| net.state(node, other) == Some(PeerState::Alive);
     assert!(net.run_until(secs(100), has_met).is_some());
@@ -170,7 +171,7 @@ fn clone_whose_clock_is_behind_does_not_take_the_name() {
         let mut patient = config();
         patient.detector.tolerance = 5.0;
         let reader = net.start(patient.clone());
-        let named = Config { name: Some("web".into()), ..patient.clone() };
+        let named = with!(Config { name: Some("web".into()), ..patient.clone() });
         let original = net.join(named.clone(), &[reader]);
         let third = net.join(patient, &[reader]);
         net.run_for(secs(10));
@@ -178,8 +179,11 @@ fn clone_whose_clock_is_behind_does_not_take_the_name() {
             net.isolate(third);
         }
         let seeds = Vec::from_iter(has_seed.then(|| reader.to_string()));
-        let clone =
-            net.start_at("10.0.0.9:9000".parse().unwrap(), Config { seeds, ..named }, -3_600_000);
+        let clone = net.start_at(
+            "10.0.0.9:9000".parse().unwrap(),
+            with!(Config { seeds, ..named }),
+            -3_600_000,
+        );
         if !has_seed {
             net.act(clone, |node, now, out| node.begin_join(now, &[reader.to_string()], out))
                 .unwrap();

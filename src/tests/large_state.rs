@@ -62,7 +62,7 @@ fn overseas() -> Faults {
 fn join_behind(sim: &mut Engine, seed: Peer, faults: Faults) -> Peer {
     let new = Peer::from("10.9.9.9:9000".parse::<std::net::SocketAddr>().unwrap());
     sim.faults_in(1, Scope::Node(new), faults);
-    let config = Config { seeds: vec![seed.to_string()], ..Config::default() };
+    let config = with!(Config { seeds: vec![seed.to_string()], ..Config::default() });
     sim.start_at(new.addr(), config, 0).unwrap()
 }
 
@@ -119,7 +119,7 @@ fn newcomer_stops_asking_members_that_are_far_away() {
 
 #[test]
 fn newcomer_fetches_within_its_zone() {
-    let in_zone = |zone: &str| Config { zone: Some(zone.to_owned()), ..Config::default() };
+    let in_zone = |zone: &str| with!(Config { zone: Some(zone.to_owned()), ..Config::default() });
     let (mut sim, nodes) = cluster(6, in_zone("far"));
     let near = sim.join(in_zone("near"), &nodes[..1]).unwrap();
     fill(&mut sim, nodes[0], 30, 30_000);
@@ -133,7 +133,7 @@ fn newcomer_fetches_within_its_zone() {
 
 #[test]
 fn newcomer_falls_back_to_the_seed_if_its_zone_does_not_answer() {
-    let in_zone = |zone: &str| Config { zone: Some(zone.to_owned()), ..Config::default() };
+    let in_zone = |zone: &str| with!(Config { zone: Some(zone.to_owned()), ..Config::default() });
     let (mut sim, nodes) = cluster(3, in_zone("far"));
     let near = sim.join(in_zone("near"), &nodes[..1]).unwrap();
     fill(&mut sim, nodes[0], 30, 30_000);
@@ -235,8 +235,9 @@ fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
 /// over again and again.
 #[test]
 fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
-    let limits = Limits { keys: 500, ..Limits::default() };
-    let (mut sim, nodes) = cluster(3, Config { rumor_bytes: 5_000, limits, ..Config::default() });
+    let limits = with!(Limits { keys: 500, ..Limits::default() });
+    let (mut sim, nodes) =
+        cluster(3, with!(Config { rumor_bytes: 5_000, limits, ..Config::default() }));
     let writer = nodes[0];
     for write in 0..30_000 {
         sim.set(writer, &format!("job/{}", write + 50), &"x".repeat(100)).unwrap();
@@ -253,7 +254,7 @@ fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
 
 #[test]
 fn last_changes_of_a_member_that_leaves_do_not_wait_for_the_send_budget() {
-    let (mut sim, nodes) = cluster(3, Config { rumor_bytes: 5_000, ..Config::default() });
+    let (mut sim, nodes) = cluster(3, with!(Config { rumor_bytes: 5_000, ..Config::default() }));
     write_until(&mut sim, nodes[0], secs(2), |_| false);
     sim.set(nodes[0], "last", &1).unwrap();
     sim.leave(nodes[0]).unwrap();
@@ -272,7 +273,7 @@ fn bulk_write_does_not_wait_for_the_send_budget() {
 
 #[test]
 fn large_values_pass_while_rumors_take_the_whole_budget() {
-    let (mut sim, nodes) = cluster(3, Config { rumor_bytes: 4_000, ..Config::default() });
+    let (mut sim, nodes) = cluster(3, with!(Config { rumor_bytes: 4_000, ..Config::default() }));
     for step in 0..600 {
         for node in &nodes {
             sim.set(*node, "small", &format!("{step:0900}")).unwrap();

@@ -77,7 +77,7 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
 /// Hosts that are short of CPU time answer late, and repeats would only add to their load.
 #[test]
 fn late_acks_cause_no_repeats_with_a_short_interval() {
-    let (mut sim, nodes) = cluster(2, 0, Config { interval: ms(100), ..Config::default() });
+    let (mut sim, nodes) = cluster(2, 0, with!(Config { interval: ms(100), ..Config::default() }));
     sim.set(nodes[0], "key", &1).unwrap();
     sim.run_for(secs(1)).unwrap();
     let before = retries(&sim, &nodes);
@@ -91,7 +91,7 @@ fn late_acks_cause_no_repeats_with_a_short_interval() {
 }
 
 fn with_batch_period(millis: u64) -> Config {
-    Config { batch_period: Some(ms(millis)), ..Config::default() }
+    with!(Config { batch_period: Some(ms(millis)), ..Config::default() })
 }
 
 fn retries(sim: &Engine, nodes: &[Peer]) -> u64 {
@@ -148,7 +148,8 @@ fn renewal_costs_as_little_as_a_small_key() {
 /// The first versions take several TTLs to spread, so many copies expire.
 #[test]
 fn renewals_recover_from_an_overload() {
-    let (mut sim, nodes) = cluster(30, 0, Config { rumor_bytes: 5_000, ..Config::default() });
+    let (mut sim, nodes) =
+        cluster(30, 0, with!(Config { rumor_bytes: 5_000, ..Config::default() }));
     let mut expiries_in = |seconds: usize| {
         for node in nodes.iter().cycle().take(30 * seconds) {
             sim.set_with_ttl(*node, "service", &"x".repeat(800), secs(3)).unwrap();
@@ -164,7 +165,8 @@ fn renewals_recover_from_an_overload() {
 /// Without a budget, each member would send 32 kB/s.
 #[test]
 fn owners_take_turns_beyond_the_send_budget() {
-    let (mut sim, nodes) = cluster(20, 0, Config { rumor_bytes: 8_000, ..Config::default() });
+    let (mut sim, nodes) =
+        cluster(20, 0, with!(Config { rumor_bytes: 8_000, ..Config::default() }));
     sim.record();
     write(&mut sim, &nodes, 50, ms(100), 30);
     let (bytes, _) = traffic(&mut sim, |sim| {
@@ -190,8 +192,8 @@ fn owners_take_turns_beyond_the_send_budget() {
 /// 12 datagrams in a round trip carry 120 kB/s, and 450 kB/s are written.
 #[test]
 fn owners_of_large_values_take_turns_beyond_the_window() {
-    let limits = Limits { transfer_datagrams: 16, ..Limits::default() };
-    let (mut sim, nodes) = cluster(16, 50, Config { limits, ..Config::default() });
+    let limits = with!(Limits { transfer_datagrams: 16, ..Limits::default() });
+    let (mut sim, nodes) = cluster(16, 50, with!(Config { limits, ..Config::default() }));
     write(&mut sim, &nodes, 3_000, ms(100), 50);
     let (bytes, _) = traffic(&mut sim, |sim| write(sim, &nodes, 3_000, ms(100), 50));
     let staleness = staleness(&sim, &nodes, &nodes);
@@ -201,8 +203,8 @@ fn owners_of_large_values_take_turns_beyond_the_window() {
 /// Each version takes several requests, and is overwritten long before.
 #[test]
 fn transfer_finishes_although_its_value_is_overwritten() {
-    let limits = Limits { transfer_datagrams: 8, ..Limits::default() };
-    let (mut sim, nodes) = cluster(2, 50, Config { limits, ..Config::default() });
+    let limits = with!(Limits { transfer_datagrams: 8, ..Limits::default() });
+    let (mut sim, nodes) = cluster(2, 50, with!(Config { limits, ..Config::default() }));
     write(&mut sim, &nodes[..1], 20_000, ms(20), 200);
     let staleness = staleness(&sim, &nodes, &nodes[..1]);
     assert!(staleness < secs(1), "{staleness:?}");

@@ -23,7 +23,7 @@ fn node_with_a_wrong_clock_can_join() {
         net.run_for(secs(5));
         let seeds = vec![peers[0].to_string()];
         let address = peer("10.0.1.2:9000");
-        let late = net.start_at(address, Config { seeds, ..config() }, years * YEAR_MS);
+        let late = net.start_at(address, with!(Config { seeds, ..config() }), years * YEAR_MS);
         let all_alive =
             |net: &Net| peers.iter().all(|at| net.state(*at, late) == Some(PeerState::Alive));
         assert!(net.run_until(secs(1), all_alive).is_some(), "{years} years");
@@ -66,8 +66,8 @@ fn forged_source_address_does_not_amplify_traffic() {
 #[test]
 fn map_within_the_limits_replaces_an_older_one() {
     let mut net = Net::new(4);
-    let limits = Limits { map_bytes: 5_000, ..Limits::default() };
-    let nodes = net.cluster(2, Config { limits, ..config() });
+    let limits = with!(Limits { map_bytes: 5_000, ..Limits::default() });
+    let nodes = net.cluster(2, with!(Config { limits, ..config() }));
     net.set(nodes[0], "a", &"x".repeat(3_000));
     net.run_for(secs(5));
     net.cut(&[nodes[0]], &[nodes[1]]);
@@ -84,7 +84,8 @@ fn map_within_the_limits_replaces_an_older_one() {
 #[test]
 fn forgetting_a_peer_makes_room_for_another() {
     let mut net = Net::new(8);
-    let full = Config { limits: Limits { peers: 2, ..Limits::default() }, ..config() };
+    let full =
+        with!(Config { limits: with!(Limits { peers: 2, ..Limits::default() }), ..config() });
     let nodes = net.cluster(3, full.clone());
     net.run_for(secs(10));
     net.crash(nodes[2]);
@@ -105,7 +106,8 @@ fn forgetting_a_peer_makes_room_for_another() {
 #[test]
 fn ttls_end_on_time_at_other_members() {
     let mut net = Net::new(9);
-    let nodes = net.cluster(2, Config { interval: secs(60), grace: secs(36_000), ..config() });
+    let nodes =
+        net.cluster(2, with!(Config { interval: secs(60), grace: secs(36_000), ..config() }));
     net.run_for(secs(300));
     net.take_events(nodes[1]);
     let set = net.now();
@@ -285,7 +287,7 @@ fn traffic_is_counted_by_peer() {
 fn stalled_transfer_hides_nothing() {
     let mut net = Net::new(1);
     let grace = secs(12);
-    let node = net.start(Config { grace, ..config() });
+    let node = net.start(with!(Config { grace, ..config() }));
     let forger = Forger::new();
     let owner = forger.sender;
     let whole =
@@ -345,8 +347,8 @@ fn forged_request_ids_do_not_block_real_requests() {
 #[test]
 fn tombstones_make_room_for_new_keys() {
     let mut net = Net::new(62);
-    let limits = Limits { keys: 100, ..Limits::default() };
-    let nodes = net.cluster(3, Config { limits, ..config() });
+    let limits = with!(Limits { keys: 100, ..Limits::default() });
+    let nodes = net.cluster(3, with!(Config { limits, ..config() }));
     net.run_for(secs(5));
     for n in 0..600 {
         net.set_with_ttl(nodes[0], &format!("session/{n}"), &n, ms(200));
@@ -363,8 +365,8 @@ fn tombstones_make_room_for_new_keys() {
 #[test]
 fn replacing_keys_in_a_full_map_costs_little() {
     let mut net = Net::new(66);
-    let limits = Limits { keys: 100, ..Limits::default() };
-    let nodes = net.cluster(5, Config { limits, ..config() });
+    let limits = with!(Limits { keys: 100, ..Limits::default() });
+    let nodes = net.cluster(5, with!(Config { limits, ..config() }));
     (0..100).for_each(|n| {
         net.set(nodes[0], &format!("old{n}"), &"x".repeat(900));
     });
@@ -388,9 +390,9 @@ fn replacing_keys_in_a_full_map_costs_little() {
 #[test]
 fn copies_of_all_maps_are_bounded_together() {
     let mut net = Net::new(63);
-    let small = Limits { total_bytes: 50_000, ..Limits::default() };
+    let small = with!(Limits { total_bytes: 50_000, ..Limits::default() });
     let nodes = net.cluster(5, config());
-    let reader = net.join(Config { limits: small, ..config() }, &nodes[..1]);
+    let reader = net.join(with!(Config { limits: small, ..config() }), &nodes[..1]);
     for node in &nodes {
         (0..20).for_each(|n| {
             net.set(*node, &format!("k{n}"), &"x".repeat(1_000));
@@ -408,14 +410,14 @@ fn copies_of_all_maps_are_bounded_together() {
 #[test]
 fn skipped_entries_are_fetched_when_there_is_memory() {
     let mut net = Net::new(65);
-    let small = Limits { total_bytes: 50_000, ..Limits::default() };
+    let small = with!(Limits { total_bytes: 50_000, ..Limits::default() });
     let fill = |net: &mut Net, node: Peer, keys: usize| {
         (0..keys).for_each(|n| {
             net.set(node, &format!("k{n}"), &"x".repeat(1_000));
         });
     };
     let first = net.start(config());
-    let reader = net.join(Config { limits: small, ..config() }, &[first]);
+    let reader = net.join(with!(Config { limits: small, ..config() }), &[first]);
     let mut last = first;
     let has_all = |net: &Net, node: Peer, keys: usize| {
         (0..keys).all(|n| net.get(reader, node, &format!("k{n}")).is_some())
@@ -442,7 +444,8 @@ fn skipped_entries_are_fetched_when_there_is_memory() {
 #[test]
 fn full_table_accepts_newcomers() {
     let mut net = Net::new(64);
-    let full = Config { limits: Limits { peers: 8, ..Limits::default() }, ..config() };
+    let full =
+        with!(Config { limits: with!(Limits { peers: 8, ..Limits::default() }), ..config() });
     let nodes = net.cluster(3, full.clone());
     net.run_for(secs(3));
     for n in 0..30 {

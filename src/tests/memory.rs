@@ -21,11 +21,11 @@ fn value(port: usize) -> Value {
 }
 
 fn start(number: usize, keys: usize) -> Core {
-    let config = Config {
+    let config = with!(Config {
         name: Some(format!("member-{number:05}")),
         initial: (0..keys).map(|number| (key(number), value(8_080))).collect(),
         ..Config::default()
-    };
+    });
     let me = peer(&format!("10.0.0.{number}:9000"));
     Core::new(config, me, Instant::ZERO, START_MS, number as u64).unwrap()
 }

@@ -97,11 +97,10 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
         [(told_us, theirs.local_addr(), "theirs"), (told_them, ours.local_addr(), "ours")]
     {
         let received: Vec<Event> = std::iter::from_fn(|| events.try_recv().ok()).collect();
-        assert_eq!(
-            received,
-            [Event::WrongCluster { addr, cluster: name.to_owned() }],
-            "both notice, once a minute"
-        );
+        let [Event::WrongCluster { addr: sender, cluster, .. }] = &received[..] else {
+            panic!("both notice, once a minute: {received:?}");
+        };
+        assert_eq!((*sender, cluster.as_str()), (addr, name));
     }
     assert_eq!((ours.peers().len(), theirs.peers().len()), (0, 0));
 }

@@ -16,6 +16,7 @@ use crate::protocol::wire::{
     put_sum,
 };
 use crate::stats::Refusal;
+use crate::tests::common::keyed::ENCRYPTION_STEPS;
 use crate::value::Value;
 use crate::zone::Zone;
 
@@ -255,7 +256,7 @@ fn accepted_datagrams_depend_on_keys_cluster_and_step() {
     let (plain, sealed) = (&vectors()["digest"], &vectors()["encrypted digest"]);
     let open =
         |datagram: &[u8], seal: &Seal| Message::open(datagram, seal, &mut Vec::new()).map(|_| ());
-    for step in Encryption::ALL {
+    for step in ENCRYPTION_STEPS {
         let seal = Seal::new(&keyring().with_encryption(step), "grapevine");
         let required = step == Encryption::Require;
         assert_eq!(

@@ -92,7 +92,7 @@ fn newcomer_follows_the_life_of_a_released_member() {
 }
 
 fn seeded(seed: Peer) -> Config {
-    Config { seeds: vec![seed.to_string()], ..Config::default() }
+    with!(Config { seeds: vec![seed.to_string()], ..Config::default() })
 }
 
 #[test]
@@ -115,7 +115,8 @@ fn record_this_version() {
     let mut net = Net::new(1);
     let initial = [("port", Value::encode(&80)), ("large", Value::encode(&large()))];
     let initial = initial.map(|(key, value)| (key.to_owned(), value.unwrap())).into();
-    let old = net.start(Config { name: Some("old".to_owned()), initial, ..Config::default() });
+    let old =
+        net.start(with!(Config { name: Some("old".to_owned()), initial, ..Config::default() }));
     net.tap();
     net.start_at("10.9.9.9:9000".parse().unwrap(), seeded(old), 0);
     net.run_for(secs(3));

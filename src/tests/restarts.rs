@@ -10,7 +10,10 @@ fn have(net: &Net, nodes: &[Peer], owner: Peer, key: &str) -> usize {
 
 fn with_initial(keys: usize, size: usize) -> Config {
     let value = || Value::encode(&"x".repeat(size)).unwrap();
-    Config { initial: (0..keys).map(|n| (format!("key {n}"), value())).collect(), ..config() }
+    with!(Config {
+        initial: (0..keys).map(|n| (format!("key {n}"), value())).collect(),
+        ..config()
+    })
 }
 
 /// Nobody has these values. Requests for them must not take the place of others.
@@ -22,7 +25,7 @@ fn last_large_values_of_a_member_delay_nobody() {
     net.run_for(secs(10));
     let (ending, living) = (nodes[1], nodes[8]);
     net.crash(ending);
-    let restarted = Config { seeds: vec![nodes[0].to_string()], ..with_initial(50, 3_000) };
+    let restarted = with!(Config { seeds: vec![nodes[0].to_string()], ..with_initial(50, 3_000) });
     net.start_at(ending, restarted, 1);
     net.run_for(ms(3));
     net.crash(ending);

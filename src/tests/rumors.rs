@@ -30,7 +30,7 @@ fn times(net: &mut Net, nodes: &[Peer], count: usize) -> Vec<Duration> {
 fn change_reaches_a_hundred_members_at_once() {
     for interval in [ms(100), secs(1), secs(60)] {
         let mut net = Net::new(1);
-        let nodes = net.cluster(100, Config { interval, grace: secs(3_600), ..config() });
+        let nodes = net.cluster(100, with!(Config { interval, grace: secs(3_600), ..config() }));
         net.run_for(secs(5));
         let times = times(&mut net, &nodes, sized(5, 40));
         assert!(times[times.len() - 1] < ms(15), "{interval:?}: {times:?}");
@@ -115,7 +115,8 @@ fn steady_writer_sends_only_new_changes() {
 #[test]
 fn large_value_reaches_members_that_started_together() {
     let mut net = Net::new(8);
-    let nodes = net.cluster(60, Config { interval: secs(10), grace: secs(3_600), ..config() });
+    let nodes =
+        net.cluster(60, with!(Config { interval: secs(10), grace: secs(3_600), ..config() }));
     net.run_for(secs(15));
     net.set(nodes[7], "k", &"x".repeat(60_000));
     let is_known = |net: &Net| nodes.iter().all(|at| net.get(*at, nodes[7], "k").is_some());
@@ -128,7 +129,7 @@ fn large_value_reaches_members_that_started_together() {
 fn rare_changes_are_sent_beside_many_others() {
     for interval in [secs(1), secs(60)] {
         let mut net = Net::new(9);
-        let nodes = net.cluster(41, Config { interval, grace: secs(3_600), ..config() });
+        let nodes = net.cluster(41, with!(Config { interval, grace: secs(3_600), ..config() }));
         net.run_for(secs(5));
         let (quiet, busy) = nodes.split_first().unwrap();
         for n in 0..sized(200, 1_000) {
@@ -170,7 +171,7 @@ fn newcomer_spreads_no_older_maps() {
 #[test]
 fn lost_rumor_is_sent_again() {
     let mut net = Net::new(10);
-    let nodes = net.cluster(3, Config { interval: secs(60), ..config() });
+    let nodes = net.cluster(3, with!(Config { interval: secs(60), ..config() }));
     net.run_for(secs(200));
     net.isolate(nodes[0]);
     net.set(nodes[0], "k", &1);
@@ -203,7 +204,7 @@ fn several_writes_in_a_row_wait_for_no_batch() {
 #[test]
 fn members_without_neighbours_still_exchange_changes() {
     let mut net = Net::new(13);
-    let nodes = net.cluster(20, Config { interval: secs(300), ..config() });
+    let nodes = net.cluster(20, with!(Config { interval: secs(300), ..config() }));
     net.run_for(secs(900));
     nodes[4..].iter().for_each(|node| net.crash(*node));
     for n in 0..100 {

@@ -82,8 +82,8 @@ fn member_that_refutes_again_and_again_is_reported_less_often() {
 
 #[test]
 fn isolated_node_keeps_its_view_for_the_configured_time() {
-    let detector = DetectorConfig { isolation: 20.0, ..DetectorConfig::default() };
-    let (mut net, nodes) = settled(3, Config { detector, ..config() });
+    let detector = with!(DetectorConfig { isolation: 20.0, ..DetectorConfig::default() });
+    let (mut net, nodes) = settled(3, with!(Config { detector, ..config() }));
     net.isolate(nodes[0]);
     net.run_for(secs(20));
     assert!(net.node(nodes[0]).stats().isolated && is_suspected(&net, nodes[0], nodes[1]));

@@ -208,10 +208,10 @@ fn long_transfer_passes_a_path_with_a_small_mtu() {
 fn members_with_different_datagram_sizes_exchange_everything() {
     let mut net = Net::new(13);
     let sizes = [576, 1_400, 8_900, 65_507];
-    let first = net.start(Config { max_datagram: sizes[0], ..config() });
+    let first = net.start(with!(Config { max_datagram: sizes[0], ..config() }));
     let others = sizes[1..].iter().map(|size| {
         let max_datagram = *size;
-        net.join(Config { max_datagram, rumor_bytes: 1 << 20, ..config() }, &[first])
+        net.join(with!(Config { max_datagram, rumor_bytes: 1 << 20, ..config() }), &[first])
     });
     let peers: Vec<Peer> = [first].into_iter().chain(others.collect::<Vec<_>>()).collect();
     for (n, peer) in peers.iter().enumerate() {

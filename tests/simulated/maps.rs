@@ -1,6 +1,6 @@
 //! The values that members read: large ones, those with a TTL, and all among random faults.
 
-use grapevine::internals::{Engine, Faults};
+use grapevine::internals::{Checks, Engine, Faults};
 use grapevine::{Config, Peer};
 
 use crate::world::{World, distant, lan, on, secs, shown};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults, Scope};
+use grapevine::internals::{Checks, Engine, Faults, Scope};
 use grapevine::{Config, Peer, Value};
 use grapevine_lab::Regions;
 

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use grapevine::internals::{Coverage, FaultKind, Outcome, Plan, Rule, Torture, shrink, torture};
+use grapevine::internals::{Coverage, FaultKind, Outcome, Plan, Torture, shrink, torture};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
@@ -70,7 +70,7 @@ struct Totals {
     slowest: (Duration, u64),
     coverage: Coverage,
     /// The seeds that broke each rule.
-    broken: BTreeMap<Rule, Vec<u64>>,
+    broken: BTreeMap<&'static str, Vec<u64>>,
 }
 
 fn main() -> ExitCode {
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
         totals.add(seed, &outcome);
         // Print at once, because the other runs may take an hour.
         for violation in &outcome.violations {
-            if totals.broken[&violation.rule].len() <= SHOWN {
+            if totals.broken[violation.rule].len() <= SHOWN {
                 println!("FAILED seed {seed}: {violation}");
             }
         }
@@ -120,7 +120,7 @@ fn report(options: &Options, totals: &Totals) -> ExitCode {
     let hours = totals.simulated.as_secs_f64() / 3_600.0;
     println!("{} runs, {hours:.1} h of virtual time, {} steps", totals.runs, totals.steps);
     for (rule, seeds) in &totals.broken {
-        println!("\nFAILED: {rule:?} in {} runs: {}", seeds.len(), joined(seeds.iter().take(12)));
+        println!("\nFAILED: {rule} in {} runs: {}", seeds.len(), joined(seeds.iter().take(12)));
         println!("  {}", options.command(seeds[0]));
         if options.shrink {
             print_needed_faults(options, seeds[0]);

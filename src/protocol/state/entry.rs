@@ -60,7 +60,7 @@ pub struct Entry {
     pub deadline: Option<Instant>,
     /// Whether the entry is stale: it is from before a transfer of the whole map that has not
     /// confirmed it yet. It is readable, but not offered to other members.
-    pub(crate) stale: bool,
+    pub stale: bool,
     /// Whether the previous entry of the key had or announced the same value. Rumors then carry
     /// only the value's id, even after it has expired here, because resending whole values would
     /// keep an overloaded cluster overloaded.

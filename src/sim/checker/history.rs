@@ -8,8 +8,9 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::protocol::state::{Content, Entry, Progress, Status};
+use crate::sim::Cause;
 use crate::sim::checker::view::View;
-use crate::sim::checker::{Broken, Cause, Delays, Rule, ensure};
+use crate::sim::checker::{Broken, Delays, Rule, ensure};
 use crate::value::Key;
 
 #[derive(Default)]

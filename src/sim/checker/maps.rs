@@ -7,9 +7,10 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::state::{Content, Entry, Progress};
+use crate::sim::Cause;
 use crate::sim::checker::history::{Run, Write, find};
 use crate::sim::checker::view::{Held, View};
-use crate::sim::checker::{Broken, Cause, Rule, Truth, ensure};
+use crate::sim::checker::{Broken, Rule, Truth, ensure};
 use crate::value::{Key, Value};
 
 /// The maps that one process has shown so far, by their owners.

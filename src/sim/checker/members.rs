@@ -44,7 +44,7 @@ impl MemberLog {
         for event in &view.events {
             match event {
                 Event::PeerForgotten { peer, .. } if *peer == view.me => {}
-                Event::NewPeer { peer, generation } => {
+                Event::NewPeer { peer, generation, .. } => {
                     self.new_peer(view, *peer, *generation, truth)?;
                 }
                 Event::PeerAlive { peer, generation, .. }

@@ -4,6 +4,7 @@
 //! state. A peer is checked when its heartbeat has changed. Its map is checked after an event, or
 //! when its size, progress or checksum has changed.
 
+mod agreement;
 mod history;
 mod maps;
 mod members;
@@ -11,25 +12,22 @@ mod members;
 mod tests;
 mod view;
 
+use std::any::Any;
 use std::collections::BTreeMap;
-use std::fmt;
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use strum::VariantArray;
+use strum::{IntoStaticStr, VariantArray};
 
 use crate::instant::Instant;
 use crate::member::Peer;
-use crate::protocol::Output;
-use crate::sim::host::Host;
+use crate::sim::{Cause, Engine, Monitor, Step, Violation};
 use history::History;
 use maps::MapLog;
 use members::MemberLog;
 use view::{Held, Outlines, View};
 
-/// The invariants that a [checked](crate::sim::Engine::checked) simulation checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
-#[non_exhaustive]
+/// The invariants that a [checked](Checks::checked) simulation checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 pub enum Rule {
     /// Each copy of a map contains only what its owner wrote.
     OnlyTheOwnerWrites,
@@ -121,56 +119,71 @@ pub enum Rule {
     IdleClustersAreQuiet,
 }
 
-/// A broken invariant.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub struct Violation {
-    /// The invariant.
-    pub rule: Rule,
-    /// The time on the simulator's clock.
-    pub now: Instant,
-    /// The node, if it concerns one.
-    pub at: Option<Peer>,
-    /// The details.
-    pub text: String,
-}
-
-impl Violation {
-    pub(super) fn new(rule: Rule, now: Instant, at: Option<Peer>, mut text: String) -> Violation {
-        // Values may be large.
-        let end = text.char_indices().nth(MAX_TEXT_CHARS).map_or(text.len(), |(end, _)| end);
-        text.truncate(end);
-        Violation { rule, now, at, text }
+impl Rule {
+    /// Returns the name under which a [`Violation`] reports this rule.
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 }
 
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seconds = self.now.as_micros() as f64 / 1e6;
-        write!(f, "{:?} is broken at {seconds:.6} s", self.rule)?;
-        if let Some(at) = self.at {
-            write!(f, " by {at}")?;
+/// Adds the checks to the simulator's [`Engine`].
+pub trait Checks {
+    /// Checks the invariants in [`Rule`] at every step, which doubles the run time. Call it before
+    /// the first node starts.
+    #[must_use]
+    fn checked(self) -> Self;
+
+    /// Disables the checks of what nodes believe about third parties. Call it before you add an
+    /// intruder that has the keys of the cluster.
+    fn expect_lies(&mut self);
+
+    /// Returns the first disagreement between nodes, if any.
+    ///
+    /// Each node that runs and has not left must list exactly the others as alive. Its copies must
+    /// equal the maps of the owners, with TTLs as exact as clocks and delays permit.
+    fn disagreement(&self) -> Option<String>;
+
+    /// [Ends all faults](Engine::calm) and runs until all nodes agree on the live members and their
+    /// maps. Returns the time that this took.
+    ///
+    /// # Errors
+    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Engine::run_for`].
+    fn settle(&mut self, within: Duration) -> Result<Duration, Violation>;
+}
+
+impl Checks for Engine {
+    fn checked(mut self) -> Engine {
+        self.set_monitor(Box::new(Checker::default()));
+        self
+    }
+
+    fn expect_lies(&mut self) {
+        let monitor = self.monitor_mut().map(|monitor| monitor as &mut dyn Any);
+        if let Some(checker) = monitor.and_then(|monitor| monitor.downcast_mut::<Checker>()) {
+            checker.truth.among_liars = true;
         }
-        write!(f, ": {}", self.text)
+    }
+
+    fn disagreement(&self) -> Option<String> {
+        agreement::first_disagreement(self)
+    }
+
+    fn settle(&mut self, within: Duration) -> Result<Duration, Violation> {
+        self.calm();
+        let start = self.now();
+        while let Some(problem) = self.disagreement() {
+            if self.now() - start >= within {
+                let text = format!("no agreement after {within:?}: {problem}");
+                return Err(Violation::new(Rule::Agreement.name(), self.now(), None, text));
+            }
+            self.run_for(SETTLE_INTERVAL)?;
+        }
+        Ok(self.now() - start)
     }
 }
 
-impl std::error::Error for Violation {}
-
-/// The reason for a step of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
-    /// The start of the node.
-    Start,
-    /// A call of the program.
-    Call,
-    /// A deadline.
-    Timer,
-    /// A datagram from this address.
-    Datagram(SocketAddr),
-}
-
-const MAX_TEXT_CHARS: usize = 600;
+/// The time between two checks of [`Checks::settle`]. Each takes N² comparisons of maps.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of steps of a node between two checks of its whole state. The others skip unchanged
 /// parts.
 const FULL_CHECK_EVERY: u64 = 32;
@@ -178,7 +191,7 @@ const FULL_CHECK_EVERY: u64 = 32;
 const HOPS: u32 = 8;
 
 #[derive(Default)]
-pub(super) struct Checker {
+struct Checker {
     truth: Truth,
     processes: BTreeMap<Peer, Process>,
     /// All views so far. Tests change them, and check them again.
@@ -222,68 +235,45 @@ struct Process {
     members: MemberLog,
 }
 
-impl Checker {
-    /// Stops checking that entries come from their owners. All other checks stay.
-    pub(super) fn expect_lies(&mut self) {
-        self.truth.among_liars = true;
-    }
-
-    /// Records the time that a datagram was in transit.
-    pub(super) fn transit(&mut self, time: Duration) {
+impl Monitor for Checker {
+    fn transit(&mut self, time: Duration) {
         self.truth.delays.last = time;
     }
 
-    /// Records that a machine was suspended until now, which delays the end of TTLs there.
-    pub(super) fn slept(&mut self, now: Instant, time: Duration) {
+    fn slept(&mut self, now: Instant, time: Duration) {
         self.truth.delays.slept.push((now, time));
     }
 
-    /// Records the drift of a clock, in parts per million.
-    pub(super) fn drift(&mut self, ppm: i32) {
+    fn drift(&mut self, ppm: i32) {
         let delays = &mut self.truth.delays;
         delays.drift = delays.drift.max(f64::from(ppm.unsigned_abs()) / 1e6);
     }
 
-    /// Records that all faults have ended.
-    pub(super) fn calm(&mut self) {
+    fn calm(&mut self) {
         self.truth.history.calm(&self.truth.delays);
         self.truth.delays.longest = Duration::ZERO;
     }
 
-    /// Returns how much the rest of a TTL may differ between two nodes.
-    pub(super) fn tolerance(&self, left: Duration) -> Duration {
-        self.truth.delays.tolerance(left).max(self.truth.history.tolerance_before_calm)
-    }
-
-    /// Checks the state of a node after a step.
-    pub(super) fn check_step(
-        &mut self,
-        now: Instant,
-        cause: Cause,
-        host: &Host,
-        out: &Output,
-    ) -> Result<(), Violation> {
-        let at = Peer::from(host.addr);
-        let process = Process::at(&mut self.processes, at, host.runs);
-        let me = host.node.as_ref().map(|node| node.me());
+    fn check_step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
+        let process = Process::at(&mut self.processes, step.at, step.run);
+        let me = Some(step.core.me());
         let has_moved = process.me.is_some() && process.me != me;
         if has_moved {
             // Nobody has met it yet, so it starts afresh at its new address.
-            *process = Process { run: host.runs, ..Process::default() };
+            *process = Process { run: step.run, ..Process::default() };
         }
         process.me = me;
         process.steps += 1;
         let all = process.steps % FULL_CHECK_EVERY == 1;
         let delays = &mut self.truth.delays;
         let transit = std::mem::take(&mut delays.last).max(process.gaps.1);
-        match host.node.as_ref().map(|node| node.stats()) {
-            Some(stats) if stats.gaps > process.gaps.0 => process.gaps = (stats.gaps, transit),
-            Some(stats) if stats.backlog > 0 => {}
-            _ => process.gaps.1 = Duration::ZERO,
+        let stats = step.core.stats();
+        if stats.gaps > process.gaps.0 {
+            process.gaps = (stats.gaps, transit);
+        } else if stats.backlog == 0 {
+            process.gaps.1 = Duration::ZERO;
         }
-        let Some(mut view) = View::of((now, cause), host, out, all, &mut process.outlines) else {
-            return Ok(());
-        };
+        let mut view = View::of(step, all, &mut process.outlines);
         view.transit = transit;
         if has_moved {
             view.cause = Cause::Start;
@@ -296,10 +286,23 @@ impl Checker {
         self.views.push(view.clone());
         self.check(&view)
     }
+}
+
+impl Checker {
+    /// Returns the checker of a simulation, if it is checked.
+    fn of(engine: &Engine) -> Option<&Checker> {
+        let monitor: &dyn Any = engine.monitor()?;
+        monitor.downcast_ref()
+    }
+
+    /// Returns how much the rest of a TTL may differ between two nodes.
+    fn tolerance(&self, left: Duration) -> Duration {
+        self.truth.delays.tolerance(left).max(self.truth.history.tolerance_before_calm)
+    }
 
     fn check(&mut self, view: &View) -> Result<(), Violation> {
         let result = self.check_rules(view);
-        result.map_err(|(rule, text)| Violation::new(rule, view.now, Some(view.at), text))
+        result.map_err(|(rule, text)| Violation::new(rule.name(), view.now, Some(view.at), text))
     }
 
     fn check_rules(&mut self, view: &View) -> Result<(), Broken> {

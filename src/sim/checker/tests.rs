@@ -2,13 +2,14 @@
 //! checker must report exactly that rule.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::view::Seen;
 use super::*;
 use crate::config::Config;
-use crate::event::Event;
+use crate::event::{Event, EventKind};
 use crate::member::PeerState;
 use crate::protocol::state::{Content, Entry, Status};
 use crate::sim::{Engine, Intruder, Liar, Outbox};
@@ -16,10 +17,10 @@ use crate::value::{Key, Value};
 
 const LONG: Duration = Duration::from_secs(3_600);
 
-/// The views of a valid run with writes, deletes, TTLs, a crash and a restart.
+/// The views of a valid run with writes, deletes, TTLs, a crash, a restart and a leave.
 static VALID: LazyLock<Vec<View>> = LazyLock::new(|| {
     let mut sim = Engine::new(11).checked();
-    let config = Config { grace: Duration::from_secs(12), ..Config::default() };
+    let config = with!(Config { grace: Duration::from_secs(12), ..Config::default() });
     let nodes = sim.cluster(4, config).unwrap();
     for round in 0..12 {
         for (n, node) in nodes.iter().enumerate() {
@@ -35,11 +36,46 @@ static VALID: LazyLock<Vec<View>> = LazyLock::new(|| {
     sim.restart(nodes[3]).unwrap();
     sim.set(nodes[3], "count", "anew").unwrap();
     sim.run_for(Duration::from_secs(6)).unwrap();
-    sim.checker.unwrap().views
+    sim.leave(nodes[2]).unwrap();
+    sim.run_for(Duration::from_millis(100)).unwrap();
+    Checker::of(&sim).unwrap().views.clone()
 });
 
+/// Makes up an event about a member. Only the library can construct events, so this changes one
+/// from the valid run.
+fn forged_event(kind: EventKind, about: Peer, its_generation: u64) -> Event {
+    let mut events = VALID.iter().flat_map(|view| &view.events);
+    let mut event = events.find(|event| event.kind() == kind).unwrap().clone();
+    let (Event::NewPeer { peer, generation, .. }
+    | Event::PeerFailed { peer, generation, .. }
+    | Event::PeerLeft { peer, generation, .. }
+    | Event::Delete { peer, generation, .. }
+    | Event::Expire { peer, generation, .. }) = &mut event
+    else {
+        panic!("{kind:?} can't be forged");
+    };
+    *peer = about;
+    *generation = its_generation;
+    if let Event::PeerFailed { phi, .. } = &mut event {
+        *phi = Some(9.0);
+    }
+    event
+}
+
+/// Changes an event that reports the end of an entry, so that it is about this entry.
+fn about_entry(mut event: Event, its_key: Key, entry: &Entry) -> Event {
+    if let Event::Delete { key, version, .. } | Event::Expire { key, version, .. } = &mut event {
+        *key = its_key;
+        *version = entry.version;
+    }
+    if let (Event::Expire { value, .. }, Content::Value(its_value)) = (&mut event, &entry.content) {
+        *value = its_value.clone();
+    }
+    event
+}
+
 /// Returns the first rule that these views break.
-fn broken_by(mut checker: Checker, views: &[View]) -> Option<Rule> {
+fn broken_by(mut checker: Checker, views: &[View]) -> Option<&'static str> {
     views.iter().find_map(|view| checker.check(view).err()).map(|violation| violation.rule)
 }
 
@@ -50,7 +86,7 @@ fn breaks(rule: Rule, what: &str, mut change: impl FnMut(&mut View) -> Option<()
     let later = views.len() / 4;
     let spoiled = views[later..].iter_mut().position(|view| change(view).is_some());
     let spoiled = later + spoiled.expect("a view to change");
-    assert_eq!(broken_by(Checker::default(), &views[..=spoiled]), Some(rule), "{what}");
+    assert_eq!(broken_by(Checker::default(), &views[..=spoiled]), Some(rule.name()), "{what}");
 }
 
 /// Finds an entry in a copy of a peer's map. Returns it with the peer, its generation and the key.
@@ -115,7 +151,7 @@ fn forged_state_is_detected() {
     breaks(Rule::OnlyTheOwnerWrites, "a false report of leaving", |view| {
         let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
         seen.state = PeerState::Left;
-        view.events.push(Event::PeerLeft { peer, generation, name: "a".into() });
+        view.events.push(forged_event(EventKind::PeerLeft, peer, generation));
         Some(())
     });
     breaks(Rule::OnlyTheOwnerWrites, "a version", |view| {
@@ -190,8 +226,8 @@ fn returning_or_vanishing_value_is_detected() {
     });
     breaks(Rule::NothingVanishes, "a deletion without a tombstone", |view| {
         let (peer, generation, key, entry) = copied(view, is_value)?;
-        let version = entry.version;
-        view.events.push(Event::Delete { peer, generation, key, version, name: "a".into() });
+        let event = about_entry(forged_event(EventKind::Delete, peer, generation), key, entry);
+        view.events.push(event);
         Some(())
     });
 }
@@ -209,9 +245,8 @@ fn ttl_that_ends_late_or_early_is_detected() {
     breaks(Rule::TtlsEndOnTime, "a value without a TTL", |view| {
         let (peer, generation, key, entry) =
             copied(view, |entry| is_value(entry) && entry.deadline.is_none())?;
-        let Content::Value(value) = entry.content.clone() else { return None };
-        let version = entry.version;
-        view.events.push(Event::Expire { peer, generation, key, value, version, name: "a".into() });
+        let event = about_entry(forged_event(EventKind::Expire, peer, generation), key, entry);
+        view.events.push(event);
         Some(())
     });
 }
@@ -234,7 +269,7 @@ fn late_ttl_is_detected_after_long_delays() {
     let mut checker = Checker::default();
     checker.truth.delays.longest = Duration::from_secs(90);
     let broken = broken_by(checker, &views[..=spoiled.expect("a view to change")]);
-    assert_eq!(broken, Some(Rule::TtlsEndOnTime));
+    assert_eq!(broken, Some(Rule::TtlsEndOnTime.name()));
 }
 
 #[test]
@@ -274,7 +309,7 @@ fn decreasing_progress_is_detected() {
     breaks(Rule::OldRunsDoNotReturn, "an older generation", |view| {
         let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
         seen.held.progress.generation -= 1;
-        view.events.push(Event::NewPeer { peer, generation: generation - 1 });
+        view.events.push(forged_event(EventKind::NewPeer, peer, generation - 1));
         Some(())
     });
 }
@@ -283,13 +318,13 @@ fn decreasing_progress_is_detected() {
 fn unfounded_failure_is_detected() {
     breaks(Rule::NoNodeIsItsOwnPeer, "its own failure", |view| {
         let (peer, generation) = (view.me, view.own.progress.generation);
-        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0), name: "a".into() });
+        view.events.push(forged_event(EventKind::PeerFailed, peer, generation));
         Some(())
     });
     breaks(Rule::PausesCauseNoFailures, "a peer that was alive a moment ago", |view| {
         let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
         seen.state = PeerState::Failed;
-        view.events.push(Event::PeerFailed { peer, generation, phi: Some(9.0), name: "a".into() });
+        view.events.push(forged_event(EventKind::PeerFailed, peer, generation));
         Some(())
     });
 }
@@ -349,12 +384,12 @@ impl Intruder for Restless {
 fn endless_loop_and_lasting_disagreement_are_detected() {
     let mut sim = Engine::new(1).checked();
     sim.intrude(SocketAddr::from(([10, 9, 9, 9], 9)), Restless);
-    assert_eq!(sim.run_for(LONG).unwrap_err().rule, Rule::TimePasses);
+    assert_eq!(sim.run_for(LONG).unwrap_err().rule, Rule::TimePasses.name());
 
     let mut sim = Engine::new(1).checked();
     let strangers = [sim.start(Config::default()).unwrap(), sim.start(Config::default()).unwrap()];
     let violation = sim.settle(Duration::from_secs(20)).unwrap_err();
-    assert_eq!(violation.rule, Rule::Agreement);
+    assert_eq!(violation.rule, Rule::Agreement.name());
     assert!(violation.text.contains(&strangers[1].to_string()), "{violation}");
 }
 
@@ -369,6 +404,6 @@ fn node_that_accepts_forged_entries_is_detected() {
         sim.intrude(addr, Liar::new(seed, addr, &Config::default(), &nodes));
         sim.run_for(Duration::from_secs(20)).err()
     };
-    let rules: BTreeSet<Rule> = (0..8).filter_map(run).map(|violation| violation.rule).collect();
-    assert!(rules.contains(&Rule::OnlyTheOwnerWrites), "{rules:?}");
+    let rules: BTreeSet<&str> = (0..8).filter_map(run).map(|violation| violation.rule).collect();
+    assert!(rules.contains(Rule::OnlyTheOwnerWrites.name()), "{rules:?}");
 }

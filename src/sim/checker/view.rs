@@ -6,10 +6,8 @@ use crate::config::Limits;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
-use crate::protocol::Output;
 use crate::protocol::state::{Entry, Map, Member, OwnMap, Progress, Status};
-use crate::sim::checker::Cause;
-use crate::sim::host::Host;
+use crate::sim::{Cause, Step};
 use crate::value::Key;
 
 /// A copy of the state of a node after a step.
@@ -140,17 +138,11 @@ impl Outline {
 }
 
 impl View {
-    /// Copies the parts of a node's state that may have changed, or `all`. `None` if no node is
-    /// running.
-    pub(super) fn of(
-        (now, cause): (Instant, Cause),
-        host: &Host,
-        out: &Output,
-        all: bool,
-        outlines: &mut Outlines,
-    ) -> Option<View> {
-        let node = host.node.as_ref()?;
-        let (known, config, local) = (node.members(), node.config(), host.clock.at(now));
+    /// Copies the parts of a node's state that may have changed, or `all`.
+    pub(super) fn of(step: &Step<'_>, all: bool, outlines: &mut Outlines) -> View {
+        let Step { at, run, now, local, cause, core: node, out } = *step;
+        let known = node.members();
+        let config = node.config();
         let has_event = |peer| out.events.iter().any(|event| event.peer() == Some(peer));
         let is_duplicate = known.is_duplicate(known.me());
         let outline = Outline { is_duplicate, ..Outline::of_own(known.own()) };
@@ -186,10 +178,10 @@ impl View {
             outlines.members.push((peer, silence, outline));
         }
         gone.extend(before.map(|(other, ..)| other));
-        Some(View {
-            at: Peer::from(host.addr),
+        View {
+            at,
             now,
-            run: host.runs,
+            run,
             local,
             cause,
             transit: Duration::ZERO,
@@ -207,6 +199,6 @@ impl View {
             max_datagram: config.max_datagram,
             limits: config.limits,
             interval: config.interval,
-        })
+        }
     }
 }

@@ -110,7 +110,7 @@ impl Run<'_> {
     fn check_event(&mut self, id: usize, time: Instant, event: &Event) {
         let unless = |holds: bool| (!holds).then(|| format!("{event:?}"));
         match event {
-            Event::PeerAlive { peer, name, generation } => {
+            Event::PeerAlive { peer, name, generation, .. } => {
                 let Some(other) = self.process_of(*peer, *generation) else { return };
                 let is_whole = *name == self.processes[other].name && self.has_initial(id, other);
                 self.check(Rule::MembersArriveWhole, id, unless(is_whole));

@@ -91,12 +91,12 @@ impl Deployment {
     /// Draws a setup from the seed of a plan.
     pub fn random(plan: &Plan) -> Deployment {
         let mut rng = Draws::new(plan.seed, [u64::MAX, 1]).rng(Purpose::Plan);
-        let base = Config {
+        let base = with!(Config {
             interval: Duration::from_millis(pick(&mut rng, [400, 1_000, 1_000, 1_000, 2_000])),
             // Small limits, so that runs reach them.
-            limits: Limits { peers: 64.max(8 * plan.nodes), keys: 64, ..Limits::default() },
+            limits: with!(Limits { peers: 64.max(8 * plan.nodes), keys: 64, ..Limits::default() }),
             ..Config::default()
-        };
+        });
         Deployment {
             config: with_random_settings(base, &mut rng),
             seeding: Seeding::VARIANTS[rng.usize(..Seeding::VARIANTS.len())],
@@ -139,19 +139,19 @@ pub(super) fn address(number: usize) -> Peer {
 pub(super) fn with_random_settings(config: Config, rng: &mut Rng) -> Config {
     let max_datagram = pick(rng, [576, 1_400, 1_400, 8_192]);
     let tolerance = pick(rng, [1.0, 1.0, 1.0, 2.0]);
-    Config {
+    with!(Config {
         fanout: rng.usize(1..=3),
         max_datagram,
         rumor_bytes: pick(rng, [3 * max_datagram, 262_144]),
         grace: Duration::from_secs(pick(rng, [30, 3_600])),
-        detector: DetectorConfig { tolerance, ..config.detector },
-        limits: Limits {
+        detector: with!(DetectorConfig { tolerance, ..config.detector }),
+        limits: with!(Limits {
             events: pick(rng, [16, 64, 4_096]),
             transfer_datagrams: pick(rng, [8, 256, 256]),
             ..config.limits
-        },
+        }),
         ..config
-    }
+    })
 }
 
 /// The keyring after this many steps of the documented procedures: first turning encryption on, and

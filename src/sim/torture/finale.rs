@@ -4,10 +4,12 @@
 use std::time::Duration;
 
 use crate::member::PeerState;
-use crate::sim::checker::{Rule, Violation};
+use crate::sim::Violation;
+use crate::sim::checker::{Checks, Rule};
 use crate::sim::network::REPLAY_AFTER;
 use crate::sim::torture::plan::{Exit, Fault, FaultKind};
 use crate::sim::torture::run::{Action, Process, Run};
+use crate::sim::with_core;
 
 /// The time between two checks for agreement. Each takes N² comparisons of maps.
 const POLL: Duration = Duration::from_millis(200);
@@ -102,7 +104,7 @@ impl Run<'_> {
     fn check_subscribers(&mut self) {
         let id = self.running()[0];
         let limits =
-            self.processes.iter().map(|it| it.node.with_core(|core, _| core.config().limits));
+            self.processes.iter().map(|it| with_core(&it.node, |core, _| core.config().limits));
         let limit = limits.map(|limits| limits.events).max().unwrap_or_default();
         for subscription in std::mem::take(&mut self.stalled) {
             // The last event may exceed the limit.
@@ -172,7 +174,7 @@ impl Run<'_> {
         let running = self.running();
         let victim = running[self.processes.len() % running.len()];
         let tolerance = |id: &usize| {
-            self.processes[*id].node.with_core(|core, _| core.config().detector.tolerance)
+            with_core(&self.processes[*id].node, |core, _| core.config().detector.tolerance)
         };
         let mut intervals = 2.0 + running.iter().map(tolerance).fold(0.0, f64::max);
         if self.active_faults().any(|fault| matches!(fault, Fault::Drift(..))) {
@@ -198,7 +200,7 @@ fn keeps_looking_for(from: &Process, to: &Process) -> bool {
     let Some(info) = from.node.peer_info(to.peer) else { return false };
     let is_same_run = info.generation == to.node.generation();
     let is_same_member = info.name.as_peer().is_none() && info.name == to.name;
-    let grace = from.node.with_core(|core, _| core.config().grace);
+    let grace = with_core(&from.node, |core, _| core.config().grace);
     match info.state {
         PeerState::Alive | PeerState::Joining => is_same_run,
         PeerState::Failed => (is_same_run || is_same_member) && grace > Duration::from_secs(1_000),

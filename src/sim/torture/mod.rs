@@ -21,9 +21,9 @@ mod zones;
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::sim::checker::Violation;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::statistics::Statistics;
+use crate::sim::{Engine, Violation};
 
 pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};
@@ -98,7 +98,8 @@ impl Torture {
 /// # Errors
 /// [`Error::Config`] for an invalid plan or setting. Broken rules are part of the [`Outcome`].
 pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
-    torture.deployment.config.validate()?;
+    // Starting a node is the way to validate its settings.
+    Engine::new(0).start(torture.deployment.config.clone())?;
     torture.plan.validate()?;
     let mut run = Run::new(torture);
     let played = run.play().and_then(|()| run.finale());

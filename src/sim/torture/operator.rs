@@ -11,7 +11,7 @@ use crate::event::EventFilter;
 use crate::instant::Instant;
 use crate::member::Peer;
 use crate::node::Builder;
-use crate::sim::checker::{Cause, Rule, Violation};
+use crate::sim::checker::{Checks, Rule};
 use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::liar::Liar;
@@ -27,6 +27,7 @@ use crate::sim::torture::plan::{
 use crate::sim::torture::run::{Action, Process, Role, Run, Tables};
 use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::sim::torture::zones::random_zone;
+use crate::sim::{Cause, Violation};
 
 /// The addresses of the attackers.
 const LIAR: ([u8; 4], u16) = ([10, 66, 0, 1], 6_666);
@@ -279,7 +280,7 @@ impl Run<'_> {
         for (peer, seeds) in [(seed, Vec::new()), (reused, vec![seed.to_string()])] {
             let name = format!("other-{}", self.processes.len());
             let role = Role::Foreign(fault);
-            let config = Config { cluster: cluster.to_owned(), ..self.config_of(member) };
+            let config = with!(Config { cluster: cluster.to_owned(), ..self.config_of(member) });
             self.launch(Launch { member, role, peer, name, seeds, wall_ms: 0 }, config);
         }
     }
@@ -307,7 +308,7 @@ impl Run<'_> {
             config.zone = random_zone(&mut rng);
         }
         #[cfg(feature = "encryption")]
-        let config = Config { keyring: keyring(self.members[member].key_step), ..config };
+        let config = with!(Config { keyring: keyring(self.members[member].key_step), ..config });
         config
     }
 
@@ -340,7 +341,12 @@ impl Run<'_> {
             Ok(node) => node,
             Err(error) => {
                 let text = format!("cannot start: {error}");
-                self.violations.push(Violation::new(Rule::JoinsEnd, self.now(), Some(peer), text));
+                self.violations.push(Violation::new(
+                    Rule::JoinsEnd.name(),
+                    self.now(),
+                    Some(peer),
+                    text,
+                ));
                 return None;
             }
         };
@@ -393,7 +399,7 @@ impl Run<'_> {
     /// The addresses in the file that the next process of a member will read.
     fn remembered_by(&self, member: usize, role: Role) -> Vec<Peer> {
         let engine = self.engine();
-        let text = engine.files.get(Path::new(&format!("peers of {member}")));
+        let text = engine.file(Path::new(&format!("peers of {member}")));
         let words =
             text.filter(|_| role == Role::Member).into_iter().flat_map(|it| it.split_whitespace());
         words.filter_map(|word| word.parse().ok()).collect()
@@ -538,7 +544,7 @@ impl Run<'_> {
         let mut dns = DnsFaults::NONE;
         let mut engine = self.engine();
         engine.heal();
-        engine.network.between_sites.clear();
+        engine.clear_site_faults();
         for (member, peer) in &places {
             engine.place(*peer, site_of(*member));
         }
@@ -577,7 +583,7 @@ impl Run<'_> {
                 _ => {}
             }
         }
-        engine.network.scoped = (0..).zip(scoped).collect();
+        engine.replace_scoped_faults(scoped);
         *engine.dns_faults() = dns;
     }
 }

@@ -1,6 +1,7 @@
 //! The state of a run: its members and their processes, the agenda, and what really happened.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::DerefMut;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -9,7 +10,8 @@ use crate::instant::Instant;
 use crate::member::{Name, Peer, PeerState};
 use crate::node::{Node, PeerEntry};
 use crate::runtime::subscription::Subscription;
-use crate::sim::checker::{Rule, Violation};
+use crate::sim::Violation;
+use crate::sim::checker::{Checks, Rule};
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::torture::coverage::{Coverage, Item, Operation};
 use crate::sim::torture::deployment::{STEPS_TO_ENCRYPTION, address};
@@ -18,7 +20,6 @@ use crate::sim::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::sim::torture::write_loop;
 use crate::sim::torture::{Outcome, Torture};
 use crate::sim::{Engine, Sim};
-use crate::sync::MutexGuard;
 
 pub(super) struct Run<'a> {
     pub(super) torture: &'a Torture,
@@ -225,7 +226,7 @@ impl<'a> Run<'a> {
 
     pub(super) fn into_outcome(mut self, played: Result<(), Violation>) -> Outcome {
         self.violations.extend(played.err());
-        let engine = self.sim.engine.lock();
+        let engine = self.sim.engine();
         let statistics = engine.statistics();
         self.coverage.count_victims(&statistics);
         Outcome {
@@ -255,7 +256,7 @@ impl<'a> Run<'a> {
     /// news.
     pub(super) fn idle_until(&mut self, end: Instant) -> Result<(), Violation> {
         loop {
-            let with_news = std::mem::take(&mut self.engine().with_news);
+            let with_news = self.engine().take_nodes_with_news();
             for peer in with_news {
                 if let Some(id) = self.running_at(peer) {
                     self.look(id);
@@ -304,8 +305,8 @@ impl<'a> Run<'a> {
         Draws::new(self.torture.plan.seed, which).rng(Purpose::Program)
     }
 
-    pub(super) fn engine(&self) -> MutexGuard<'_, Engine> {
-        self.sim.engine.lock()
+    pub(super) fn engine(&self) -> impl DerefMut<Target = Engine> + '_ {
+        self.sim.engine()
     }
 
     pub(super) fn now(&self) -> Instant {
@@ -349,7 +350,7 @@ impl<'a> Run<'a> {
     /// Whether the seeds of one process stood for the address of another at a given time.
     pub(super) fn has_seed(&self, from: &Process, to: Peer, time: Instant) -> bool {
         let engine = self.engine();
-        from.seeds.iter().any(|seed| engine.dns.addresses(time, seed).contains(&to.addr()))
+        from.seeds.iter().any(|seed| engine.addresses_of(time, seed).contains(&to.addr()))
     }
 
     pub(super) fn count(&mut self, operation: Operation) {
@@ -358,9 +359,7 @@ impl<'a> Run<'a> {
 
     /// Adds a line to the recording.
     pub(super) fn note(&self, text: impl std::fmt::Display) {
-        let mut engine = self.engine();
-        let now = engine.now();
-        engine.trace.line(now, "operator", text);
+        self.engine().note("operator", text);
     }
 
     /// Counts a check at a process, and keeps the first problem of each rule.
@@ -371,9 +370,10 @@ impl<'a> Run<'a> {
         }
         self.coverage.count(Item::Check(rule));
         if let Some(text) = problem
-            && self.violations.iter().all(|violation| violation.rule != rule)
+            && self.violations.iter().all(|violation| violation.rule != rule.name())
         {
-            let violation = Violation::new(rule, self.now(), Some(self.processes[id].peer), text);
+            let violation =
+                Violation::new(rule.name(), self.now(), Some(self.processes[id].peer), text);
             self.note(&violation);
             self.violations.push(violation);
         }

@@ -6,6 +6,7 @@ use crate::instant::Instant;
 use crate::sim::checker::Rule;
 use crate::sim::torture::plan::WriteLoop;
 use crate::sim::torture::run::{Action, Run};
+use crate::sim::with_core;
 
 /// The keys of a loop begin with this. They are never deleted, so a member that has the state has
 /// some version of each.
@@ -60,10 +61,11 @@ impl Run<'_> {
         if !has_been_calm || !process.is_running() {
             return;
         }
-        let (per_second, held) = process.node.with_core(|core, _| {
+        let (per_second, held) = with_core(&process.node, |core, _| {
             let config = core.config();
+            let budget_period = config.interval.min(Duration::from_secs(1));
             let held = core.members().bytes_on_the_wire();
-            (config.rumor_bytes as f64 / config.budget_period().as_secs_f64(), held as f64)
+            (config.rumor_bytes as f64 / budget_period.as_secs_f64(), held as f64)
         });
         let seconds = (self.now() - start.time).as_secs_f64();
         let others = OVERHEAD * seconds * self.members.len() as f64;

@@ -12,6 +12,7 @@ use crate::sim::checker::Rule;
 use crate::sim::torture::coverage::Operation;
 use crate::sim::torture::plan::{Fault, SITES, pick, site_of};
 use crate::sim::torture::run::Run;
+use crate::sim::with_core;
 
 /// Long enough for a network that counts as healthy.
 const PING_TIMEOUT: Duration = Duration::from_millis(400);
@@ -70,7 +71,7 @@ impl Run<'_> {
         let other = &self.processes[other];
         let Some(info) = reader.node.peer_info(other.peer) else { return };
         if info.generation == other.node.generation() {
-            let real = other.node.with_core(|core, _| core.config().zone.clone());
+            let real = with_core(&other.node, |core, _| core.config().zone.clone());
             let problem = (info.zone != real)
                 .then(|| format!("it lists {} in {:?}, not {real:?}", other.peer, info.zone));
             self.check(Rule::ZonesAreReported, id, problem);

@@ -5,8 +5,13 @@
 
 use crate::config::Config;
 #[cfg(feature = "encryption")]
-use crate::keyring::{Keyring, SecretKey};
+use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::protocol::wire::{Header, Message, NO_KEY, Opened, Seal};
+
+/// The steps by which a running cluster turns encryption on.
+#[cfg(feature = "encryption")]
+pub const ENCRYPTION_STEPS: [Encryption; 3] =
+    [Encryption::Accept, Encryption::Send, Encryption::Require];
 
 /// Whether every cluster has a key and requires encryption.
 pub fn is_keyed() -> bool {
@@ -15,11 +20,12 @@ pub fn is_keyed() -> bool {
 
 /// The default settings, with a keyring in keyed runs. Tests rely on the interval of one second.
 pub fn config() -> Config {
-    Config {
-        #[cfg(feature = "encryption")]
-        keyring: is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32]))),
-        ..Config::default()
+    #[cfg(feature = "encryption")]
+    if is_keyed() {
+        let keyring = Some(Keyring::new(SecretKey::from_bytes(&[0x5a; 32])));
+        return with!(Config { keyring, ..Config::default() });
     }
+    Config::default()
 }
 
 fn seal_of(_cluster: &str) -> Seal {

@@ -11,8 +11,8 @@ use crate::instant::Instant;
 use crate::protocol::state::Status;
 use crate::protocol::wire::{DeltaMessage, Fragment, Header, Message, Piece, generation_hash};
 use crate::protocol::{Core, Output};
-use crate::sim::Engine;
-pub(crate) use crate::sim::{Faults, START_MS};
+use crate::sim::{Checks, Engine};
+pub use crate::sim::{Faults, START_MS};
 use crate::{Error, Event, Peer};
 
 use super::forge::{Forger, digests};
@@ -105,6 +105,14 @@ impl Net {
     /// Ends all faults and runs until all nodes agree.
     pub fn settle(&mut self) -> Duration {
         self.0.settle(Duration::from_secs(300)).unwrap_or_else(|violation| panic!("{violation}"))
+    }
+
+    pub fn disagreement(&self) -> Option<String> {
+        self.0.disagreement()
+    }
+
+    pub fn expect_lies(&mut self) {
+        self.0.expect_lies();
     }
 
     pub fn agrees(&self) -> bool {

@@ -193,7 +193,7 @@ impl Holder {
             Fault::IgnoresFrom => delta.from = delta.from.min(held.max_version),
             _ => {}
         }
-        let mut limits = Limits { keys: rules.keys, ..Limits::default() };
+        let mut limits = with!(Limits { keys: rules.keys, ..Limits::default() });
         if self.refuses {
             limits.value_bytes = 1;
         }
@@ -231,7 +231,7 @@ impl Holder {
                 .next()
                 .unwrap_or(version);
         }
-        let limits = Limits { keys: rules.keys, ..Limits::default() };
+        let limits = with!(Limits { keys: rules.keys, ..Limits::default() });
         let mut refused = None;
         let after = self.watched(rules, |replica, now, events| {
             let (changed, refuse) = (|change| events.push(change), |reason| refused = Some(reason));

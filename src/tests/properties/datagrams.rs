@@ -34,7 +34,7 @@ proptest! {
             ))),
             false => Peer::from(SocketAddr::from(([10, 3, 0, n as u8], 9_000))),
         };
-        let config = Config { max_datagram, cluster, seeds: vec![addr(0).to_string()], ..config() };
+        let config = with!(Config { max_datagram, cluster, seeds: vec![addr(0).to_string()], ..config() });
         for n in 0..nodes {
             net.start_at(addr(n), config.clone(), 0);
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::Config;
 use crate::instant::Instant;
 use crate::protocol::state::{Change, OwnMap, Progress};
 use crate::protocol::wire::Digest;
@@ -45,7 +46,7 @@ fn all_entries_of_an_unknown_peer_are_requested() {
     let answers = net.inject(me, forger.addr(), &forger.rumor(&[record(stranger, START_MS, 7)]));
     let events = net.take_events(me);
     assert!(matches!(events[..],
-            [Event::NewPeer { peer, generation: START_MS }]
+            [Event::NewPeer { peer, generation: START_MS, .. }]
             if peer == stranger));
     let (_, wanted) = answers.iter().find_map(|(_, datagram)| digests(datagram)).unwrap();
     assert_eq!((wanted.len(), wanted[0].owner, wanted[0].progress.max_version), (1, stranger, 0));
@@ -155,11 +156,11 @@ fn structures_arrive_whole_and_heartbeats_are_no_updates() {
 #[test]
 fn keys_set_at_the_start_reach_all_members() {
     let mut net = Net::new(12);
-    let config = crate::Config {
+    let config = with!(Config {
         cluster: "ours".to_owned(),
         initial: vec![("initial".to_owned(), Value::encode(&true).unwrap())],
         ..config()
-    };
+    });
     let peers = net.cluster(5, config);
     for (n, peer) in peers.iter().enumerate() {
         net.set(*peer, "early", &n);

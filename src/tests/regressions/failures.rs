@@ -110,7 +110,7 @@ fn two_restarts_with_the_clock_set_back_are_two_runs() {
 fn restart_that_learns_of_the_older_run_first_is_not_lost() {
     for seed in 0..sized(4, 20) {
         let mut net = Net::new(seed);
-        let peers = net.cluster(4, Config { grace: secs(15), ..config() });
+        let peers = net.cluster(4, with!(Config { grace: secs(15), ..config() }));
         // The first node has no seeds that it would contact again and again.
         let [p, a, b, paused] = peers[..] else { unreachable!() };
         net.settle();
@@ -136,7 +136,7 @@ fn restart_that_learns_of_the_older_run_first_is_not_lost() {
 #[test]
 fn newcomer_neither_lists_failed_peers_as_alive_nor_reports_them() {
     let mut net = Net::new(22);
-    let config = Config { grace: secs(120), ..config() };
+    let config = with!(Config { grace: secs(120), ..config() });
     let peers = net.cluster(21, config.clone());
     net.settle();
     for failed in &peers[1..] {
@@ -187,7 +187,7 @@ fn unreachable_seeds_are_tried_again() {
 #[test]
 fn halves_of_a_cluster_reconnect() {
     let mut net = Net::new(26);
-    let peers = net.cluster(8, Config { grace: secs(60), ..config() });
+    let peers = net.cluster(8, with!(Config { grace: secs(60), ..config() }));
     net.settle();
     net.cut(&peers[..4], &peers[4..]);
     net.set(peers[0], "side", "left");

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::config::Limits;
 use crate::protocol::state::{Delta, Progress, Record, Status};
 use crate::protocol::wire::Digest;
 use crate::stats::Refusal;
@@ -406,7 +407,7 @@ fn no_message_of_another_cluster_is_used() {
 fn two_clusters_with_different_names_never_merge() {
     let mut net = Net::new(41);
     let ours = net.cluster(3, config());
-    let other = Config { cluster: "other".to_owned(), ..config() };
+    let other = with!(Config { cluster: "other".to_owned(), ..config() });
     let first = net.join(other.clone(), &[ours[1]]);
     let theirs: Vec<Peer> =
         (0..3).map(|n| net.join(other.clone(), &[first, ours[n]])).chain([first]).collect();
@@ -465,8 +466,8 @@ fn no_crafted_delta_panics() {
 #[test]
 fn invented_members_are_bounded_and_make_room() {
     let mut net = Net::new(42);
-    let limits = crate::config::Limits { peers: 50, ..Default::default() };
-    let peers = net.cluster(3, Config { limits, ..config() });
+    let limits = with!(Limits { peers: 50, ..Default::default() });
+    let peers = net.cluster(3, with!(Config { limits, ..config() }));
     net.settle();
     let forger = Forger::new();
     let name = |n: u32| Peer::from(SocketAddr::from(([172, 16, (n >> 8) as u8, n as u8], 1)));

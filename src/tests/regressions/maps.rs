@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::config::Limits;
 use crate::protocol::state::Delta;
 use crate::protocol::wire::Message;
 use crate::stats::Refusal;
@@ -26,7 +27,7 @@ fn expiry_does_not_depend_on_clocks() {
         let seeds = vec![first.to_string()];
         peers.push(net.start_at(
             peer(&format!("10.0.1.{n}:9000")),
-            Config { seeds, ..config() },
+            with!(Config { seeds, ..config() }),
             clock_ms,
         ));
     }
@@ -159,7 +160,7 @@ fn every_key_can_be_set_and_deleted() {
 #[test]
 fn deleted_key_does_not_come_back() {
     let mut net = Net::new(65);
-    let config = Config { grace: secs(30), ..config() };
+    let config = with!(Config { grace: secs(30), ..config() });
     let peers = net.cluster(4, config.clone());
     for n in 0..20 {
         net.set(peers[1], &format!("key{n}"), &n);
@@ -231,8 +232,8 @@ fn value_above_the_limit_is_refused_by_set() {
 fn value_above_the_limit_of_a_member_blocks_no_later_entries() {
     let mut net = Net::new(67);
     let roomy = net.start(config());
-    let limits = crate::config::Limits { value_bytes: 100, keys: 20, ..Default::default() };
-    let narrow = net.join(Config { limits, ..config() }, &[roomy]);
+    let limits = with!(Limits { value_bytes: 100, keys: 20, ..Default::default() });
+    let narrow = net.join(with!(Config { limits, ..config() }), &[roomy]);
     let other = net.join(config(), &[narrow]);
     net.settle();
     for n in 0..10 {
@@ -321,13 +322,13 @@ fn name_of_a_seed_is_no_peer() {
     let absent = peer("10.5.5.5:5").addr();
     net.name("localhost:9000", &[absent, first.addr()]);
     let seeds = vec!["localhost:9000".to_owned()];
-    let second = net.start(Config { seeds: seeds.clone(), ..config() });
+    let second = net.start(with!(Config { seeds: seeds.clone(), ..config() }));
     assert!(
         net.run_until(secs(20), |net| net.listed(second, PeerState::Alive) == [first]).is_some()
     );
     assert_eq!(net.node(second).peers().count(), 1);
     // The name is resolved again at each attempt, so the node finds the new addresses.
-    let third = net.start(Config { seeds, ..config() });
+    let third = net.start(with!(Config { seeds, ..config() }));
     net.settle();
     net.cut(&[first], &[second, third]);
     let fourth = net.start(config());
@@ -362,7 +363,7 @@ fn node_may_be_its_own_seed() {
     let first = net.start(config());
     net.name("me.example:9000", &[peer("10.0.0.1:9000").addr()]);
     let seeds = vec!["me.example:9000".to_owned(), "10.0.0.1:9000".to_owned(), first.to_string()];
-    let me = net.start(Config { seeds, ..config() });
+    let me = net.start(with!(Config { seeds, ..config() }));
     assert_eq!(me, peer("10.0.0.1:9000"));
     net.settle();
     net.run_for(Duration::from_secs(60));

@@ -4,6 +4,7 @@
 use crate::keyring::{Encryption, Keyring, SecretKey};
 use crate::sim::{Engine, Faults};
 use crate::stats::Refusal;
+use crate::tests::common::keyed::ENCRYPTION_STEPS;
 use crate::tests::common::{ms, secs};
 use crate::{Config, Event, Peer};
 
@@ -23,7 +24,7 @@ struct Cluster {
 impl Cluster {
     fn new(seed: u64, keyring: Option<Keyring>) -> Cluster {
         let mut sim = Engine::new(seed).checked();
-        let config = Config { keyring, ..Config::default() };
+        let config = with!(Config { keyring, ..Config::default() });
         let nodes = sim.cluster(NODES, config).unwrap();
         sim.settle(secs(30)).unwrap();
         *sim.faults() = Faults { delay: ms(1)..ms(40), ..Faults::NONE };
@@ -127,7 +128,7 @@ fn key_is_replaced_without_a_refused_datagram() {
 fn encryption_is_turned_on_and_off_without_a_refused_datagram() {
     for (seed, order) in (11..).zip(orders()) {
         let mut cluster = Cluster::new(seed, None);
-        for encryption in Encryption::ALL {
+        for encryption in ENCRYPTION_STEPS {
             cluster.step(&order, |_| Some(Keyring::new(key(3)).with_encryption(encryption)));
         }
         let encrypted = |cluster: &Cluster| {
@@ -146,7 +147,7 @@ fn encryption_is_turned_on_and_off_without_a_refused_datagram() {
             after.0 > before.0 && after.0 - before.0 == after.1 - before.1,
             "all received datagrams are encrypted"
         );
-        for encryption in Encryption::ALL.into_iter().rev() {
+        for encryption in ENCRYPTION_STEPS.into_iter().rev() {
             cluster.step(&order, |_| Some(Keyring::new(key(3)).with_encryption(encryption)));
         }
         cluster.step(&order, |_| None);
@@ -166,11 +167,15 @@ fn newcomers_join_at_every_step() {
     for (n, step) in steps.iter().enumerate() {
         for newcomer in &steps[n.saturating_sub(1)..(n + 2).min(steps.len())] {
             let mut sim = Engine::new(21 + n as u64).checked();
-            let nodes =
-                sim.cluster(3, Config { keyring: keyring(*step), ..Config::default() }).unwrap();
-            sim.settle(secs(30)).unwrap();
-            sim.join(Config { keyring: keyring(*newcomer), ..Config::default() }, &nodes[..1])
+            let nodes = sim
+                .cluster(3, with!(Config { keyring: keyring(*step), ..Config::default() }))
                 .unwrap();
+            sim.settle(secs(30)).unwrap();
+            sim.join(
+                with!(Config { keyring: keyring(*newcomer), ..Config::default() }),
+                &nodes[..1],
+            )
+            .unwrap();
             let took = sim.settle(secs(30)).unwrap();
             assert!(took < secs(5), "{step:?} and {newcomer:?}: {took:?}");
         }
@@ -181,10 +186,11 @@ fn newcomers_join_at_every_step() {
 #[test]
 fn strangers_cannot_join_and_get_no_reply() {
     let mut sim = Engine::new(31);
-    let config = |keyring: Option<Keyring>| Config { keyring, ..Config::default() };
+    let config = |keyring: Option<Keyring>| with!(Config { keyring, ..Config::default() });
     let nodes = sim.cluster(3, config(Some(Keyring::new(key(5))))).unwrap();
     sim.settle(secs(30)).unwrap();
-    let another = Config { cluster: "another".to_owned(), ..config(Some(Keyring::new(key(5)))) };
+    let another =
+        with!(Config { cluster: "another".to_owned(), ..config(Some(Keyring::new(key(5)))) });
     let strangers: Vec<Peer> = [config(None), config(Some(Keyring::new(key(6)))), another]
         .into_iter()
         .map(|config| sim.join(config, &nodes[..1]).unwrap())

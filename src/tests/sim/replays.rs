@@ -15,8 +15,8 @@ type Recording = Vec<(Peer, SocketAddr, Vec<u8>)>;
 
 fn configs() -> [Config; 2] {
     let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
-    let config = Config { grace: secs(20), ..Config::default() };
-    [config.clone(), Config { keyring: Some(keyring), ..config }]
+    let config = with!(Config { grace: secs(20), ..Config::default() });
+    [config.clone(), with!(Config { keyring: Some(keyring), ..config })]
 }
 
 /// Runs five nodes and records all datagrams: of starts, writes, deletions, a large value, a
@@ -139,7 +139,7 @@ fn replay_after_a_restart_changes_nothing() {
 fn replay_after_hours_changes_nothing() {
     let minutes = |minutes: u64| secs(60 * minutes);
     for config in configs().into_iter().take(sized(1, 2)) {
-        let config = Config { interval: secs(2), ..config };
+        let config = with!(Config { interval: secs(2), ..config });
         let mut sim = Engine::new(16).checked();
         let delay = Duration::from_micros(300);
         *sim.faults() = Faults { delay: delay..delay, ..Faults::NONE };
@@ -266,7 +266,7 @@ fn constant_replays_do_not_disturb_a_cluster() {
 #[test]
 fn replay_does_not_remove_a_peer_that_returned() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let config = Config { grace: secs(600), ..config };
+        let config = with!(Config { grace: secs(600), ..config });
         let mut sim = Engine::new(14).checked();
         let nodes = sim.cluster(4, config).unwrap();
         sim.set(nodes[3], "a", &1).unwrap();

@@ -99,8 +99,8 @@ fn restarted_node_keeps_its_generation() -> Story {
 #[test]
 fn subscribers_are_bounded() -> Story {
     let mut sim = Engine::new(8).checked();
-    let limits = Limits { events: 10, ..Limits::default() };
-    let nodes = sim.cluster(3, Config { limits, ..Config::default() })?;
+    let limits = with!(Limits { events: 10, ..Limits::default() });
+    let nodes = sim.cluster(3, with!(Config { limits, ..Config::default() }))?;
     let stalled = sim.subscribe(nodes[1], EventFilter::all()).ok_or("it runs")?;
     for n in 0..20 {
         sim.set(nodes[2], &format!("key{n}"), &n)?;
@@ -134,7 +134,8 @@ fn two_nodes_with_one_address_are_reported() -> Story {
     let advertise = Some(nodes[1].addr());
     let elsewhere = SocketAddr::from(([10, 1, 0, 1], 9_000));
     let seeds = vec![nodes[0].to_string()];
-    let twin = sim.start_at(elsewhere, Config { advertise, seeds, ..Config::default() }, 0)?;
+    let twin =
+        sim.start_at(elsewhere, with!(Config { advertise, seeds, ..Config::default() }), 0)?;
     sim.run_for(secs(90))?;
     let is_reported = |at: Peer| {
         sim.events(at).iter().any(|(_, event)| matches!(event, Event::AddressConflict { .. }))
@@ -156,7 +157,7 @@ fn two_nodes_with_one_address_and_generation_are_reported() -> Story {
         let seeds = vec![sim.start(Config::default())?.to_string()];
         let twins =
             ["10.1.0.1:9000", "10.1.0.2:9000"].map(|addr| addr.parse::<SocketAddr>().unwrap());
-        let config = Config { advertise: Some(twins[0]), seeds, ..Config::default() };
+        let config = with!(Config { advertise: Some(twins[0]), seeds, ..Config::default() });
         for twin in twins {
             sim.start_at(twin, config.clone(), 0)?;
         }
@@ -209,7 +210,7 @@ fn reserved_keys_cannot_be_set_or_deleted() {
     is_reserved(sim.set_with_ttl(node, "grapevine/service", "x", secs(1)));
     is_reserved(sim.delete(node, "grapevine/service"));
     let initial = vec![("grapevine/service".to_owned(), Value::encode(&1).unwrap())];
-    let config = Config { initial, ..Config::default() };
+    let config = with!(Config { initial, ..Config::default() });
     is_reserved(sim.start(config));
 }
 

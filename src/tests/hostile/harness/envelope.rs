@@ -11,6 +11,7 @@ use crate::protocol::wire::{
     Header, Heartbeat, Message, SEALED_ENVELOPE_BYTES, Seal, generation_hash,
 };
 use crate::protocol::{Core, Output};
+use crate::tests::common::keyed::ENCRYPTION_STEPS;
 use crate::{Config, Peer};
 
 use super::{START_MS, peer};
@@ -52,7 +53,7 @@ fn bytes_of_a_stranger(bytes: &[u8]) {
     let mut buffer = Vec::new();
     let opened = Message::open(bytes, &Seal::new(&keyring(), CLUSTER), &mut buffer);
     assert!(opened.is_err(), "arbitrary bytes have no valid tag");
-    for encryption in Encryption::ALL {
+    for encryption in ENCRYPTION_STEPS {
         let lenient = Seal::new(&keyring().with_encryption(encryption), CLUSTER);
         let mut buffer = Vec::new();
         let opened = Message::open(bytes, &lenient, &mut buffer);
@@ -159,7 +160,7 @@ fn me() -> Peer {
 }
 
 fn node() -> Core {
-    let config = Config { keyring: Some(keyring()), ..Config::default() };
+    let config = with!(Config { keyring: Some(keyring()), ..Config::default() });
     Core::new(config, me(), Instant::ZERO, START_MS, 1).expect("a valid configuration")
 }
 

@@ -18,16 +18,19 @@ use super::subject::{Act, Script, Subject, start, start_at};
 
 /// Small limits, so that a few datagrams reach them. Only the number of peers exceeds what fits
 /// into a datagram. `State::Full` has fewer.
-pub const LIMITS: Limits = Limits {
-    peers: 48,
-    keys: 24,
-    key_bytes: 64,
-    value_bytes: 4_000,
-    map_bytes: 16_000,
-    total_bytes: 100_000,
-    transfer_datagrams: 8,
-    events: 16,
-};
+fn small_limits() -> Limits {
+    with!(Limits {
+        peers: 48,
+        keys: 24,
+        key_bytes: 64,
+        value_bytes: 4_000,
+        map_bytes: 16_000,
+        total_bytes: 100_000,
+        transfer_datagrams: 8,
+        events: 16,
+        ..Limits::default()
+    })
+}
 
 /// The delay of every datagram.
 const DELAY: Duration = Duration::from_micros(300);
@@ -133,9 +136,17 @@ struct Stage {
 
 impl Stage {
     fn new(state: State) -> Stage {
-        let limits = if state == State::Full { Limits { peers: 5, ..LIMITS } } else { LIMITS };
-        let config =
-            Config { limits, grace: secs(60), max_datagram: MAX_DATAGRAM, ..Config::default() };
+        let limits = if state == State::Full {
+            with!(Limits { peers: 5, ..small_limits() })
+        } else {
+            small_limits()
+        };
+        let config = with!(Config {
+            limits,
+            grace: secs(60),
+            max_datagram: MAX_DATAGRAM,
+            ..Config::default()
+        });
         let (mut net, me) = start(&config);
         let acts = Acts::default();
         net.intrude(peer(200).addr(), Wire(me.addr(), acts.clone()));
@@ -150,7 +161,11 @@ impl Stage {
     /// Starts another node, in place of an earlier one at this address.
     fn start(&mut self, at: u8) -> Peer {
         let zone = (at == 3).then(|| "eu-west-1a".to_owned());
-        start_at(&mut self.net, at, &Config { limits: LIMITS, zone, ..self.config.clone() })
+        start_at(
+            &mut self.net,
+            at,
+            &with!(Config { limits: small_limits(), zone, ..self.config.clone() }),
+        )
     }
 
     fn act(&mut self, at: Peer, act: Act) {

@@ -74,7 +74,7 @@ pub fn start(config: &Config) -> (Net, Peer) {
 
 /// Starts a node at the address with this last byte. The seed is node 1.
 pub fn start_at(net: &mut Net, at: u8, config: &Config) -> Peer {
-    let config = Config { seeds: vec![peer(1).to_string()], ..config.clone() };
+    let config = with!(Config { seeds: vec![peer(1).to_string()], ..config.clone() });
     // The first generation is `START_MS`, as in the recorded datagrams of the corpus.
     net.start_at(peer(at), config, -1_000)
 }
