@@ -39,10 +39,10 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 // No input may cause a panic. `println` panics if standard output is closed.
-#![cfg_attr(not(any(test, fuzzing)), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
-#![cfg_attr(not(any(test, fuzzing)), deny(clippy::print_stdout, clippy::print_stderr))]
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-// The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
+// The lowest layer comes first. Each module uses only those before it; a test checks that.
 // Vocabulary.
 mod sync;
 mod process;
@@ -65,11 +65,10 @@ mod node;
 #[doc(hidden)]
 pub mod support;
 // On top.
-#[cfg(any(feature = "sim", all(test, not(shuttle))))]
-#[macro_use]
+#[cfg(feature = "sim")]
 pub mod sim;
 #[cfg(all(test, not(shuttle)))]
-mod tests;
+mod test_support;
 
 pub use config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
 pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
@@ -85,13 +84,7 @@ pub use runtime::transport;
 pub use stats::{Refusal, Refused, Stats};
 pub use value::{Key, Value};
 
-/// The harness that the fuzz targets in `lab/fuzz/` share with the tests.
-#[cfg(fuzzing)]
-#[doc(hidden)]
-#[path = "tests/hostile/harness/mod.rs"]
-pub mod fuzzing;
-
-/// The types of the core, for the simulator, experiments and benchmarks. Any release may change
+/// The types of the core, for the testkit, experiments and benchmarks. Any release may change
 /// them.
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -15,6 +15,8 @@ mod owners;
 mod ping;
 mod reading;
 mod subscribing;
+#[cfg(all(test, not(shuttle)))]
+mod tests;
 pub(crate) mod watch;
 mod writing;
 

@@ -4,7 +4,7 @@
 //! `Context`, and inform each other with a `Notice`. [`Core`] only routes messages, deadlines
 //! and notices.
 
-// Each module uses only those before it; see `tests/layers.rs`.
+// Each module uses only those before it; a test checks that.
 // Shared by all components.
 pub(crate) mod state;
 pub(crate) mod wire;

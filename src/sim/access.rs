@@ -63,6 +63,15 @@ impl Engine {
         self.act(at, |node, now, out| node.forget(now, peer, out))?
     }
 
+    /// Lets a running node join the cluster of these seeds, without waiting for the result.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid seed, and [`Error::Stopped`] if the node is not running.
+    pub fn begin_join(&mut self, at: Peer, seeds: &[String]) -> Result<(), Error> {
+        self.act(at, |core, now, out| core.begin_join(now, seeds, out))??;
+        Ok(())
+    }
+
     /// Makes a node leave the cluster. [`Engine::crash`] then ends its process.
     ///
     /// # Errors

@@ -28,36 +28,23 @@
 //! [remember](crate::Builder::remember) their peers are kept in memory. Services and key files are
 //! not simulated.
 
-#[cfg(feature = "sim")]
-mod handle;
-
 mod access;
-mod checker;
 mod clock;
 mod control;
 mod dns;
 mod draws;
 mod engine;
+mod handle;
 mod host;
 mod intruder;
 mod monitor;
 mod network;
 mod statistics;
 mod trace;
-#[cfg(any(feature = "lab", test))]
-#[macro_use]
-mod with;
-#[cfg(any(feature = "lab", test))]
-mod liar;
-#[cfg(any(feature = "lab", test))]
-mod recorder;
-#[cfg(any(feature = "lab", all(test, feature = "sim")))]
-mod torture;
 
 #[cfg(doc)]
 use crate::node::Node;
 pub use dns::DnsFaults;
-#[cfg(feature = "sim")]
 pub use handle::Sim;
 pub use network::{Faults, Scope};
 
@@ -65,20 +52,13 @@ pub(crate) use internals::*;
 
 /// The engine, for `crate::internals`.
 pub(crate) mod internals {
-    #[cfg(feature = "sim")]
     pub use super::access::{PeerSnapshot, Snapshot};
-    pub use super::checker::{Checks, Rule};
     pub use super::clock::START_MS;
     pub use super::draws::{Draws, Purpose};
     pub use super::engine::Engine;
-    #[cfg(feature = "sim")]
     pub use super::handle::with_core;
     pub use super::intruder::{Intruder, Outbox};
     pub use super::monitor::{Cause, Monitor, Step, Violation};
     pub use super::network::REPLAY_AFTER;
     pub use super::statistics::Statistics;
-    #[cfg(any(feature = "lab", all(test, feature = "sim")))]
-    pub use super::torture::*;
-    #[cfg(any(feature = "lab", test))]
-    pub use super::{liar::*, recorder::*};
 }

@@ -13,7 +13,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-// The lowest layer comes first. Each module uses only those before it; see `tests/layers.rs`.
+// The lowest layer comes first. Each module uses only those before it; a test checks that.
 mod plain;
 mod logging;
 mod failure;

@@ -5,9 +5,9 @@ use std::cell::OnceCell;
 
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 
-use grapevine::fuzzing::input;
-use grapevine::fuzzing::states::Scene;
-use grapevine::fuzzing::structure::Collection;
+use grapevine_testkit::hostile::input;
+use grapevine_testkit::hostile::states::Scene;
+use grapevine_testkit::hostile::structure::Collection;
 
 struct Stage {
     scenes: Vec<Scene>,

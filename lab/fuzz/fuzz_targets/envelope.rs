@@ -3,4 +3,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: &[u8]| grapevine::fuzzing::envelope::check(input));
+fuzz_target!(|input: &[u8]| grapevine_testkit::hostile::envelope::check(input));

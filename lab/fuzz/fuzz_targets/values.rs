@@ -3,4 +3,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| grapevine::fuzzing::values::check(bytes));
+fuzz_target!(|bytes: &[u8]| grapevine_testkit::hostile::values::check(bytes));

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Checks, Engine, Faults, Scope};
+use grapevine::internals::{Engine, Faults, Scope};
 use grapevine::{Config, Peer, Value};
 use grapevine_lab::Regions;
+use grapevine_testkit::checker::Checks;
 
 use crate::{Figure, Outcome, cluster, network};
 

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use grapevine::internals::{Coverage, FaultKind, Outcome, Plan, Torture, shrink, torture};
+use grapevine_testkit::torture::{Coverage, FaultKind, Outcome, Plan, Torture, shrink, torture};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 

@@ -14,9 +14,17 @@ use tempfile::TempDir;
 use super::*;
 use crate::Node;
 use crate::keyring::{Encryption, SecretKey};
-use crate::tests::common::until;
 
 const LOOK: Duration = Duration::from_millis(10);
+
+/// Waits for a condition that no event reports.
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let start = std::time::Instant::now();
+    while !holds() {
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out: {what}");
+        std::thread::sleep(LOOK);
+    }
+}
 
 fn key() -> SecretKey {
     SecretKey::generate().unwrap()

@@ -308,7 +308,7 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// The reason why the datagram cannot be used.
-    #[cfg(any(all(test, not(shuttle)), feature = "sim", fuzzing))]
+    #[cfg(any(all(test, not(shuttle)), feature = "sim"))]
     pub fn decode(datagram: &'a [u8]) -> Result<(Header<'a>, Message<'a>), Refusal> {
         let Unwrapped { kind, header, body, .. } = open(datagram, &Seal::NONE, None)?;
         Ok((header, Message::read(kind, body)?))

@@ -12,7 +12,7 @@ use crate::protocol::Core;
 use crate::runtime::Shared;
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::sync::Ordering;
-use crate::tests::skip;
+use crate::test_support::skip;
 
 fn shared() -> Arc<Shared> {
     let config = Config::default();

@@ -230,7 +230,7 @@ fn inode(_: &UdpSocket) -> Option<u64> {
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
-    use crate::tests::skip;
+    use crate::test_support::skip;
 
     fn bound(addr: &str) -> UdpTransport {
         UdpTransport::bind(addr.parse().unwrap()).unwrap()

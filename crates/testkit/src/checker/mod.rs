@@ -1,0 +1,370 @@
+//! The invariant checker. It checks each node after each of its steps.
+//!
+//! Writes are recorded at their owners, and compared with all copies. Events must add up to the
+//! state. A peer is checked when its heartbeat has changed. Its map is checked after an event, or
+//! when its size, progress or checksum has changed.
+
+mod agreement;
+mod history;
+mod maps;
+mod members;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use grapevine::Peer;
+use grapevine::internals::{Cause, Engine, Instant, Monitor, Step, Violation};
+use strum::{IntoStaticStr, VariantArray};
+
+use history::History;
+use maps::MapLog;
+use members::MemberLog;
+use view::{Held, Outlines, View};
+
+/// The invariants that a [checked](Checks::checked) simulation checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
+pub enum Rule {
+    /// Each copy of a map contains only what its owner wrote.
+    OnlyTheOwnerWrites,
+    /// No datagram changes a node's own map. Its versions only rise.
+    OwnMapIsOwn,
+    /// For each key, a copy either has the last version of the owner, or that version is above the
+    /// `max_version` of the copy (van Renesse et al. 2008, section 3).
+    NothingIsSkipped,
+    /// A deleted, overwritten or expired value never becomes readable again.
+    NothingReturns,
+    /// A key disappears only if the owner deleted it, or its TTL ended.
+    NothingVanishes,
+    /// TTLs end on time, within the precision of clocks and delays.
+    TtlsEndOnTime,
+    /// The generation, versions and status of a copy never decrease.
+    ProgressNeverDecreases,
+    /// An old generation is never alive after a newer one.
+    OldRunsDoNotReturn,
+    /// A node lists itself neither as a peer nor as failed.
+    NoNodeIsItsOwnPeer,
+    /// A paused node does not report healthy peers as failed.
+    PausesCauseNoFailures,
+    /// The events of a node add up to its state.
+    EventsMatchTheState,
+    /// The number of peers, and the keys and bytes of each map, are within their limits.
+    TablesAreBounded,
+    /// No datagram is larger than `max_datagram`.
+    DatagramsAreBounded,
+    /// A node does not run for ever without time passing.
+    TimePasses,
+
+    // The remaining rules depend on the faults and on what applications see, so they are checked
+    // by random runs rather than at every step.
+    /// A healthy member reports no failure of a healthy member that it can reach.
+    NoWrongFailure,
+    /// All nodes agree soon after the last fault.
+    Agreement,
+    /// A table of members by name that is kept from events equals `members`.
+    EventsMatchMembers,
+    /// A table of entries by name that is kept from events equals `find`.
+    EventsMatchFind,
+    /// A table of entries that is kept from a watch equals `find`, by name and by address.
+    WatchMatchesFind,
+    /// A member's name and initial keys can be read when it is reported alive.
+    MembersArriveWhole,
+    /// Nobody is reported alive long after its process has ended.
+    NoStaleHearsay,
+    /// A name keeps its entries and shards until it is reported gone, even across a restart.
+    RestartsKeepEntries,
+    /// Of two live members with one name, the one that had it first keeps it.
+    FirstKeepsTheName,
+    /// Conflicts are reported if there are any, and only then.
+    ConflictsAreReported,
+    /// A member that returns with its name leaves no old entry behind.
+    NamesReplaceOldEntries,
+    /// The counters of failures, restarts and name conflicts agree with the events.
+    IncidentsAreCounted,
+    /// No member sees a part of an update.
+    UpdatesAreWhole,
+    /// A node that becomes ready has the state of its cluster.
+    ReadyMeansWhole,
+    /// Only a node that is among its own seeds starts a cluster.
+    OnlySeedsStartClusters,
+    /// `join_seeds` returns with the state of the other cluster.
+    JoinReturnsTheState,
+    /// A node that can reach its cluster becomes ready.
+    JoinsEnd,
+    /// A node stays ready until it leaves.
+    NodesStayReady,
+    /// Nodes that agree on the members agree on the owners of a key.
+    OwnersAgree,
+    /// A member is listed in the zone that it was started in.
+    ZonesAreReported,
+    /// Three spread owners are in as many zones as possible.
+    OwnersAreSpread,
+    /// A ping returns the time that it took, and is answered on a healthy network.
+    PingsMeasureTheRoundTrip,
+    /// Two clusters don't merge because one gets an address that the other had.
+    ClustersStayApart,
+    /// On a healthy network a leave is confirmed, and nobody reports it as a failure.
+    LeavingIsNotFailing,
+    /// The key check refuses a step that would cut off a member.
+    KeyStepsAreChecked,
+    /// On a network that has recovered, all members learn of a crash within three intervals.
+    CrashesAreDetectedInTime,
+    /// A write loop doesn't make a member exceed its send budget.
+    WritersKeepToTheBudget,
+    /// An idle cluster sends little besides heartbeats, and has no work left.
+    IdleClustersAreQuiet,
+}
+
+impl Rule {
+    /// Returns the name under which a [`Violation`] reports this rule.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// Adds the checks to the simulator's [`Engine`].
+pub trait Checks {
+    /// Checks the invariants in [`Rule`] at every step, which doubles the run time. Call it before
+    /// the first node starts.
+    #[must_use]
+    fn checked(self) -> Self;
+
+    /// Disables the checks of what nodes believe about third parties. Call it before you add an
+    /// intruder that has the keys of the cluster.
+    fn expect_lies(&mut self);
+
+    /// Returns the first disagreement between nodes, if any.
+    ///
+    /// Each node that runs and has not left must list exactly the others as alive. Its copies must
+    /// equal the maps of the owners, with TTLs as exact as clocks and delays permit.
+    fn disagreement(&self) -> Option<String>;
+
+    /// [Ends all faults](Engine::calm) and runs until all nodes agree on the live members and their
+    /// maps. Returns the time that this took.
+    ///
+    /// # Errors
+    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Engine::run_for`].
+    fn settle(&mut self, within: Duration) -> Result<Duration, Violation>;
+}
+
+impl Checks for Engine {
+    fn checked(mut self) -> Engine {
+        self.set_monitor(Box::new(Checker::default()));
+        self
+    }
+
+    fn expect_lies(&mut self) {
+        let monitor = self.monitor_mut().map(|monitor| monitor as &mut dyn Any);
+        if let Some(checker) = monitor.and_then(|monitor| monitor.downcast_mut::<Checker>()) {
+            checker.truth.among_liars = true;
+        }
+    }
+
+    fn disagreement(&self) -> Option<String> {
+        agreement::first_disagreement(self)
+    }
+
+    fn settle(&mut self, within: Duration) -> Result<Duration, Violation> {
+        self.calm();
+        let start = self.now();
+        while let Some(problem) = self.disagreement() {
+            if self.now() - start >= within {
+                let text = format!("no agreement after {within:?}: {problem}");
+                return Err(Violation::new(Rule::Agreement.name(), self.now(), None, text));
+            }
+            self.run_for(SETTLE_INTERVAL)?;
+        }
+        Ok(self.now() - start)
+    }
+}
+
+/// The time between two checks of [`Checks::settle`]. Each takes N² comparisons of maps.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of steps of a node between two checks of its whole state. The others skip unchanged
+/// parts.
+const FULL_CHECK_EVERY: u64 = 32;
+/// The largest number of nodes that an entry passes. Each rounds its TTL up to a millisecond.
+const HOPS: u32 = 8;
+
+#[derive(Default)]
+struct Checker {
+    truth: Truth,
+    processes: BTreeMap<Peer, Process>,
+    /// All views so far. Tests change them, and check them again.
+    #[cfg(test)]
+    views: Vec<View>,
+}
+
+/// The facts with which the state of each node is compared.
+#[derive(Default)]
+struct Truth {
+    history: History,
+    delays: Delays,
+    /// Whether an intruder has the keys, so that copies may differ from their owners' maps.
+    among_liars: bool,
+}
+
+/// The delays and clock errors by which the end of a TTL may be off.
+#[derive(Default)]
+struct Delays {
+    /// The longest time in transit of a datagram that changed anything.
+    longest: Duration,
+    /// The time in transit of the datagram that is being processed.
+    last: Duration,
+    /// The end and the length of each suspension of a machine.
+    slept: Vec<(Instant, Duration)>,
+    drift: f64,
+}
+
+/// The state that one process has reported so far.
+#[derive(Default)]
+struct Process {
+    run: u64,
+    /// The address that it advertises.
+    me: Option<Peer>,
+    steps: u64,
+    /// The number of deltas that arrived too early, and their longest time in transit. A later
+    /// datagram applies them.
+    gaps: (u64, Duration),
+    outlines: Outlines,
+    maps: MapLog,
+    members: MemberLog,
+}
+
+impl Monitor for Checker {
+    fn transit(&mut self, time: Duration) {
+        self.truth.delays.last = time;
+    }
+
+    fn slept(&mut self, now: Instant, time: Duration) {
+        self.truth.delays.slept.push((now, time));
+    }
+
+    fn drift(&mut self, ppm: i32) {
+        let delays = &mut self.truth.delays;
+        delays.drift = delays.drift.max(f64::from(ppm.unsigned_abs()) / 1e6);
+    }
+
+    fn calm(&mut self) {
+        self.truth.history.calm(&self.truth.delays);
+        self.truth.delays.longest = Duration::ZERO;
+    }
+
+    fn check_step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
+        let process = Process::at(&mut self.processes, step.at, step.run);
+        let me = Some(step.core.me());
+        let has_moved = process.me.is_some() && process.me != me;
+        if has_moved {
+            // Nobody has met it yet, so it starts afresh at its new address.
+            *process = Process { run: step.run, ..Process::default() };
+        }
+        process.me = me;
+        process.steps += 1;
+        let all = process.steps % FULL_CHECK_EVERY == 1;
+        let delays = &mut self.truth.delays;
+        let transit = std::mem::take(&mut delays.last).max(process.gaps.1);
+        let stats = step.core.stats();
+        if stats.gaps > process.gaps.0 {
+            process.gaps = (stats.gaps, transit);
+        } else if stats.backlog == 0 {
+            process.gaps.1 = Duration::ZERO;
+        }
+        let mut view = View::of(step, all, &mut process.outlines);
+        view.transit = transit;
+        if has_moved {
+            view.cause = Cause::Start;
+            view.events.clear();
+        }
+        if view.has_changed {
+            delays.longest = delays.longest.max(transit);
+        }
+        #[cfg(test)]
+        self.views.push(view.clone());
+        self.check(&view)
+    }
+}
+
+impl Checker {
+    /// Returns the checker of a simulation, if it is checked.
+    fn of(engine: &Engine) -> Option<&Checker> {
+        let monitor: &dyn Any = engine.monitor()?;
+        monitor.downcast_ref()
+    }
+
+    /// Returns how much the rest of a TTL may differ between two nodes.
+    fn tolerance(&self, left: Duration) -> Duration {
+        self.truth.delays.tolerance(left).max(self.truth.history.tolerance_before_calm)
+    }
+
+    fn check(&mut self, view: &View) -> Result<(), Violation> {
+        let result = self.check_rules(view);
+        result.map_err(|(rule, text)| Violation::new(rule.name(), view.now, Some(view.at), text))
+    }
+
+    fn check_rules(&mut self, view: &View) -> Result<(), Broken> {
+        self.truth.history.observe(view)?;
+        check_limits(view)?;
+        let process = Process::at(&mut self.processes, view.at, view.run);
+        process.members.check(view, &self.truth)?;
+        process.maps.check(view, &self.truth)
+    }
+}
+
+impl Process {
+    /// Returns the present process at an address.
+    fn at(processes: &mut BTreeMap<Peer, Process>, at: Peer, run: u64) -> &mut Process {
+        let process = processes.entry(at).or_default();
+        if process.run != run {
+            *process = Process { run, ..Process::default() };
+        }
+        process
+    }
+}
+
+/// A broken rule, with the details.
+type Broken = (Rule, String);
+
+fn ensure(holds: bool, rule: Rule, details: impl FnOnce() -> String) -> Result<(), Broken> {
+    if holds { Ok(()) } else { Err((rule, details())) }
+}
+
+/// Checks the sizes of tables and datagrams.
+fn check_limits(view: &View) -> Result<(), Broken> {
+    let (limits, largest, most) = (&view.limits, view.largest_datagram, view.max_datagram);
+    ensure(largest <= most, Rule::DatagramsAreBounded, || {
+        format!("it sent {largest} bytes; the limit is {most}")
+    })?;
+    let within = |what: &str, size: usize, limit: usize| {
+        ensure(size <= limit, Rule::TablesAreBounded, || {
+            format!("it has {size} {what}; the limit is {limit}")
+        })
+    };
+    let map = |held: &Held, times: usize| {
+        within("keys", held.keys, times * limits.keys)?;
+        within("bytes of a map", held.bytes, times * limits.map_bytes)
+    };
+    within("peers", view.size, limits.peers)?;
+    // Tombstones may take as much space as the keys. During a transfer, a copy has old and new
+    // entries.
+    map(&view.own, 2)?;
+    view.members.iter().try_for_each(|seen| map(&seen.held, 4))
+}
+
+impl Delays {
+    fn tolerance(&self, ttl: Duration) -> Duration {
+        let transit = (self.longest + Duration::from_millis(1)) * HOPS;
+        self.drifted(ttl) + transit + self.slept_since(Instant::ZERO)
+    }
+
+    /// The error if one clock runs fast and the other one slow.
+    fn drifted(&self, ttl: Duration) -> Duration {
+        ttl.mul_f64(2.2 * self.drift)
+    }
+
+    fn slept_since(&self, then: Instant) -> Duration {
+        self.slept.iter().filter(|(until, _)| *until > then).map(|(_, time)| *time).sum()
+    }
+}

@@ -1,0 +1,152 @@
+//! A node whose invariants are checked after each input.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use grapevine::internals::{Engine, Instant};
+use grapevine::{Config, Peer, Value};
+
+use super::invariants::Before;
+use super::{invariants, peer};
+use crate::{Net, with};
+
+/// An input of a node.
+#[derive(Clone, Debug)]
+pub enum Act {
+    /// A datagram arrives from this address.
+    Datagram(SocketAddr, Vec<u8>),
+    /// Its program sets a key, with a TTL or without.
+    Set(String, Value, Option<Duration>),
+    /// Its program deletes a key.
+    Delete(String),
+    /// The node leaves the cluster.
+    Leave,
+    /// Its process is suspended, so that no timer runs.
+    Pause,
+    /// The suspension ends.
+    Resume,
+}
+
+impl Act {
+    pub fn datagram(&self) -> Option<&Vec<u8>> {
+        match self {
+            Act::Datagram(_, bytes) => Some(bytes),
+            _ => None,
+        }
+    }
+
+    /// Passes the input to a node.
+    pub fn perform(&self, net: &mut Net, at: Peer) {
+        match self {
+            Act::Datagram(from, bytes) => drop(Engine::inject(net, at, *from, bytes)),
+            Act::Set(key, value, ttl) => {
+                let value = value.clone();
+                // The limits may refuse it.
+                let _ = net.act(at, |node, now, out| {
+                    node.set(now, key, value, ttl.map(|ttl| now + ttl), out)
+                });
+            }
+            Act::Delete(key) => drop(Engine::delete(net, at, key)),
+            Act::Leave => net.leave(at),
+            Act::Pause => net.pause(at),
+            Act::Resume => net.resume(at),
+        }
+    }
+}
+
+/// All inputs of a node with their times, to bring another one into the same state.
+#[derive(Clone, Debug)]
+pub struct Script {
+    pub config: Config,
+    pub acts: Vec<(Instant, Act)>,
+    pub end: Instant,
+}
+
+/// Starts the node of a script. It must be the first one of its network, because its random draws
+/// depend on its number.
+pub fn start(config: &Config) -> (Net, Peer) {
+    let mut net = Net::new(1);
+    let me = start_at(&mut net, 2, config);
+    (net, me)
+}
+
+/// Starts a node at the address with this last byte. The seed is node 1.
+pub fn start_at(net: &mut Net, at: u8, config: &Config) -> Peer {
+    let config = with!(Config { seeds: vec![peer(1).to_string()], ..config.clone() });
+    // The first generation is `START_MS`, as in the recorded datagrams of the corpus.
+    net.start_at(peer(at), config, -1_000)
+}
+
+pub struct Subject {
+    pub net: Net,
+    me: Peer,
+    generation: u64,
+}
+
+impl Subject {
+    /// Creates a node and repeats the inputs of a script.
+    pub fn replay(script: &Script) -> Subject {
+        let (mut net, me) = start(&script.config);
+        net.expect_lies();
+        for (at, act) in &script.acts {
+            net.run_for(*at - net.now());
+            act.perform(&mut net, me);
+        }
+        net.run_for(script.end - net.now());
+        net.tap();
+        Subject { generation: net.node(me).generation(), me, net }
+    }
+
+    /// Passes an input of its own program.
+    pub fn act(&mut self, act: &Act) {
+        act.perform(&mut self.net, self.me);
+        self.check_sent();
+    }
+
+    /// Hands over a datagram, and checks the effects. `addressed` to this node, if not on first
+    /// contact.
+    pub fn receive(&mut self, from: SocketAddr, datagram: &[u8], is_first_contact: bool) {
+        let datagram = match is_first_contact {
+            true => datagram.to_vec(),
+            false => self.net.addressed(self.me, from, datagram),
+        };
+        // Each call also sends what is due, which would count as an answer to this datagram.
+        if self.net.node(self.me).next_gossip() <= self.net.local(self.me) {
+            self.net.act(self.me, |node, now, out| node.gossip(now, out));
+        }
+        self.net.act(self.me, |node, now, out| {
+            let before = Before::of(node, now, from, datagram.len());
+            node.handle_datagram(now, from, &datagram, out);
+            invariants::of_a_datagram(node, now, &before, &datagram, out);
+        });
+        self.check_sent();
+    }
+
+    /// Advances the time, and runs timers when they are due.
+    pub fn pass(&mut self, duration: Duration) {
+        let (end, before) = (self.net.now() + duration, self.timers());
+        while self.net.step(end) {
+            self.check_sent();
+        }
+        let node = self.net.node(self.me);
+        invariants::of_timers(node.config(), duration, self.timers() - before);
+        invariants::of_the_state(node, self.net.local(self.me));
+    }
+
+    /// The number of steps without those in which a datagram of the node arrives somewhere.
+    fn timers(&self) -> u64 {
+        self.net.steps() - self.net.statistics().unreachable
+    }
+
+    fn check_sent(&mut self) {
+        let sent = self.net.tapped();
+        self.net.tap();
+        for (_, _, datagram) in &sent {
+            invariants::of_what_is_sent(self.net.node(self.me), datagram);
+            self.net.note_request(self.me, datagram);
+        }
+        let node = self.net.node(self.me);
+        invariants::of_generations(node, self.generation);
+        self.generation = node.generation();
+    }
+}

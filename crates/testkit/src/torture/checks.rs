@@ -1,0 +1,572 @@
+//! The checks that run while a plan is played. They compare what an application sees through the
+//! public API with what really happened.
+//!
+//! Many promises hold only on a network that works, so most checks begin by asking whether they
+//! apply. The coverage shows how often they did.
+
+use std::time::Duration;
+
+use grapevine::internals::Instant;
+use grapevine::{Event, Node, Peer, PeerEntry, PeerState, Value};
+
+use crate::checker::Rule;
+use crate::torture::coverage::Operation;
+use crate::torture::deployment::{keyring, understand_each_other};
+use crate::torture::finale::islands;
+use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
+use crate::torture::run::{Action, Fact, Process, Role, Run};
+use crate::torture::workload::GROUP;
+use crate::torture::write_loop;
+
+/// The tables are compared after every change of a member, and after one in this many changes of
+/// keys. Comparing them is the slowest part of a run.
+const COMPARE_EVERY: u64 = 16;
+/// The slow tables are read after one in this many changes.
+const SLOW_EVERY: u64 = 128;
+
+impl Run<'_> {
+    /// Lets the application of a process read its news, and checks all that it sees.
+    pub(super) fn look(&mut self, id: usize) {
+        let process = &self.processes[id];
+        if process.is_paused {
+            return;
+        }
+        let node = process.node.clone();
+        self.generations.insert((process.peer, node.generation()), id);
+        let events = self.engine().take_events(process.peer);
+        let Some(tables) = &mut self.processes[id].tables else { return };
+        tables.looks += 1;
+        tables.events.catch_up(&node);
+        let looks = tables.looks;
+        for (_, event) in &events {
+            tables.incidents.count(event);
+        }
+        for (time, event) in &events {
+            self.check_event(id, *time, event);
+        }
+        self.check_readiness(id);
+        let have_members_changed = events.iter().any(|(_, event)| event.key().is_none());
+        if have_members_changed || looks % COMPARE_EVERY == 0 {
+            self.check_tables(id);
+            self.check_names(id);
+            self.check_spread_owners(id);
+        }
+        if looks % SLOW_EVERY == 0 {
+            self.check_slow_tables(id);
+        }
+        let is_about_group = |event: &Event| event.key().is_some_and(|key| GROUP.contains(&key));
+        if have_members_changed || events.iter().any(|(_, event)| is_about_group(event)) {
+            self.check(Rule::UpdatesAreWhole, id, torn_update(&node));
+        }
+    }
+
+    // Tables.
+
+    pub(super) fn check_tables(&mut self, id: usize) {
+        let Process { node, tables: Some(tables), .. } = &mut self.processes[id] else { return };
+        let found = node.find("");
+        tables.events.catch_up(node);
+        let members = tables.events.differs_from_members(node);
+        let entries = tables.events.differs_from(node, &found);
+        let watched = tables.watch.differs_from(&found);
+        let miscounted = tables.incidents.differ_from(&node.stats());
+        let owners = node.owners("any key", usize::MAX);
+        let lost = tables.events.alive().iter().find(|(name, peer)| {
+            let has_role = found.iter().any(|it| it.name == **name && &*it.key == "role");
+            !has_role || !owners.contains(peer)
+        });
+        let lost =
+            lost.map(|it| format!("{it:?} was not reported gone, but has no entries or shards"));
+        self.check(Rule::IncidentsAreCounted, id, miscounted);
+        self.check(Rule::RestartsKeepEntries, id, lost);
+        self.check(Rule::EventsMatchMembers, id, members);
+        self.check(Rule::EventsMatchFind, id, entries);
+        self.check(Rule::WatchMatchesFind, id, watched);
+        for operation in [Operation::Find, Operation::Members, Operation::Owners] {
+            self.count(operation);
+        }
+    }
+
+    pub(super) fn check_slow_tables(&mut self, id: usize) {
+        let Process { node, tables: Some(tables), .. } = &mut self.processes[id] else { return };
+        let found = node.find("");
+        tables.slow_events.catch_up(node);
+        let members = tables.slow_events.differs_from_members(node);
+        let entries = tables.slow_events.differs_from(node, &found);
+        let watched = tables.slow_watch.differs_from(&found);
+        let slow = |problem: Option<String>| problem.map(|text| format!("a slow reader: {text}"));
+        self.check(Rule::EventsMatchMembers, id, slow(members));
+        self.check(Rule::EventsMatchFind, id, slow(entries));
+        self.check(Rule::WatchMatchesFind, id, slow(watched));
+    }
+
+    // Events.
+
+    fn check_event(&mut self, id: usize, time: Instant, event: &Event) {
+        let unless = |holds: bool| (!holds).then(|| format!("{event:?}"));
+        match event {
+            Event::PeerAlive { peer, name, generation, .. } => {
+                let Some(other) = self.process_of(*peer, *generation) else { return };
+                let is_whole = *name == self.processes[other].name && self.has_initial(id, other);
+                self.check(Rule::MembersArriveWhole, id, unless(is_whole));
+                self.check_zone(id, other);
+                self.check_hearsay(id, other, time);
+                self.check_clusters_stay_apart(id, other);
+            }
+            Event::PeerFailed { peer, generation, .. } => {
+                if let Some(other) = self.process_of(*peer, *generation) {
+                    self.check_failure(id, other, time, event);
+                }
+            }
+            Event::NameConflict { peer, .. } => {
+                self.processes[id].last_conflict = Some(time);
+                let me = &self.processes[id];
+                let is_real = self.processes.iter().any(|other| {
+                    let has_overlapped = other.ended.is_none_or(|ended| ended > me.started);
+                    other.peer == *peer && other.name == me.name && has_overlapped
+                });
+                self.check(Rule::ConflictsAreReported, id, unless(is_real));
+            }
+            Event::AddressConflict { .. } => {
+                // A node can't tell a series of clocks that were set back from a conflict.
+                let plan = &self.torture.plan;
+                let is_excused = plan.has(FaultKind::ClockSetBack) || plan.has(FaultKind::Clone);
+                self.check(Rule::ConflictsAreReported, id, unless(is_excused));
+            }
+            _ => {}
+        }
+    }
+
+    fn process_of(&self, peer: Peer, generation: u64) -> Option<usize> {
+        let current = self.running_at(peer);
+        let current = current.filter(|id| self.processes[*id].node.generation() == generation);
+        current.or(self.generations.get(&(peer, generation)).copied())
+    }
+
+    /// Whether one process can read the initial keys of another, unless it has moved on since.
+    fn has_initial(&mut self, id: usize, other: usize) -> bool {
+        self.count(Operation::Get);
+        let node = &self.processes[id].node;
+        let peer = self.processes[other].peer;
+        !self.processes[id].lists_as_alive(&self.processes[other])
+            || node.get(peer, "id") == Value::encode(&other).ok()
+                && node.get(peer, "blob").is_some()
+    }
+
+    fn check_hearsay(&mut self, id: usize, other: usize, time: Instant) {
+        let Some(ended) = self.processes[other].ended else { return };
+        // A node whose clock stood still can't know that what it was in the middle of is old.
+        let slept = Fault::Suspend(self.processes[id].member, SuspendedClock::Stops);
+        let has_slept = self.faults_since(time - self.intervals(5)).any(|fault| *fault == slept);
+        if has_slept || self.may_replay_heartbeats() {
+            return;
+        }
+        let age = time - ended;
+        let peer = self.processes[other].peer;
+        let problem = (age > self.intervals(15))
+            .then(|| format!("it reports {peer} as alive, which ended {age:.1?} ago"));
+        self.check(Rule::NoStaleHearsay, id, problem);
+    }
+
+    fn check_clusters_stay_apart(&mut self, id: usize, other: usize) {
+        if !self.processes[other].is_foreign() {
+            return;
+        }
+        let problem = format!("it reports {} of another cluster", self.processes[other].peer);
+        if self.must_stay_apart(other) {
+            self.check(Rule::ClustersStayApart, id, Some(problem));
+        }
+    }
+
+    /// Whether nothing excuses a merge with the cluster of a foreign process: no seed leads there,
+    /// and its own seed could answer.
+    fn must_stay_apart(&self, foreign: usize) -> bool {
+        let started = self.processes[foreign].started;
+        let since = started - self.intervals(10);
+        let is_seed = |it: &Process| {
+            let has_it = |ours: &Process| {
+                let times = [since, started, self.now()];
+                times.iter().any(|time| self.has_seed(ours, it.peer, *time))
+            };
+            self.processes.iter().filter(|ours| !ours.is_foreign()).any(has_it)
+        };
+        let overlaps = |it: &&Process| it.is_foreign() && it.ended.is_none_or(|end| end >= since);
+        // An attacker can carry a contact from one cluster to the other; see SECURITY.md.
+        !self.torture.deployment.remembers
+            && !self.torture.plan.has(FaultKind::Recorder)
+            && self.is_network_healthy(since)
+            && self.is_dns_healthy(since)
+            && !self.processes.iter().filter(overlaps).any(is_seed)
+    }
+
+    fn check_failure(&mut self, id: usize, other: usize, time: Instant, event: &Event) {
+        let reporter = &self.processes[id];
+        let reported = &self.processes[other];
+        if let Some(ended) = reported.ended.filter(|ended| *ended <= time) {
+            let was_told = reporter.ready.is_some_and(|ready| ready < ended);
+            if reported.left_cleanly && was_told && self.is_network_healthy(ended) {
+                let problem = format!("{event:?}, but it has left");
+                self.check(Rule::LeavingIsNotFailing, id, Some(problem));
+            }
+            return;
+        }
+        // With a clock that is behind, a node seems older than its predecessor at the address until
+        // it has heard of that one and taken a higher generation.
+        let seems_replaced = matches!(event, Event::PeerFailed { generation, phi: None, .. }
+            if self.generations.iter().any(|((peer, earlier), owner)|
+                *peer == reported.peer && *owner < other && earlier > generation));
+        let mut recent = self.faults_since(time - self.intervals(5));
+        let is_explained = reported.is_foreign()
+            || seems_replaced
+            || recent.any(|fault| fault.separates(reporter.member, reported.member));
+        drop(recent);
+        self.last_false_failure = Some(time);
+        let problem = format!("{event:?}, but it was healthy and within reach");
+        self.check(Rule::NoWrongFailure, id, (!is_explained).then_some(problem));
+    }
+
+    // Names.
+
+    /// Checks that no clone has taken the name or the shards of the original.
+    fn check_names(&mut self, id: usize) {
+        for clone in self.running() {
+            let Some(original) = self.original_of(clone) else { continue };
+            let reader = &self.processes[id];
+            let clone = &self.processes[clone];
+            let original = &self.processes[original];
+            // A node that meets both at once may hear from the clone first.
+            let known_for = reader.node.peer_info(original.peer).map(|info| info.since);
+            let enough = (self.now() - clone.started).min(self.intervals(5));
+            let has_just_met = reader.peer != original.peer && known_for < Some(enough);
+            if reader.ready.is_none() || !reader.lists_as_alive(original) || has_just_met {
+                continue;
+            }
+            let selected = reader.node.peer_info(&original.name).map(|info| info.peer);
+            let owners = reader.node.owners("any key", usize::MAX);
+            let has_kept_it = selected == Some(original.peer) && !owners.contains(&clone.peer);
+            let problem = format!("{} selects {selected:?}; the owners are {owners:?}", clone.name);
+            self.check(Rule::FirstKeepsTheName, id, (!has_kept_it).then_some(problem));
+        }
+    }
+
+    /// The process whose name a clone has, if it was a known member when the clone started, and
+    /// nothing has come between them since.
+    fn original_of(&self, clone: usize) -> Option<usize> {
+        let clone = &self.processes[clone];
+        let original = self.members[clone.member].process?;
+        let was_known = clone.expected.iter().any(|fact| fact.owner == original);
+        let since = clone.started - self.intervals(5);
+        let is_rival =
+            |it: &&Process| it.name == clone.name && it.ended.is_none_or(|at| at > since);
+        let is_undisturbed =
+            self.is_network_healthy(since) && self.processes.iter().filter(is_rival).count() == 2;
+        (matches!(clone.role, Role::Clone(_)) && was_known && is_undisturbed).then_some(original)
+    }
+
+    /// Checks what a clone or a foreign node should have caused, before it ends.
+    pub(super) fn check_conflict_was_reported(&mut self, id: usize) {
+        if self.processes[id].is_foreign() && self.must_stay_apart(id) {
+            self.check(Rule::ClustersStayApart, id, None);
+        }
+        let started = self.processes[id].started;
+        let original = self.original_of(id).filter(|_| self.now() - started > self.intervals(20));
+        for one in original.into_iter().flat_map(|original| [original, id]) {
+            self.look(one);
+            // The event comes at most once a minute.
+            let last = self.processes[one].last_conflict;
+            let is_reported = last.is_some_and(|time| time + Duration::from_secs(70) > started);
+            let problem = (!is_reported).then(|| "it didn't report the name conflict".to_owned());
+            self.check(Rule::ConflictsAreReported, one, problem);
+        }
+    }
+
+    // Joining.
+
+    fn check_readiness(&mut self, id: usize) {
+        self.count(Operation::Health);
+        let process = &self.processes[id];
+        let health = process.node.health();
+        if process.ready.is_some() {
+            let problem = (!health.is_ready()).then(|| format!("it is {health:?}"));
+            return self.check(Rule::NodesStayReady, id, problem);
+        }
+        if !health.is_ready() {
+            return;
+        }
+        self.note(format_args!("sees that process {id} is ready"));
+        let problem = process.node.join(Duration::ZERO).err().map(|error| error.to_string());
+        self.count(Operation::Join);
+        self.check(Rule::NodesStayReady, id, problem);
+        self.check_who_starts_the_cluster(id);
+        if self.must_have_found_the_cluster(id) {
+            let problem = self.missing_fact(id, &self.processes[id].expected);
+            self.check(Rule::ReadyMeansWhole, id, problem);
+        }
+        let has_joined_someone = self.running().into_iter().any(|other| {
+            let other = &self.processes[other];
+            other.ready.is_some() && self.processes[id].lists_as_alive(other)
+        });
+        let now = self.now();
+        if !has_joined_someone {
+            self.last_founding = Some(now);
+        }
+        self.processes[id].ready = Some(now);
+    }
+
+    fn check_who_starts_the_cluster(&mut self, id: usize) {
+        let process = &self.processes[id];
+        if process.seeds.is_empty() || !process.node.peers().is_empty() {
+            return;
+        }
+        let may_be_own_address = |seed: &String| match seed.parse::<Peer>() {
+            Ok(peer) => peer == process.peer,
+            Err(_) => self.published.contains(&process.peer),
+        };
+        let problem = (!process.seeds.iter().any(may_be_own_address))
+            .then(|| format!("it is ready and alone, with the seeds {:?}", process.seeds));
+        self.check(Rule::OnlySeedsStartClusters, id, problem);
+    }
+
+    /// Whether a process that has just become ready had every chance to get the whole state.
+    fn must_have_found_the_cluster(&self, id: usize) -> bool {
+        let process = &self.processes[id];
+        let since = process.started - self.intervals(5);
+        let is_known = |other: &usize| process.expected.iter().any(|fact| fact.owner == *other);
+        let mut earlier = self.running();
+        earlier.retain(|other| *other <= id);
+        let survivors: Vec<usize> = earlier.iter().copied().filter(is_known).collect();
+        // A node that has started a second cluster misleads those that join it.
+        let has_joined_at_once = process.seeds.is_empty() && process.remembered.is_empty();
+        // So does another cluster that takes it in first.
+        let is_taken_in =
+            self.processes.iter().any(|other| other.is_foreign() && process.lists_as_alive(other));
+        if has_joined_at_once || is_taken_in || self.last_founding >= Some(process.started) {
+            return false;
+        }
+        if survivors.iter().any(|other| process.lists_as_alive(&self.processes[*other])) {
+            return self.is_everyone_within_reach(since);
+        }
+        let has_seed = |from: usize, to: usize| {
+            let leads_there =
+                |time| self.has_seed(&self.processes[from], self.processes[to].peer, time);
+            let is_remembered = from == id && process.remembered.contains(&self.processes[to].peer);
+            is_remembered || leads_there(process.started) && leads_there(self.now())
+        };
+        let is_linked = islands(&earlier, has_seed).iter().any(|island| {
+            island.contains(&id) && island.iter().any(|other| survivors.contains(other))
+        });
+        // Neither a pause of its own nor lookups that still hang at the others are an excuse, as
+        // long as it returns to the address where they knew it.
+        let is_back =
+            self.processes[..id].iter().rfind(|it| it.peer == process.peer).is_some_and(|it| {
+                let is_same = it.member == process.member && it.name == process.name;
+                is_same
+                    && it.ended > Some(since)
+                    && survivors
+                        .iter()
+                        .all(|other| self.processes[*other].node.peer_info(it.peer).is_some())
+            });
+        let is_excuse = |fault: &Fault| match fault {
+            Fault::Pause(member) => *member != process.member || !is_back,
+            Fault::Dns(dns) => !is_back || dns.max_addresses.is_some() || !dns.staleness.is_zero(),
+            _ => fault.disturbs_the_network(),
+        };
+        is_linked
+            && !self.faults_since(since).any(is_excuse)
+            && self.is_dns_healthy(process.started)
+    }
+
+    /// Checks the state after `join_seeds` has returned.
+    pub(super) fn check_join(&mut self, id: usize, began: Instant, facts: &[Fact]) {
+        let is_blocked =
+            self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
+        self.look_everywhere();
+        if !is_blocked && self.last_false_failure < Some(began) {
+            self.check(Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
+        }
+    }
+
+    pub(super) fn look_everywhere(&mut self) {
+        for id in self.running() {
+            self.look(id);
+        }
+    }
+
+    /// Checks that nobody is stuck joining, and helps those that have no way in.
+    pub(super) fn monitor(&mut self) {
+        self.schedule(self.intervals(5), Action::Monitor);
+        let now = self.now();
+        // A seed may wait for 30 intervals, and at least 10 s, before it starts a cluster.
+        let since = now - self.intervals(35).max(Duration::from_secs(12));
+        let is_steady = !self.faults_since(since).any(Fault::holds_up_joins)
+            && self.does_dns_answer(since)
+            && self.processes.iter().all(|it| it.ended.unwrap_or(it.started) < since);
+        for id in self.running() {
+            let process = &self.processes[id];
+            if process.ready.is_some() {
+                continue;
+            }
+            let has_way_in = self.running().into_iter().any(|other| {
+                let was_ready = self.processes[other].ready.is_some_and(|ready| ready < since);
+                (other == id || was_ready)
+                    && self.has_seed(process, self.processes[other].peer, now)
+            });
+            if has_way_in && is_steady {
+                let problem = process.node.join(Duration::ZERO).err();
+                self.check(Rule::JoinsEnd, id, problem.map(|error| error.to_string()));
+            } else if !has_way_in && process.started < since {
+                self.schedule(Duration::ZERO, Action::JoinByHand(process.member));
+            }
+        }
+    }
+
+    /// The entries that every ready member has, if they all know each other.
+    pub(super) fn shared_state(&self) -> Vec<Fact> {
+        let mut ready = self.running();
+        ready.retain(|id| self.processes[*id].ready.is_some());
+        let readers = || ready.iter().map(|id| &self.processes[*id]);
+        if !readers().all(|one| readers().all(|other| one.lists_as_alive(other))) {
+            return Vec::new();
+        }
+        let mut facts = ready.first().map(|id| self.facts_known_to(*id)).unwrap_or_default();
+        facts.retain(|fact| readers().all(|reader| has_entry(&reader.node, &fact.entry)));
+        facts.retain(|fact| ready.contains(&fact.owner));
+        facts
+    }
+
+    /// The facts that a process shares with all of its live peers other than `newcomer`.
+    pub(super) fn facts_spread_around(&self, id: usize, newcomer: usize) -> Vec<Fact> {
+        let mut facts = self.facts_known_to(id);
+        for other in self.running().into_iter().filter(|other| *other != newcomer) {
+            let peer = &self.processes[other];
+            if self.processes[id].lists_as_alive(peer) {
+                facts.retain(|fact| has_entry(&peer.node, &fact.entry));
+            }
+        }
+        facts
+    }
+
+    /// The entries without a TTL that a process has of the running processes that it lists as alive.
+    fn facts_known_to(&self, id: usize) -> Vec<Fact> {
+        let reader = &self.processes[id];
+        let mut facts = Vec::new();
+        for owner in self.running() {
+            if reader.lists_as_alive(&self.processes[owner]) {
+                let entries = reader.node.entries(self.processes[owner].peer).into_iter();
+                let lasting = entries.filter(|entry| entry.ttl.is_none() && !entry.stale);
+                facts.extend(lasting.map(|entry| Fact { owner, entry }));
+            }
+        }
+        facts
+    }
+
+    /// Describes a fact that is still true, but that a process doesn't have.
+    fn missing_fact(&self, id: usize, facts: &[Fact]) -> Option<String> {
+        let reader = &self.processes[id];
+        let missing = facts.iter().find(|fact| {
+            let owner = &self.processes[fact.owner];
+            let is_still_true = owner.is_running() && has_entry(&owner.node, &fact.entry);
+            is_still_true && !(reader.lists_as_alive(owner) && has_entry(&reader.node, &fact.entry))
+        })?;
+        let PeerEntry { peer, key, .. } = &missing.entry;
+        let state = reader.state_of(&self.processes[missing.owner]);
+        Some(format!("it lacks {key:?} of {peer}, which it lists as {state:?}"))
+    }
+
+    // Leaving and keys.
+
+    /// Whether the peers of a process are all there to confirm that it leaves.
+    pub(super) fn can_leave_cleanly(&self, id: usize) -> bool {
+        let since = self.now() - self.intervals(10);
+        let process = &self.processes[id];
+        let is_settled = |it: &Process| {
+            it.ended.or(it.ready).is_some_and(|time| time < since)
+                && (!it.is_foreign() || !it.is_running())
+        };
+        let knows_all =
+            self.running().into_iter().all(|other| process.lists_as_alive(&self.processes[other]));
+        self.is_network_healthy(since)
+            && self.processes.iter().all(is_settled)
+            && knows_all
+            && !self.may_replay_heartbeats()
+    }
+
+    /// Asks a node whether it may take a step, and checks that an approved one is safe.
+    pub(super) fn check_key_step(&mut self, id: usize, step: u8) {
+        self.count(Operation::CheckKeyring);
+        let new = keyring(step);
+        let process = &self.processes[id];
+        if process.node.check_keyring(new.as_ref()).is_err() {
+            return;
+        }
+        let cut_off = self.running().into_iter().find(|other| {
+            let is_listed = matches!(
+                process.state_of(&self.processes[*other]),
+                Some(PeerState::Alive | PeerState::Joining)
+            );
+            // A node that is still joining is about to need the members that it doesn't list yet.
+            let is_needed = !process.node.health().is_ready()
+                && process.expected.iter().any(|fact| fact.owner == *other);
+            let theirs = self.processes[*other].node.keyring();
+            *other != id
+                && (is_listed || is_needed)
+                && !understand_each_other(new.as_ref(), theirs.as_ref())
+        });
+        let problem = cut_off.map(|other| {
+            let other = &self.processes[other];
+            format!(
+                "it approves step {step}, which cuts off {} ({:?})",
+                other.peer,
+                process.state_of(other)
+            )
+        });
+        self.check(Rule::KeyStepsAreChecked, id, problem);
+    }
+
+    // When promises apply.
+
+    pub(super) fn is_network_healthy(&self, since: Instant) -> bool {
+        !self.faults_since(since).any(Fault::disturbs_the_network)
+    }
+
+    /// Whether the network has at most lost or delayed some datagrams, and nobody failed over it.
+    fn is_everyone_within_reach(&self, since: Instant) -> bool {
+        !self.faults_since(since).any(Fault::blocks_members)
+            && self.last_false_failure < Some(since)
+    }
+
+    /// A heartbeat that was held back looks like a new one, and can bring a peer back to life; see
+    /// "Known gaps" in SECURITY.md.
+    fn may_replay_heartbeats(&self) -> bool {
+        self.torture.plan.has(FaultKind::Recorder) || self.torture.plan.has(FaultKind::Replay)
+    }
+
+    fn is_dns_healthy(&self, since: Instant) -> bool {
+        !self.faults_since(since).any(|fault| matches!(fault, Fault::Dns(_)))
+    }
+
+    /// Whether DNS gives prompt and current answers, though perhaps only a few at a time.
+    fn does_dns_answer(&self, since: Instant) -> bool {
+        let is_broken =
+            |fault: &Fault| matches!(fault, Fault::Dns(faults) if faults.max_addresses.is_none());
+        !self.faults_since(since).any(is_broken)
+    }
+}
+
+/// Whether a node has this very version of an entry, or any version if a loop overwrites it.
+fn has_entry(node: &Node, entry: &PeerEntry) -> bool {
+    let held = node.entry(entry.peer, &entry.key);
+    let is_same = |held: PeerEntry| held.version == entry.version && held.value == entry.value;
+    held.is_some_and(|held| entry.key.starts_with(write_loop::PREFIX) || is_same(held))
+}
+
+/// Describes a member of whose last update a node has only a part.
+fn torn_update(node: &Node) -> Option<String> {
+    let found = node.find("group/");
+    let is_torn = |entries: &&[PeerEntry]| {
+        entries.len() != GROUP.len() || entries.iter().any(|entry| entry.value != entries[0].value)
+    };
+    let torn = found.chunk_by(|one, other| one.peer == other.peer).find(is_torn)?;
+    let versions: Vec<_> = torn.iter().map(|entry| (&entry.key, entry.version)).collect();
+    Some(format!("it has {versions:?} of {}", torn[0].peer))
+}

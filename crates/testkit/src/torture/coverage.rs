@@ -1,0 +1,156 @@
+//! What a run has exercised. A fault that never occurs, or a check that never applies, proves
+//! nothing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use grapevine::internals::Statistics;
+use strum::{IntoStaticStr, VariantArray};
+
+use crate::checker::Rule;
+use crate::torture::deployment::{Batching, Seeding};
+use crate::torture::plan::FaultKind;
+use crate::torture::zones::Zoning;
+
+/// The public operations that applications and operators use in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub(super) enum Operation {
+    Start,
+    Remember,
+    Stop,
+    Leave,
+    Join,
+    JoinSeeds,
+    Health,
+    Set,
+    SetWithTtl,
+    TrySet,
+    SetMany,
+    Update,
+    Delete,
+    Get,
+    Find,
+    Members,
+    Owners,
+    SpreadOwners,
+    Ping,
+    Watch,
+    Subscribe,
+    SubscribeWithState,
+    Forget,
+    CheckKeyring,
+    SetKeyring,
+}
+
+/// One thing that is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Item {
+    Seeding(Seeding),
+    Zoning(Zoning),
+    Batching(Batching),
+    Operation(Operation),
+    Fault(FaultKind),
+    Check(Rule),
+}
+
+/// How often each operation, kind of fault and check occurred in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coverage(BTreeMap<Item, u64>);
+
+impl Coverage {
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Coverage) {
+        for (item, count) in &other.0 {
+            *self.0.entry(*item).or_default() += count;
+        }
+    }
+
+    /// Returns how often this kind of fault took effect.
+    pub fn faults(&self, kind: FaultKind) -> u64 {
+        self.get(Item::Fault(kind))
+    }
+
+    /// Names everything that never occurred. Only these kinds of faults are expected.
+    pub fn missing(&self, kinds: &[FaultKind]) -> Vec<String> {
+        let is_expected = |item: &Item| match item {
+            Item::Fault(kind) => kinds.contains(kind),
+            _ => true,
+        };
+        let missing = all_items().filter(is_expected).filter(|item| self.get(*item) == 0);
+        missing.map(|item| item.to_string()).collect()
+    }
+
+    pub(super) fn count(&mut self, item: Item) {
+        *self.0.entry(item).or_default() += 1;
+    }
+
+    /// Counts the faults that affect single datagrams or events by their victims, because such a
+    /// fault may begin and end without hitting any.
+    pub(super) fn count_victims(&mut self, statistics: &Statistics) {
+        let victims = [
+            (FaultKind::Loss, statistics.lost),
+            (FaultKind::Duplication, statistics.duplicated),
+            (FaultKind::Delay, statistics.delayed),
+            (FaultKind::Reordering, statistics.reordered),
+            (FaultKind::Corruption, statistics.corrupted),
+            (FaultKind::Truncation, statistics.truncated),
+            (FaultKind::Replay, statistics.replayed),
+            (FaultKind::SlowLink, statistics.slowed),
+            (FaultKind::Cut, statistics.cut),
+            (FaultKind::OneWayCut, statistics.cut_one_way),
+            (FaultKind::SlowDns, statistics.slow_lookups),
+            (FaultKind::DnsDown, statistics.failed_lookups),
+            (FaultKind::StaleDns, statistics.stale_lookups),
+            (FaultKind::DnsSubset, statistics.partial_lookups),
+            (FaultKind::StalledSubscriber, statistics.events_missed),
+            (FaultKind::Recorder, statistics.recorded),
+            (FaultKind::Lies, statistics.lies),
+        ];
+        for (kind, count) in victims {
+            // Only if the plan had it: a suspended machine also loses datagrams, for example.
+            if let Some(counted) = self.0.get_mut(&Item::Fault(kind)) {
+                *counted = count;
+            }
+        }
+    }
+
+    fn get(&self, item: Item) -> u64 {
+        self.0.get(&item).copied().unwrap_or(0)
+    }
+}
+
+/// Prints one line for each count.
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for item in all_items() {
+            writeln!(f, "  {:36} {}", item.to_string(), self.get(item))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Item::Seeding(seeding) => write!(f, "seeds {seeding:?}"),
+            Item::Zoning(zoning) => write!(f, "zones {zoning:?}"),
+            Item::Batching(batching) => write!(f, "batch periods {batching:?}"),
+            Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
+            Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
+            Item::Check(rule) => write!(f, "check {rule:?}"),
+        }
+    }
+}
+
+fn all_items() -> impl Iterator<Item = Item> {
+    let seedings = Seeding::VARIANTS.iter().copied().map(Item::Seeding);
+    let zonings = Zoning::VARIANTS.iter().copied().map(Item::Zoning);
+    let batchings = Batching::VARIANTS.iter().copied().map(Item::Batching);
+    let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
+    let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
+    // The engine checks the earlier rules at every step.
+    let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::NoWrongFailure);
+    let deployments = seedings.chain(zonings).chain(batchings);
+    deployments.chain(operations).chain(faults).chain(rules.map(Item::Check))
+}

@@ -1,0 +1,222 @@
+//! The end of a run. The faults are over, and the cluster has to become whole, quiet, and as quick
+//! to detect a crash as ever.
+
+use std::time::Duration;
+
+use grapevine::PeerState;
+use grapevine::internals::{REPLAY_AFTER, Violation, with_core};
+
+use crate::checker::{Checks, Rule};
+use crate::torture::plan::{Exit, Fault, FaultKind};
+use crate::torture::run::{Action, Process, Run};
+
+/// The time between two checks for agreement. Each takes N² comparisons of maps.
+const POLL: Duration = Duration::from_millis(200);
+
+impl Run<'_> {
+    pub(super) fn finale(&mut self) -> Result<(), Violation> {
+        self.agenda
+            .retain(|(_, action)| matches!(action, Action::Work { .. } | Action::SteadyWrite(_)));
+        self.engine().calm();
+        self.apply_network_faults();
+        for member in 0..self.members.len() {
+            self.start_member(member);
+        }
+        let calm_since = self.now();
+        if !self.agrees_within(self.intervals(20))? {
+            self.help_where_nothing_else_can();
+        }
+        if !self.must_agree()? {
+            return Ok(());
+        }
+        self.settled = self.now() - calm_since;
+        if self.torture.writes_afterwards {
+            self.work_for(Duration::from_secs(20))?;
+            if !self.must_agree()? {
+                return Ok(());
+            }
+        }
+        self.check_subscribers();
+        self.check_idle_cluster()?;
+        self.check_views();
+        self.check_detection()
+    }
+
+    /// Waits without writes until all nodes are ready and agree, and returns whether they do.
+    fn agrees_within(&mut self, limit: Duration) -> Result<bool, Violation> {
+        let end = self.now() + limit;
+        while self.engine().disagreement().is_some() || self.first_not_ready().is_some() {
+            if self.now() >= end {
+                return Ok(false);
+            }
+            self.idle_until(self.now() + POLL)?;
+        }
+        Ok(true)
+    }
+
+    fn first_not_ready(&self) -> Option<usize> {
+        self.running().into_iter().find(|id| self.processes[*id].ready.is_none())
+    }
+
+    fn must_agree(&mut self) -> Result<bool, Violation> {
+        let agrees = self.agrees_within(self.intervals(self.torture.settle_within))?;
+        let Some(first) = self.running().first().copied() else { return Ok(false) };
+        let id = self.first_not_ready().unwrap_or(first);
+        let not_joined = self.processes[id].node.join(Duration::ZERO).err();
+        self.check(Rule::JoinsEnd, id, not_joined.map(|error| error.to_string()));
+        let disagreement = self.engine().disagreement();
+        self.check(Rule::Agreement, id, disagreement);
+        Ok(agrees)
+    }
+
+    /// Does what the documentation asks of an operator when the seeds are gone. Where Grapevine
+    /// promises to find the way by itself, it gets no help.
+    fn help_where_nothing_else_can(&mut self) {
+        let now = self.now();
+        let can_be_ready = |id: &usize| {
+            let process = &self.processes[*id];
+            process.ready.is_some() || self.has_seed(process, process.peer, now)
+        };
+        if !self.running().iter().any(can_be_ready)
+            && let Some(id) = self.members[0].process.take()
+        {
+            self.stop(id, Exit::Crash);
+            self.start_member_with(0, Vec::new());
+        }
+        let leads_to = |from: usize, to: usize| {
+            let from = &self.processes[from];
+            let to = &self.processes[to];
+            self.has_seed(from, to.peer, now) || keeps_looking_for(from, to)
+        };
+        let mut islands = islands(&self.running(), leads_to);
+        for island in &mut islands {
+            island.sort_by_key(|id| self.processes[*id].ready.is_none());
+        }
+        islands.sort_by_key(|island| self.processes[island[0]].ready.is_none());
+        for island in islands.iter().skip(1) {
+            self.join(island[0], islands[0][0]);
+        }
+    }
+
+    /// Checks that the queues of stalled subscribers are bounded, and that they count what they
+    /// have lost.
+    fn check_subscribers(&mut self) {
+        let id = self.running()[0];
+        let limits =
+            self.processes.iter().map(|it| with_core(&it.node, |core, _| core.config().limits));
+        let limit = limits.map(|limits| limits.events).max().unwrap_or_default();
+        for subscription in std::mem::take(&mut self.stalled) {
+            // The last event may exceed the limit.
+            let waiting = subscription.receiver().len();
+            let problem = format!("{waiting} events wait, and the limit is {limit}");
+            self.check(Rule::EventsMatchTheState, id, (waiting > limit + 1).then_some(problem));
+        }
+    }
+
+    /// Lets the cluster idle until the detectors have forgotten the faults, and measures the traffic
+    /// of the last 20 intervals.
+    fn check_idle_cluster(&mut self) -> Result<(), Violation> {
+        let interval = self.torture.deployment.config.interval;
+        if self.torture.plan.has(FaultKind::Replay) {
+            self.idle_until(self.now() + REPLAY_AFTER.end)?;
+        }
+        self.idle_until(self.now() + Duration::from_secs(60).max(interval * 130))?;
+        let received = |run: &Run<'_>| -> u64 {
+            let stats = run.running().into_iter().map(|id| run.processes[id].node.stats());
+            stats.map(|stats| stats.datagrams_received).sum()
+        };
+        let before = received(self);
+        self.idle_until(self.now() + interval * 20)?;
+        let size = self.members.len() as f64;
+        let heartbeats = size * (size - 1.0).min(3.0);
+        let more = (received(self) - before) as f64 / 20.0 - heartbeats;
+        // Clocks drift by up to 5 %, and tombstones may be collected meanwhile.
+        let is_quiet = more < 1.5 + 0.5 * size;
+        for id in self.running() {
+            let stats = self.processes[id].node.stats();
+            let is_busy = !is_quiet || stats.overloaded || stats.backlog > 0;
+            let problem =
+                format!("{more:.1} more datagrams per interval, backlog {}", stats.backlog);
+            self.check(Rule::IdleClustersAreQuiet, id, is_busy.then_some(problem));
+        }
+        Ok(())
+    }
+
+    /// Checks what each application sees once everything has settled.
+    fn check_views(&mut self) {
+        let owners = |Process { node, .. }: &Process| {
+            ["a", "b", "c"].map(|key| [node.owners(key, 3), node.spread_owners(key, 3)])
+        };
+        let running = self.running();
+        let expected = owners(&self.processes[running[0]]);
+        for id in running {
+            self.look(id);
+            self.check_tables(id);
+            self.check_slow_tables(id);
+            for other in self.running() {
+                self.check_zone(id, other);
+            }
+            let found = owners(&self.processes[id]);
+            let problem = (found != expected).then(|| format!("{found:?}, not {expected:?}"));
+            self.check(Rule::OwnersAgree, id, problem);
+            let members = self.processes[id].node.members();
+            let (alive, others): (Vec<_>, Vec<_>) =
+                members.iter().partition(|info| info.state == PeerState::Alive);
+            let leftover = others.iter().find(|old| alive.iter().any(|new| new.name == old.name));
+            let problem = leftover.map(|it| format!("{} at {} is {}", it.name, it.peer, it.state));
+            self.check(Rule::NamesReplaceOldEntries, id, problem);
+        }
+    }
+
+    /// Crashes one member, and gives the others three intervals to notice.
+    fn check_detection(&mut self) -> Result<(), Violation> {
+        let running = self.running();
+        let victim = running[self.processes.len() % running.len()];
+        let tolerance = |id: &usize| {
+            with_core(&self.processes[*id].node, |core, _| core.config().detector.tolerance)
+        };
+        let mut intervals = 2.0 + running.iter().map(tolerance).fold(0.0, f64::max);
+        if self.active_faults().any(|fault| matches!(fault, Fault::Drift(..))) {
+            intervals *= 1.1;
+        }
+        self.stop(victim, Exit::Crash);
+        self.idle_until(self.now() + self.torture.deployment.config.interval.mul_f64(intervals))?;
+        for id in self.running() {
+            let problem = self.processes[id].lists_as_alive(&self.processes[victim]).then(|| {
+                format!(
+                    "{} is alive {intervals} intervals after its crash",
+                    self.processes[victim].peer
+                )
+            });
+            self.check(Rule::CrashesAreDetectedInTime, id, problem);
+        }
+        Ok(())
+    }
+}
+
+/// Whether one process is in touch with another, or will keep contacting it for a long time.
+fn keeps_looking_for(from: &Process, to: &Process) -> bool {
+    let Some(info) = from.node.peer_info(to.peer) else { return false };
+    let is_same_run = info.generation == to.node.generation();
+    let is_same_member = info.name.as_peer().is_none() && info.name == to.name;
+    let grace = with_core(&from.node, |core, _| core.config().grace);
+    match info.state {
+        PeerState::Alive | PeerState::Joining => is_same_run,
+        PeerState::Failed => (is_same_run || is_same_member) && grace > Duration::from_secs(1_000),
+        _ => false,
+    }
+}
+
+/// Groups processes that are connected by links in either direction.
+pub(super) fn islands(ids: &[usize], leads_to: impl Fn(usize, usize) -> bool) -> Vec<Vec<usize>> {
+    let mut islands: Vec<Vec<usize>> = Vec::new();
+    for &id in ids {
+        let is_linked = |island: &mut Vec<usize>| {
+            island.iter().any(|other| leads_to(id, *other) || leads_to(*other, id))
+        };
+        let mut merged: Vec<usize> = islands.extract_if(.., is_linked).flatten().collect();
+        merged.push(id);
+        islands.push(merged);
+    }
+    islands
+}

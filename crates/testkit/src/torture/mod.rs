@@ -1,0 +1,130 @@
+//! Random runs of whole deployments. Applications write and read all the time, an operator restarts
+//! and moves members, and the network and DNS fail as planned. The checks compare what the
+//! applications see with what really happened. A failing run can be shrunk to the faults it needs.
+//!
+//! docs/CHECKS.md lists the rule or test behind each guarantee.
+
+mod checks;
+mod coverage;
+mod deployment;
+mod finale;
+mod operator;
+mod plan;
+mod run;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod workload;
+mod write_loop;
+mod zones;
+
+use std::time::Duration;
+
+use grapevine::Error;
+use grapevine::internals::{Draws, Engine, Purpose, Statistics, Violation};
+
+pub use coverage::Coverage;
+pub use deployment::{Batching, Deployment, Seeding};
+use plan::pick;
+pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
+use run::Run;
+pub use zones::Zoning;
+
+/// A run of a [`Plan`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct Torture {
+    /// The faults.
+    pub plan: Plan,
+    /// The setup of the cluster.
+    pub deployment: Deployment,
+    /// How many operations each application makes per second. Default: 0.05, 0.5 or 2.
+    pub writes_per_second: f64,
+    /// Whether each application also changes a key and renews a TTL four times a second. Default:
+    /// in one run out of five.
+    pub steady_writes: bool,
+    /// Whether the applications write again after the faults. Default: in half of the runs. In the
+    /// others, nothing helps the nodes to get over what they have measured during the faults.
+    pub writes_afterwards: bool,
+    /// The number of intervals within which all nodes must agree after the last fault. Default
+    /// 150.
+    pub settle_within: u32,
+    /// Whether to record the run as text. Default `false`.
+    pub record: bool,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// What happened to datagrams and lookups.
+    pub statistics: Statistics,
+    /// The operations, faults and checks that occurred.
+    pub coverage: Coverage,
+    /// The virtual time of the run.
+    pub simulated: Duration,
+    /// The number of steps.
+    pub steps: u64,
+    /// The time until all nodes agreed, after the last fault.
+    pub settled: Duration,
+    /// A hash of the whole run. Equal runs have equal hashes.
+    pub trace_hash: u64,
+    /// The run as text, if it was recorded.
+    pub record: String,
+    /// The first violation of each broken rule, in the order in which they occurred.
+    pub violations: Vec<Violation>,
+}
+
+impl Torture {
+    /// Creates a run with a random setup that depends on the seed of the plan.
+    pub fn new(plan: Plan) -> Torture {
+        let mut rng = Draws::new(plan.seed, [u64::MAX, 3]).rng(Purpose::Plan);
+        Torture {
+            deployment: Deployment::random(&plan),
+            plan,
+            steady_writes: rng.u8(..5) == 0,
+            writes_per_second: pick(&mut rng, [0.05, 0.5, 0.5, 2.0]),
+            writes_afterwards: rng.bool(),
+            settle_within: 150,
+            record: false,
+        }
+    }
+}
+
+/// Runs a plan, and checks all rules.
+///
+/// # Errors
+/// [`Error::Config`] for an invalid plan or setting. Broken rules are part of the [`Outcome`].
+pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
+    // Starting a node is the way to validate its settings.
+    Engine::new(0).start(torture.deployment.config.clone())?;
+    torture.plan.validate()?;
+    let mut run = Run::new(torture);
+    let played = run.play().and_then(|()| run.finale());
+    Ok(run.into_outcome(played))
+}
+
+/// Removes faults from a failing run for as long as it still breaks the rule that it broke first.
+///
+/// # Errors
+/// The same as for [`torture`].
+pub fn shrink(failing: &Torture) -> Result<Torture, Error> {
+    let mut best = failing.clone();
+    let Some(rule) = torture(failing)?.violations.first().map(|violation| violation.rule) else {
+        return Ok(best);
+    };
+    let mut chunk = best.plan.faults.len();
+    while chunk > 0 {
+        let mut start = 0;
+        while start < best.plan.faults.len() {
+            let mut fewer = best.clone();
+            let end = (start + chunk).min(fewer.plan.faults.len());
+            fewer.plan.faults.drain(start..end);
+            if torture(&fewer)?.violations.iter().any(|violation| violation.rule == rule) {
+                best = fewer;
+            } else {
+                start = end;
+            }
+        }
+        chunk /= 2;
+    }
+    Ok(best)
+}

@@ -1,0 +1,375 @@
+//! The state of a run: its members and their processes, the agenda, and what really happened.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::DerefMut;
+use std::time::Duration;
+
+use fastrand::Rng;
+use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation};
+use grapevine::sim::Sim;
+use grapevine::{Name, Node, Peer, PeerEntry, PeerState, Subscription};
+
+use crate::checker::{Checks, Rule};
+use crate::torture::coverage::{Coverage, Item, Operation};
+use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
+use crate::torture::plan::{Fault, FaultKind};
+use crate::torture::tables::{EventTable, Incidents, WatchTable};
+use crate::torture::{Outcome, Torture, write_loop};
+
+pub(super) struct Run<'a> {
+    pub(super) torture: &'a Torture,
+    pub(super) sim: Sim,
+    pub(super) start: Instant,
+    pub(super) members: Vec<Member>,
+    /// Every process that was ever started. Its index is its id.
+    pub(super) processes: Vec<Process>,
+    /// The process behind each generation at an address.
+    pub(super) generations: BTreeMap<(Peer, u64), usize>,
+    /// The number of addresses that were handed out.
+    pub(super) addresses: usize,
+    /// Every address that a hostname has had.
+    pub(super) published: BTreeSet<Peer>,
+    pub(super) is_seed_retired: bool,
+    pub(super) agenda: BTreeSet<(Instant, Action)>,
+    /// The faults that have begun, by their index in the plan, each with the time at which it
+    /// really ended. That is [`Instant::MAX`] while it lasts.
+    pub(super) begun: BTreeMap<usize, Instant>,
+    /// The last time that a running process was reported as failed.
+    pub(super) last_false_failure: Option<Instant>,
+    /// The last time that a process became ready without another one that was ready.
+    pub(super) last_founding: Option<Instant>,
+    pub(super) stalled: Vec<Subscription>,
+    /// The write loops that are running, by their index in the plan.
+    pub(super) write_loops: BTreeMap<usize, write_loop::Start>,
+    pub(super) coverage: Coverage,
+    pub(super) violations: Vec<Violation>,
+    pub(super) settled: Duration,
+}
+
+/// A place in the deployment, like a pod of a StatefulSet. One process after another fills it.
+pub(super) struct Member {
+    pub(super) name: String,
+    /// The address of its current or last process.
+    pub(super) address: Peer,
+    pub(super) process: Option<usize>,
+    /// The number of faults that keep it from starting.
+    pub(super) holds: usize,
+    /// The error of its wall clock in milliseconds.
+    pub(super) wall_ms: i64,
+    /// How far it is in the [sequence of keyrings](super::deployment::keyring).
+    pub(super) key_step: u8,
+}
+
+/// One start of a node, and the application around it.
+pub(super) struct Process {
+    /// The member whose network faults it shares.
+    pub(super) member: usize,
+    pub(super) role: Role,
+    pub(super) node: Node,
+    pub(super) peer: Peer,
+    pub(super) name: Name,
+    pub(super) seeds: Vec<String>,
+    /// The peers that it remembers from an earlier process.
+    pub(super) remembered: Vec<Peer>,
+    pub(super) started: Instant,
+    pub(super) ready: Option<Instant>,
+    pub(super) ended: Option<Instant>,
+    /// Whether it left on a healthy network.
+    pub(super) left_cleanly: bool,
+    pub(super) is_paused: bool,
+    /// The last time that it reported a name conflict.
+    pub(super) last_conflict: Option<Instant>,
+    /// What the whole cluster knew when this process started.
+    pub(super) expected: Vec<Fact>,
+    pub(super) tables: Option<Tables>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Member,
+    /// It has the name of a running process. The fault with this index started it.
+    Clone(usize),
+    /// It belongs to another cluster. The fault with this index started it.
+    Foreign(usize),
+}
+
+/// An entry of a process.
+pub(super) struct Fact {
+    pub(super) owner: usize,
+    pub(super) entry: PeerEntry,
+}
+
+/// The tables of an application. It reads the slow ones so rarely that their queues overflow.
+pub(super) struct Tables {
+    pub(super) events: EventTable,
+    pub(super) slow_events: EventTable,
+    pub(super) watch: WatchTable,
+    pub(super) slow_watch: WatchTable,
+    pub(super) incidents: Incidents,
+    pub(super) looks: u64,
+}
+
+/// Something to do at a certain time. Faults are named by their index in the plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Action {
+    BeginFault(usize),
+    EndFault(usize),
+    /// Starts a member, unless it is running or a fault keeps it down.
+    Start(usize),
+    /// The next step of a fault that takes several.
+    Continue {
+        fault: usize,
+        step: usize,
+    },
+    /// The operator runs `join` on a member.
+    JoinByHand(usize),
+    /// An application makes its operation with this number.
+    Work {
+        member: usize,
+        count: u64,
+    },
+    SteadyWrite(usize),
+    /// The operator looks at the readiness of all members.
+    Monitor,
+    /// One member pings another.
+    Ping,
+}
+
+impl Process {
+    pub(super) fn is_running(&self) -> bool {
+        self.ended.is_none()
+    }
+
+    pub(super) fn is_foreign(&self) -> bool {
+        matches!(self.role, Role::Foreign(_))
+    }
+
+    /// The state in which this process lists the current generation of another one.
+    pub(super) fn state_of(&self, other: &Process) -> Option<PeerState> {
+        let info = self.node.peer_info(other.peer)?;
+        (info.generation == other.node.generation()).then_some(info.state)
+    }
+
+    pub(super) fn lists_as_alive(&self, other: &Process) -> bool {
+        self.state_of(other) == Some(PeerState::Alive)
+    }
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(torture: &'a Torture) -> Run<'a> {
+        let mut engine = Engine::new(torture.plan.seed).checked();
+        if torture.record {
+            engine.record();
+        }
+        let member = |number: usize| Member {
+            name: format!("m{number}"),
+            address: address(number),
+            process: None,
+            holds: 0,
+            wall_ms: 0,
+            key_step: if torture.deployment.has_keys { STEPS_TO_ENCRYPTION } else { 0 },
+        };
+        Run {
+            torture,
+            start: engine.now(),
+            sim: Sim::from_engine(engine),
+            members: (0..torture.plan.nodes).map(member).collect(),
+            processes: Vec::new(),
+            generations: BTreeMap::new(),
+            // The second address may be a seed even if there is only one member.
+            addresses: torture.plan.nodes.max(2),
+            published: BTreeSet::new(),
+            is_seed_retired: false,
+            agenda: BTreeSet::new(),
+            begun: BTreeMap::new(),
+            last_false_failure: None,
+            last_founding: None,
+            stalled: Vec::new(),
+            write_loops: BTreeMap::new(),
+            coverage: Coverage::default(),
+            violations: Vec::new(),
+            settled: Duration::ZERO,
+        }
+    }
+
+    /// Starts the members, and plays the plan to its end.
+    pub(super) fn play(&mut self) -> Result<(), Violation> {
+        let Torture { plan, deployment, .. } = self.torture;
+        self.coverage.count(Item::Seeding(deployment.seeding));
+        self.coverage.count(Item::Zoning(deployment.zoning));
+        self.coverage.count(Item::Batching(deployment.batching));
+        self.publish_hostnames();
+        for member in 0..plan.nodes {
+            let delay = deployment.start_spread.mul_f64(self.rng(Action::Start(member)).f64());
+            self.schedule(delay, Action::Start(member));
+            self.schedule(delay, Action::Work { member, count: 0 });
+            if self.torture.steady_writes {
+                self.schedule(delay, Action::SteadyWrite(member));
+            }
+        }
+        for (index, planned) in plan.faults.iter().enumerate() {
+            if planned.from < plan.duration {
+                self.schedule(planned.from, Action::BeginFault(index));
+                self.schedule(planned.until.min(plan.duration), Action::EndFault(index));
+            }
+        }
+        self.schedule(Duration::ZERO, Action::Monitor);
+        self.schedule(Duration::ZERO, Action::Ping);
+        self.work_for(plan.duration)
+    }
+
+    pub(super) fn into_outcome(mut self, played: Result<(), Violation>) -> Outcome {
+        self.violations.extend(played.err());
+        let engine = self.sim.engine();
+        let statistics = engine.statistics();
+        self.coverage.count_victims(&statistics);
+        Outcome {
+            statistics,
+            coverage: self.coverage,
+            simulated: engine.now() - self.start,
+            steps: engine.steps(),
+            settled: self.settled,
+            trace_hash: engine.trace_hash(),
+            record: engine.recorded().to_owned(),
+            violations: self.violations,
+        }
+    }
+
+    /// Lets time pass, and carries out the actions that come due.
+    pub(super) fn work_for(&mut self, duration: Duration) -> Result<(), Violation> {
+        let end = self.now() + duration;
+        while let Some(&(due, action)) = self.agenda.first().filter(|(due, _)| *due <= end) {
+            self.agenda.pop_first();
+            self.idle_until(due)?;
+            self.act(action);
+        }
+        self.idle_until(end)
+    }
+
+    /// Lets time pass without any actions. Each application looks at its node as soon as there is
+    /// news.
+    pub(super) fn idle_until(&mut self, end: Instant) -> Result<(), Violation> {
+        loop {
+            let with_news = self.engine().take_nodes_with_news();
+            for peer in with_news {
+                if let Some(id) = self.running_at(peer) {
+                    self.look(id);
+                }
+            }
+            if !self.engine().step(end)? {
+                return Ok(());
+            }
+        }
+    }
+
+    fn act(&mut self, action: Action) {
+        let mut rng = self.rng(action);
+        match action {
+            Action::BeginFault(index) => self.begin_fault(index, &mut rng),
+            Action::EndFault(index) => self.end_fault(index, &mut rng),
+            Action::Start(member) => self.start_member(member),
+            Action::Continue { fault, step } => self.continue_fault(fault, step, &mut rng),
+            Action::JoinByHand(member) => self.join_by_hand(member, &mut rng),
+            Action::Work { member, count } => self.work(member, count, &mut rng),
+            Action::SteadyWrite(member) => self.steady_write(member),
+            Action::Monitor => self.monitor(),
+            Action::Ping => {
+                self.schedule(self.intervals(7), Action::Ping);
+                self.ping(&mut rng);
+            }
+        }
+    }
+
+    pub(super) fn schedule(&mut self, delay: Duration, action: Action) {
+        self.agenda.insert((self.now() + delay, action));
+    }
+
+    /// Returns the random choices for an action. They don't depend on other actions, so that a run
+    /// stays much the same when a fault is removed.
+    fn rng(&self, action: Action) -> Rng {
+        let start_of = |index: usize| self.torture.plan.faults[index].from.as_micros() as u64;
+        let which = match action {
+            Action::BeginFault(index) => [0, start_of(index)],
+            Action::EndFault(index) => [1, start_of(index)],
+            Action::Continue { fault, step } => [2, start_of(fault) + step as u64],
+            Action::Start(member) => [3, member as u64],
+            Action::Work { member, count } => [4, ((member as u64) << 32) + count],
+            _ => [5, self.now().as_micros()],
+        };
+        Draws::new(self.torture.plan.seed, which).rng(Purpose::Program)
+    }
+
+    pub(super) fn engine(&self) -> impl DerefMut<Target = Engine> + '_ {
+        self.sim.engine()
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.engine().now()
+    }
+
+    /// A number of intervals, or of seconds if those are longer. Network faults don't scale with
+    /// the interval.
+    pub(super) fn intervals(&self, count: u32) -> Duration {
+        self.torture.deployment.config.interval.max(Duration::from_secs(1)) * count
+    }
+
+    /// The running processes of this cluster, clones included.
+    pub(super) fn running(&self) -> Vec<usize> {
+        let is_ours = |id: &usize| {
+            let process = &self.processes[*id];
+            process.is_running() && !process.is_foreign()
+        };
+        (0..self.processes.len()).filter(is_ours).collect()
+    }
+
+    pub(super) fn running_at(&self, peer: Peer) -> Option<usize> {
+        self.processes.iter().rposition(|process| process.peer == peer && process.is_running())
+    }
+
+    /// The process of a member, if it is running and not paused.
+    pub(super) fn awake(&self, member: usize) -> Option<usize> {
+        self.members[member].process.filter(|id| !self.processes[*id].is_paused)
+    }
+
+    /// The faults that are still active, or were at any time since `since`.
+    pub(super) fn faults_since(&self, since: Instant) -> impl Iterator<Item = &'a Fault> {
+        let recent = self.begun.iter().filter(move |(_, until)| **until >= since);
+        recent.map(|(index, _)| &self.torture.plan.faults[*index].fault)
+    }
+
+    pub(super) fn active_faults(&self) -> impl Iterator<Item = &'a Fault> {
+        self.faults_since(Instant::MAX)
+    }
+
+    /// Whether the seeds of one process stood for the address of another at a given time.
+    pub(super) fn has_seed(&self, from: &Process, to: Peer, time: Instant) -> bool {
+        let engine = self.engine();
+        from.seeds.iter().any(|seed| engine.addresses_of(time, seed).contains(&to.addr()))
+    }
+
+    pub(super) fn count(&mut self, operation: Operation) {
+        self.coverage.count(Item::Operation(operation));
+    }
+
+    /// Adds a line to the recording.
+    pub(super) fn note(&self, text: impl std::fmt::Display) {
+        self.engine().note("operator", text);
+    }
+
+    /// Counts a check at a process, and keeps the first problem of each rule.
+    pub(super) fn check(&mut self, rule: Rule, id: usize, problem: Option<String>) {
+        let holds_among_liars = matches!(rule, Rule::Agreement | Rule::EventsMatchTheState);
+        if self.torture.plan.has(FaultKind::Lies) && !holds_among_liars {
+            return;
+        }
+        self.coverage.count(Item::Check(rule));
+        if let Some(text) = problem
+            && self.violations.iter().all(|violation| violation.rule != rule.name())
+        {
+            let violation =
+                Violation::new(rule.name(), self.now(), Some(self.processes[id].peer), text);
+            self.note(&violation);
+            self.violations.push(violation);
+        }
+    }
+}

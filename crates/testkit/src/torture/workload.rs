@@ -1,0 +1,90 @@
+//! What the applications do with their nodes.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use grapevine::{Node, PeerState, Value};
+
+use crate::torture::coverage::Operation;
+use crate::torture::plan::{log_uniform, pick};
+use crate::torture::run::{Action, Run};
+
+const KEYS: [&str; 8] = ["a", "b", "c", "d", "ключ", "service/web", "service/db", "load"];
+/// These keys are only ever written together, by `update`, and with the same value.
+pub(super) const GROUP: [&str; 3] = ["group/a", "group/m", "group/z"];
+
+impl Run<'_> {
+    /// Makes one random operation, and schedules the next.
+    pub(super) fn work(&mut self, member: usize, count: u64, rng: &mut Rng) {
+        let mean = 1.0 / self.torture.writes_per_second.max(1e-6);
+        let pause = Duration::from_secs_f64(-mean * libm::log(1.0 - rng.f64()));
+        self.schedule(pause, Action::Work { member, count: count + 1 });
+        // A clone runs the same program.
+        let mut awake = self.running();
+        awake.retain(|id| self.processes[*id].member == member && !self.processes[*id].is_paused);
+        let Some(id) = rng.choice(awake) else { return };
+        if rng.u8(..40) == 0 {
+            // An impatient operator asks whether a step is safe without thinking about it.
+            return self.check_key_step(id, self.members[member].key_step + rng.u8(1..=2));
+        }
+        let operation = operate(&self.processes[id].node, rng);
+        self.count(operation);
+    }
+
+    pub(super) fn steady_write(&mut self, member: usize) {
+        self.schedule(Duration::from_millis(250), Action::SteadyWrite(member));
+        let Some(id) = self.awake(member) else { return };
+        let node = &self.processes[id].node;
+        let lease = "x".repeat(100 + member % 2 * 1_000);
+        let _ = node.set("time", &self.now().as_micros());
+        let _ = node.set_with_ttl("lease", &lease, Duration::from_secs(3));
+    }
+}
+
+/// Mostly writes small values under a few keys. Errors are ignored, because the map may be full
+/// and the network overloaded.
+fn operate(node: &Node, rng: &mut Rng) -> Operation {
+    let key = pick(rng, KEYS);
+    match rng.u8(0..24) {
+        0..7 => {
+            let _ = node.set(key, &rng.u8(0..4));
+            Operation::Set
+        }
+        7 => {
+            let _ = node.try_set(key, &rng.u8(0..4));
+            Operation::TrySet
+        }
+        8..10 => {
+            let _ = node.set("large", &vec![rng.u8(..); rng.usize(1_000..20_000)]);
+            Operation::Set
+        }
+        10..14 => {
+            let ttl = log_uniform(rng, Duration::from_millis(50), Duration::from_secs(50));
+            let _ = node.set_with_ttl(key, &rng.u16(..), ttl);
+            Operation::SetWithTtl
+        }
+        14..17 => {
+            let _ = node.delete(key);
+            Operation::Delete
+        }
+        17..22 => {
+            let text = format!("{}{}", rng.u32(..), "x".repeat(rng.usize(..230)));
+            let value = Value::encode(&text).ok().filter(|_| rng.u8(..5) > 0);
+            let _ = node.update(GROUP.map(|key| (key, value.clone())));
+            Operation::Update
+        }
+        22 => {
+            let keys: Vec<String> = (0..rng.usize(..30)).map(|n| format!("bulk/{n}")).collect();
+            let value = Value::encode(&rng.u32(..)).ok().filter(|_| rng.u8(..3) == 0);
+            let _ = node.set_many(keys.iter().map(|key| (key.as_str(), value.clone())));
+            Operation::SetMany
+        }
+        _ => {
+            let mut failed = node.peers();
+            failed.retain(|info| info.state == PeerState::Failed);
+            let Some(info) = rng.choice(failed) else { return Operation::Members };
+            let _ = node.forget(info.peer);
+            Operation::Forget
+        }
+    }
+}

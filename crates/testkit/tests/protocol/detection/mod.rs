@@ -1,0 +1,10 @@
+//! Failure detection: how soon a crash is known, and that no healthy member is reported as failed.
+
+mod crashes;
+mod networks;
+mod observers;
+mod partitions;
+mod ping;
+mod round_trips;
+mod sick_members;
+mod suspicion;

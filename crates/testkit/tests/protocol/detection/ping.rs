@@ -1,0 +1,41 @@
+//! The round trip to one member.
+
+use grapevine::Error;
+use grapevine::sim::{Faults, Scope, Sim};
+use grapevine_testkit::nodes::{cluster, round_trip};
+use grapevine_testkit::{ms, secs};
+
+#[test]
+fn ping_measures_the_round_trip_to_that_member() {
+    let sim = Sim::new(1);
+    let nodes = cluster(&sim, 3);
+    sim.add_faults(Scope::Node(nodes[2].peer()), round_trip(ms(80)));
+    sim.set_faults(Faults { duplication: 0.5, ..Faults::NONE });
+    for _ in 0..20 {
+        assert!((ms(80)..ms(82)).contains(&nodes[0].ping("m2", secs(1)).unwrap()));
+        assert!(nodes[0].ping(nodes[1].peer(), secs(1)).unwrap() < ms(1));
+    }
+    assert_eq!(nodes[0].ping("m0", secs(1)).unwrap(), ms(0));
+}
+
+#[test]
+fn late_answer_is_not_taken_for_that_of_the_next_ping() {
+    let sim = Sim::new(1);
+    let nodes = cluster(&sim, 2);
+    sim.set_faults(round_trip(ms(300)));
+    assert!(matches!(nodes[0].ping("m1", ms(200)), Err(Error::NoAnswer { .. })));
+    assert!(nodes[0].ping("m1", secs(1)).unwrap() >= ms(300));
+}
+
+#[test]
+fn ping_says_why_it_failed() {
+    let sim = Sim::new(1);
+    let nodes = cluster(&sim, 2);
+    assert!(matches!(nodes[0].ping("nobody", secs(1)), Err(Error::UnknownPeer(_))));
+    nodes[1].stop();
+    let began = sim.elapsed();
+    let error = nodes[0].ping("m1", secs(2)).unwrap_err();
+    assert!(error.to_string().starts_with("m1 did not answer within 2s"), "{error}");
+    assert_eq!(sim.elapsed() - began, secs(2));
+    assert!(matches!(nodes[1].ping("m0", secs(1)), Err(Error::Stopped)));
+}

@@ -1,0 +1,94 @@
+//! Failure detection follows the round trip of the network, and forgets delays that have ended.
+
+use grapevine::internals::{Engine, Faults};
+use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
+
+#[test]
+fn short_pause_of_one_member_does_not_delay_later_failures() {
+    for run in 0..4 {
+        check(|seed| crash_after_pause(seed * 10 + run, 600.0, 0.25));
+    }
+}
+
+#[test]
+fn late_acks_of_a_paused_member_hardly_delay_the_next_failure() {
+    for run in 0..4 {
+        check(|seed| crash_after_pause(seed * 10 + run, 1.0, 0.65));
+    }
+}
+
+#[test]
+fn detection_is_fast_again_after_congestion() {
+    for size in [2, 3, 20] {
+        check(|seed| crash_after_congestion(seed, size));
+    }
+}
+
+#[test]
+fn quiet_cluster_on_a_slow_network_has_no_wrong_failures_and_little_more_traffic() {
+    for size in [2, 3, 20] {
+        for round_trip in [0.1, 0.4, 1.0] {
+            check(|seed| stays_slow(seed, size, round_trip));
+        }
+    }
+}
+
+/// One member is paused for 1.5 s while another one writes. A third one crashes after `quiet`.
+fn crash_after_pause(seed: u64, quiet: f64, margin: f64) -> Verdict {
+    let mut w = lan(seed, 3);
+    let paused = w.sicken(1).1[0];
+    w.sim.pause(paused);
+    keep_writing(&mut w, 10, 0.15);
+    w.sim.resume(paused);
+    w.run(quiet);
+    detects_as_usual(w, seed, margin)
+}
+
+fn crash_after_congestion(seed: u64, size: usize) -> Verdict {
+    let mut w = lan(seed, size);
+    *w.sim.faults() = distant(1.0, 0.0);
+    keep_writing(&mut w, 120, 0.5);
+    *w.sim.faults() = Faults::NONE;
+    // An observer remembers the jitter of the last 128 heartbeats.
+    w.run(135.0);
+    detects_as_usual(w, seed, 0.25)
+}
+
+fn stays_slow(seed: u64, size: usize, round_trip: f64) -> Verdict {
+    let usual = lan(seed, size).traffic(|w| w.run(100.0));
+    let delay = secs(round_trip / 2.0);
+    // Without jitter no heartbeat is late, so all additional traffic is measurement.
+    let mut w = on(seed, size, Faults { delay: delay..delay, ..Faults::NONE });
+    keep_writing(&mut w, 20, 0.5);
+    w.run(30.0);
+    let share = w.traffic(|w| w.run(200.0)) / usual;
+    *w.sim.faults() = distant(round_trip, 0.02);
+    w.run(600.0);
+    w.verdict(share < 1.1, format!("{size} members, {round_trip} s: {share:.2} times the traffic"))
+}
+
+fn keep_writing(w: &mut World, count: u32, gap: f64) {
+    for n in 0..count {
+        w.sim.set(w.nodes[0], "key", &n).unwrap();
+        w.run(gap);
+    }
+}
+
+/// Passes if detecting a crash takes at most `margin` seconds longer than in a fresh cluster.
+fn detects_as_usual(mut w: World, seed: u64, margin: f64) -> Verdict {
+    let size = w.nodes.len();
+    let usual = time_to_detect(&mut lan(seed, size));
+    let time = time_to_detect(&mut w);
+    w.verdict(time <= usual + margin, format!("{size} members: {time:.1} s, usually {usual:.1} s"))
+}
+
+/// Crashes the second member just after a heartbeat, and returns the seconds until all know.
+fn time_to_detect(w: &mut World) -> f64 {
+    let victim = w.nodes[1];
+    w.sick.insert(victim);
+    let heartbeats = |sim: &Engine| sim.node(victim).unwrap().stats().heartbeats;
+    let before = heartbeats(&w.sim);
+    w.until(2.0, |sim| heartbeats(sim) > before);
+    w.sim.crash(victim);
+    w.all_know(&w.sim.running(), &[victim]).expect("the crash is detected")
+}

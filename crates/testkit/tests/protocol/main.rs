@@ -1,0 +1,15 @@
+//! Scenarios for the gossip protocol, by subject. Almost all of them run on virtual time.
+//!
+//! `GRAPEVINE_TEST_LONG=1` runs them at full size: with more members and seeds, and for longer.
+
+mod cases;
+mod detection;
+mod membership;
+mod model;
+mod random_runs;
+#[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
+mod resources;
+mod scenarios;
+mod security;
+mod state;
+mod wire;

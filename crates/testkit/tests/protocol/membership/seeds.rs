@@ -1,0 +1,206 @@
+//! Seeds with many addresses, and the warnings of nodes that cannot join.
+
+use std::net::SocketAddr;
+
+use grapevine::internals::{Core, Engine, Instant, Output, START_MS};
+use grapevine::{Config, Peer, PeerState, Refusal};
+use grapevine_testkit::{Net, config, ms, secs, with};
+use log::Level;
+
+/// The warnings of a node in its first minute, with their times. Its seed never answers.
+fn warnings(seed: &str) -> Vec<(Instant, String)> {
+    let config = with!(Config { seeds: vec![seed.to_owned()], ..Config::default() });
+    let mut core =
+        Core::new(config, "127.0.0.1:9000".parse().unwrap(), Instant::ZERO, START_MS, 1).unwrap();
+    let (mut out, mut warnings) = (Output::new(), Vec::new());
+    while core.next_gossip() < Instant::ZERO + secs(60) {
+        let now = core.next_gossip();
+        out.clear();
+        core.gossip(now, &mut out);
+        warnings.extend(
+            out.log.drain(..).filter(|line| line.level == Level::Warn).map(|line| (now, line.text)),
+        );
+    }
+    warnings
+}
+
+#[test]
+fn seeds_that_do_not_answer_are_reported_once_a_minute() {
+    for (seed, is_remote) in [("10.0.0.8:9000", true), ("127.0.0.1:9001", false)] {
+        let warnings = warnings(seed);
+        let [(at, text)] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(*at < Instant::ZERO + secs(10), "{at:?}");
+        assert!(text.contains(seed) && text.contains("loopback address") == is_remote, "{text}");
+    }
+}
+
+/// All nodes of a cluster may have the same list of seeds.
+#[test]
+fn first_node_that_is_its_own_seed_is_not_warned() {
+    assert_eq!(warnings("127.0.0.1:9000"), []);
+}
+
+/// Other hosts have other nodes at their loopback addresses.
+#[test]
+fn loopback_addresses_do_not_spread_to_other_hosts() {
+    let mut net = Net::new(14);
+    let nodes = net.cluster(3, config());
+    let seeds = vec![nodes[0].to_string()];
+    let local =
+        net.start_at("127.0.0.1:4000".parse().unwrap(), with!(Config { seeds, ..config() }), 0);
+    net.run_for(secs(20));
+    assert!(net.node(local).members().is_empty());
+    assert!(nodes.iter().all(|node| net.node(*node).members().len() == 2));
+    assert!(net.node(nodes[0]).stats().refused.get(Refusal::BadAddress) > 0);
+}
+
+#[test]
+fn halves_meet_through_their_seed_however_many_peers_have_failed() {
+    let mut net = Net::new(18);
+    let nodes = net.cluster(30, config());
+    net.run_for(secs(20));
+    nodes[4..].iter().for_each(|node| net.crash(*node));
+    for _ in 0..20 {
+        net.cut(&nodes[..2], &nodes[2..4]);
+        net.run_for(secs(100));
+        net.heal();
+        let has_met = |net: &Net| net.state(nodes[3], nodes[0]) == Some(PeerState::Alive);
+        assert!(!has_met(&net) && net.run_until(secs(2), has_met).is_some());
+        net.run_for(secs(10));
+    }
+}
+
+fn seeded(name: &str) -> Config {
+    with!(Config { seeds: vec![name.to_owned()], ..config() })
+}
+
+/// The live addresses come after many dead ones.
+#[test]
+fn every_address_of_a_name_gets_its_turn() {
+    let mut net = Net::new(15);
+    let subnet = |net: u8| (1..=24).map(move |n| SocketAddr::from(([10, 1, net, n], 9_000)));
+    let halves = [5, 6].map(|net| subnet(net).map(Peer::from).collect::<Vec<_>>());
+    net.name("members:9000", &(1..=6).flat_map(subnet).collect::<Vec<_>>());
+    net.cut(&halves[0], &halves[1]);
+    halves.iter().flatten().for_each(|peer| _ = net.start_at(*peer, seeded("members"), 0));
+    net.run_for(secs(20));
+    assert_eq!(net.node(halves[0][0]).members().len(), 23);
+    net.heal();
+    assert!(net.run_until(secs(20), |net| net.node(halves[0][0]).members().len() == 47).is_some());
+}
+
+#[test]
+fn settled_cluster_asks_for_its_seeds_rarely() {
+    let mut net = Net::new(16);
+    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let interval = config().interval;
+    net.run_for(interval * 120);
+    let before = net.statistics().lookups;
+    net.run_for(interval * 600);
+    assert!((20..=45).contains(&(net.statistics().lookups - before)) && net.agrees());
+}
+
+/// The address that a name had a moment ago may belong to another cluster now.
+#[test]
+fn former_address_of_a_seed_is_not_contacted_as_one() {
+    let mut net = Net::new(17);
+    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let other = net.start(config());
+    net.run_for(secs(200));
+    net.name("members:9000", &[nodes[0].addr(), nodes[1].addr()]);
+    net.crash(nodes[2]);
+    net.start_at(nodes[2], seeded(&other.to_string()), 0);
+    net.run_for(secs(200));
+    assert_eq!(net.listed(nodes[0], PeerState::Alive), [nodes[1]]);
+}
+
+/// Runs a node whose seed is down. For the first `count` of its contacts, whoever is at the seed's
+/// address sends them straight back.
+fn reflect(net: &mut Net, seed: &str, count: usize) -> Peer {
+    net.tap();
+    let node = net.start(seeded(seed));
+    let mut reflected = 0;
+    while reflected < count {
+        let sent = Engine::tapped(net);
+        net.tap();
+        for (_, to, datagram) in sent {
+            Engine::inject(net, node, to, &datagram).unwrap();
+            reflected += 1;
+        }
+        net.run_for(ms(1));
+    }
+    node
+}
+
+#[test]
+fn replayed_contact_neither_disables_a_seed_nor_starts_a_cluster() {
+    for (seed, count) in [("10.0.0.9:9000", 3), ("10.0.0.9:9001", 10)] {
+        let mut net = Net::new(19);
+        let node = reflect(&mut net, seed, count);
+        net.run_for(secs(30));
+        assert!(!net.is_ready(node));
+        net.start_at(seed.parse().unwrap(), config(), 0);
+        assert!(net.run_until(secs(2), |net| net.is_ready(node)).is_some());
+    }
+}
+
+/// The seed is another address of the same host, for example its public one behind NAT.
+#[test]
+fn address_that_always_leads_back_makes_a_node_its_own_seed_but_not_for_good() {
+    let mut net = Net::new(20);
+    let node = reflect(&mut net, "10.0.0.9:9000", 10);
+    assert!(net.is_ready(node));
+    let other = net.start_at("10.0.0.9:9000".parse().unwrap(), config(), 0);
+    let has_met = |net: &Net| net.state(node, other) == Some(PeerState::Alive);
+    assert!(net.run_until(secs(100), has_met).is_some());
+}
+
+#[test]
+fn clone_whose_clock_is_behind_does_not_take_the_name() {
+    // A member that has just crashed makes the join slow.
+    for (has_seed, is_slow) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut net = Net::new(21);
+        let mut patient = config();
+        patient.detector.tolerance = 5.0;
+        let reader = net.start(patient.clone());
+        let named = with!(Config { name: Some("web".into()), ..patient.clone() });
+        let original = net.join(named.clone(), &[reader]);
+        let third = net.join(patient, &[reader]);
+        net.run_for(secs(10));
+        if is_slow {
+            net.isolate(third);
+        }
+        let seeds = Vec::from_iter(has_seed.then(|| reader.to_string()));
+        let clone = net.start_at(
+            "10.0.0.9:9000".parse().unwrap(),
+            with!(Config { seeds, ..named }),
+            -3_600_000,
+        );
+        if !has_seed {
+            net.begin_join(clone, &[reader.to_string()]).unwrap();
+        }
+        let holder = |net: &Net, at: Peer| net.node(at).members().select(&"web".into());
+        let is_taken =
+            |net: &Net| [reader, original].iter().any(|at| holder(net, *at) != Some(original));
+        assert_eq!(net.run_until(secs(30), is_taken), None, "{has_seed} {is_slow}");
+        assert_eq!(holder(&net, clone), Some(original));
+    }
+}
+
+#[test]
+fn member_that_keeps_failing_is_named_in_a_warning() {
+    let mut net = Net::new(22);
+    net.record();
+    let nodes = net.cluster(4, config());
+    let warning = format!("{} {} is unstable", nodes[0], nodes[3]);
+    for round in 0..5 {
+        net.run_for(secs(30));
+        assert!(!net.recorded().contains(&warning), "after {round} failures");
+        net.isolate(nodes[3]);
+        net.run_for(secs(15));
+        net.heal();
+    }
+    assert!(net.recorded().contains(&warning));
+}

@@ -1,0 +1,80 @@
+//! Random runs of whole deployments, each drawn from a seed. `lab` has a program for many more.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use grapevine::internals::Statistics;
+use grapevine_testkit::sized;
+use grapevine_testkit::torture::{Coverage, FaultKind, Plan, Torture, torture};
+
+/// Runs these seeds, and returns what occurred in all of them together.
+fn run(seeds: Range<u64>, torture_of: impl Fn(u64) -> Torture) -> (Coverage, Statistics) {
+    let mut coverage = Coverage::default();
+    let mut statistics = Statistics::default();
+    for seed in seeds {
+        let outcome = torture(&torture_of(seed)).unwrap();
+        assert!(outcome.violations.is_empty(), "seed {seed}: {}", outcome.violations[0]);
+        coverage.add(&outcome.coverage);
+        statistics.add(&outcome.statistics);
+    }
+    (coverage, statistics)
+}
+
+#[test]
+fn small_deployments_keep_every_guarantee() {
+    let duration = Duration::from_secs(sized(100, 300));
+    let small = |seed: u64| Torture::new(Plan::random(seed, 1 + seed as usize % 5, duration));
+    run(0..sized(25, 500), small);
+}
+
+#[test]
+fn guarantees_hold_with_all_faults_at_once() {
+    let duration = Duration::from_secs(sized(100, 300));
+    let (coverage, _) = run(0..sized(3, 30), |seed| {
+        Torture::new(Plan::of_kinds(seed, 4, duration, FaultKind::honest()))
+    });
+    for kind in [FaultKind::Loss, FaultKind::Cut, FaultKind::ColdStart, FaultKind::Recorder] {
+        assert!(coverage.faults(kind) > 0, "{kind:?}");
+    }
+}
+
+/// For a third of the time, a member sends forged data, besides other faults.
+#[test]
+fn forged_data_is_corrected() {
+    let duration = Duration::from_secs(sized(60, 300));
+    // After a forged claim, a node may have a generation far ahead. If its clock is then set back,
+    // it refuses its own old run as implausible, and cannot join until the clock is right.
+    use FaultKind::{Crash, Cut, Delay, Leave, Lies, Loss, NewAddress, Pause, Recorder, Replay};
+    let kinds = [Crash, Cut, Delay, Leave, Lies, Loss, NewAddress, Pause, Recorder, Replay];
+    let (_, statistics) =
+        run(1..sized(3, 9), |seed| Torture::new(Plan::of_kinds(seed, 8, duration, kinds)));
+    assert!(statistics.lies > sized(50, 5_000), "{statistics:?}");
+    assert!(statistics.new_generations > sized(0, 10), "{statistics:?}");
+}
+
+/// The reasons are forged data, a clock that was set back, and a peer that was forgotten. These
+/// runs have none of them.
+#[test]
+fn no_node_takes_a_new_generation_without_a_reason() {
+    use FaultKind::*;
+    let duration = Duration::from_secs(sized(120, 600));
+    let kinds =
+        [Loss, Duplication, Delay, Reordering, Corruption, Truncation, Replay, SlowLink, Drift];
+    let (_, statistics) = run(100..sized(101, 110), |seed| {
+        let mut torture = Torture::new(Plan::of_kinds(seed, 5, duration, kinds));
+        torture.deployment.config.grace = Duration::from_secs(3_600);
+        torture
+    });
+    assert_eq!(statistics.new_generations, 0);
+}
+
+#[test]
+fn guarantees_hold_with_many_members() {
+    use FaultKind::{Crash, Cut, Leave, Loss, NewAddress, Pause};
+    let kinds = [Crash, Cut, Leave, Loss, NewAddress, Pause];
+    let (coverage, _) = run(1..2, |seed| {
+        let plan = Plan::of_kinds(seed, sized(25, 200), Duration::from_secs(40), kinds);
+        Torture { writes_per_second: 0.05, steady_writes: false, ..Torture::new(plan) }
+    });
+    assert!(coverage.faults(Crash) > 0 && coverage.faults(Loss) > 0, "{coverage}");
+}

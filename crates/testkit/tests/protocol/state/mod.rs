@@ -1,0 +1,12 @@
+//! The shared state: keys and TTLs, and how changes spread by rumors and transfers.
+
+mod exchanges;
+mod keys;
+mod large_state;
+mod load;
+mod reading;
+mod rumors;
+mod traffic;
+mod transfers;
+mod updates;
+mod zones;

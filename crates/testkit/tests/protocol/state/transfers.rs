@@ -1,0 +1,338 @@
+//! Transfers of maps and large values over networks that lose, delay and reorder datagrams.
+
+use std::time::Duration;
+
+use grapevine::internals::{
+    Change, Content, Delta, DeltaEntry, Digest, Faults, Instant, Packed, Packer, Progress, Replica,
+    Scope,
+};
+use grapevine::{Config, Event, Key, Limits, Peer, Value};
+use grapevine_testkit::{Net, config, ms, secs, with};
+
+const DELAY: Duration = ms(50);
+
+fn far(faults: Faults) -> Faults {
+    Faults { delay: DELAY..DELAY + ms(1), ..faults }
+}
+
+/// Two members with copies of each other's maps, on a network with these faults.
+fn pair(faults: Faults) -> (Net, Peer, Peer) {
+    let mut net = Net::new(11);
+    let peers = net.cluster(2, config());
+    net.settle();
+    *net.faults() = faults;
+    net.run_for(secs(5));
+    (net, peers[0], peers[1])
+}
+
+/// Sets a value of this size. Returns the time until `at` has it, and the bytes that the owner sent
+/// meanwhile.
+fn transfer(net: &mut Net, owner: Peer, at: Peer, key: &str, size: usize) -> (Duration, u64) {
+    let sent = net.node(owner).stats().bytes_sent;
+    let value = "x".repeat(size);
+    net.set(owner, key, &value);
+    let text = format!("\"{value}\"");
+    let time = net
+        .run_until(secs(60), |net| net.get(at, owner, key).as_deref() == Some(&*text))
+        .expect("it arrives");
+    (time, net.node(owner).stats().bytes_sent - sent)
+}
+
+#[test]
+fn only_lost_datagrams_are_sent_again() {
+    let (mut net, owner, at) = pair(far(Faults { loss: 0.1, ..Faults::NONE }));
+    // The first transfer measures the round trip.
+    transfer(&mut net, owner, at, "first", 60_000);
+    net.run_for(secs(1));
+    let (mut time, mut sent) = (Duration::ZERO, 0);
+    for n in 0..10 {
+        let (took, bytes) = transfer(&mut net, owner, at, &format!("key{n}"), 60_000);
+        (time, sent) = (time + took, sent + bytes);
+    }
+    assert!(sent < 800_000, "{sent} bytes for 600,000");
+    assert!(time < secs(10), "{time:?} for ten values");
+}
+
+#[test]
+fn reordered_datagrams_are_not_sent_again() {
+    let faults = Faults { reordering: 0.3, reordering_delay: ms(2), ..Faults::NONE };
+    let (mut net, owner, at) = pair(far(faults));
+    transfer(&mut net, owner, at, "first", 60_000);
+    // Before the round trip was known, a request may have been repeated too early.
+    net.run_for(secs(1));
+    let (time, sent) = transfer(&mut net, owner, at, "second", 60_000);
+    assert!(sent < 66_000, "{sent} bytes for 60,000");
+    assert!(time < ms(400), "{time:?}");
+}
+
+/// A link of 40 kB/s carries a value of 60 kB in more than a second.
+#[test]
+fn small_keys_do_not_wait_for_a_large_value() {
+    let (mut net, owner, at) = pair(far(Faults { bytes_per_second: Some(40_000), ..Faults::NONE }));
+    transfer(&mut net, owner, at, "before", 60_000);
+    net.set(owner, "large", &"x".repeat(60_000));
+    net.run_for(ms(300));
+    let mut seen = 0;
+    for n in 0..4 {
+        assert_eq!(net.get(at, owner, "large"), None, "the large value is still in transfer");
+        net.set(owner, "small", &n);
+        net.run_for(ms(250));
+        seen += usize::from(net.get(at, owner, "small") == Some(n.to_string()));
+    }
+    assert!(seen >= 3, "{seen} of 4 small values arrived within 250 ms");
+    let is_failure = |event: &Event| matches!(event, Event::PeerFailed { .. });
+    assert_eq!(
+        net.count(at, is_failure) + net.count(owner, is_failure),
+        0,
+        "heartbeats pass as well"
+    );
+    assert!(net.run_until(secs(10), |net| net.get(at, owner, "large").is_some()).is_some());
+}
+
+/// A member that restarts has thousands of large values to fetch.
+#[test]
+fn lost_changes_do_not_wait_for_large_values() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    (0..2_000).for_each(|n| {
+        net.set(owner, &format!("large{n}"), &"x".repeat(5_000));
+    });
+    net.restart(at);
+    net.run_for(secs(1));
+    net.cut(&[owner], &[at]);
+    net.set(owner, "small", "v");
+    // The rumor has ended then.
+    net.run_for(ms(1_200));
+    net.heal();
+    assert!(net.run_until(secs(3), |net| net.get(at, owner, "small").is_some()).is_some());
+    let missing = net.node(at).members().get(owner).unwrap().map().awaited().count();
+    assert!(missing > 500, "{missing} large values are still missing");
+}
+
+/// One member is behind a link of 40 kB/s, and sets 30 values of 60 kB.
+#[test]
+fn values_of_a_slow_member_do_not_block_those_of_others() {
+    let mut net = Net::new(12);
+    let nodes = net.cluster(3, config());
+    net.run_for(secs(5));
+    let slow = Faults { bytes_per_second: Some(40_000), ..Faults::NONE };
+    net.faults_in(1, Scope::Node(nodes[0]), slow);
+    (0..30).for_each(|n| {
+        net.set(nodes[0], &format!("k{n}"), &"x".repeat(60_000));
+    });
+    net.run_for(secs(5));
+    let missing = net.node(nodes[2]).map(nodes[0]).unwrap().awaited().count();
+    assert!(missing > 20, "{missing} values are on their way");
+    net.set(nodes[1], "k", &"x".repeat(5_000));
+    assert!(net.run_until(secs(2), |net| net.get(nodes[2], nodes[1], "k").is_some()).is_some());
+}
+
+/// The member asks for the value before the others have it, and gives up for a while.
+#[test]
+fn large_value_of_an_owner_out_of_reach_comes_from_others() {
+    let mut net = Net::new(12);
+    let nodes = net.cluster(3, config());
+    net.run_for(secs(5));
+    let (owner, at) = (nodes[0], nodes[2]);
+    net.cut(&[owner], &[at]);
+    net.run_for(secs(5));
+    let slow = Faults { bytes_per_second: Some(40_000), ..Faults::NONE };
+    net.faults_in(1, Scope::Node(owner), slow);
+    net.set(owner, "large", &"x".repeat(60_000));
+    net.run_for(ms(20));
+    net.set(owner, "small", &1);
+    let is_known = |net: &Net| net.get(at, owner, "large").is_some();
+    let took = net.run_until(secs(60), is_known).expect("it arrives within a minute");
+    // Depending on the seed it takes 4 to 21 s, because the owner's link is slow.
+    assert!(took < secs(25), "{took:?}");
+}
+
+/// The link is cut before the large value arrives. The small one stays readable until then.
+#[test]
+fn old_value_stays_while_nobody_has_the_new_one() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    net.set(owner, "k", "small");
+    net.run_for(secs(2));
+    net.set(owner, "k", &"x".repeat(5_000));
+    net.run_for(ms(60));
+    net.cut(&[owner], &[at]);
+    net.run_for(secs(40));
+    assert_eq!(net.get(at, owner, "k").as_deref(), Some("\"small\""));
+    net.set(owner, "other", "v");
+    net.heal();
+    let has_all = |net: &Net| net.get(at, owner, "k").is_some_and(|value| value.len() > 5_000);
+    assert!(net.run_until(secs(5), has_all).is_some());
+}
+
+/// Requests for overwritten values do not delay the last one.
+#[test]
+fn last_of_several_quick_changes_of_a_large_value_arrives_at_once() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    for letter in ["a", "b", "c", "d"] {
+        net.set(owner, "k", &letter.repeat(5_000));
+        net.run_for(ms(30));
+    }
+    let has_last = |net: &Net| net.get(at, owner, "k").is_some_and(|value| value.contains('d'));
+    assert!(net.run_until(ms(500), has_last).is_some());
+}
+
+/// The old value stays readable until the new one has arrived.
+#[test]
+fn large_value_replaces_the_old_one_at_once() {
+    let (mut net, owner, at) = pair(far(Faults { loss: 0.3, ..Faults::NONE }));
+    transfer(&mut net, owner, at, "key", 20_000);
+    net.take_events(at);
+    net.set(owner, "key", &"y".repeat(20_000));
+    while net.get(at, owner, "key").is_some_and(|value| !value.starts_with("\"y")) {
+        net.run_for(ms(1));
+    }
+    assert!(net.get(at, owner, "key").is_some());
+    assert!(matches!(&net.take_events(at)[..], [Event::Update { .. }]));
+}
+
+#[test]
+fn long_transfer_passes_a_path_with_a_small_mtu() {
+    for mtu in [1_200, 1_240] {
+        let (mut net, owner, at) = pair(Faults { largest: Some(mtu - 48), ..Faults::NONE });
+        transfer(&mut net, owner, at, "short", 60_000);
+        assert_eq!(net.statistics().lost, 0);
+        (0..2_000).for_each(|n| _ = net.set(owner, &format!("key{n}"), &"x".repeat(100)));
+        assert!(net.run_until(ms(200), Net::agrees).is_some());
+        assert!(net.statistics().lost > 0, "large datagrams were tried");
+    }
+}
+
+#[test]
+fn members_with_different_datagram_sizes_exchange_everything() {
+    let mut net = Net::new(13);
+    let sizes = [576, 1_400, 8_900, 65_507];
+    let first = net.start(with!(Config { max_datagram: sizes[0], ..config() }));
+    let others = sizes[1..].iter().map(|size| {
+        let max_datagram = *size;
+        net.join(with!(Config { max_datagram, rumor_bytes: 1 << 20, ..config() }), &[first])
+    });
+    let peers: Vec<Peer> = [first].into_iter().chain(others.collect::<Vec<_>>()).collect();
+    for (n, peer) in peers.iter().enumerate() {
+        net.set(*peer, "large", &"x".repeat(20_000 + n));
+        (0..50).for_each(|key| _ = net.set(*peer, &format!("key{key}"), &"y".repeat(100)));
+    }
+    assert!(net.run_until(secs(5), Net::agrees).is_some());
+}
+
+/// A delta that overtakes an earlier one has to wait. Its TTLs run meanwhile.
+#[test]
+fn ttls_run_while_entries_wait_for_earlier_ones() {
+    let (mut net, owner, at) = pair(far(Faults { loss: 0.2, ..Faults::NONE }));
+    let keys: Vec<String> = (0..300).map(|n| format!("key{n}")).collect();
+    for key in &keys {
+        net.set_with_ttl(owner, key, &"x".repeat(500), secs(30));
+    }
+    let last = &keys[keys.len() - 1];
+    net.run_until(secs(20), |net| net.get(at, owner, last).is_some()).expect("all arrive");
+    for key in &keys {
+        let left = |node: Peer| {
+            let deadline = net
+                .node(node)
+                .map(owner)
+                .and_then(|map| map.get(key)?.deadline)
+                .expect("it has a TTL");
+            deadline - net.local(node)
+        };
+        assert!(
+            left(at) <= left(owner) + DELAY + ms(3),
+            "{key}: {:?} and {:?}",
+            left(at),
+            left(owner)
+        );
+    }
+}
+
+/// A peer may send any version as the end of the range.
+#[test]
+fn requested_range_may_end_before_it_starts() {
+    let mut net = Net::new(12);
+    let peers = net.cluster(2, config());
+    for n in 0..9 {
+        net.set(peers[0], &format!("key{n}"), &n);
+    }
+    let now = net.local(peers[0]);
+    let progress = Progress { max_version: 5, ..net.node(peers[0]).members().own().progress() };
+    for until in [1, 5, 6] {
+        let mut digest = Digest { owner: peers[0], progress, until };
+        let members = net.node(peers[0]).members();
+        assert_eq!(Packer::for_answers(1_200).put(members, now, &mut digest, 0), Packed::All);
+        assert_eq!(digest.progress.max_version, until.max(5));
+    }
+}
+
+/// A forged delta may have another value for a version that the copy already has. A transfer
+/// accepts it, so subscribers need an event.
+#[test]
+fn another_value_under_the_same_version_is_an_update() {
+    let mut replica = Replica::default();
+    replica.restart(
+        Instant::ZERO,
+        &Progress { generation: 1, max_version: 0, gc_version: 0 },
+        |_| (),
+    );
+    let mut changes = Vec::new();
+    // Each GC version is above the versions of the copy, and so begins a transfer.
+    for (value, gc_version) in [("truth", 0), ("lie", 10), ("lie", 20)] {
+        let delta = Delta {
+            generation: 1,
+            from: 0,
+            to: gc_version + 5,
+            gc_version,
+            owner_version: gc_version + 5,
+        };
+        let content = Content::Value(Value::encode(value).unwrap());
+        let entry = DeltaEntry {
+            key: Key::from("key"),
+            version: 2,
+            content,
+            ttl: Some(secs(9)),
+            continues: false,
+        };
+        replica.apply(
+            Instant::ZERO,
+            &delta,
+            [entry].into_iter(),
+            &Limits::default(),
+            |c| changes.push(c),
+            |_| (),
+        );
+    }
+    let updates = changes.iter().map(|change| match change {
+        Change::Update { value, .. } => value.to_string(),
+        other => format!("{other:?}"),
+    });
+    let updates: Vec<String> = updates.collect();
+    assert_eq!(updates, ["\"truth\"", "\"lie\""]);
+}
+
+/// The server answers with a newer value than the one that the reader knows of.
+#[test]
+fn large_value_does_not_overtake_earlier_changes() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    let read = |net: &Net, key| net.get(at, owner, key)?.trim_matches('"').parse::<u32>().ok();
+    for n in 0..300 {
+        net.set(owner, "small", &n);
+        net.set(owner, "large", &format!("{n:03000}"));
+        net.run_for(ms(10));
+        assert!(read(&net, "large") <= read(&net, "small"));
+    }
+    assert!(read(&net, "large") > Some(250), "{:?}", read(&net, "large"));
+}
+
+/// The answer waits in the socket until the TTL has ended, and no tombstone follows.
+#[test]
+fn answer_that_waited_in_a_pause_does_not_extend_a_ttl() {
+    let (mut net, owner, at) = pair(far(Faults::NONE));
+    (0..20).for_each(|n| _ = net.set_with_ttl(owner, &format!("k{n}"), &"x".repeat(500), secs(5)));
+    net.run_for(ms(120));
+    net.crash(owner);
+    net.pause(at);
+    net.run_for(secs(10));
+    net.resume(at);
+    net.run_for(ms(10));
+    assert_eq!(net.get(at, owner, "k19"), None);
+}

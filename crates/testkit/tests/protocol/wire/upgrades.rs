@@ -1,0 +1,46 @@
+//! A node understands the datagrams of later versions, as far as it knows their fields.
+
+use grapevine::internals::{Message, Record, Rumor, START_MS, Software, put_delta};
+use grapevine_testkit::forge::{Forger, delta, mend, record};
+use grapevine_testkit::{Net, config, secs};
+
+/// Five fields of all types that may be added.
+const FURTHER: &[u8] = b"\xc0\xc3\xcf\xff\0\0\0\0\0\0\0\xa4name\xc4\x02\xc1\xc1";
+
+/// Adds the fields to an array.
+fn grown(array: &[u8]) -> Vec<u8> {
+    [&[array[0] + 5], &array[1..], FURTHER].concat()
+}
+
+#[test]
+fn further_fields_at_the_end_of_every_message_are_skipped() {
+    for (name, datagram) in super::vectors::vectors() {
+        let mut longer = [&datagram[..datagram.len() - 4], FURTHER, &[0; 4]].concat();
+        mend(&mut longer);
+        assert_eq!(Message::decode(&longer), Message::decode(&datagram), "{name}");
+    }
+}
+
+#[test]
+fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
+    let mut net = Net::new(1);
+    let nodes = net.cluster(3, config());
+    net.run_for(secs(5));
+    let forger = Forger::new();
+    let (owner, software) = (forger.sender, Software { version: [9, 0, 0], protocols: [1, 3] });
+    let records = grown(&forger.records(&[Record { software, ..record(owner, START_MS, 4) }]));
+    let entry = |key: u8| grown(&[0x95, 0xa1, key, 0xc4, 1, 7, 2, 0xc0, 0xc0]);
+    let mut part = Vec::new();
+    let entries = [entry(b'a'), entry(b'b')].concat();
+    put_delta(&mut part, (None, owner), &delta(START_MS, 0, 4), &entries, START_MS);
+    // Further fields follow all known ones, so the last two cannot be left out.
+    part[0] += 2;
+    part.extend([0, 0]);
+    let rumor = Rumor { records: &records.repeat(2), deltas: &grown(&part), ..Rumor::default() };
+    net.inject(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
+    net.run_for(secs(1));
+    for at in nodes {
+        let info = net.node(at).peer(net.local(at), owner).unwrap();
+        assert_eq!((info.keys, info.protocol_min, info.protocol_max), (2, 1, 3));
+    }
+}

@@ -1,0 +1,4 @@
+//! Helpers for the unit tests.
+
+#[path = "../tests/common/skip.rs"]
+pub(crate) mod skip;
