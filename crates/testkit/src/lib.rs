@@ -12,6 +12,7 @@
 //! tests and the fuzz targets.
 
 pub mod checker;
+pub mod engine;
 pub mod forge;
 pub mod hostile;
 pub mod keyed;

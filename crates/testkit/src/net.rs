@@ -279,6 +279,12 @@ impl Net {
         self.0.take_events(at).into_iter().map(|(_, event)| event).collect()
     }
 
+    /// Returns the events of a node that are about this key.
+    pub fn events_of_key(&self, at: Peer, key: &str) -> impl Iterator<Item = &Event> {
+        let events = self.events(at).iter().map(|(_, event)| event);
+        events.filter(move |event| event.key() == Some(key))
+    }
+
     pub fn count(&self, at: Peer, which: impl Fn(&Event) -> bool) -> usize {
         self.events(at).iter().filter(|(_, event)| which(event)).count()
     }

@@ -7,9 +7,8 @@ mod detection;
 mod membership;
 mod model;
 mod random_runs;
-#[cfg(not(windows))] // With MinGW, the counting allocator calls itself.
 mod resources;
-mod scenarios;
 mod security;
+mod simulator;
 mod state;
 mod wire;

@@ -1,8 +1,10 @@
 //! Joining, leaving, restarts and names, and the owners of a key.
 
+mod addresses;
+mod clocks;
 mod deployment;
 mod joining;
-mod members;
+mod leaving;
 mod names;
 mod owners;
 mod recovery;

@@ -1,4 +1,4 @@
-//! Failures of the replaced systems: restarts, failed peers, seeds, partitions, detection times.
+//! How a cluster recovers from restarts, pauses, outages and unreachable seeds.
 
 use std::time::Duration;
 

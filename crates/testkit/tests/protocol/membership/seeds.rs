@@ -204,3 +204,35 @@ fn member_that_keeps_failing_is_named_in_a_warning() {
     }
     assert!(net.recorded().contains(&warning));
 }
+
+/// A program may learn an address at any time. After the node has left, the call is an error.
+#[test]
+fn an_address_may_be_contacted_at_any_time() {
+    let mut net = Net::new(1);
+    let (first, second) = (net.start(config()), net.start(config()));
+    net.run_for(secs(30));
+    assert_eq!(net.state(second, first), None);
+    // No node has any of these addresses.
+    for addr in [second.addr(), "10.9.9.9:9".parse().unwrap(), "0.0.0.0:9".parse().unwrap()] {
+        net.act(second, |node, now, out| node.join(now, addr, out)).unwrap();
+    }
+    net.act(second, |node, now, out| node.join(now, first.addr(), out)).unwrap();
+    net.run_for(secs(3));
+    assert_eq!([net.state(second, first), net.state(first, second)], [Some(PeerState::Alive); 2]);
+    net.leave(second);
+    let result = net.act(second, |node, now, out| node.join(now, first.addr(), out));
+    assert!(result.is_err(), "{result:?}");
+}
+
+/// A program that has saved the addresses of a large cluster contacts all of them at once.
+#[test]
+fn one_live_member_among_a_thousand_remembered_addresses_is_enough() {
+    let mut net = Net::new(2);
+    let (first, late) = (net.start(config()), net.start(config()));
+    let gone = (1..1_000).map(|port| SocketAddr::from(([10, 9, 9, 9], port)));
+    for addr in std::iter::once(first.addr()).chain(gone) {
+        net.act(late, |node, now, out| node.join(now, addr, out)).unwrap();
+    }
+    net.run_for(secs(3));
+    assert_eq!(net.state(late, first), Some(PeerState::Alive));
+}

@@ -1,8 +1,8 @@
-//! Failures of the replaced systems: forged entries, crashes by malformed input, merged clusters.
+//! Forged entries and records, malformed input, and datagrams from other clusters.
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Delta, Digest, Progress, Record, START_MS, Status};
+use grapevine::internals::{Delta, Digest, Progress, Record, START_MS, Status, generation_hash};
 use grapevine::{Config, Event, Limits, Peer, PeerState, Refusal};
 use grapevine_testkit::forge::{Forger, delta, entries_of, peer, raw, record, records, rumor_body};
 use grapevine_testkit::keyed::is_keyed;
@@ -485,4 +485,85 @@ fn invented_members_are_bounded_and_make_room() {
     let newcomer = net.join(config(), &[peers[0]]);
     let seen = |net: &Net| net.state(peers[0], newcomer) == Some(PeerState::Alive);
     assert!(net.run_until(secs(5), seen).is_some(), "there is room for a real one");
+}
+
+/// A request goes to the source address of a rumor. If that is forged, the victim receives at most
+/// three times the bytes that the attacker sent.
+#[test]
+fn forged_source_address_does_not_amplify_traffic() {
+    let mut net = Net::new(3);
+    let nodes = net.cluster(3, config());
+    net.run_for(secs(10));
+    let victim: SocketAddr = "203.0.113.5:53".parse().unwrap();
+    let receiver = generation_hash(nodes[1], net.node(nodes[1]).generation());
+    let forger = Forger { receiver, ..Forger::new() };
+    let invented: Vec<_> =
+        (1..=40).map(|n| record(peer(&format!("10.7.0.{n}:9")), START_MS, 100_000)).collect();
+    let rumor = forger.rumor(&invented);
+    net.tap();
+    net.hand_as_it_is(nodes[1], victim, &rumor);
+    net.run_for(secs(10));
+    let aimed: usize = net
+        .tapped()
+        .iter()
+        .filter(|(_, to, _)| *to == victim)
+        .map(|(_, _, bytes)| bytes.len())
+        .sum();
+    assert!((1..=3 * rumor.len()).contains(&aimed), "{aimed} bytes for {}", rumor.len());
+}
+
+#[test]
+fn message_with_a_malformed_end_is_refused_as_a_whole() {
+    let mut net = Net::new(12);
+    let nodes = net.cluster(2, config());
+    net.run_for(secs(5));
+    net.take_events(nodes[0]);
+    let forger = Forger::new();
+    let owner = nodes[1];
+    let (generation, max_version) =
+        (net.node(owner).generation(), net.node(owner).members().own().progress().max_version);
+    let mut deltas = forger.part(
+        owner,
+        delta(generation, max_version, max_version + 1),
+        &[("k", max_version + 1, "v")],
+    );
+    deltas.extend([0xc1, 0xc1]);
+    let stranger = record(peer("10.7.7.8:9"), START_MS, 1);
+    for datagram in [forger.delta(&deltas), forger.rumor_with(&[stranger], &[0xc1])] {
+        net.inject(nodes[0], forger.addr(), &datagram);
+    }
+    assert_eq!(net.node(nodes[0]).stats().refused.get(Refusal::Malformed), 2);
+    assert_eq!((net.take_events(nodes[0]), net.get(nodes[0], owner, "k")), (vec![], None));
+}
+
+/// The replay window recognises repeated requests by their ids. An attacker may use higher ids in
+/// the name of a member. The real requests of that member must not look like replays then.
+#[test]
+fn forged_request_ids_do_not_block_real_requests() {
+    let mut net = Net::new(61);
+    let nodes = net.cluster(4, config());
+    net.run_for(secs(5));
+    let victim = nodes[3];
+    let generation = net.node(victim).generation();
+    for at in &nodes[..3] {
+        let receiver = generation_hash(*at, net.node(*at).generation());
+        let forger = Forger { receiver, sender: victim, generation, ..Forger::new() };
+        for id in (0..40).map(|n| n << 27) {
+            for from in [victim.addr(), "10.9.9.9:9".parse().unwrap()] {
+                net.hand_as_it_is(*at, from, &forger.digest(id, 1, &[]));
+            }
+        }
+    }
+    for n in 0..5 {
+        for key in 0..100 {
+            net.set(nodes[0], &format!("k{key}"), &format!("{n:0>700}"));
+        }
+        let last = format!("\"{n:0>700}\"");
+        let has_all = |net: &Net| {
+            (0..100)
+                .all(|key| net.get(victim, nodes[0], &format!("k{key}")).as_deref() == Some(&last))
+        };
+        let took = net.run_until(secs(20), has_all);
+        assert!(took.is_some_and(|took| took < secs(2)), "{n}: {took:?}");
+    }
 }

@@ -1,4 +1,4 @@
-//! Behaviour that the tests of the replaced systems checked.
+//! What two nodes send each other to bring a map up to date.
 
 use std::collections::BTreeMap;
 
@@ -166,4 +166,29 @@ fn keys_set_at_the_start_reach_all_members() {
         assert_eq!(net.get(*me, *owner, "early"), Some(n.to_string()));
         assert_eq!(net.get(*me, *owner, "initial").as_deref(), Some("true"));
     }
+}
+
+/// In a cluster of two, one node receives all that the other one sends.
+#[test]
+fn traffic_is_counted_by_peer() {
+    let mut net = Net::new(1);
+    let nodes = net.cluster(2, config());
+    net.run_for(secs(5));
+    net.set(nodes[0], "large", &"v".repeat(20_000));
+    net.run_for(secs(5));
+    let seen = |at, of| {
+        let (info, stats) = (net.node(at).peer(net.local(at), of).unwrap(), net.node(at).stats());
+        (info.bytes_sent, info.bytes_received, stats.bytes_sent, stats.bytes_received)
+    };
+    let (sent, received, all_sent, all_received) = seen(nodes[0], nodes[1]);
+    assert!(sent > 20_000 && sent > received, "{sent} {received}");
+    // The first datagrams between two nodes belong to no peer yet.
+    assert!(
+        all_sent - sent < 1_400 && all_received - received < 1_400,
+        "{sent}/{all_sent} {received}/{all_received}"
+    );
+    let (back, forth, ..) = seen(nodes[1], nodes[0]);
+    assert!(forth.abs_diff(sent) < 1_400 && back.abs_diff(received) < 1_400, "{forth} {back}");
+    let me = net.node(nodes[0]).peer(net.local(nodes[0]), nodes[0]).unwrap();
+    assert_eq!((me.bytes_sent, me.bytes_received), (0, 0));
 }

@@ -8,5 +8,6 @@ mod reading;
 mod rumors;
 mod traffic;
 mod transfers;
+mod ttls;
 mod updates;
 mod zones;

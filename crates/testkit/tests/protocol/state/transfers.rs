@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use grapevine::internals::{
-    Change, Content, Delta, DeltaEntry, Digest, Faults, Instant, Packed, Packer, Progress, Replica,
-    Scope,
+    Change, Content, Delta, DeltaEntry, Digest, Engine, Faults, Instant, Packed, Packer, Progress,
+    Replica, START_MS, Scope,
 };
-use grapevine::{Config, Event, Key, Limits, Peer, Value};
+use grapevine::{Config, Event, Key, Limits, Peer, PeerState, Value};
+use grapevine_testkit::engine::{TestResult, settled_cluster};
+use grapevine_testkit::forge::{Forger, delta, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
 
 const DELAY: Duration = ms(50);
@@ -335,4 +337,58 @@ fn answer_that_waited_in_a_pause_does_not_extend_a_ttl() {
     net.resume(at);
     net.run_for(ms(10));
     assert_eq!(net.get(at, owner, "k19"), None);
+}
+
+/// A cut in one direction may stop a transfer for longer than the grace period. While the owner is
+/// alive, its old entries stay readable. Otherwise they would vanish and return.
+#[test]
+fn stalled_transfer_hides_nothing() {
+    let mut net = Net::new(1);
+    let grace = secs(12);
+    let node = net.start(with!(Config { grace, ..config() }));
+    let forger = Forger::new();
+    let owner = forger.sender;
+    let whole =
+        forger.part(owner, delta(START_MS, 0, 5), &[("kept", 3, "here"), ("large", 5, "too")]);
+    net.inject(node, forger.addr(), &forger.rumor(&[record(owner, START_MS, 5)]));
+    net.inject(node, forger.addr(), &forger.delta(&whole));
+    // A full transfer begins, as after a garbage collection at the owner. Only its first part
+    // arrives.
+    let anew = Delta { generation: START_MS, from: 0, to: 4, gc_version: 8, owner_version: 9 };
+    net.inject(
+        node,
+        forger.addr(),
+        &forger.delta(&forger.part(owner, anew, &[("kept", 3, "here")])),
+    );
+    for beat in 1..4 * grace.as_secs() {
+        net.inject(node, forger.addr(), &forger.heartbeat(beat));
+        net.run_for(secs(1));
+        let held = net.node(node).members().get(owner).map(|member| member.map().has_stale());
+        assert_eq!((net.state(node, owner), held), (Some(PeerState::Alive), Some(true)));
+        assert_eq!(net.get(node, owner, "large").as_deref(), Some("\"too\""), "after {beat} s");
+    }
+}
+
+/// The map is larger than a datagram. A new or restarted node has it after a few round trips.
+#[test]
+fn newcomers_receive_maps_at_once() -> TestResult {
+    for nodes in [1, 8] {
+        let (mut sim, nodes) = settled_cluster(41, nodes)?;
+        *sim.faults() = Faults { delay: ms(1)..Duration::from_micros(1_001), ..Faults::NONE };
+        for n in 0..20 {
+            sim.set(nodes[0], &format!("key{n}"), &"v".repeat(700))?;
+        }
+        sim.run_for(secs(5))?;
+        let newcomer = sim.join(Config::default(), &nodes[..1])?;
+        let has_all = |sim: &Engine| {
+            (0..20).all(|n| sim.get(newcomer, nodes[0], &format!("key{n}")).is_some())
+        };
+        let took = sim.run_until(secs(5), has_all)?;
+        assert!(took.is_some_and(|took| took < ms(20)), "of {}: {took:?}", nodes.len());
+        sim.run_for(secs(5))?;
+        sim.restart(newcomer)?;
+        let took = sim.run_until(secs(5), has_all)?;
+        assert!(took.is_some_and(|took| took < ms(20)), "restarted, of {}: {took:?}", nodes.len());
+    }
+    Ok(())
 }
