@@ -1,17 +1,26 @@
 //! The time until all members know of a crash.
 
+use std::ops::RangeInclusive;
+
 use grapevine::PeerState;
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
 
 #[test]
 fn crash_is_known_to_all_of_50_within_3_s() {
-    check(|seed| detection(lan(seed, 50), 15.0, sized(11, 30), [2.0, 3.0]));
+    check(|seed| detection(lan(seed, 50), 15.0, sized(11, 30), 1.0..=3.0, 2.0));
+}
+
+#[test]
+fn crash_in_a_small_cluster_is_known_within_3_s() {
+    for size in [2, 4, 5] {
+        check(|seed| detection(lan(seed, size), 20.0, sized(4, 20), 1.0..=3.0, 3.0));
+    }
 }
 
 #[test]
 fn crash_at_10_percent_loss_is_known_within_10_s() {
-    check(|seed| detection(on(seed, 3, lossy(0.1)), 150.0, sized(10, 100), [5.0, 10.0]));
+    check(|seed| detection(on(seed, 3, lossy(0.1)), 150.0, sized(10, 100), 0.0..=10.0, 5.0));
 }
 
 #[test]
@@ -30,8 +39,8 @@ fn crash_of_a_third_is_known_within_10_s() {
 }
 
 #[test]
-fn crash_of_half_is_known_within_10_s() {
-    check(|seed| crash(lan(seed, sized(30, 100)), sized(15, 50), 10.0));
+fn crash_of_half_is_known_within_6_s() {
+    check(|seed| crash(lan(seed, sized(60, 300)), sized(30, 150), 6.0));
 }
 
 #[test]
@@ -65,8 +74,14 @@ fn crash(mut w: World, count: usize, within: f64) -> Verdict {
     w.verdict(time.is_some_and(|time| time <= within), seen)
 }
 
-/// Single crashes, `apart` from the last restart. `limits` are for the median and the worst time.
-fn detection(mut w: World, apart: f64, rounds: usize, limits: [f64; 2]) -> Verdict {
+/// Single crashes, `apart` from the last restart. Each must take an `allowed` time to detect.
+fn detection(
+    mut w: World,
+    apart: f64,
+    rounds: usize,
+    allowed: RangeInclusive<f64>,
+    max_median: f64,
+) -> Verdict {
     let mut times = Vec::new();
     for _ in 0..rounds {
         let (peer, all) = (w.nodes[w.rng.usize(1..w.nodes.len())], w.nodes.clone());
@@ -80,7 +95,8 @@ fn detection(mut w: World, apart: f64, rounds: usize, limits: [f64; 2]) -> Verdi
     times.sort_by(f64::total_cmp);
     let (median, worst) = (times[rounds / 2], times[rounds - 1]);
     let seen = format!("{rounds} crashes: median {median} s, worst {worst} s");
-    w.verdict(median <= limits[0] && worst <= limits[1], seen)
+    let are_allowed = times.iter().all(|time| allowed.contains(time));
+    w.verdict(are_allowed && median <= max_median, seen)
 }
 
 /// Members run for `up` and are down for `down`, again and again. Then they stay down.

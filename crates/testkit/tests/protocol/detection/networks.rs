@@ -1,8 +1,10 @@
 //! Loss, delay and outages of the whole network, and the start and idle traffic of a cluster.
 
 use grapevine::Config;
-use grapevine_testkit::sized;
+use grapevine::internals::Faults;
+use grapevine_testkit::keyed::is_keyed;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, lossy, on, secs, shown};
+use grapevine_testkit::{config, sized};
 
 const HOUR: f64 = 3_600.0;
 const DAY: f64 = 24.0 * HOUR;
@@ -124,13 +126,15 @@ fn mixed_intervals(mut w: World, count: usize, interval: f64) -> Verdict {
 
 /// The traffic of an idle member does not depend on the size, and little on failed members.
 fn idle_traffic(seed: u64) -> Verdict {
-    let small = lan(seed, 10).traffic(|w| w.run(60.0));
-    let size = sized(40, 100);
-    let mut w = lan(seed, size);
+    let cluster = |size| World::with(seed, size, config(), Faults::NONE);
+    let small = cluster(10).traffic(|w| w.run(60.0));
+    let size = sized(60, 300);
+    let mut w = cluster(size);
     let large = w.traffic(|w| w.run(60.0));
     w.sicken(size / 2).1.iter().for_each(|peer| w.sim.crash(*peer));
     w.run(60.0);
     let failed = w.traffic(|w| w.run(60.0));
     let seen = format!("kB/s: {small:.3} of 10, {large:.3} of {size}, {failed:.3} if half fail");
-    Verdict { passed: large.max(failed) < small * 1.2, seen }
+    let limit = if is_keyed() { 0.4 } else { 0.2 };
+    Verdict { passed: small.max(large) < limit && large.max(failed) < small * 1.2, seen }
 }

@@ -1,7 +1,5 @@
 //! Tests of failure detection with whole nodes.
 
-use std::net::SocketAddr;
-
 use grapevine::internals::Faults;
 use grapevine::{Config, DetectorConfig, Event, Peer, PeerState};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
@@ -25,56 +23,6 @@ fn lost_datagrams_cause_no_false_failure() {
     }
 }
 
-/// Target: all members know of a crash within 3 s.
-#[test]
-fn crash_is_known_to_all_within_three_intervals() {
-    for size in [2, 4, 5, 50] {
-        let mut net = Net::new(900);
-        let nodes = net.cluster(size, config());
-        net.run_for(secs(30));
-        let mut times = Vec::new();
-        for n in 0..sized(4, 20) {
-            let victim = nodes[1 + n * 7 % (size - 1)];
-            net.run_for(ms(137 * n as u64 % 1_000));
-            net.crash(victim);
-            let others = net.running();
-            let is_known = |net: &Net| {
-                others.iter().all(|at| net.state(*at, victim) == Some(PeerState::Failed))
-            };
-            times.push(
-                net.run_until(secs(60), is_known)
-                    .unwrap_or_else(|| panic!("not all of {size} members report the failure")),
-            );
-            net.restart(victim);
-            net.run_for(secs(20));
-        }
-        times.sort_unstable();
-        assert!(
-            times[0] > secs(1) && times[times.len() - 1] < ms(3_000),
-            "{size} members: {times:?}"
-        );
-    }
-}
-
-/// Half of the members crash together, so that most of the others lose observers as well.
-#[test]
-fn half_of_a_cluster_may_fail_at_once() {
-    let size = sized(60, 300);
-    let mut net = Net::new(901);
-    let nodes = net.cluster(size, config());
-    net.run_for(secs(10));
-    nodes[..size / 2].iter().for_each(|node| net.crash(*node));
-    let rest = &nodes[size / 2..];
-    let all_know =
-        |net: &Net| rest.iter().all(|at| net.listed(*at, PeerState::Failed).len() == size / 2);
-    let took = net.run_until(secs(60), all_know).expect("all agree");
-    assert!(took < secs(6), "{took:?}");
-    assert!(
-        rest.iter().all(|at| net.listed(*at, PeerState::Alive).len() == rest.len() - 1),
-        "no other node fails"
-    );
-}
-
 /// A small minority takes longer, because it detects the failures of the others in batches.
 #[test]
 fn minority_detects_that_it_is_cut_off() {
@@ -91,49 +39,6 @@ fn minority_detects_that_it_is_cut_off() {
     assert!(took < secs(20), "{took:?}");
     let took = net.settle();
     assert!(took < secs(10), "{took:?}");
-}
-
-#[test]
-fn idle_traffic_does_not_grow_with_the_cluster() {
-    for size in [10, sized(60, 300)] {
-        let mut net = Net::new(903);
-        let nodes = net.cluster(size, config());
-        net.run_for(secs(20));
-        let sent =
-            |net: &Net| nodes.iter().map(|node| net.node(*node).stats().bytes_sent).sum::<u64>();
-        let before = sent(&net);
-        net.run_for(secs(30));
-        let rate = (sent(&net) - before) / 30 / size as u64;
-        assert!(
-            rate < if grapevine_testkit::keyed::is_keyed() { 400 } else { 200 },
-            "{rate} B/s of {size}"
-        );
-    }
-}
-
-/// The other observers of the member still receive its heartbeats.
-#[test]
-fn broken_link_causes_no_false_failure() {
-    for cluster in 0..sized(3, 30) {
-        let mut net = Net::new(908);
-        let addr =
-            |host: usize| Peer::from(SocketAddr::from(([10, 0, cluster as u8, host as u8], 7946)));
-        let first = net.start_at(addr(1), config(), 0);
-        let mut nodes = vec![first];
-        for host in 2..=6 + cluster % 3 {
-            let seeds = vec![first.to_string()];
-            nodes.push(net.start_at(addr(host), with!(Config { seeds, ..config() }), 0));
-        }
-        net.run_for(secs(10));
-        for member in &nodes {
-            for other in nodes.iter().filter(|other| *other != member) {
-                net.cut_one_way(&[*member], &[*other]);
-                net.run_for(secs(5));
-                assert_eq!(failures(&net, &nodes), 0, "{member} to {other}");
-                net.heal();
-            }
-        }
-    }
 }
 
 /// It would otherwise fail at each node that begins to watch it while it is paused.
@@ -218,6 +123,10 @@ fn halves_that_meet_again_cause_no_false_failure() {
         net.run_for(secs(30));
         let failed = right.iter().map(|at| net.listed(*at, PeerState::Failed).len()).sum::<usize>();
         assert_eq!(failed, left.len() * right.len());
+        for half in [left, right] {
+            let is_wrong = |event: &Event| matches!(event, Event::PeerFailed { peer, .. } if half.contains(peer));
+            assert!(half.iter().all(|at| net.count(*at, is_wrong) == 0), "seed {seed}");
+        }
         if !is_pause {
             net.restart(right[0]);
             net.join(config(), &left[..1]);

@@ -11,13 +11,10 @@ fn broken_link_among_3_distant_members_convicts_nobody() {
 }
 
 #[test]
-fn broken_link_among_6_members_convicts_nobody() {
-    check(|seed| broken_link(lan(seed, 6), sized(10.0, 20.0)));
-}
-
-#[test]
-fn halves_reunite_after_30_s_without_wrong_failures() {
-    check(|seed| partition(lan(seed, sized(30, 100)), sized(15, 50), &[30.0; 3]));
+fn broken_link_among_6_to_8_members_convicts_nobody() {
+    for size in 6..=8 {
+        check(|seed| broken_link(lan(seed, size), sized(10.0, 20.0)));
+    }
 }
 
 #[test]
