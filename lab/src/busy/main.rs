@@ -1,4 +1,4 @@
-//! Measures clusters whose members write all the time. It needs Linux.
+//! Measures large clusters, busy ones, and those on bad networks. It needs Linux.
 //!
 //! ```text
 //! cargo run --release -p grapevine-lab --bin busy   # the main table, on virtual time
@@ -8,6 +8,7 @@
 //! busy api n=1000,keys=100           # calls; memory is right for the first row only
 //! busy watch n=1000,keys=20          # a watch whose queue has overflowed once
 //! busy readers owners=3 owners=1     # `set` and heartbeats while four threads call `find("")`
+//! busy targets crash loss            # failures, large joins and bad networks, against limits
 //! ```
 //!
 //! `readers` also takes `entries`, `readers`, `interval` and `for`, and one of `watch`, `state`,
@@ -47,6 +48,7 @@ mod churn;
 mod net;
 mod outage;
 mod readers;
+mod targets;
 mod writes;
 
 use std::process::ExitCode;
@@ -116,8 +118,10 @@ fn main() -> ExitCode {
                 readers::run(Settings(row));
             }
         }
+        ["targets", ref groups @ ..] => return targets::run(groups),
         _ => {
             eprintln!("usage: busy [writes|churn|outage|api|watch|readers SETTINGS...]");
+            eprintln!("       busy targets [GROUP...]");
             return ExitCode::from(2);
         }
     }

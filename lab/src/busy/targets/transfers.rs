@@ -7,7 +7,7 @@ use grapevine::{Config, Peer, Value};
 use grapevine_lab::Regions;
 use grapevine_testkit::checker::Checks;
 
-use crate::{Figure, Outcome, cluster, network};
+use super::{Figure, Outcome, cluster, network};
 
 /// The time after which a newcomer is given up.
 const PATIENCE: Duration = Duration::from_secs(120);

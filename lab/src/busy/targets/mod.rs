@@ -1,14 +1,12 @@
 //! Measures clusters that one machine cannot run: large ones, and those on slow or lossy networks.
 //!
 //! ```text
-//! cargo run --release -p grapevine-lab --bin simulated                 # all figures
-//! cargo run --release -p grapevine-lab --bin simulated -- crash loss   # these groups only
+//! cargo run --release -p grapevine-lab --bin busy -- targets              # all figures
+//! cargo run --release -p grapevine-lab --bin busy -- targets crash loss   # these groups only
 //! ```
 //!
 //! The clusters run in the simulator on virtual time, so the figures are the same on every machine.
 //! The exit status is 1 if a target is missed.
-
-#![forbid(unsafe_code)]
 
 mod transfers;
 
@@ -57,8 +55,8 @@ impl Figure {
     }
 }
 
-fn main() -> ExitCode {
-    let wanted: Vec<String> = std::env::args().skip(1).collect();
+/// Measures the `wanted` groups, or all if it is empty.
+pub fn run(wanted: &[&str]) -> ExitCode {
     let unknown = wanted.iter().find(|name| GROUPS.iter().all(|group| group.name != **name));
     if let Some(unknown) = unknown {
         let names = GROUPS.map(|group| group.name).join(", ");
@@ -66,10 +64,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let mut all_met = true;
-    for group in GROUPS
-        .iter()
-        .filter(|group| wanted.is_empty() || wanted.iter().any(|name| name == group.name))
-    {
+    for group in GROUPS.iter().filter(|group| wanted.is_empty() || wanted.contains(&group.name)) {
         let start = Instant::now();
         match (group.measure)() {
             Ok(figures) => {
