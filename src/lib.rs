@@ -38,6 +38,8 @@
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
+// Under shuttle, the functions in `support` take the private threads and locks of the model.
+#![cfg_attr(all(test, shuttle), allow(private_interfaces))]
 // No input may cause a panic. `println` panics if standard output is closed.
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
