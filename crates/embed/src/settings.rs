@@ -38,9 +38,9 @@ const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Settings {
-    /// Those of the node.
+    /// The settings of the node.
     pub node: Config,
-    /// Those of its service.
+    /// The settings of its service.
     pub service: ServiceConfig,
     /// The file with the keys of the cluster.
     pub key_file: Option<KeyFile>,
@@ -96,7 +96,7 @@ impl Setting {
             "With a bind to all addresses, advertise that of this interface or subnet, such as \
              eth0 or 10.0.0.0/8.";
         "seed", node.seeds: Vec<String>,
-            "Any member, or a host name for many. The default port is 9000.";
+            "Any member, or a hostname for many. The default port is 9000.";
         "remember", node.remember: Option<PathBuf>,
             "A file in which the node keeps up to 64 peers, to contact them when no seed answers.";
         "cluster", node.cluster: String,
@@ -204,14 +204,16 @@ impl Settings {
         if text.trim().is_empty() {
             return Ok(());
         }
-        let invalid = |problem| Error::Config { setting: setting.name, problem };
         let text = match setting.name {
             "bind" => &with_port(text.trim(), DEFAULT_PORT),
             "advertise" => &with_port(text.trim(), 0),
             _ => text,
         };
-        (setting.set)(self, text).map_err(invalid)?;
-        self.has_bind |= setting.name == "bind";
+        (setting.set)(self, text)
+            .map_err(|problem| Error::Config { setting: setting.name, problem })?;
+        if setting.name == "bind" {
+            self.has_bind = true;
+        }
         Ok(())
     }
 
@@ -220,7 +222,9 @@ impl Settings {
     /// # Errors
     /// [`Error::Config`] for the first invalid one.
     pub fn complete(mut self) -> Result<Settings, Error> {
-        if let Some(listen) = self.service.listen.filter(|_| !self.has_bind) {
+        if let Some(listen) = self.service.listen
+            && !self.has_bind
+        {
             self.node.bind = port_above(listen)?;
         }
         self.node.check()?;
@@ -232,41 +236,59 @@ impl Settings {
     /// dropped.
     ///
     /// # Errors
-    /// Those of [`Settings::complete`], [`KeyFile::load`] and [`ServiceBuilder::start`].
+    /// The errors of [`Settings::complete`], [`KeyFile::load`] and [`ServiceBuilder::start`].
     pub fn start(self) -> Result<(Service, Option<KeyFileWatch>), Error> {
         let Settings { mut node, service, key_file, .. } = self.complete()?;
-        node.keyring = key_file.as_ref().map(KeyFile::load).transpose()?.or(node.keyring);
+        if let Some(file) = &key_file {
+            node.keyring = Some(file.load()?);
+        }
         let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
         let watch = key_file.map(|file| file.watch(service.node(), KEY_FILE_INTERVAL));
         Ok((service, watch.transpose()?))
     }
 
+    /// Applies the JSON value of a setting or a group like `limits`. At the top, `name` is empty.
     fn set_json(&mut self, name: &str, value: Json) -> Result<(), Error> {
         match value {
-            Json::Map(pairs) => pairs.into_iter().try_for_each(|(key, value)| match name {
-                "" => self.set_json(&key, value),
-                "set" if key.contains('=') => Err(Error::Config {
-                    setting: "set",
-                    problem: format!("the key {key:?} contains `=`; use another name"),
-                }),
-                "set" => self.set(name, &format!("{key}={value}")),
-                _ => self.set_json(&format!("{name}.{key}"), value),
-            }),
-            Json::List(items) if Setting::named(name)?.is_list => {
-                items.into_iter().try_for_each(|item| self.set_json(name, item))
+            Json::Map(pairs) => {
+                for (key, value) in pairs {
+                    match name {
+                        "" => self.set_json(&key, value)?,
+                        "set" => self.set_initial_key(&key, &value)?,
+                        group => self.set_json(&format!("{group}.{key}"), value)?,
+                    }
+                }
             }
-            Json::Text(text) => self.set(name, &text),
-            Json::Null => Setting::named(name).map(drop),
-            other => self.set(name, &other.to_string()),
+            Json::List(items) if Setting::named(name)?.is_list => {
+                for item in items {
+                    self.set_json(name, item)?;
+                }
+            }
+            Json::Text(text) => self.set(name, &text)?,
+            // Null changes nothing, but the name must be valid.
+            Json::Null => {
+                Setting::named(name)?;
+            }
+            other => self.set(name, &other.to_string())?,
         }
+        Ok(())
+    }
+
+    fn set_initial_key(&mut self, key: &str, value: &Json) -> Result<(), Error> {
+        if key.contains('=') {
+            let problem = format!("the key {key:?} contains `=`; use another name");
+            return Err(Error::Config { setting: "set", problem });
+        }
+        self.set("set", &format!("{key}={value}"))
     }
 }
 
 impl<'de> Deserialize<'de> for Settings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
-        let (mut settings, json) =
-            (Settings::default(), JsonSeed::default().deserialize(deserializer)?);
-        settings.set_json("", json).and_then(|()| settings.complete()).map_err(de::Error::custom)
+        let json = JsonSeed::default().deserialize(deserializer)?;
+        let mut settings = Settings::default();
+        settings.set_json("", json).map_err(de::Error::custom)?;
+        settings.complete().map_err(de::Error::custom)
     }
 }
 
@@ -290,7 +312,8 @@ macro_rules! single {
 
             fn set(&mut self, text: &str) -> Result<(), String> {
                 let parse: fn(&str) -> Result<$type, String> = $parse;
-                parse(text).map(|value| *self = value)
+                *self = parse(text)?;
+                Ok(())
             }
 
             fn show(&self) -> Option<String> {
@@ -310,7 +333,8 @@ macro_rules! list {
 
             fn set(&mut self, text: &str) -> Result<(), String> {
                 let parse: fn(&str) -> Result<$type, String> = $parse;
-                parse(text).map(|item| self.push(item))
+                self.push(parse(text)?);
+                Ok(())
             }
         }
     };
@@ -338,7 +362,7 @@ list!((String, Pattern), "HOST:PORT=PATTERN", |text| {
     Ok((addr.trim().to_owned(), pattern(pin)?))
 });
 list!((String, Value), "KEY=VALUE", |text| {
-    let (key, value) = pair(text, "KEY=VALUE, like colour=red")?;
+    let (key, value) = pair(text, "KEY=VALUE, like color=red")?;
     Ok((key.to_owned(), value_from_text(value).map_err(|error| format!("{key}=…: {error}"))?))
 });
 

@@ -29,7 +29,8 @@ pub struct ServiceBuilder {
     config: ServiceConfig,
     node: Option<Node>,
     gossip: Option<Builder>,
-    wrong: Option<Error>,
+    /// The first invalid argument, which `start` reports.
+    first_error: Option<Error>,
 }
 
 impl Service {
@@ -181,10 +182,10 @@ impl ServiceBuilder {
     /// sockets are bound.
     ///
     /// # Errors
-    /// Those of [`Builder::start`] and [`Service::start`]. [`Error::Config`] for an invalid address
-    /// or pattern.
+    /// The errors of [`Builder::start`] and [`Service::start`], and [`Error::Config`] for an
+    /// invalid address or pattern.
     pub fn start(self) -> Result<Service, Error> {
-        if let Some(error) = self.wrong {
+        if let Some(error) = self.first_error {
             return Err(error);
         }
         if let Some(node) = &self.node {
@@ -199,7 +200,9 @@ impl ServiceBuilder {
         }
         self.config.validate()?;
         let mut gossip = self.gossip.unwrap_or_default();
-        if let Some(listen) = self.config.listen.filter(|_| !gossip.has_bind()) {
+        if let Some(listen) = self.config.listen
+            && !gossip.has_bind()
+        {
             gossip = gossip.bind(port_above(listen)?);
         }
         // Bind first. If that fails, no peer should have seen the node.
@@ -212,14 +215,20 @@ impl ServiceBuilder {
         match pattern.into_pattern() {
             Ok(pattern) => Some(pattern),
             Err(error) => {
-                self.wrong.get_or_insert(config(setting, error.to_string()));
+                self.first_error.get_or_insert(config(setting, error.to_string()));
                 None
             }
         }
     }
 
     fn one_addr(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
-        resolve(addr).map_err(|problem| _ = self.wrong.get_or_insert(config(setting, problem))).ok()
+        match resolve(addr) {
+            Ok(addr) => Some(addr),
+            Err(problem) => {
+                self.first_error.get_or_insert(config(setting, problem));
+                None
+            }
+        }
     }
 }
 

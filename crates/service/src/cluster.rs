@@ -12,7 +12,10 @@ use crate::sync::select;
 
 /// Publishes the patterns that other nodes can call now.
 pub(super) fn publish(shared: &Shared) -> Result<(), Error> {
-    let Some(addr) = shared.advertised().filter(|_| !shared.is_withdrawn()) else { return Ok(()) };
+    let Some(addr) = shared.advertised() else { return Ok(()) };
+    if shared.is_withdrawn() {
+        return Ok(());
+    }
     let patterns: Vec<String> = shared.offered().iter().map(Pattern::to_string).collect();
     if patterns.len() > PATTERNS {
         let problem = format!(
@@ -46,6 +49,7 @@ pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketA
     addr
 }
 
+/// Selects the events that can change the actions of another node.
 pub(super) fn membership() -> EventFilter {
     let kinds = [
         EventKind::PeerAlive,
@@ -76,13 +80,16 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
         }
         // A new address of the node arrives as an update of its own entry.
         let me = node.peer();
-        if published_as.replace(me) != Some(me) {
+        if published_as != Some(me) {
+            published_as = Some(me);
             publish_again(shared);
         }
         match event {
             Ok(Event::Stopped { .. }) | Err(_) => break,
             Ok(event) => {
-                if let Some(peer) = event.peer().filter(|peer| *peer != me) {
+                if let Some(peer) = event.peer()
+                    && peer != me
+                {
                     shared.directory.refresh(node, peer);
                 }
             }

@@ -46,13 +46,13 @@ pub struct ServiceConfig {
     ///
     /// Turn it off if a zone has too few providers for its callers.
     pub prefer_zone: bool,
-    /// The largest number of threads that run handlers, 1 to 1,024. Default 16. Threads start on
+    /// The maximum number of threads that run handlers, 1 to 1,024. Default 16. Threads start on
     /// demand, and end after ten idle seconds.
     pub workers: usize,
     /// The number of calls that wait for a thread, 1 to 1,048,576. Default 4,096. Further calls
     /// fail as `overloaded`.
     pub queue: usize,
-    /// The size of the longest message with its envelope, in bytes, 1 KiB to 1 GiB. Default 8 MiB.
+    /// The maximum size of a message with its envelope, in bytes, 1 KiB to 1 GiB. Default 8 MiB.
     pub line_bytes: usize,
     /// The memory for messages that arrive, wait, or are being handled, in bytes, `line_bytes` × 4
     /// to 1 TiB. Default 64 MiB.
@@ -131,7 +131,9 @@ impl ServiceConfig {
                 "pins apply to calls from other nodes; set `listen` as well".to_owned(),
             ));
         }
-        if let Some(advertise) = self.advertise.filter(|addr| addr.ip().is_unspecified()) {
+        if let Some(advertise) = self.advertise
+            && advertise.ip().is_unspecified()
+        {
             let problem =
                 format!("{advertise} is not reachable; use an address that other nodes can reach");
             return Err(config("advertise_service", problem));

@@ -22,7 +22,7 @@ thread_local! {
 /// The part of a context that is sent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Metadata {
-    /// The transaction id. All calls that one call leads to have the same.
+    /// The transaction id, which is shared by a call and all the calls that it leads to.
     pub(super) transaction: Arc<str>,
     /// The data that callers attached to the call, as a JSON object.
     pub(super) custom: Option<Arc<str>>,
@@ -80,7 +80,7 @@ impl Context {
         CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
-    /// Returns the time for which the caller still waits: zero if it no longer does.
+    /// Returns how much longer the caller will wait, or zero if it has given up.
     pub fn time_left(&self) -> Duration {
         self.inner.deadline.saturating_duration_since(sync::now())
     }
@@ -91,7 +91,7 @@ impl Context {
         custom.and_then(|custom| serde_json::from_str(custom).ok()).unwrap_or_default()
     }
 
-    /// Returns the transaction id. All calls that one call leads to have the same, on all nodes.
+    /// Returns the transaction id. All calls that one call leads to share it, on every node.
     pub fn transaction(&self) -> &str {
         &self.inner.metadata.transaction
     }
@@ -102,18 +102,25 @@ impl Context {
         own: Pattern,
         pool: &Arc<Pool>,
     ) -> Context {
-        let (id, waits) = (LAST_ID.fetch_add(1, Ordering::Relaxed), AtomicU64::new(0));
-        Context {
-            inner: Arc::new(Inner { metadata, deadline, own, pool: pool.clone(), id, waits }),
-        }
+        let inner = Inner {
+            metadata,
+            deadline,
+            own,
+            pool: pool.clone(),
+            id: LAST_ID.fetch_add(1, Ordering::Relaxed),
+            waits: AtomicU64::new(0),
+        };
+        Context { inner: Arc::new(inner) }
     }
 
     /// Runs a handler with this context.
     pub(super) fn run<R>(self, handler: impl FnOnce() -> R) -> R {
-        // In a handler of `atexit`, the thread has no such variables any more.
+        // In an `atexit` handler, the thread-local variables are already gone.
         let outer = CURRENT.try_with(|current| current.replace(Some(self)));
         let result = handler();
-        let _ = outer.map(|outer| CURRENT.set(outer));
+        if let Ok(outer) = outer {
+            CURRENT.set(outer);
+        }
         result
     }
 
@@ -158,10 +165,9 @@ impl Context {
 
 impl std::fmt::Debug for Context {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (transaction, custom) = (self.transaction(), Value::Object(self.custom()));
         f.debug_struct("Context")
-            .field("transaction", &transaction)
-            .field("custom", &custom)
+            .field("transaction", &self.transaction())
+            .field("custom", &Value::Object(self.custom()))
             .finish_non_exhaustive()
     }
 }

@@ -58,8 +58,8 @@ pub enum ActError {
 }
 
 impl ActError {
-    /// Returns the error code. It is that of Seneca, if Seneca has one: `act_not_found`,
-    /// `action_timeout`. For [`ActError::Failed`], it is the code of the handler.
+    /// Returns the error code, which matches Seneca's where there is one, such as `act_not_found`
+    /// or `action_timeout`. For [`ActError::Failed`], it is the handler's code.
     pub fn code(&self) -> &str {
         match self {
             ActError::NotFound { .. } => code::NOT_FOUND,
@@ -108,7 +108,7 @@ pub(crate) mod code {
     pub(crate) const CONNECTION_LOST: &str = "connection_lost";
     pub(crate) const INVALID_MESSAGE: &str = "invalid_message";
     pub(crate) const LINE_TOO_LONG: &str = "line_too_long";
-    /// The connection must not be used any more, because its key is invalid or its requests are
+    /// The connection must not be used anymore, because its key is invalid or its requests are
     /// late. The caller opens another one.
     pub(crate) const RECONNECT: &str = "reconnect";
     pub(crate) const TOO_LARGE: &str = "message_too_large";
@@ -132,8 +132,10 @@ impl fmt::Display for ActError {
             }
             ActError::Unreachable { problems } => {
                 f.write_str("no provider could be reached")?;
-                for (at, (addr, problem)) in problems.iter().enumerate() {
-                    write!(f, "{} {addr}: {problem}", if at == 0 { ":" } else { ";" })?;
+                let mut separator = ":";
+                for (addr, problem) in problems {
+                    write!(f, "{separator} {addr}: {problem}")?;
+                    separator = ";";
                 }
                 Ok(())
             }
@@ -188,7 +190,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure with a code, such as `division_by_zero`, and a text for people.
+    /// Creates a failure with a code, such as `division_by_zero`, and a human-readable message.
     pub fn new(code: impl Into<String>, message: impl Into<String>) -> Failure {
         Failure {
             code: code.into().into(),
@@ -234,7 +236,7 @@ impl Failure {
         &self.code
     }
 
-    /// Returns the text for people.
+    /// Returns the human-readable message.
     pub fn message(&self) -> &str {
         &self.message
     }
@@ -250,7 +252,9 @@ impl<E: std::error::Error + 'static> From<E> for Failure {
         // A handler may pass on the error of a call that it made. The code stays the same.
         match (&error as &dyn std::error::Error).downcast_ref::<ActError>() {
             // The called action has not run, but this handler has.
-            Some(ActError::Failed(failure)) => failure.clone().received(false),
+            Some(ActError::Failed(failure)) => {
+                Failure { not_run: false, was_refused: false, ..failure.clone() }
+            }
             Some(error) => Failure::new(error.code(), error.to_string()),
             None => Failure::new(code::EXECUTE, error.to_string()),
         }

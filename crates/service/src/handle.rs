@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
@@ -16,7 +16,7 @@ use crate::error::{ActError, Failure};
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::server::actions::Action;
-use crate::server::{Connections, Server};
+use crate::server::{Connections, Server, ServerKind};
 use crate::shared::Shared;
 use crate::stats::{ServiceStats, read};
 use crate::sync;
@@ -29,7 +29,7 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 const REFUSING_TIME: Duration = Duration::from_millis(200);
 /// A draining service refuses the calls in an inbox that is not used for this time.
 const UNREAD_TIME: Duration = Duration::from_secs(1);
-/// The part of its time that [`Service::leave`] keeps for the node, at most.
+/// The most time that [`Service::leave`] sets aside for the node to leave the cluster.
 const LEAVING_TIME: Duration = Duration::from_secs(1);
 /// The time between two checks of a draining service.
 const DRAIN_PERIOD: Duration = Duration::from_millis(10);
@@ -50,6 +50,13 @@ pub struct Service {
 pub(super) struct Bound {
     servers: Vec<Server>,
     connections: Arc<Connections>,
+}
+
+/// What to do when an action is added for a pattern that already has one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfServed {
+    Replace,
+    Refuse,
 }
 
 struct Inner {
@@ -75,9 +82,11 @@ impl Service {
     /// Binds the sockets that accept calls, if there are any.
     pub(super) fn bind(config: &ServiceConfig) -> Result<Bound, Error> {
         let mut bound = Bound::default();
-        for (addr, is_plain) in [(config.listen, false), (config.listen_plain, true)] {
+        let addrs =
+            [(config.listen, ServerKind::Cluster), (config.listen_plain, ServerKind::Plain)];
+        for (addr, kind) in addrs {
             let Some(addr) = addr else { continue };
-            let server = Server::bind(addr, is_plain, &bound.connections);
+            let server = Server::bind(addr, kind, &bound.connections);
             bound.servers.push(server.map_err(|source| Error::Bind { addr, source })?);
         }
         Ok(bound)
@@ -88,8 +97,8 @@ impl Service {
         bound: Bound,
         node: &Node,
     ) -> Result<Service, Error> {
-        let listens = bound.servers.iter().find(|server| !server.is_plain);
-        let addr = listens.map(|server| cluster::configured(&config, server.bound));
+        let addr = bound_addr(&bound.servers, ServerKind::Cluster)
+            .map(|addr| cluster::configured(&config, addr));
         let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
         let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
         let watched = shared.clone();
@@ -99,20 +108,13 @@ impl Service {
             return Err(Error::Thread(error));
         }
         let Bound { servers, connections } = bound;
-        if let Err(error) = servers.iter().try_for_each(|server| server.start(&shared)) {
-            close(&shared, &servers, &connections);
-            return Err(Error::Thread(error));
-        }
-        if let Some(addr) = shared.advertised() {
-            let peer = node.peer();
-            log::info!("node {peer} accepts calls at {addr}");
-            if addr.ip().is_loopback() && !peer.addr().ip().is_loopback() {
-                log::warn!(
-                    "nodes on other hosts cannot call {addr}; set `advertise` to an address that \
-                     they can reach"
-                );
+        for server in &servers {
+            if let Err(error) = server.start(&shared) {
+                close(&shared, &servers, &connections);
+                return Err(Error::Thread(error));
             }
         }
+        log_address(&shared);
         Ok(Service { inner: Arc::new(Inner { shared, servers, connections }) })
     }
 
@@ -123,13 +125,13 @@ impl Service {
 
     /// Returns the address at which this service accepts calls, if it does.
     pub fn local_addr(&self) -> Option<SocketAddr> {
-        self.inner.servers.iter().find(|server| !server.is_plain).map(|server| server.bound)
+        bound_addr(&self.inner.servers, ServerKind::Cluster)
     }
 
     /// Returns the address at which this service accepts calls without encryption, if there is one:
     /// [`ServiceConfig::listen_plain`].
     pub fn local_plain_addr(&self) -> Option<SocketAddr> {
-        self.inner.servers.iter().find(|server| server.is_plain).map(|server| server.bound)
+        bound_addr(&self.inner.servers, ServerKind::Plain)
     }
 
     /// Registers an action. It replaces an action with the same pattern.
@@ -171,7 +173,7 @@ impl Service {
     {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        self.add_action(pattern, Action::new(handler), true)
+        self.add_action(pattern, Action::new(handler), IfServed::Replace)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -182,28 +184,31 @@ impl Service {
         &self,
         pattern: Pattern,
         action: Arc<Action>,
-        may_replace: bool,
+        if_served: IfServed,
     ) -> Result<(), Error> {
         let shared = &self.inner.shared;
         let publishing = shared.publishing.lock();
         if shared.is_closed() {
             return Err(Error::Stopped);
         }
-        if !may_replace && shared.actions.patterns().contains(&pattern) {
+        if if_served == IfServed::Refuse && shared.actions.patterns().contains(&pattern) {
             return Err(Error::AlreadyServed(pattern.to_string()));
         }
         let replaced = shared.actions.add(pattern.clone(), action);
-        let published = match shared.actions.len() {
-            ..=PATTERNS => cluster::publish(shared),
-            _ => Err(config("pattern", format!("a service can have at most {PATTERNS} actions"))),
+        let published = if shared.actions.len() <= PATTERNS {
+            cluster::publish(shared)
+        } else {
+            Err(config("pattern", format!("a service can have at most {PATTERNS} actions")))
         };
-        let dropped = match (&published, replaced) {
+        let unused = match (&published, replaced) {
             (Ok(()), replaced) => replaced,
+            // The new list could not be published, so undo the change.
             (Err(_), Some(replaced)) => shared.actions.add(pattern, replaced),
             (Err(_), None) => shared.actions.remove(&pattern),
         };
+        // Unlock first, because the values that a handler owns may use the service when dropped.
         drop(publishing);
-        drop(dropped);
+        drop(unused);
         shared.directory.notify_changed();
         published
     }
@@ -284,7 +289,8 @@ impl Service {
     /// # Errors
     /// [`ActError::NotFound`] if there is none in time, and [`ActError::InvalidMessage`].
     pub fn wait_for(&self, message: impl IntoMessage, timeout: Duration) -> Result<(), ActError> {
-        let (message, now) = (message.into_message()?, sync::now());
+        let message = message.into_message()?;
+        let now = sync::now();
         let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
         let shared = &self.inner.shared;
         let is_here = || shared.actions.find(&message, &[]).is_some();
@@ -304,7 +310,9 @@ impl Service {
         let shared = &self.inner.shared;
         let mut services = shared.directory.services();
         let patterns = shared.offered();
-        if let Some(addr) = shared.advertised().filter(|_| !patterns.is_empty()) {
+        if let Some(addr) = shared.advertised()
+            && !patterns.is_empty()
+        {
             services.push(ServiceInfo {
                 peer: Some(shared.node.peer()),
                 name: Some(shared.node.name()),
@@ -366,50 +374,69 @@ impl Service {
             }
         }
         shared.stop_lingering();
-        let (mut requests, mut quiet_since) = (read(&shared.counters.requests), begun);
-        let is_busy = || {
-            shared.has_pending()
-                || self.inner.connections.are_sending()
-                || shared.directory.is_sending()
-        };
-        let drained = loop {
-            let now = sync::now();
-            // The only thread that reads an inbox may be this one.
-            let mut unread = shared.inboxes();
-            unread.retain(|it| now - begun >= UNREAD_TIME && it.is_unread_since(now - UNREAD_TIME));
-            unread.iter().for_each(|inbox| _ = inbox.close());
-            let came = read(&shared.counters.requests);
-            if came != requests || is_busy() {
-                (requests, quiet_since) = (came, now);
-            }
-            if now - quiet_since >= QUIET_TIME {
-                break true;
-            }
-            if shared.is_closed() || now - begun >= timeout {
-                break false;
-            }
-            let _ = shared.ended.recv_timeout(DRAIN_PERIOD);
-        };
+        let drained = self.wait_until_quiet(begun, timeout);
         self.close();
         drained
     }
 
-    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. Calls
-    /// under way have `timeout` to finish, less a quarter of it or a second.
-    ///
-    /// # Errors
-    /// Those of [`Node::leave`].
-    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        let (begun, shared, kept) = (sync::now(), self.shared(), LEAVING_TIME.min(timeout / 4));
-        self.node().check()?;
-        match shared.has_pending() || read(&shared.counters.requests) > 0 {
-            true => _ = self.drain(timeout - kept),
-            false => self.close(),
+    /// Waits until there has been no call for [`QUIET_TIME`]. Returns `false` if the service is
+    /// closed first, or if `timeout` has passed since `begun`.
+    fn wait_until_quiet(&self, begun: Instant, timeout: Duration) -> bool {
+        let shared = &self.inner.shared;
+        let mut requests_before = read(&shared.counters.requests);
+        let mut quiet_since = begun;
+        loop {
+            let now = sync::now();
+            if now - begun >= UNREAD_TIME {
+                // The only thread that reads an inbox may be this one.
+                for inbox in shared.inboxes() {
+                    if inbox.is_unread_since(now - UNREAD_TIME) {
+                        inbox.close();
+                    }
+                }
+            }
+            let requests = read(&shared.counters.requests);
+            if requests != requests_before || self.is_busy() {
+                requests_before = requests;
+                quiet_since = now;
+            }
+            if now - quiet_since >= QUIET_TIME {
+                return true;
+            }
+            if shared.is_closed() || now - begun >= timeout {
+                return false;
+            }
+            let _ = shared.ended.recv_timeout(DRAIN_PERIOD);
         }
-        self.node().leave(timeout.saturating_sub(sync::now() - begun).max(kept))
     }
 
-    /// Closes the service. It withdraws its actions, and neither accepts nor makes calls any more.
+    /// Returns whether a call is in progress, or data is still being sent.
+    fn is_busy(&self) -> bool {
+        let Inner { shared, connections, .. } = &*self.inner;
+        shared.has_pending() || connections.are_sending() || shared.directory.is_sending()
+    }
+
+    /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. A quarter
+    /// of `timeout`, but at most a second, is set aside for leaving. Pending calls get the rest.
+    ///
+    /// # Errors
+    /// The same as for [`Node::leave`].
+    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        let begun = sync::now();
+        let shared = self.shared();
+        let leaving_time = LEAVING_TIME.min(timeout / 4);
+        self.node().check()?;
+        let is_in_use = shared.has_pending() || read(&shared.counters.requests) > 0;
+        if is_in_use {
+            self.drain(timeout - leaving_time);
+        } else {
+            self.close();
+        }
+        let time_left = timeout.saturating_sub(sync::now() - begun);
+        self.node().leave(time_left.max(leaving_time))
+    }
+
+    /// Closes the service. It withdraws its actions, and neither accepts nor makes calls anymore.
     ///
     /// Handlers that are running finish, but their results are not sent. Callers have up to a
     /// second to read their last answers, and messages that expect no answer have as long to be
@@ -448,8 +475,26 @@ pub(super) fn remove_action(shared: &Shared, pattern: &Pattern) -> Result<bool, 
     }
     let removed = shared.actions.remove(pattern);
     let published = if removed.is_some() { cluster::publish(shared) } else { Ok(()) };
+    // Unlock before the removed handler is dropped.
     drop(publishing);
-    published.map(|()| removed.is_some())
+    published?;
+    Ok(removed.is_some())
+}
+
+fn bound_addr(servers: &[Server], kind: ServerKind) -> Option<SocketAddr> {
+    servers.iter().find(|server| server.kind == kind).map(|server| server.bound)
+}
+
+fn log_address(shared: &Shared) {
+    let Some(addr) = shared.advertised() else { return };
+    let peer = shared.node.peer();
+    log::info!("node {peer} accepts calls at {addr}");
+    if addr.ip().is_loopback() && !peer.addr().ip().is_loopback() {
+        log::warn!(
+            "nodes on other hosts cannot call {addr}; set `advertise` to an address that they can \
+             reach"
+        );
+    }
 }
 
 fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
@@ -469,14 +514,27 @@ fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
     // providers.
     shared.pool.close();
     shared.stop_lingering();
-    if shared.inboxes().iter().filter(|inbox| inbox.close()).count() > 0 {
+    close_inboxes(shared);
+    for server in servers {
+        server.stop_listening();
+    }
+    connections.close(shared);
+    shared.directory.close();
+    shared.actions.clear();
+}
+
+/// Closes all inboxes, and gives the calls that waited in them time to send their errors.
+fn close_inboxes(shared: &Shared) {
+    let mut had_calls = false;
+    for inbox in shared.inboxes() {
+        if inbox.close() {
+            had_calls = true;
+        }
+    }
+    if had_calls {
         let deadline = sync::now() + REFUSING_TIME;
         while shared.has_pending() && sync::now() < deadline {
             sync::thread::sleep(DRAIN_PERIOD);
         }
     }
-    servers.iter().for_each(Server::stop_listening);
-    connections.close(shared);
-    shared.directory.close();
-    shared.actions.clear();
 }

@@ -12,7 +12,7 @@ use grapevine::{Error, Pollable};
 use serde_json::value::RawValue;
 
 use crate::config::config;
-use crate::handle::remove_action;
+use crate::handle::{IfServed, remove_action};
 use crate::lock::Mutex;
 use crate::server::actions::Action;
 use crate::server::group::Group;
@@ -59,7 +59,8 @@ impl Service {
     /// does not count for `capacity` while it waits for a call that was made [with its
     /// context](crate::Call::context).
     pub fn inbox(&self, capacity: usize) -> Inbox {
-        let (queue, mut inboxes) = (Queue::new(capacity), self.shared().inboxes.lock());
+        let queue = Queue::new(capacity);
+        let mut inboxes = self.shared().inboxes.lock();
         inboxes.retain(|inbox| inbox.strong_count() > 0);
         inboxes.push(Arc::downgrade(&queue));
         if self.shared().is_closed() {
@@ -74,13 +75,13 @@ impl Inbox {
     /// answer within `timeout`, or when their callers give up.
     ///
     /// # Errors
-    /// Those of [`Service::add`]. [`Error::AlreadyServed`] if the service has a handler for
-    /// this pattern.
+    /// The same as for [`Service::add`], and [`Error::AlreadyServed`] if the service has a handler
+    /// for this pattern.
     pub fn add(&self, pattern: impl IntoPattern, timeout: Option<Duration>) -> Result<(), Error> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        let (mut patterns, mut groups) =
-            (self.patterns.lock(), self.service.shared().groups.lock());
+        let mut patterns = self.patterns.lock();
+        let mut groups = self.service.shared().groups.lock();
         if self.service.shared().is_closed() {
             return Err(Error::Stopped);
         }
@@ -92,7 +93,7 @@ impl Inbox {
                 group.add(&self.queue, timeout);
                 let handler = group.clone();
                 let action = Action::new(move |message: Box<RawValue>| handler.handle(&message));
-                self.service.add_action(pattern.clone(), action, false)?;
+                self.service.add_action(pattern.clone(), action, IfServed::Refuse)?;
                 place.insert(group);
             }
         }
@@ -106,14 +107,15 @@ impl Inbox {
     /// If no other inbox serves the pattern, it stays offered for `linger`, a minute at most. Calls
     /// then wait for the next inbox, so none fails while a server replaces its workers.
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
-        let (mut patterns, shared) = (self.patterns.lock(), self.service.shared());
-        patterns.retain(|own| {
-            let stays = pattern.is_some_and(|pattern| pattern != own);
-            if !stays {
-                withdraw(shared, own, &self.queue, linger.min(MAX_LINGER));
-            }
-            stays
-        });
+        let mut patterns = self.patterns.lock();
+        let withdrawn: Vec<Pattern> = match pattern {
+            Some(pattern) => patterns.get(pattern).into_iter().cloned().collect(),
+            None => patterns.iter().cloned().collect(),
+        };
+        for pattern in &withdrawn {
+            withdraw(self.service.shared(), pattern, &self.queue, linger.min(MAX_LINGER));
+            patterns.remove(pattern);
+        }
         self.queue.set_withdrawn(patterns.is_empty());
     }
 
@@ -151,7 +153,7 @@ impl Inbox {
     /// Adds a file descriptor that is readable while calls wait, and once the inbox is closed.
     ///
     /// # Errors
-    /// Those of the system, if the process has too many open files.
+    /// Fails if the process has too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
         let new = Arc::new(Readiness::new()?);
         let readiness = self.queue.readiness.get_or_init(|| new).clone();
@@ -163,17 +165,26 @@ impl Inbox {
 fn withdraw(shared: &Arc<Shared>, pattern: &Pattern, queue: &Arc<Queue>, linger: Duration) {
     let Some(group) = shared.groups.lock().get(pattern).cloned() else { return };
     let needs_timer = group.remove(queue, linger);
-    let (waiting, own, timed) = (shared.clone(), pattern.clone(), group.clone());
-    let timer = move || {
-        while let Some(left) = timed.timer_waits_for().filter(|_| !waiting.is_closed()) {
-            let _ = waiting.ended.recv_timeout(left);
-        }
-        remove_if_unused(&waiting, &own);
-    };
-    if needs_timer && threads::spawn("linger", timer).is_err() {
+    if needs_timer && start_linger_timer(shared.clone(), pattern.clone(), group.clone()).is_err() {
         group.stop_lingering();
     }
     remove_if_unused(shared, pattern);
+}
+
+/// Starts a thread that removes the pattern after it has lingered, unless an inbox took over.
+fn start_linger_timer(
+    shared: Arc<Shared>,
+    pattern: Pattern,
+    group: Arc<Group>,
+) -> std::io::Result<()> {
+    threads::spawn("linger", move || {
+        while let Some(left) = group.timer_waits_for()
+            && !shared.is_closed()
+        {
+            let _ = shared.ended.recv_timeout(left);
+        }
+        remove_if_unused(&shared, &pattern);
+    })
 }
 
 fn remove_if_unused(shared: &Shared, pattern: &Pattern) {

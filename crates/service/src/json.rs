@@ -42,8 +42,10 @@ pub fn from_slice<'a, T: Deserialize<'a>>(text: &'a mut [u8]) -> serde_json::Res
 /// Returns the UTF-16 unit of an escape like `\ud83d` at the beginning of a text.
 pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"\\u")?.get(..4)?;
-    let is_hex = digits.iter().all(u8::is_ascii_hexdigit);
-    u16::from_str_radix(str::from_utf8(digits).ok().filter(|_| is_hex)?, 16).ok()
+    if !digits.iter().all(u8::is_ascii_hexdigit) {
+        return None;
+    }
+    u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 /// Replaces escapes like `\ud83d` that are half of a character. Invalid JSON is left unchanged.
@@ -51,15 +53,18 @@ pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
     let mut at = 0;
     while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
         at += next;
-        at += match (utf16_unit(&json[at..]), json.get(at + 6..).and_then(utf16_unit)) {
-            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => 12,
+        let unit = utf16_unit(&json[at..]);
+        let next_unit = json.get(at + 6..).and_then(utf16_unit);
+        match (unit, next_unit) {
+            // A high and a low surrogate form one character.
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => at += 12,
             (Some(0xd800..=0xdfff), _) => {
                 json[at + 2..at + 6].copy_from_slice(b"fffd");
-                6
+                at += 6;
             }
-            (Some(_), _) => 6,
+            (Some(_), _) => at += 6,
             // Another escape, such as `\\`.
-            (None, _) => 2,
-        };
+            (None, _) => at += 2,
+        }
     }
 }

@@ -28,28 +28,32 @@ impl<T> Mutex<T> {
 #[derive(Default)]
 pub(super) struct Condvar(std::sync::Condvar);
 
+/// The outcome of waiting on a [`Condvar`].
+pub(super) struct Waited<'l, T> {
+    pub(super) guard: MutexGuard<'l, T>,
+    pub(super) timed_out: bool,
+}
+
 impl Condvar {
     pub(super) fn new() -> Condvar {
         Condvar::default()
     }
 
-    /// Also returns whether the wait timed out.
     pub(super) fn wait_for<'l, T>(
         &self,
         guard: MutexGuard<'l, T>,
         timeout: Duration,
-    ) -> (MutexGuard<'l, T>, bool) {
-        let (guard, waited) =
+    ) -> Waited<'l, T> {
+        let (guard, result) =
             self.0.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner);
-        (guard, waited.timed_out())
+        Waited { guard, timed_out: result.timed_out() }
     }
 
-    /// Also returns whether the wait timed out.
     pub(super) fn wait_until<'l, T>(
         &self,
         guard: MutexGuard<'l, T>,
         deadline: Instant,
-    ) -> (MutexGuard<'l, T>, bool) {
+    ) -> Waited<'l, T> {
         self.wait_for(guard, deadline.saturating_duration_since(sync::now()))
     }
 
@@ -62,8 +66,8 @@ impl Condvar {
     }
 }
 
-/// A slot for one value. Its receiver sleeps at once. That of a channel spins first, which takes
-/// CPU time from the threads that compute the value.
+/// A slot for one value, whose receiver sleeps at once. A channel's receiver would spin first,
+/// taking CPU time from the threads that compute the value.
 pub(super) struct Oneshot<T> {
     value: Mutex<Option<T>>,
     given: Condvar,
@@ -86,9 +90,13 @@ impl<T> Oneshot<T> {
 
     /// Waits for the value. Returns `None` if it is not set before `deadline`.
     pub(super) fn wait_until(&self, deadline: Instant) -> Option<T> {
-        let (mut value, mut timed_out) = (self.value.lock(), false);
-        while value.is_none() && !timed_out {
-            (value, timed_out) = self.given.wait_until(value, deadline);
+        let mut value = self.value.lock();
+        while value.is_none() {
+            let waited = self.given.wait_until(value, deadline);
+            value = waited.guard;
+            if waited.timed_out {
+                break;
+            }
         }
         value.take()
     }

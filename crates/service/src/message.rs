@@ -11,8 +11,8 @@ use crate::pattern::text;
 /// A JSON object: the argument of an action.
 pub type Message = Map<String, Value>;
 
-/// A type that can be turned into a [`Message`]: a text like `"role:api,cmd:add,left:2"`, a JSON
-/// object, or both as a tuple. If both have a key, that of the text is used.
+/// A type that can be turned into a [`Message`]: a string like `"role:api,cmd:add,left:2"`, a JSON
+/// object, or both as a tuple. If both have the same key, the string wins.
 ///
 /// ```
 /// use grapevine_service::IntoMessage;
@@ -96,8 +96,8 @@ impl<T: Serialize> IntoMessage for (&str, T) {
     }
 }
 
-/// Makes a message of two texts from outside: a pattern, and data as a JSON object. If both have a
-/// key, that of the pattern is used, so data cannot choose the action.
+/// Builds a message from a pattern and a JSON object, both given as untrusted text. If both have
+/// the same key, the pattern wins, so the data cannot choose the action.
 ///
 /// ```
 /// let message = grapevine_service::message("cmd:read", Some(r#"{"cmd": "erase", "id": 7}"#))?;
@@ -110,10 +110,11 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
     let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
     let mut message = json::parse(data.unwrap_or("{}")).map_err(invalid)?.into_message()?;
-    message.extend(match json::parse(pattern) {
+    let from_pattern = match json::parse(pattern) {
         Ok(json) => json.into_message()?,
         Err(_) => pattern.into_message()?,
-    });
+    };
+    message.extend(from_pattern);
     Ok(message)
 }
 

@@ -1,7 +1,6 @@
 //! The metrics of a service, in Prometheus' text format.
 
 use std::fmt::Write;
-use std::time::Duration;
 
 use grapevine::support::{Text, label};
 
@@ -16,7 +15,8 @@ impl Service {
 }
 
 fn write(service: &Service) -> String {
-    let (calls, mut text) = (service.stats(), Text::default());
+    let calls = service.stats();
+    let mut text = Text::default();
     let counters = [
         ("calls", "The calls of this program that have ended.", calls.calls),
         ("call_errors", "The calls of this program that ended with an error.", calls.call_errors),
@@ -68,11 +68,13 @@ fn write(service: &Service) -> String {
 
 fn histogram(text: &mut Text, name: &str, help: &str, latency: &Latency) {
     text.head(name, "histogram", help);
-    let bounds = Latency::BOUNDS.iter().map(Duration::as_secs_f64).map(|bound| bound.to_string());
-    let counts = latency.counts.iter().copied().chain([latency.count]);
-    for (bound, count) in bounds.chain(["+Inf".to_owned()]).zip(counts) {
+    let mut bucket = |bound: String, count: u64| {
         let _ = writeln!(text.0, "grapevine_{name}_bucket{} {count}", label("le", bound));
+    };
+    for (bound, count) in Latency::BOUNDS.iter().zip(latency.counts) {
+        bucket(bound.as_secs_f64().to_string(), count);
     }
-    let (sum, count) = (latency.sum.as_secs_f64(), latency.count);
-    let _ = write!(text.0, "grapevine_{name}_sum {sum}\ngrapevine_{name}_count {count}\n");
+    bucket("+Inf".to_owned(), latency.count);
+    let _ = writeln!(text.0, "grapevine_{name}_sum {}", latency.sum.as_secs_f64());
+    let _ = writeln!(text.0, "grapevine_{name}_count {}", latency.count);
 }

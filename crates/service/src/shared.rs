@@ -58,8 +58,9 @@ pub(crate) struct Shared {
     /// Dropped when the service is closed. No value is sent.
     open: Mutex<Option<Sender<()>>>,
     pub(super) ended: Receiver<()>,
-    /// The start of the service on both clocks, so that the wall clock is read only once.
-    began: (Instant, u64),
+    started: Instant,
+    /// The same moment in milliseconds since 1970, so that the wall clock is read only once.
+    started_ms: u64,
 }
 
 /// A call or a request that has not ended.
@@ -87,17 +88,20 @@ impl Shared {
         addr: Option<SocketAddr>,
         config: ServiceConfig,
     ) -> Shared {
-        let (counters, keys) = (Arc::new(Counters::default()), Keys::of(&node));
-        let began = (sync::now(), sync::wall_clock());
-        let (name, process, version) =
-            (seneca::random_name(), std::process::id(), env!("CARGO_PKG_VERSION"));
+        let counters = Arc::new(Counters::default());
+        let keys = Keys::of(&node);
+        let started = sync::now();
+        let started_ms = sync::wall_clock();
+        let name = seneca::random_name();
+        let process = std::process::id();
+        let version = env!("CARGO_PKG_VERSION");
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
         Shared {
             node,
             extension: Mutex::new(extension),
             addr,
-            instance: format!("{name}/{}/{process}/grapevine-{version}/-", began.1),
+            instance: format!("{name}/{started_ms}/{process}/grapevine-{version}/-"),
             actions: Actions::default(),
             inboxes: Mutex::default(),
             groups: Mutex::default(),
@@ -115,7 +119,8 @@ impl Shared {
             closed: AtomicBool::new(false),
             open: Mutex::new(Some(open)),
             ended,
-            began,
+            started,
+            started_ms,
         }
     }
 
@@ -132,7 +137,7 @@ impl Shared {
         self.closed.load(Ordering::SeqCst)
     }
 
-    /// Publishes that this service offers no actions any more.
+    /// Publishes that this service offers no actions anymore.
     pub(super) fn withdraw(&self) {
         self.withdrawn.store(true, Ordering::SeqCst);
         if let Some(extension) = self.extension.lock().as_ref() {
@@ -146,7 +151,9 @@ impl Shared {
     }
 
     pub(super) fn stop_lingering(&self) {
-        self.groups.lock().values().for_each(|group| group.stop_lingering());
+        for group in self.groups.lock().values() {
+            group.stop_lingering();
+        }
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
@@ -165,9 +172,8 @@ impl Shared {
 
     /// Converts a time to milliseconds since 1970.
     pub(super) fn milliseconds(&self, at: Instant) -> u64 {
-        let (began, wall_clock) = self.began;
-        let since = at.saturating_duration_since(began).as_millis();
-        wall_clock.saturating_add(u64::try_from(since).unwrap_or(u64::MAX))
+        let since = at.saturating_duration_since(self.started).as_millis();
+        self.started_ms.saturating_add(u64::try_from(since).unwrap_or(u64::MAX))
     }
 
     /// Returns the patterns that other nodes can call.
@@ -182,11 +188,13 @@ impl Shared {
 
     /// Returns the patterns under which other nodes find an action of this program.
     pub(super) fn offered_as(&self, own: &Pattern) -> Vec<Pattern> {
-        match self.config.pins.as_slice() {
-            _ if self.addr.is_none() => Vec::new(),
-            [] => vec![own.clone()],
-            pins => pins.iter().filter_map(|pin| own.pinned_by(pin)).collect(),
+        if self.addr.is_none() {
+            return Vec::new();
         }
+        if self.config.pins.is_empty() {
+            return vec![own.clone()];
+        }
+        self.config.pins.iter().filter_map(|pin| own.pinned_by(pin)).collect()
     }
 
     /// Returns the error for calls that this service has no capacity for.

@@ -11,7 +11,7 @@ use serde::{Serialize, Serializer};
 use crate::lock::Mutex;
 use crate::sync::{AtomicU64, Ordering};
 
-/// For each reason, the log has at most one line in this time.
+/// Each reason for a refusal is logged at most once in this period.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// The counters of a [`Service`](crate::Service) since its start, and some current values.
@@ -64,7 +64,7 @@ pub struct ProviderStats {
     pub in_flight: usize,
     /// The current number of connections.
     pub connections: usize,
-    /// The remaining back-off after failed calls.
+    /// The remaining backoff after failed calls.
     #[serde(rename = "back_off_ms", serialize_with = "milliseconds")]
     pub back_off: Duration,
 }
@@ -111,6 +111,25 @@ impl Latency {
         Duration::from_millis(2_500),
         Duration::from_secs(10),
     ];
+
+    /// Estimates the duration that this share of all durations does not exceed.
+    fn percentile(&self, share: f64) -> Duration {
+        let rank = share * self.count as f64;
+        let mut lower_bound = Duration::ZERO;
+        let mut count_below = 0;
+        let last_bucket = (self.max, self.count);
+        for (bound, count) in Latency::BOUNDS.into_iter().zip(self.counts).chain([last_bucket]) {
+            let contains_rank = count as f64 >= rank && count > count_below;
+            if contains_rank {
+                let position = (rank - count_below as f64) / (count - count_below) as f64;
+                let width = bound.min(self.max) - lower_bound;
+                return lower_bound + width.mul_f64(position);
+            }
+            lower_bound = bound;
+            count_below = count;
+        }
+        Duration::ZERO
+    }
 }
 
 fn microseconds<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
@@ -186,28 +205,25 @@ pub(super) struct Times(Mutex<Latency>);
 
 impl Times {
     pub(super) fn add(&self, time: Duration) {
-        let all = &mut *self.0.lock();
-        (all.count, all.sum, all.max) =
-            (all.count + 1, all.sum.saturating_add(time), all.max.max(time));
+        let mut all = self.0.lock();
+        all.count += 1;
+        all.sum = all.sum.saturating_add(time);
+        all.max = all.max.max(time);
+        // The buckets are cumulative, so the duration counts in every bucket from this one on.
         let first = Latency::BOUNDS.partition_point(|bound| *bound < time);
-        all.counts[first..].iter_mut().for_each(|count| *count += 1);
+        for count in &mut all.counts[first..] {
+            *count += 1;
+        }
     }
 
     pub(super) fn latency(&self) -> Latency {
         let all = *self.0.lock();
-        let [p50, p90, p99] = [0.5, 0.9, 0.99].map(|share| {
-            let (rank, mut below) = (share * all.count as f64, (Duration::ZERO, 0));
-            let buckets = Latency::BOUNDS.into_iter().zip(all.counts).chain([(all.max, all.count)]);
-            for (bound, count) in buckets {
-                if count as f64 >= rank && count > below.1 {
-                    let within = (rank - below.1 as f64) / (count - below.1) as f64;
-                    return below.0 + (bound.min(all.max) - below.0).mul_f64(within);
-                }
-                below = (bound, count);
-            }
-            Duration::ZERO
-        });
-        Latency { p50, p90, p99, ..all }
+        Latency {
+            p50: all.percentile(0.5),
+            p90: all.percentile(0.9),
+            p99: all.percentile(0.99),
+            ..all
+        }
     }
 }
 

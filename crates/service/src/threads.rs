@@ -9,7 +9,7 @@ use grapevine::support;
 
 use crate::sync::{self, thread};
 
-/// Enough for the deepest message that is permitted, in a build without optimisation.
+/// Enough for the deepest message that is permitted, in a build without optimization.
 const STACK_BYTES: usize = 512 << 10;
 /// The longest time that closing a service waits for each of these: its accepting thread, its
 /// callers, and requests that are being sent.
@@ -48,9 +48,11 @@ pub(super) fn caught<R>(code: impl FnOnce() -> R) -> Result<R, String> {
 }
 
 fn text_of(panic: &(dyn Any + Send)) -> String {
-    let text = panic
-        .downcast_ref::<&str>()
-        .copied()
-        .or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("a panic without a message").to_owned()
+    if let Some(text) = panic.downcast_ref::<&str>() {
+        return (*text).to_owned();
+    }
+    if let Some(text) = panic.downcast_ref::<String>() {
+        return text.clone();
+    }
+    "a panic without a message".to_owned()
 }

@@ -7,7 +7,7 @@ use grapevine::support::{Published, Subscribers};
 use log::{Level, LevelFilter, Metadata, Record};
 use parking_lot::Mutex;
 
-/// The most lines that wait.
+/// The maximum number of lines that wait to be read.
 const LINES: usize = 1_024;
 
 static READERS: LazyLock<Arc<Mutex<Subscribers<LogLine>>>> = LazyLock::new(Arc::default);

@@ -10,9 +10,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use grapevine::Pollable;
 use grapevine::support::{self, Readiness};
 
-/// The most tasks of a process.
+/// The maximum number of tasks in a process.
 const MAX_TASKS: usize = 1_024;
-/// Enough for the deepest message that is permitted, in a build without optimisation.
+/// Enough for the deepest message that is permitted, in a build without optimization.
 const STACK_BYTES: usize = 512 << 10;
 
 static TASKS: AtomicUsize = AtomicUsize::new(0);
@@ -49,15 +49,19 @@ impl<R: Send + 'static> Task<R> {
     /// # Errors
     /// 1,024 tasks are running, or the system has no further thread or descriptor.
     pub fn start(call: impl FnOnce() -> R + Send + 'static) -> io::Result<Pollable<Task<R>>> {
-        let (readiness, (sender, receiver)) = (Arc::new(Readiness::new()?), bounded(1));
+        let readiness = Arc::new(Readiness::new()?);
         readiness.clear();
-        let (before, running) = (TASKS.fetch_add(1, Ordering::SeqCst), Running(readiness.clone()));
+        let (sender, receiver) = bounded(1);
+        let before = TASKS.fetch_add(1, Ordering::SeqCst);
+        let running = Running(readiness.clone());
         if before >= MAX_TASKS {
             return Err(io::Error::other(format!("{MAX_TASKS} calls are under way already")));
         }
         let builder = thread::Builder::new().name("grapevine-task".to_owned());
         support::spawn(builder.stack_size(STACK_BYTES), move || {
-            let (_running, sender) = (running, sender);
+            // In this order, the channel is closed before the descriptor becomes readable.
+            let _running = running;
+            let sender = sender;
             let _ = sender.send(call());
         })?;
         Ok(Pollable::new(Task(receiver), readiness))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use grapevine::Name;
 use serde_json::Value;
 
-use crate::client::connection::Reply;
+use crate::client::connection::{Mode, Reply};
 use crate::client::provider::Provider;
 use crate::context::{Context, Metadata};
 use crate::error::ActError;
@@ -18,6 +18,7 @@ use crate::pattern::matcher::Matcher;
 use crate::seneca::json::Fields;
 use crate::seneca::{self, Outcome};
 use crate::server::actions::Action;
+use crate::server::pool::Admission;
 use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
@@ -37,6 +38,7 @@ pub(crate) struct Attempt<'a> {
     pub(crate) context: Option<Context>,
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
+    pub(crate) mode: Mode,
     pub(crate) idempotent: bool,
     pub(crate) shard: Option<Vec<u8>>,
     /// The only node that may run the action.
@@ -51,6 +53,15 @@ enum Place {
     Remote(Arc<Provider>),
 }
 
+/// A place that may get a sharded call.
+struct Candidate {
+    place: Place,
+    /// `false` for a provider in backoff.
+    is_ready: bool,
+    /// The rendezvous hash of the place's name and the shard key.
+    weight: u64,
+}
+
 /// The providers that were tried.
 #[derive(Default)]
 struct Tried {
@@ -61,15 +72,18 @@ struct Tried {
     broken: Vec<String>,
     /// Whether this program has refused the call.
     is_refused_here: bool,
+    /// The addresses that failed, each with its reason.
     problems: Vec<(String, String)>,
     reconnections: usize,
+    /// The last connection that was lost after the message had been sent.
     lost: Option<ActError>,
+    /// The most specific refusal.
     refused: Option<ActError>,
 }
 
 impl Attempt<'_> {
-    pub(crate) fn make(&self, sync: bool) -> Outcome {
-        self.within_service(|fields| self.try_all(fields, sync))
+    pub(crate) fn make(&self) -> Outcome {
+        self.within_service(|fields| self.try_all(fields))
     }
 
     /// Sends the message to every node that has an action for it. Returns their number.
@@ -86,7 +100,8 @@ impl Attempt<'_> {
             return Err(ActError::Stopped);
         }
         let _under_way = Pending::begin(shared);
-        match call(&Fields::read(&self.message).map_err(ActError::InvalidMessage)?) {
+        let fields = Fields::read(&self.message).map_err(ActError::InvalidMessage)?;
+        match call(&fields) {
             // The service was closed during the call, and that caused the error.
             Err(
                 ActError::NotFound { .. }
@@ -97,43 +112,45 @@ impl Attempt<'_> {
         }
     }
 
-    fn try_all(&self, fields: &Fields<'_>, sync: bool) -> Outcome {
+    /// Tries one place after another, until one of them takes the call.
+    fn try_all(&self, fields: &Fields<'_>) -> Outcome {
         let mut tried = Tried::default();
-        let mut moves = false;
+        let mut is_failover = false;
         while let Some(place) = self.next_place(fields, &tried) {
-            if std::mem::replace(&mut moves, true) {
+            if is_failover {
                 count(&self.shared.counters.failovers);
             }
-            let result = match place {
-                Place::Local(own, action) => match self.run_local(own, action, sync) {
-                    Err(error) if seneca::is_not_run(&error) => {
-                        tried.refused_here(error);
-                        None
-                    }
+            match place {
+                Place::Local(own, action) => match self.run_local(own, action) {
+                    Err(error) if seneca::is_not_run(&error) => tried.refused_here(error),
                     outcome => return outcome,
                 },
                 Place::Remote(provider) => {
-                    self.try_provider(fields, &provider, sync, &mut tried)?
+                    if let Some(result) = self.try_provider(fields, &provider, &mut tried)? {
+                        return Ok(result);
+                    }
                 }
-            };
-            if let Some(result) = result {
-                return Ok(result);
             }
             if sync::now() >= self.deadline {
                 return Err(ActError::TimedOut { after: self.timeout });
             }
+            is_failover = true;
         }
-        match (tried.conclude(fields), &self.default) {
-            (ActError::NotFound { .. }, Some(default)) if sync => Ok(default.to_string()),
-            (error, _) => Err(error),
+        let error = tried.conclude(fields);
+        if let ActError::NotFound { .. } = error
+            && let Some(default) = &self.default
+            && self.mode == Mode::Ask
+        {
+            return Ok(default.to_string());
         }
+        Err(error)
     }
 
     fn send_to_all(&self, fields: &Fields<'_>) -> Result<usize, ActError> {
         let mut tried = Tried::default();
         let mut reached = 0;
         if let Some((own, action)) = self.own_action(fields) {
-            match self.run_local(own, action, false) {
+            match self.run_local(own, action) {
                 Ok(_) => reached += 1,
                 Err(error) => tried.refused_here(error),
             }
@@ -144,18 +161,8 @@ impl Attempt<'_> {
                 provider.prepare();
             }
             for provider in providers {
-                let mut sent = self.try_provider(fields, provider, false, &mut tried);
-                // An idle connection may have broken.
-                if matches!(sent, Ok(None)) && !tried.excluded.contains(&provider.addr) {
-                    sent = self.try_provider(fields, provider, false, &mut tried);
-                }
-                match sent {
-                    Ok(Some(_)) => reached += 1,
-                    Ok(None) => {}
-                    Err(error) => {
-                        tried.problems.push((provider.addr.clone(), error.to_string()));
-                        tried.note_refusal(error);
-                    }
+                if self.tell_provider(fields, provider, &mut tried) {
+                    reached += 1;
                 }
             }
         }
@@ -168,91 +175,139 @@ impl Attempt<'_> {
         Ok(reached)
     }
 
-    /// Finds the action of this program for the message, except those that have passed it on.
-    fn own_action(&self, fields: &Fields<'_>) -> Option<(Pattern, Arc<Action>)> {
-        let Metadata { passed, passed_here, .. } = &self.metadata;
-        self.shared.actions.find(fields, &[&**passed, &**passed_here].concat())
-    }
-
-    fn next_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
-        let untried = self.place(fields, tried, &[&*tried.excluded, &*tried.broken].concat());
-        untried.or_else(|| self.place(fields, tried, &tried.excluded))
-    }
-
-    fn place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
-        let directory = &self.shared.directory;
-        let here = self.own_action(fields);
-        let local = |(own, action)| (!tried.is_refused_here).then_some(Place::Local(own, action));
-        let select = |name: &Name| {
-            name.as_peer().or_else(|| Some(self.shared.node.peer_info(name.clone())?.peer))
-        };
-        let to = match &self.to {
-            Some(name) => Some(select(name)?),
-            None => None,
-        };
-        match (to, &self.shard) {
-            (Some(peer), _) if peer == self.shared.node.peer() => here.and_then(local),
-            (Some(peer), _) => {
-                let provider = directory.at(peer, fields);
-                provider.filter(|there| !excluded.contains(&there.addr)).map(Place::Remote)
-            }
-            (None, Some(key)) => self.shard_place(fields, key, here, tried, excluded),
-            (None, None) => {
-                let there = || directory.choose(fields, &self.metadata.passed, excluded);
-                let Some((own, action)) = here else { return there().map(Place::Remote) };
-                let moves =
-                    directory.offers(fields, &self.metadata.passed).is_some_and(|(pattern, _)| {
-                        // If other nodes have the same action, prefer that of this program, unless
-                        // it has refused the call. With `pins`, the others may know it by another
-                        // pattern.
-                        match pattern == own || self.shared.offered_as(&own).contains(&pattern) {
-                            true => tried.is_refused_here,
-                            false => is_better(&pattern, &own, fields),
-                        }
-                    });
-                if moves { there().map(Place::Remote) } else { local((own, action)) }
+    /// Sends a message that is meant for all nodes to one of them. Returns whether it was sent.
+    fn tell_provider(
+        &self,
+        fields: &Fields<'_>,
+        provider: &Arc<Provider>,
+        tried: &mut Tried,
+    ) -> bool {
+        let mut sent = self.try_provider(fields, provider, tried);
+        // An idle connection may have broken.
+        let may_retry = matches!(sent, Ok(None)) && !tried.excluded.contains(&provider.addr);
+        if may_retry {
+            sent = self.try_provider(fields, provider, tried);
+        }
+        match sent {
+            Ok(result) => result.is_some(),
+            Err(error) => {
+                tried.problems.push((provider.addr.clone(), error.to_string()));
+                tried.note_refusal(error);
+                false
             }
         }
     }
 
-    /// Returns the place with the highest weight for the key. This program is a candidate if other
-    /// nodes can call its action `here`. Providers in back-off are used only if there are no
-    /// others.
+    /// Finds the action of this program for the message, except those that have passed it on.
+    fn own_action(&self, fields: &Fields<'_>) -> Option<(Pattern, Arc<Action>)> {
+        let Metadata { passed, passed_here, .. } = &self.metadata;
+        let skipped = [passed.as_slice(), passed_here.as_slice()].concat();
+        self.shared.actions.find(fields, &skipped)
+    }
+
+    /// Returns the next place to try. Providers whose connection broke come last.
+    fn next_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
+        let all_tried = [tried.excluded.as_slice(), tried.broken.as_slice()].concat();
+        self.place(fields, tried, &all_tried).or_else(|| self.place(fields, tried, &tried.excluded))
+    }
+
+    fn place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
+        if let Some(name) = &self.to {
+            self.named_place(fields, name, tried, excluded)
+        } else if let Some(key) = &self.shard {
+            self.shard_place(fields, key, tried, excluded)
+        } else {
+            self.best_place(fields, tried, excluded)
+        }
+    }
+
+    /// Returns the member with this name, if it has an action for the message.
+    fn named_place(
+        &self,
+        fields: &Fields<'_>,
+        name: &Name,
+        tried: &Tried,
+        excluded: &[String],
+    ) -> Option<Place> {
+        let peer = match name.as_peer() {
+            Some(peer) => peer,
+            None => self.shared.node.peer_info(name.clone())?.peer,
+        };
+        if peer == self.shared.node.peer() {
+            let (own, action) = self.own_action(fields)?;
+            return tried.local_place(own, action);
+        }
+        let provider = self.shared.directory.at(peer, fields)?;
+        if excluded.contains(&provider.addr) {
+            return None;
+        }
+        Some(Place::Remote(provider))
+    }
+
+    /// Returns a place that has the most specific pattern for the message.
+    fn best_place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
+        if let Some((own, action)) = self.own_action(fields)
+            && !self.prefers_provider(fields, &own, tried)
+        {
+            return tried.local_place(own, action);
+        }
+        self.shared.directory.choose(fields, &self.metadata.passed, excluded).map(Place::Remote)
+    }
+
+    /// Returns whether the call goes to another node although this program has the action `own`.
+    fn prefers_provider(&self, fields: &Fields<'_>, own: &Pattern, tried: &Tried) -> bool {
+        let Some((theirs, _)) = self.shared.directory.offers(fields, &self.metadata.passed) else {
+            return false;
+        };
+        // With `pins`, other nodes may know the same action by another pattern.
+        let is_same_action = theirs == *own || self.shared.offered_as(own).contains(&theirs);
+        if is_same_action { tried.is_refused_here } else { is_better(&theirs, own, fields) }
+    }
+
+    /// Returns the place with the highest weight for the key. Providers in backoff are used only if
+    /// there are no others.
     fn shard_place(
         &self,
         fields: &Fields<'_>,
         key: &[u8],
-        here: Option<(Pattern, Arc<Action>)>,
         tried: &Tried,
         excluded: &[String],
     ) -> Option<Place> {
-        let there = self.shared.directory.offers(fields, &self.metadata.passed);
-        let may_run = !tried.is_refused_here;
-        let Some((pattern, mut providers)) = there else {
-            return here.filter(|_| may_run).map(|(own, action)| Place::Local(own, action));
+        let here = self.own_action(fields);
+        let offers = self.shared.directory.offers(fields, &self.metadata.passed);
+        let Some((theirs, providers)) = offers else {
+            let (own, action) = here?;
+            return tried.local_place(own, action);
         };
         let now = sync::now();
-        providers.retain(|provider| !excluded.contains(&provider.addr));
-        let there = providers.into_iter().map(|provider| {
-            let is_ready = provider.back_off(now) == Duration::ZERO;
-            ((is_ready, provider.name.weight(key)), Place::Remote(provider))
-        });
-        let mut places: Vec<((bool, u64), Place)> = there.collect();
-        // All nodes must choose the same place for a key. So an action of this program is a
+        let mut candidates = Vec::new();
+        for provider in providers {
+            if !excluded.contains(&provider.addr) {
+                candidates.push(Candidate {
+                    is_ready: provider.backoff(now).is_zero(),
+                    weight: provider.name.weight(key),
+                    place: Place::Remote(provider),
+                });
+            }
+        }
+        // All nodes must choose the same place for a key, so an action of this program is a
         // candidate only if other nodes can call it.
         if let Some((own, action)) = here
             && self.shared.addr.is_some()
-            && let Some(offered) = self.offered(fields, &own)
+            && let Some(ours) = self.offered(fields, &own)
         {
-            let here = Place::Local(own, action);
-            if offered != pattern && is_better(&offered, &pattern, fields) {
-                return Some(here).filter(|_| may_run);
+            if ours != theirs && is_better(&ours, &theirs, fields) {
+                return tried.local_place(own, action);
             }
-            if offered == pattern && may_run {
-                places.push(((true, self.shared.node.name().weight(key)), here));
+            if ours == theirs
+                && let Some(place) = tried.local_place(own, action)
+            {
+                let weight = self.shared.node.name().weight(key);
+                candidates.push(Candidate { place, is_ready: true, weight });
             }
         }
-        places.into_iter().max_by_key(|(weight, _)| *weight).map(|(_, place)| place)
+        let best = candidates.into_iter().max_by_key(|it| (it.is_ready, it.weight))?;
+        Some(best.place)
     }
 
     /// Returns the pattern by which other nodes would send this message to the action `own`.
@@ -265,41 +320,30 @@ impl Attempt<'_> {
         offered.reduce(|best, other| if is_better(&other, &best, fields) { other } else { best })
     }
 
-    /// Sends the call to a provider. Returns `None` if another one is to be tried.
+    /// Sends the call to a provider. Returns `None` if another provider should be tried.
     fn try_provider(
         &self,
         fields: &Fields<'_>,
         provider: &Arc<Provider>,
-        sync: bool,
         tried: &mut Tried,
     ) -> Result<Option<String>, ActError> {
-        let (shared, message) = (self.shared, &self.message);
-        let write = || {
-            let now = sync::now();
-            // The caller does not wait for a message without an answer. So the provider gets the
-            // whole time-out, however long it took to connect.
-            let time_left = match sync {
-                true => self.deadline.saturating_duration_since(now),
-                false => self.timeout,
-            };
-            let now = shared.milliseconds(now);
-            seneca::request(&shared.instance, now, sync, time_left, &self.metadata, message)
-        };
         let addr = provider.addr.clone();
-        match self.wait(|| provider.call(self.deadline, sync, self.idempotent, write)) {
+        let call = || provider.call(self.deadline, self.mode, self.idempotent, || self.request());
+        match self.wait(call) {
             Reply::Result(result) => return Ok(Some(result)),
             Reply::Error(error) => {
                 let is_not_run = error.is_not_run(fields);
-                let moves = is_not_run || self.idempotent && error.may_be_repeated();
-                let error = error.into_error(is_not_run, &addr, self.timeout, message.len());
-                if !moves {
+                let may_fail_over = is_not_run || (self.idempotent && error.may_be_repeated());
+                let error = error.into_error(is_not_run, &addr, self.timeout, self.message.len());
+                if !may_fail_over {
                     return Err(error);
                 }
                 tried.refused(addr, error);
             }
             Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
             Reply::TooLong(len) => {
-                return Err(ActError::MessageTooLarge { len, limit: shared.config.line_bytes });
+                let limit = self.shared.config.line_bytes;
+                return Err(ActError::MessageTooLarge { len, limit });
             }
             Reply::TimedOut | Reply::Silence => {
                 return Err(ActError::TimedOut { after: self.timeout });
@@ -320,6 +364,20 @@ impl Attempt<'_> {
         Ok(None)
     }
 
+    /// Writes the request, with the time that is left now.
+    fn request(&self) -> String {
+        let now = sync::now();
+        let time_left = match self.mode {
+            Mode::Ask => self.deadline.saturating_duration_since(now),
+            // The caller doesn't wait, so the provider gets the whole timeout, however long it took
+            // to connect.
+            Mode::Tell => self.timeout,
+        };
+        let sent = self.shared.milliseconds(now);
+        let sync = self.mode == Mode::Ask;
+        seneca::request(&self.shared.instance, sent, sync, time_left, &self.metadata, &self.message)
+    }
+
     /// Waits for a result. If a handler makes the call, another handler may run meanwhile.
     fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
         match &self.context {
@@ -329,20 +387,21 @@ impl Attempt<'_> {
     }
 
     /// Runs a handler of this program on a thread of the pool, so that the call can time out.
-    fn run_local(&self, own: Pattern, action: Arc<Action>, sync: bool) -> Outcome {
-        let (reply, deadline, pool) = (Oneshot::new(), self.deadline, &self.shared.pool);
-        let (answer, message) = (reply.clone(), self.message.clone());
+    fn run_local(&self, own: Pattern, action: Arc<Action>) -> Outcome {
+        let pool = &self.shared.pool;
+        let deadline = self.deadline;
+        let reply = Oneshot::new();
+        let answer = reply.clone();
+        let message = self.message.clone();
         let context = Context::new(self.metadata.clone(), deadline, own, pool);
         let pending = Pending::begin(self.shared);
-        let task = move |may_run: bool| {
-            if !may_run {
-                answer.give(Err(pending.shared.overloaded()));
-            } else if sync::now() <= deadline {
-                // After the deadline, the caller already has its error.
-                answer.give(action.run(&message, context));
-            }
+        let task = move |admission| match admission {
+            Admission::Refused => answer.give(Err(pending.shared.overloaded())),
+            // After the deadline, the caller already has its error.
+            Admission::Granted if sync::now() > deadline => {}
+            Admission::Granted => answer.give(action.run(&message, context)),
         };
-        if !sync {
+        if self.mode == Mode::Tell {
             pool.run(task);
             // The pool refuses work before `run` returns.
             return match reply.take() {
@@ -363,15 +422,22 @@ impl Attempt<'_> {
 }
 
 impl Tried {
+    /// Returns this program as the place for the call, unless it has already refused the call.
+    fn local_place(&self, own: Pattern, action: Arc<Action>) -> Option<Place> {
+        if self.is_refused_here { None } else { Some(Place::Local(own, action)) }
+    }
+
     fn unreachable(&mut self, addr: String, problem: String) {
         self.excluded.push(addr.clone());
         self.problems.push((addr, problem));
     }
 
     fn broken(&mut self, addr: String, problem: String) {
-        let is_first = !self.broken.contains(&addr);
-        let addrs = if is_first { &mut self.broken } else { &mut self.excluded };
-        addrs.push(addr.clone());
+        if self.broken.contains(&addr) {
+            self.excluded.push(addr.clone());
+        } else {
+            self.broken.push(addr.clone());
+        }
         self.problems.push((addr, problem));
     }
 
@@ -395,19 +461,25 @@ impl Tried {
 
     fn note_refusal(&mut self, error: ActError) {
         // "Overloaded" is more specific than "not found".
-        if self.refused.as_ref().is_none_or(|before| matches!(before, ActError::NotFound { .. })) {
+        if matches!(self.refused, None | Some(ActError::NotFound { .. })) {
             self.refused = Some(error);
         }
     }
 
     /// Returns the most specific error.
     fn conclude(self, fields: &Fields<'_>) -> ActError {
-        match (self.lost, self.refused) {
-            (Some(lost), _) => lost,
-            (None, Some(refused)) if !matches!(refused, ActError::NotFound { .. }) => refused,
-            _ if !self.problems.is_empty() => ActError::Unreachable { problems: self.problems },
-            _ => ActError::NotFound { message: fields.shown() },
+        if let Some(lost) = self.lost {
+            return lost;
         }
+        if let Some(refused) = self.refused
+            && !matches!(refused, ActError::NotFound { .. })
+        {
+            return refused;
+        }
+        if !self.problems.is_empty() {
+            return ActError::Unreachable { problems: self.problems };
+        }
+        ActError::NotFound { message: fields.shown() }
     }
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::client::attempt::Attempt;
+use crate::client::connection::Mode;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::ActError;
@@ -47,7 +48,7 @@ pub struct Call<'a> {
 /// The options of a call as data, for programs that receive them from elsewhere. The methods of
 /// [`Call`] describe them.
 ///
-/// With serde, all fields are optional, unknown ones are refused, and the time-out is `timeout_ms`.
+/// With serde, all fields are optional, unknown ones are refused, and the timeout is `timeout_ms`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -75,7 +76,7 @@ pub struct CallOptions {
 }
 
 impl CallOptions {
-    /// Adds the options that the message has, and refuses those that contradict each other.
+    /// Adds the options that the message contains, and refuses options that contradict each other.
     fn take_directives(&mut self, message: &Message) -> Result<(), ActError> {
         let invalid = |name, value: &Value, expected| {
             ActError::InvalidMessage(format!("{name} is {value}, not {expected}"))
@@ -86,17 +87,23 @@ impl CallOptions {
             self.timeout = Some(timeout.min(self.timeout.unwrap_or(timeout)));
         }
         if let Some(value) = message.get("idempotent$") {
-            self.idempotent |=
+            let idempotent =
                 value.as_bool().ok_or_else(|| invalid("idempotent$", value, "a boolean"))?;
+            self.idempotent = self.idempotent || idempotent;
         }
-        match message.get("shard$").filter(|_| self.shard.is_none()) {
-            Some(Value::String(key)) => self.shard = Some(key.clone().into()),
-            Some(Value::Number(key)) => self.shard = Some(key.to_string().into()),
-            Some(value) => return Err(invalid("shard$", value, "a string or a number")),
-            None => {}
-        }
-        if [self.all, self.shard.is_some(), self.to.is_some()].iter().filter(|it| **it).count() > 1
+        if self.shard.is_none()
+            && let Some(value) = message.get("shard$")
         {
+            let key = match value {
+                Value::String(key) => key.clone(),
+                Value::Number(key) => key.to_string(),
+                _ => return Err(invalid("shard$", value, "a string or a number")),
+            };
+            self.shard = Some(key.into_bytes());
+        }
+        let selects_one = self.shard.is_some() || self.to.is_some();
+        let selects_twice = self.shard.is_some() && self.to.is_some();
+        if selects_twice || (self.all && selects_one) {
             let problem = "`all`, `shard` and `to` each choose the provider; use one of them";
             return Err(ActError::InvalidMessage(problem.to_owned()));
         }
@@ -254,7 +261,7 @@ impl<'a> Call<'a> {
         }
         let shared = self.shared;
         let begun = sync::now();
-        let outcome = self.prepare(begun).and_then(|attempt| attempt.make(true));
+        let outcome = self.prepare(Mode::Ask, begun).and_then(|attempt| attempt.make());
         let result = outcome.and_then(|result| {
             json::check(&result).map_err(ActError::InvalidResult)?;
             serde_json::from_str(&result)
@@ -278,7 +285,8 @@ impl<'a> Call<'a> {
         if self.options.all {
             return self.tell_all().map(drop);
         }
-        self.prepare(sync::now())?.make(false).map(drop)
+        self.prepare(Mode::Tell, sync::now())?.make()?;
+        Ok(())
     }
 
     /// Sends the message to every node that has an action for it, this one included, and does not
@@ -291,84 +299,99 @@ impl<'a> Call<'a> {
     /// message reached none of them.
     pub fn tell_all(mut self) -> Result<usize, ActError> {
         self.options.all = true;
-        self.prepare(sync::now())?.tell_all()
+        self.prepare(Mode::Tell, sync::now())?.tell_all()
     }
 
-    fn prepare(mut self, begun: Instant) -> Result<Attempt<'a>, ActError> {
-        let mut message = std::mem::replace(&mut self.message, Ok(Message::new()))?;
-        self.options.take_directives(&message)?;
-        let timeout = self.options.timeout.unwrap_or(self.shared.config.timeout);
-        let default = self.default.take().or_else(|| message.remove("default$"));
-        if let Some(default) =
-            default.as_ref().filter(|default| !default.is_object() && !default.is_array())
-        {
-            let problem =
-                format!("default$ must be an object or an array, and is {}", kind_of(default));
-            return Err(ActError::InvalidMessage(problem));
+    /// Combines the options with the directives in the message, which are its keys that end in `$`.
+    fn prepare(self, mode: Mode, begun: Instant) -> Result<Attempt<'a>, ActError> {
+        let Call { shared, message, mut options, default, custom, context } = self;
+        let mut message = message?;
+        options.take_directives(&message)?;
+        let timeout = options.timeout.unwrap_or(shared.config.timeout).min(LONGEST);
+        let default = default.or_else(|| message.remove("default$"));
+        if let Some(default) = &default {
+            check_default(default)?;
         }
-        let custom = message.remove("custom$");
-        let metadata = self.metadata(&message, custom)?;
+        let custom_directive = message.remove("custom$");
+        let mut metadata = match &context {
+            Some(context) if options.prior => metadata_for_prior(shared, context, &message),
+            Some(context) => context.for_call(),
+            None if options.prior => {
+                let problem = "`prior` passes a call on, and there is none";
+                return Err(ActError::InvalidMessage(problem.to_owned()));
+            }
+            None => Metadata { transaction: random_name().into(), ..Metadata::default() },
+        };
+        if let Some(custom) = merge_custom(context.as_ref(), custom?, custom_directive)? {
+            metadata.custom = Some(custom.into());
+        }
         message.retain(|key, _| !key.ends_with('$'));
         let message = serde_json::to_string(&message)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
-        let timeout = timeout.min(LONGEST);
-        let deadline = begun + timeout;
-        let Call { shared, context, options: CallOptions { idempotent, shard, to, .. }, .. } = self;
-        let message = message.into();
         Ok(Attempt {
             shared,
-            message,
+            message: message.into(),
             metadata,
             context,
             timeout,
-            deadline,
-            idempotent,
-            shard,
-            to,
+            deadline: begun + timeout,
+            mode,
+            idempotent: options.idempotent,
+            shard: options.shard,
+            to: options.to,
             default,
         })
     }
+}
 
-    fn metadata(&self, message: &Message, custom: Option<Value>) -> Result<Metadata, ActError> {
-        let mut metadata = match (&self.context, self.options.prior) {
-            (None, true) => {
-                return Err(ActError::InvalidMessage(
-                    "`prior` passes a call on, and there is none".to_owned(),
-                ));
-            }
-            (None, false) => Metadata { transaction: random_name().into(), ..Metadata::default() },
-            (Some(context), false) => context.for_call(),
-            (Some(context), true) => {
-                let (mut metadata, own) = (context.for_prior(), context.pattern());
-                metadata.passed_here.push(own.clone());
-                let offered = self.shared.offered_as(own);
-                if !offered.is_empty() {
-                    metadata.passed.push(own.clone());
-                }
-                // Other members know the action by these patterns, as far as they match.
-                let is_other = |pattern: &Pattern| pattern != own && pattern.matches(message);
-                metadata.passed.extend(offered.into_iter().filter(is_other));
-                metadata
-            }
-        };
-        let mut own = self.custom.clone()?;
-        match custom {
-            None => {}
-            Some(Value::Object(custom)) => own.extend(custom),
-            Some(other) => {
-                return Err(ActError::InvalidMessage(format!(
-                    "custom$ must be an object, and is {}",
-                    kind_of(&other)
-                )));
-            }
-        }
-        if !own.is_empty() {
-            let mut all = self.context.as_ref().map(Context::custom).unwrap_or_default();
-            all.extend(own);
-            let text = Value::Object(all).to_string();
-            json::check(&text).map_err(ActError::InvalidMessage)?;
-            metadata.custom = Some(text.into());
-        }
-        Ok(metadata)
+fn check_default(default: &Value) -> Result<(), ActError> {
+    if default.is_object() || default.is_array() {
+        return Ok(());
     }
+    let problem = format!("default$ must be an object or an array, and is {}", kind_of(default));
+    Err(ActError::InvalidMessage(problem))
+}
+
+/// Returns the metadata of a call that a handler passes on, so that its own action is skipped.
+fn metadata_for_prior(shared: &Shared, context: &Context, message: &Message) -> Metadata {
+    let mut metadata = context.for_prior();
+    let own = context.pattern();
+    metadata.passed_here.push(own.clone());
+    let offered = shared.offered_as(own);
+    if !offered.is_empty() {
+        metadata.passed.push(own.clone());
+    }
+    // With `pins`, other members know the action by these patterns.
+    for pattern in offered {
+        if pattern != *own && pattern.matches(message) {
+            metadata.passed.push(pattern);
+        }
+    }
+    metadata
+}
+
+/// Merges the custom data of the context, the option and the directive `custom$` into one JSON
+/// object, in which later sources win. Returns `None` if the call adds nothing to its context.
+fn merge_custom(
+    context: Option<&Context>,
+    option: Message,
+    directive: Option<Value>,
+) -> Result<Option<String>, ActError> {
+    let mut added = option;
+    match directive {
+        None => {}
+        Some(Value::Object(directive)) => added.extend(directive),
+        Some(other) => {
+            let problem = format!("custom$ must be an object, and is {}", kind_of(&other));
+            return Err(ActError::InvalidMessage(problem));
+        }
+    }
+    if added.is_empty() {
+        return Ok(None);
+    }
+    let mut merged = context.map(Context::custom).unwrap_or_default();
+    merged.extend(added);
+    let text = Value::Object(merged).to_string();
+    json::check(&text).map_err(ActError::InvalidMessage)?;
+    Ok(Some(text))
 }

@@ -23,8 +23,8 @@ use crate::threads;
 const REPLACED: &str = "the provider closes it, or the keys have changed";
 /// The number of calls that can wait on one connection.
 const MAX_IN_FLIGHT: usize = 16_384;
-/// After this number of time-outs in a row, without any answer, the connection is replaced and the
-/// provider gets a back-off.
+/// After this number of timeouts in a row, without any answer, the connection is replaced and the
+/// provider gets a backoff.
 const TIMEOUTS: u32 = 3;
 /// This bit marks the number of a request that expects no answer.
 const UNANSWERED: u64 = 1 << 40;
@@ -34,6 +34,15 @@ const DIGITS: usize = 8;
 const NAME_DIGITS: usize = 4;
 /// The length of the beginning of a request, up to the first half of its id.
 pub(crate) const ID_BYTES: usize = r#"{"id":""#.len() + NAME_DIGITS + DIGITS;
+
+/// Whether a caller waits for the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// The caller waits.
+    Ask,
+    /// The caller only sends the message.
+    Tell,
+}
 
 pub(crate) struct Connection {
     outbox: Arc<Outbox>,
@@ -55,7 +64,7 @@ struct Calls {
     /// Set when the connection takes no more calls. Waiting calls may still be answered. The
     /// connection closes when there are none.
     draining: Option<Draining>,
-    /// The number of time-outs since the last answer.
+    /// The number of timeouts since the last answer.
     timeouts: u32,
 }
 
@@ -105,7 +114,7 @@ pub(crate) enum Reply {
     Unreachable(String),
     /// The action has not run. The call must be repeated over a new connection.
     Reconnect,
-    /// The request was not sent, because it has this number of bytes.
+    /// The request was not sent, because it is this many bytes long.
     TooLong(usize),
     /// No answer arrived in time.
     TimedOut,
@@ -127,7 +136,7 @@ pub(crate) struct Common {
 }
 
 impl Connection {
-    /// Opens a connection. That to a member is encrypted as the keys require, others are plain.
+    /// Opens a connection. It is encrypted if the provider is a member and the keys require it.
     pub(crate) fn open(
         addr: SocketAddr,
         is_member: bool,
@@ -135,13 +144,14 @@ impl Connection {
     ) -> io::Result<Arc<Connection>> {
         let Common { config, keys, counters, .. } = &**common;
         let stream = Arc::new(sockets::connect(addr, config.connect_timeout)?);
-        let keys = is_member.then_some(keys);
+        let keys = if is_member { Some(keys) } else { None };
         let handshake = handshake::initiate(&stream, keys, config.connect_timeout);
-        let handshake = handshake.inspect_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                counters.refuse("unauthentic_handshake", Some(addr), error);
-            }
-        })?;
+        if let Err(error) = &handshake
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            counters.refuse("unauthentic_handshake", Some(addr), error);
+        }
+        let handshake = handshake?;
         let connection = Arc::new(Connection {
             outbox: Outbox::new(&stream, &common.unsent),
             name: seneca::random_name()[..NAME_DIGITS].to_owned(),
@@ -181,7 +191,7 @@ impl Connection {
             match line {
                 Ok(Line::None) => {}
                 Ok(Line::Whole(line)) => match Response::read(line) {
-                    Ok(response) => self.take(response, addr),
+                    Ok(response) => self.deliver(response, addr),
                     Err(NoResponse::Reconnect) => self.drain(Draining::Replaced),
                     // The provider still answers the requests that it has accepted.
                     Err(NoResponse::Refusal(problem)) => {
@@ -193,19 +203,7 @@ impl Connection {
                         return format!("it sent an invalid answer: {problem}");
                     }
                 },
-                Ok(Line::Beginning(line, refused)) => {
-                    let problem = match refused {
-                        LineRefused::TooLong => "it is longer than `line_bytes`",
-                        LineRefused::NoMemory => {
-                            "the memory for answers is used up; raise `buffered_bytes`"
-                        }
-                    };
-                    self.common.counters.refuse("response_too_long", Some(addr), &problem);
-                    let id = Response::id_of_beginning(line);
-                    if let Some(waiting) = id.and_then(|id| self.answered(id)) {
-                        waiting.reply.give(Reply::Dropped(problem));
-                    }
-                }
+                Ok(Line::Beginning(line, refused)) => self.drop_answer(line, refused, addr),
                 Err(Ending::Closed) => return "it was closed".to_owned(),
                 Err(Ending::TooSlow) => return "an answer took longer than `line_time`".to_owned(),
                 Err(Ending::Unauthentic(error)) => {
@@ -217,23 +215,40 @@ impl Connection {
         }
     }
 
-    fn take(&self, response: Response<'_>, addr: SocketAddr) {
+    /// Fails the call whose answer was too long to keep. `beginning` is the start of that answer.
+    fn drop_answer(&self, beginning: &[u8], refused: LineRefused, addr: SocketAddr) {
+        let problem = match refused {
+            LineRefused::TooLong => "it is longer than `line_bytes`",
+            LineRefused::NoMemory => "the memory for answers is used up; raise `buffered_bytes`",
+        };
+        self.common.counters.refuse("response_too_long", Some(addr), &problem);
+        if let Some(id) = Response::id_of_beginning(beginning)
+            && let Some(waiting) = self.answered(id)
+        {
+            waiting.reply.give(Reply::Dropped(problem));
+        }
+    }
+
+    /// Hands an answer to the call that waits for it.
+    fn deliver(&self, response: Response<'_>, addr: SocketAddr) {
         let Some(waiting) = self.answered(response.id) else {
             if self.number(response.id).is_some_and(|number| number & UNANSWERED != 0) {
                 // Seneca 0.9 also answers requests that expect no answer.
                 return;
             }
             // The call has usually timed out.
-            return self.common.counters.refuse("late_response", Some(addr), &"the call has ended");
+            self.common.counters.refuse("late_response", Some(addr), &"the call has ended");
+            return;
         };
-        waiting.reply.give(match response.outcome {
+        let reply = match response.outcome {
             Ok(result) => Reply::Result(result.to_owned()),
             Err(error) if error.says_reconnect() => {
                 self.drain(Draining::Replaced);
                 Reply::Reconnect
             }
             Err(error) => Reply::Error(error),
-        });
+        };
+        waiting.reply.give(reply);
     }
 
     /// Removes the call that an answer is for, and returns it.
@@ -273,9 +288,10 @@ impl Connection {
         if !self.is_member || version == read(&self.version) {
             return;
         }
-        match keys.for_calls() == self.protection {
-            true => self.version.store(version, Ordering::Relaxed),
-            false => self.drain(Draining::Replaced),
+        if keys.for_calls() == self.protection {
+            self.version.store(version, Ordering::Relaxed);
+        } else {
+            self.drain(Draining::Replaced);
         }
     }
 
@@ -284,9 +300,10 @@ impl Connection {
         self.check_keys();
         let calls = self.calls.lock();
         let takes_calls = calls.draining.is_none() && !self.outbox.is_closed();
-        takes_calls.then(|| calls.waiting.len())
+        if takes_calls { Some(calls.waiting.len()) } else { None }
     }
 
+    /// Closes the connection, and fails all waiting calls.
     fn end(&self, problem: String) {
         let mut calls = self.calls.lock();
         let problem = match calls.draining.get_or_insert(Draining::Failed(problem)) {
@@ -305,29 +322,39 @@ impl Connection {
     pub(crate) fn call(&self, deadline: Instant, may_be_repeated: bool, request: &str) -> Reply {
         let reply = Oneshot::new();
         let number = self.last_id.fetch_add(1, Ordering::Relaxed);
-        {
-            let mut calls = self.calls.lock();
-            match &calls.draining {
-                Some(Draining::Replaced) => return Reply::Reconnect,
-                Some(Draining::Failed(problem)) => return Reply::NotSent(problem.clone()),
-                None if calls.waiting.len() >= MAX_IN_FLIGHT => {
-                    return Reply::NotSent(format!(
-                        "{MAX_IN_FLIGHT} calls are already waiting for it"
-                    ));
-                }
-                None => {}
-            }
-            calls.waiting.insert(number, Waiting { reply: reply.clone(), may_be_repeated });
+        let waiting = Waiting { reply: reply.clone(), may_be_repeated };
+        if let Err(refusal) = self.register(number, waiting) {
+            return refusal;
         }
-        if let Err(unsent) =
-            self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now())
-        {
+        if let Err(unsent) = self.send(number, request) {
             self.finish(self.calls.lock(), number);
             return self.not_sent(unsent);
         }
-        if let Some(reply) = reply.wait_until(deadline) {
-            return reply;
+        match reply.wait_until(deadline) {
+            Some(reply) => reply,
+            None => self.give_up(number, &reply),
         }
+    }
+
+    /// Records that a call waits for its answer, unless the connection cannot take the call.
+    fn register(&self, number: u64, waiting: Waiting) -> Result<(), Reply> {
+        let mut calls = self.calls.lock();
+        match &calls.draining {
+            Some(Draining::Replaced) => return Err(Reply::Reconnect),
+            Some(Draining::Failed(problem)) => return Err(Reply::NotSent(problem.clone())),
+            None => {}
+        }
+        if calls.waiting.len() >= MAX_IN_FLIGHT {
+            return Err(Reply::NotSent(format!(
+                "{MAX_IN_FLIGHT} calls are already waiting for it"
+            )));
+        }
+        calls.waiting.insert(number, waiting);
+        Ok(())
+    }
+
+    /// Ends a call whose deadline has passed.
+    fn give_up(&self, number: u64, reply: &Oneshot<Reply>) -> Reply {
         let mut calls = self.calls.lock();
         if !calls.waiting.contains_key(&number) {
             // The answer has arrived since.
@@ -346,10 +373,14 @@ impl Connection {
     /// Sends a request that expects no answer.
     pub(crate) fn tell(&self, request: &str) -> Reply {
         let number = self.last_id.fetch_add(1, Ordering::Relaxed) | UNANSWERED;
-        match self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now()) {
+        match self.send(number, request) {
             Ok(()) => Reply::Result("null".to_owned()),
             Err(unsent) => self.not_sent(unsent),
         }
+    }
+
+    fn send(&self, number: u64, request: &str) -> Result<(), Unsent> {
+        self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now())
     }
 
     fn not_sent(&self, unsent: Unsent) -> Reply {

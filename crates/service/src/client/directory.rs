@@ -128,12 +128,21 @@ struct Known {
     value: Option<Value>,
 }
 
+impl Known {
+    /// Returns why this provider is retired, now that its node has this generation.
+    fn reason_to_retire(&self, generation: u64) -> Retired {
+        if self.generation == generation { Retired::Withdrawn } else { Retired::Gone }
+    }
+}
+
 impl State {
     fn insert(&mut self, source: Source, known: Known) {
         for pattern in &known.info.patterns {
             match self.matcher.get_mut(pattern) {
                 Some(providers) => providers.push(known.provider.clone()),
-                None => drop(self.matcher.insert(pattern.clone(), vec![known.provider.clone()])),
+                None => {
+                    self.matcher.insert(pattern.clone(), vec![known.provider.clone()]);
+                }
             }
         }
         self.known.insert(source, known);
@@ -215,13 +224,15 @@ impl Directory {
     /// Reads the actions of all nodes.
     pub(crate) fn refresh_all(&self, node: &Node) {
         let mut peers: Vec<Peer> = node.peers().iter().map(|info| info.peer).collect();
-        let is_node = |source: &Source| match source {
-            Source::Node(peer) => Some(*peer),
-            Source::Client(_) => None,
-        };
         // Include the nodes that are no longer members: `refresh` removes their actions.
-        peers.extend(self.state.lock().known.keys().filter_map(is_node));
-        peers.iter().for_each(|peer| self.refresh(node, *peer));
+        for source in self.state.lock().known.keys() {
+            if let Source::Node(peer) = source {
+                peers.push(*peer);
+            }
+        }
+        for peer in peers {
+            self.refresh(node, peer);
+        }
     }
 
     /// Reads the actions that a node publishes now.
@@ -240,22 +251,27 @@ impl Directory {
         }
         let source = Source::Node(peer);
         let Some((generation, is_near)) = live else {
-            return self.withdraw(state, &source, Retired::Gone);
+            self.withdraw(state, &source, Retired::Gone);
+            return;
         };
-        let Some((name, value)) = entry.map(|entry| (entry.name, entry.value)) else {
-            let is_same_run =
-                state.known.get(&source).is_some_and(|known| known.generation == generation);
-            let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
-            return self.withdraw(state, &source, reason);
+        let Some(entry) = entry else {
+            if let Some(known) = state.known.get(&source) {
+                let reason = known.reason_to_retire(generation);
+                self.withdraw(state, &source, reason);
+            }
+            return;
         };
+        let name = entry.name;
+        let value = entry.value;
         let member = Member { name: name.clone(), is_near };
         if let Some(known) = state.known.get_mut(&source)
             && known.value.as_ref() == Some(&value)
             && known.provider.runs_on(&member)
         {
-            // A new generation is a new process, so the back-off ends.
-            if std::mem::replace(&mut known.generation, generation) != generation {
-                known.provider.reset_back_off();
+            // A new generation is a new process, so the backoff ends.
+            if known.generation != generation {
+                known.generation = generation;
+                known.provider.reset_backoff();
             }
             return;
         }
@@ -263,7 +279,8 @@ impl Directory {
             Ok(published) => published,
             Err(problem) => {
                 self.common.counters.refuse("bad_advertisement", Some(peer.addr()), &problem);
-                return self.withdraw(state, &source, Retired::Withdrawn);
+                self.withdraw(state, &source, Retired::Withdrawn);
+                return;
             }
         };
         let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
@@ -279,14 +296,12 @@ impl Directory {
             }
             before => {
                 if let Some(known) = before {
-                    let is_same_run = known.generation == generation;
-                    let reason = if is_same_run { Retired::Withdrawn } else { Retired::Gone };
-                    known.provider.retire(reason);
+                    known.provider.retire(known.reason_to_retire(generation));
                 }
                 Arc::new(Provider::new(&info.addr, Some(&member), &self.common))
             }
         };
-        provider.reset_back_off();
+        provider.reset_backoff();
         state.insert(source, Known { info, provider, generation, value: Some(value) });
         self.publish(&event);
         self.changed.notify_all();
@@ -305,7 +320,7 @@ impl Directory {
     }
 
     /// Chooses a provider for a message: of two random ones, the one with fewer calls in flight.
-    /// Providers at `excluded` are left out. Providers in back-off are used only if there are no
+    /// Providers at `excluded` are left out. Providers in backoff are used only if there are no
     /// others, and so are those in other zones. Patterns in `passed` count as missing.
     pub(crate) fn choose(
         &self,
@@ -313,23 +328,22 @@ impl Directory {
         passed: &[Pattern],
         excluded: &[String],
     ) -> Option<Arc<Provider>> {
-        let (mut state, now) = (self.state.lock(), sync::now());
+        let mut state = self.state.lock();
+        let now = sync::now();
         let State { matcher, rng, .. } = &mut *state;
         let (_, providers) = matcher.find(message, passed)?;
         let candidates = || providers.iter().filter(|provider| !excluded.contains(&provider.addr));
         let mut best: Vec<_> =
-            candidates().filter(|provider| provider.back_off(now) == Duration::ZERO).collect();
+            candidates().filter(|provider| provider.backoff(now).is_zero()).collect();
         if best.is_empty() {
-            return candidates().min_by_key(|provider| provider.back_off(now)).cloned();
+            return candidates().min_by_key(|provider| provider.backoff(now)).cloned();
         }
         if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_preferred()) {
             best.retain(|provider| provider.is_preferred());
         }
-        let first = rng.usize(..best.len());
-        // The second one differs from the first, if there are several.
-        let second = (first + rng.usize(..best.len().max(2) - 1) + 1) % best.len();
-        let two = [best[first], best[second]];
-        two.into_iter().min_by_key(|provider| provider.in_flight()).cloned()
+        let (first, second) = draw_two(rng, best.len());
+        let drawn = [best[first], best[second]];
+        drawn.into_iter().min_by_key(|provider| provider.in_flight()).cloned()
     }
 
     /// Returns the pattern by which a message would be sent, and its providers.
@@ -346,8 +360,8 @@ impl Directory {
     pub(crate) fn at(&self, peer: Peer, message: &impl Compared) -> Option<Arc<Provider>> {
         let state = self.state.lock();
         let known = state.known.get(&Source::Node(peer))?;
-        let matches = |pattern: &Pattern| pattern.matches_fields(message);
-        known.info.patterns.iter().any(matches).then(|| known.provider.clone())
+        let has_action = known.info.patterns.iter().any(|pattern| pattern.matches_fields(message));
+        if has_action { Some(known.provider.clone()) } else { None }
     }
 
     /// Returns every provider that has an action for a message.
@@ -368,7 +382,8 @@ impl Directory {
         deadline: Instant,
         is_local: impl Fn() -> bool,
     ) -> bool {
-        let (mut state, mut timed_out) = (self.state.lock(), false);
+        let mut state = self.state.lock();
+        let mut timed_out = false;
         loop {
             if is_local() || state.matcher.find(message, &[]).is_some() {
                 return true;
@@ -376,7 +391,9 @@ impl Directory {
             if state.closed || timed_out {
                 return false;
             }
-            (state, timed_out) = self.changed.wait_until(state, deadline);
+            let waited = self.changed.wait_until(state, deadline);
+            state = waited.guard;
+            timed_out = waited.timed_out;
         }
     }
 
@@ -420,14 +437,27 @@ impl Directory {
         let mut subscribers = self.subscribers.lock();
         subscribers.publish(&ServiceEvent::Stopped);
         subscribers.close();
-        drop((subscribers, state));
+        drop(subscribers);
+        drop(state);
         self.changed.notify_all();
-        known.values().for_each(|known| known.provider.close());
+        for known in known.values() {
+            known.provider.close();
+        }
     }
 }
 
 fn is_in_own_zone(node: &Node, member: &PeerInfo) -> bool {
     member.zone.is_some() && node.peer_info(node.peer()).is_some_and(|me| me.zone == member.zone)
+}
+
+/// Draws two random indexes below `len`. They differ unless `len` is 1.
+fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
+    if len == 1 {
+        return (0, 0);
+    }
+    let first = rng.usize(..len);
+    let distance = rng.usize(1..len);
+    (first, (first + distance) % len)
 }
 
 /// Decodes and validates the actions that a node publishes.
@@ -447,11 +477,10 @@ fn read(peer: Peer, value: &Value) -> Result<(String, Vec<Pattern>), String> {
             published.patterns.len()
         ));
     }
-    let patterns = published
-        .patterns
-        .iter()
-        .map(|pattern| pattern.parse::<Pattern>().map_err(|error| error.to_string()));
-    let mut patterns = patterns.collect::<Result<Vec<Pattern>, String>>()?;
+    let mut patterns = Vec::new();
+    for text in &published.patterns {
+        patterns.push(text.parse::<Pattern>().map_err(|error| error.to_string())?);
+    }
     patterns.sort();
     patterns.dedup();
     Ok((addr.to_string(), patterns))

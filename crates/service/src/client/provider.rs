@@ -1,4 +1,4 @@
-//! A provider of actions: its address, its connections, and its back-off after failures.
+//! A provider of actions: its address, its connections, and its backoff after failures.
 
 use std::io;
 use std::net::ToSocketAddrs;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use grapevine::Name;
 
-use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
+use crate::client::connection::{Common, Connection, ID_BYTES, Mode, Reply, Retired};
 use crate::lock::{Condvar, Mutex};
 use crate::stats::{ProviderStats, count, read};
 use crate::sync::{self, AtomicU64, Ordering};
@@ -22,15 +22,15 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(1);
 /// The number of attempts for which a call waits, if each connection ends at once or the keys keep
 /// changing.
 const ATTEMPTS: u64 = 8;
-/// The back-off after the first, second … failure in a row, in seconds. Seneca's clients use the
+/// The backoff after the first, second … failure in a row, in seconds. Seneca's clients use the
 /// same Fibonacci numbers.
-const BACK_OFFS: [u64; 8] = [1, 1, 2, 3, 5, 8, 13, 21];
-/// The back-off after further failures.
-const LONGEST_BACK_OFF: Duration = Duration::from_secs(30);
+const BACKOFFS: [u64; 8] = [1, 1, 2, 3, 5, 8, 13, 21];
+/// The backoff after further failures.
+const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
 
 /// A provider, shared by the calls to it.
 pub(crate) struct Provider {
-    /// `HOST:PORT`. A host name is resolved whenever a connection is opened.
+    /// `HOST:PORT`. A hostname is resolved whenever a connection is opened.
     pub(crate) addr: String,
     /// The name of its node, or else its address. It decides the shards.
     pub(crate) name: Name,
@@ -69,11 +69,17 @@ struct Connections {
     enough_until: Option<Instant>,
 }
 
+/// A connection, with the number of calls that wait on it.
+struct Loaded {
+    connection: Arc<Connection>,
+    load: usize,
+}
+
 #[derive(Default)]
 struct Health {
     /// The number of failures since the last answer.
     failures: usize,
-    back_off_until: Option<Instant>,
+    backoff_until: Option<Instant>,
 }
 
 impl Provider {
@@ -105,33 +111,18 @@ impl Provider {
         self.name == member.name && self.is_near == member.is_near
     }
 
-    /// Sends a request, and waits for the answer if `sync` is true. `write` creates the request
+    /// Sends a request, and waits for the answer if `mode` says so. `write` creates the request
     /// once there is a connection.
     pub(crate) fn call(
         self: &Arc<Self>,
         deadline: Instant,
-        sync: bool,
+        mode: Mode,
         may_be_repeated: bool,
         write: impl FnOnce() -> String,
     ) -> Reply {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let reply = match self.connection(deadline) {
-            Ok(connection) => {
-                let request = write();
-                // Without the line feed.
-                let len = request.len() + ID_BYTES - 1;
-                if len > self.common.config.line_bytes {
-                    Reply::TooLong(len)
-                } else {
-                    count(&self.calls);
-                    let reply = match sync {
-                        true => connection.call(deadline, may_be_repeated, &request),
-                        false => connection.tell(&request),
-                    };
-                    self.learn(&reply, sync);
-                    reply
-                }
-            }
+            Ok(connection) => self.send(&connection, deadline, mode, may_be_repeated, &write()),
             Err(reply) => {
                 if let Reply::Unreachable(_) = reply {
                     count(&self.unanswered);
@@ -143,29 +134,63 @@ impl Provider {
         reply
     }
 
+    fn send(
+        &self,
+        connection: &Connection,
+        deadline: Instant,
+        mode: Mode,
+        may_be_repeated: bool,
+        request: &str,
+    ) -> Reply {
+        // The line feed doesn't count.
+        let len = request.len() + ID_BYTES - 1;
+        if len > self.common.config.line_bytes {
+            return Reply::TooLong(len);
+        }
+        count(&self.calls);
+        let reply = match mode {
+            Mode::Ask => connection.call(deadline, may_be_repeated, request),
+            Mode::Tell => connection.tell(request),
+        };
+        self.record(&reply, mode);
+        reply
+    }
+
     /// Whether it is in the zone of this node, and answers in time. One that doesn't still gets a
     /// share of the calls, so it can recover.
     pub(crate) fn is_preferred(&self) -> bool {
         self.is_near && read(&self.timeouts) < MAX_TIMEOUTS
     }
 
-    /// Begins or ends the back-off after the outcome of a call that was sent.
-    fn learn(&self, reply: &Reply, sync: bool) {
+    /// Updates the counters and the backoff with the outcome of a call.
+    fn record(&self, reply: &Reply, mode: Mode) {
         match reply {
-            Reply::TimedOut | Reply::Silence => count(&self.timeouts),
-            Reply::Error(error) if error.says_timeout() => count(&self.timeouts),
-            Reply::Result(_) | Reply::Error(_) if sync => self.timeouts.store(0, Ordering::Relaxed),
-            _ => {}
-        }
-        match reply {
-            Reply::Result(_) | Reply::Error(_) | Reply::Dropped(_) if sync => self.reset_back_off(),
-            Reply::Lost(_) | Reply::Silence => {
+            // This only says that the message was sent.
+            Reply::Result(_) if mode == Mode::Tell => {}
+            Reply::Error(error) if error.says_timeout() => {
+                count(&self.timeouts);
+                self.reset_backoff();
+            }
+            Reply::Result(_) | Reply::Error(_) => {
+                self.timeouts.store(0, Ordering::Relaxed);
+                self.reset_backoff();
+            }
+            Reply::Dropped(_) => self.reset_backoff(),
+            // The provider may only be slow, so it gets no backoff.
+            Reply::TimedOut => {
+                count(&self.timeouts);
+                count(&self.unanswered);
+            }
+            Reply::Silence => {
+                count(&self.timeouts);
                 count(&self.unanswered);
                 self.health.lock().fail();
             }
-            // The provider may only be slow.
-            Reply::TimedOut => count(&self.unanswered),
-            _ => {}
+            Reply::Lost(_) => {
+                count(&self.unanswered);
+                self.health.lock().fail();
+            }
+            Reply::NotSent(_) | Reply::Unreachable(_) | Reply::Reconnect | Reply::TooLong(_) => {}
         }
     }
 
@@ -178,38 +203,30 @@ impl Provider {
     /// it opens another one, up to the limit. It waits for the new one only if there is no other,
     /// until `deadline`.
     fn connection(self: &Arc<Self>, deadline: Instant) -> Result<Arc<Connection>, Reply> {
-        let (mut connections, mut timed_out) = (self.connections.lock(), false);
+        let mut connections = self.connections.lock();
+        let mut timed_out = false;
         let attempts_before = connections.attempts;
         loop {
             let Some(open) = connections.open.as_mut() else {
                 let problem = "its node has failed or left, or has no actions any more";
                 return Err(Reply::NotSent(problem.to_owned()));
             };
-            let mut best: Option<(usize, Arc<Connection>)> = None;
-            open.retain(|connection| {
-                let Some(load) = connection.load() else { return false };
-                if best.as_ref().is_none_or(|(least, _)| load < *least) {
-                    best = Some((load, connection.clone()));
-                }
-                true
-            });
-            let number = open.len();
+            let best = least_loaded(open);
+            let is_at_limit = open.len() >= self.common.config.connections_per_provider;
             let attempts = connections.attempts - attempts_before;
             if best.is_none() && attempts > 0 {
-                let problem = match &connections.problem {
-                    None if attempts < ATTEMPTS => None,
-                    None => Some("it closes its connections at once".to_owned()),
-                    failed => failed.clone(),
-                };
-                if let Some(problem) = problem {
-                    return Err(Reply::Unreachable(problem));
+                if let Some(problem) = &connections.problem {
+                    return Err(Reply::Unreachable(problem.clone()));
+                }
+                if attempts >= ATTEMPTS {
+                    let problem = "it closes its connections at once";
+                    return Err(Reply::Unreachable(problem.to_owned()));
                 }
             }
-            let is_enough = best.as_ref().is_some_and(|(load, _)| {
-                *load < BUSY
-                    || number >= self.common.config.connections_per_provider
-                    || connections.enough_until.is_some_and(|until| until > sync::now())
-            });
+            let is_enough = match &best {
+                Some(best) => best.load < BUSY || is_at_limit || connections.has_failed_recently(),
+                None => false,
+            };
             if !is_enough && !connections.opening {
                 let provider = self.clone();
                 match threads::spawn("connect", move || provider.open()) {
@@ -220,15 +237,19 @@ impl Provider {
                     Err(_) => {}
                 }
             }
-            match best {
-                Some((_, connection)) => return Ok(connection),
-                None if timed_out => return Err(Reply::TimedOut),
-                None => (connections, timed_out) = self.opened.wait_until(connections, deadline),
+            if let Some(best) = best {
+                return Ok(best.connection);
             }
+            if timed_out {
+                return Err(Reply::TimedOut);
+            }
+            let waited = self.opened.wait_until(connections, deadline);
+            connections = waited.guard;
+            timed_out = waited.timed_out;
         }
     }
 
-    /// Opens a connection. The time-out is independent of the deadlines of calls.
+    /// Opens a connection. The timeout is independent of the deadlines of calls.
     fn open(&self) {
         let version_before = self.common.keys.version();
         let opened = self.connect();
@@ -243,10 +264,10 @@ impl Provider {
             // The keys have changed meanwhile, so this says nothing about the provider.
             (Err(_), _) if self.common.keys.version() != version_before => {}
             (Err(error), open) => {
-                let is_only_one_more = open.is_some_and(|open| !open.is_empty());
+                let has_others = open.is_some_and(|open| !open.is_empty());
                 connections.problem = Some(describe(&error));
                 connections.enough_until = Some(sync::now() + BETWEEN_ATTEMPTS);
-                if !is_only_one_more {
+                if !has_others {
                     self.health.lock().fail();
                 }
             }
@@ -257,7 +278,7 @@ impl Provider {
 
     fn connect(&self) -> io::Result<Arc<Connection>> {
         let mut problem =
-            io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve to an address");
+            io::Error::new(io::ErrorKind::NotFound, "the hostname does not resolve to an address");
         for addr in self.addr.to_socket_addrs()? {
             match Connection::open(addr, self.is_member, &self.common) {
                 Ok(connection) => return Ok(connection),
@@ -272,21 +293,23 @@ impl Provider {
         read(&self.in_flight)
     }
 
-    /// Returns the remaining back-off; zero if there is none.
-    pub(crate) fn back_off(&self, now: Instant) -> Duration {
-        let until = self.health.lock().back_off_until;
+    /// Returns the remaining backoff; zero if there is none.
+    pub(crate) fn backoff(&self, now: Instant) -> Duration {
+        let until = self.health.lock().backoff_until;
         until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
     }
 
-    /// Ends the back-off, because the provider has answered, returned, or publishes other actions.
-    pub(crate) fn reset_back_off(&self) {
+    /// Ends the backoff, because the provider has answered, returned, or publishes other actions.
+    pub(crate) fn reset_backoff(&self) {
         *self.health.lock() = Health::default();
     }
 
     /// Stops using the provider. Calls in flight may still be answered. If its node is gone, those
     /// that may be repeated move to another provider.
     pub(crate) fn retire(&self, reason: Retired) {
-        self.take_all().iter().for_each(|connection| connection.retire(reason));
+        for connection in self.take_all() {
+            connection.retire(reason);
+        }
     }
 
     /// Returns whether a request is still being sent.
@@ -296,7 +319,9 @@ impl Provider {
     }
 
     pub(crate) fn close(&self) {
-        self.take_all().iter().for_each(|connection| connection.close());
+        for connection in self.take_all() {
+            connection.close();
+        }
     }
 
     fn take_all(&self) -> Vec<Arc<Connection>> {
@@ -314,29 +339,50 @@ impl Provider {
             unanswered: read(&self.unanswered),
             in_flight: usize::try_from(self.in_flight()).unwrap_or(usize::MAX),
             connections: open.filter(|connection| connection.load().is_some()).count(),
-            back_off: self.back_off(sync::now()),
+            back_off: self.backoff(sync::now()),
         }
+    }
+}
+
+impl Connections {
+    fn has_failed_recently(&self) -> bool {
+        self.enough_until.is_some_and(|until| until > sync::now())
     }
 }
 
 impl Health {
-    /// Begins a back-off, longer after each failure.
+    /// Begins a backoff, longer after each failure.
     fn fail(&mut self) {
         let now = sync::now();
         // Calls that fail together count as one failure.
-        if self.back_off_until.is_some_and(|until| until > now) {
+        if self.backoff_until.is_some_and(|until| until > now) {
             return;
         }
-        let seconds = BACK_OFFS.get(self.failures).copied().map(Duration::from_secs);
+        let seconds = BACKOFFS.get(self.failures).copied().map(Duration::from_secs);
         self.failures += 1;
-        self.back_off_until = Some(now + seconds.unwrap_or(LONGEST_BACK_OFF));
+        self.backoff_until = Some(now + seconds.unwrap_or(LONGEST_BACKOFF));
     }
 }
 
+/// Returns the connection with the fewest calls, and removes those that take no more calls.
+fn least_loaded(open: &mut Vec<Arc<Connection>>) -> Option<Loaded> {
+    let mut best: Option<Loaded> = None;
+    open.retain(|connection| {
+        let Some(load) = connection.load() else { return false };
+        if best.as_ref().is_none_or(|best| load < best.load) {
+            best = Some(Loaded { connection: connection.clone(), load });
+        }
+        true
+    });
+    best
+}
+
 fn describe(error: &io::Error) -> String {
+    // Handshake errors come with their own explanation.
+    if error.get_ref().is_some() {
+        return error.to_string();
+    }
     match error.kind() {
-        // Errors of the handshake have a text of their own.
-        _ if error.get_ref().is_some() => error.to_string(),
         io::ErrorKind::ConnectionRefused => "the connection was refused".to_owned(),
         io::ErrorKind::TimedOut => "it does not answer".to_owned(),
         _ => error.to_string(),

@@ -38,7 +38,7 @@ impl Reservation {
     /// Takes a reservation of this size. Returns `None` if the budget is used up.
     pub(crate) fn take(budget: &Arc<MemoryBudget>, bytes: usize) -> Option<Reservation> {
         let mut reservation = Reservation::none(budget);
-        reservation.resize(bytes, Duration::ZERO).then_some(reservation)
+        if reservation.resize(bytes, Duration::ZERO) { Some(reservation) } else { None }
     }
 
     /// Changes the size of the reservation, without waiting. Returns `false`, and changes nothing,
@@ -58,13 +58,15 @@ impl Reservation {
             return true;
         }
         let mut used = self.budget.used.lock();
-        let (mut deadline, mut timed_out) = (None, timeout.is_zero());
+        let mut deadline = None;
+        let mut timed_out = timeout.is_zero();
         loop {
             let others = *used - self.bytes;
-            if bytes <= self.bytes || others + bytes <= self.budget.limit {
-                let is_less = bytes < self.bytes;
-                (*used, self.bytes) = (others + bytes, bytes);
-                if is_less {
+            let shrinks = bytes < self.bytes;
+            if shrinks || others + bytes <= self.budget.limit {
+                *used = others + bytes;
+                self.bytes = bytes;
+                if shrinks {
                     self.budget.given_back.notify_all();
                 }
                 return true;
@@ -73,7 +75,9 @@ impl Reservation {
                 return false;
             }
             let deadline = *deadline.get_or_insert_with(|| sync::now() + timeout);
-            (used, timed_out) = self.budget.given_back.wait_until(used, deadline);
+            let waited = self.budget.given_back.wait_until(used, deadline);
+            used = waited.guard;
+            timed_out = waited.timed_out;
         }
     }
 }

@@ -46,12 +46,18 @@ impl Incoming {
     }
 
     pub(crate) fn sealed(stream: &Arc<Stream>, session: Session) -> Incoming {
-        let (sealed, opened) = (Vec::new(), Vec::new());
-        let opener = Opener { session, nonce: 0, sealed, start: 0, opened, given: 0 };
+        let opener = Opener {
+            session,
+            nonce: 0,
+            sealed: Vec::new(),
+            start: 0,
+            opened: Vec::new(),
+            given: 0,
+        };
         Incoming { stream: stream.clone(), form: Form::Sealed(opener) }
     }
 
-    /// Reads the available data, with the time-out of the stream. Returns the error `InvalidData`
+    /// Reads the available data, with the timeout of the stream. Returns the error `InvalidData`
     /// if authentication fails, and `Interrupted` if only a part of a frame has arrived.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match &mut self.form {
@@ -110,12 +116,20 @@ impl Opener {
             Ok(_) if self.open_next()? => Ok(true),
             Ok(_) => Err(io::ErrorKind::Interrupted.into()),
             Err(error) => {
-                if len == 0 && self.sealed.capacity().max(self.opened.capacity()) > CHUNK {
-                    // An idle connection does not keep the memory of a long frame.
-                    (self.sealed, self.opened, self.given) = (Vec::new(), Vec::new(), 0);
+                if len == 0 {
+                    self.free_long_frame();
                 }
                 Err(error)
             }
+        }
+    }
+
+    /// Frees the buffers if a long frame has grown them, so that idle connections stay small.
+    fn free_long_frame(&mut self) {
+        if self.sealed.capacity() > CHUNK || self.opened.capacity() > CHUNK {
+            self.sealed = Vec::new();
+            self.opened = Vec::new();
+            self.given = 0;
         }
     }
 
@@ -189,9 +203,10 @@ impl Sealer {
     }
 
     /// Frees the memory of a long frame, after everything was sent.
-    pub(crate) fn rests(&mut self) {
+    pub(crate) fn free_long_frame(&mut self) {
         if self.frame.capacity() > CHUNK {
-            (self.frame, self.sent) = (Vec::new(), 0);
+            self.frame = Vec::new();
+            self.sent = 0;
         }
     }
 }
@@ -224,7 +239,7 @@ mod tests {
             sealer.sent(sealer.rest().len());
             bytes = &bytes[taken..];
         }
-        sealer.rests();
+        sealer.free_long_frame();
         frames
     }
 

@@ -119,31 +119,54 @@ pub(crate) fn answer(
     keys: &Keys,
     accepted: Accepted,
 ) -> Result<Handshake, NoHandshake> {
-    let (ahead, len, deadline) = first_bytes(stream, keys, accepted)?;
-    if ahead[..len] != MAGIC {
-        let version = keys.version();
-        let accepts_plain = keys.accepts(Protection::Plain);
-        // If the keys have changed since the connection was opened, the caller is asked to open
-        // another one, and repeats its call.
-        if accepts_plain || accepted.accepts_plain {
-            if ahead[..len].starts_with(&EMPTY_LINE) {
-                sockets::write_by(stream, &EMPTY_LINE, deadline).map_err(|_| None::<Refused>)?;
-            }
-            let version = if accepts_plain { version } else { accepted.version };
-            return Ok(Handshake::plain(stream, version, &ahead[..len]));
-        }
+    let FirstBytes { bytes, deadline } = first_bytes(stream, keys, accepted)?;
+    if bytes == MAGIC {
+        answer_encrypted(stream, keys, deadline)
+    } else {
+        answer_plain(stream, keys, accepted, &bytes, deadline)
+    }
+}
+
+/// Accepts a connection without encryption, if the keys allow it. `ahead` was read already.
+fn answer_plain(
+    stream: &Arc<Stream>,
+    keys: &Keys,
+    accepted: Accepted,
+    ahead: &[u8],
+    deadline: Instant,
+) -> Result<Handshake, NoHandshake> {
+    let current_version = keys.version();
+    let version = if keys.accepts(Protection::Plain) {
+        current_version
+    } else if accepted.accepts_plain {
+        // The keys have changed since the connection was opened. With the old version, the caller
+        // is asked to open another connection, and repeats its call.
+        accepted.version
+    } else {
         let problem = "it is not encrypted, and encryption is required; give the caller the keys, \
                        or set `listen_plain`";
-        return Err(Some(Refused("plain_connection", problem)));
+        return Err(Some(Refused { reason: "plain_connection", problem }));
+    };
+    if ahead.starts_with(&EMPTY_LINE) {
+        write(stream, &EMPTY_LINE, deadline)?;
     }
-    let mut preamble = [ahead[0], ahead[1], 0, 0];
-    read(stream, &mut preamble[len..], deadline)?;
+    Ok(Handshake::plain(stream, version, ahead))
+}
+
+/// Completes a handshake whose [`MAGIC`] was read already.
+fn answer_encrypted(
+    stream: &Arc<Stream>,
+    keys: &Keys,
+    deadline: Instant,
+) -> Result<Handshake, NoHandshake> {
+    let mut preamble = [MAGIC[0], MAGIC[1], 0, 0];
+    read(stream, &mut preamble[MAGIC.len()..], deadline)?;
     keys.check(preamble)?;
     let mut message = [0; MESSAGE_BYTES];
     read(stream, &mut message, deadline)?;
     let version = keys.version();
     let (answer, session, protection) = keys.respond(preamble, &message)?;
-    sockets::write_by(stream, &answer, deadline).map_err(|_| None::<Refused>)?;
+    write(stream, &answer, deadline)?;
     let mut handshake = Handshake::sealed(stream, version, session, protection);
     wait_for_a_frame(&mut handshake.incoming, deadline)?;
     Ok(handshake)
@@ -158,7 +181,7 @@ fn wait_for_a_frame(incoming: &mut Incoming, deadline: Instant) -> Result<(), No
             Err(error) if sockets::may_retry(&error) => {}
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let problem = "the data after the handshake is not authentic";
-                return Err(Some(Refused(UNAUTHENTIC, problem)));
+                return Err(Some(Refused { reason: UNAUTHENTIC, problem }));
             }
             Ok(false) | Err(_) => return Err(Some(CUT_OFF)),
         }
@@ -166,14 +189,23 @@ fn wait_for_a_frame(incoming: &mut Incoming, deadline: Instant) -> Result<(), No
     Err(Some(TOO_SLOW))
 }
 
-/// Reads bytes until they show whether this is a handshake or a line. Returns the bytes, their
-/// number, and the deadline of a handshake.
+/// The beginning of an incoming connection.
+struct FirstBytes {
+    bytes: Vec<u8>,
+    /// The deadline of the handshake.
+    deadline: Instant,
+}
+
+/// Reads bytes until they show whether this is a handshake or a line.
 fn first_bytes(
     stream: &TcpStream,
     keys: &Keys,
     accepted: Accepted,
-) -> Result<([u8; MAGIC.len()], usize, Instant), NoHandshake> {
-    let (mut bytes, mut len, mut since) = ([0; MAGIC.len()], 0, None);
+) -> Result<FirstBytes, NoHandshake> {
+    let mut bytes = [0; MAGIC.len()];
+    let mut len = 0;
+    // When the time limit started; see `HANDSHAKE_TIME`.
+    let mut since = None;
     loop {
         let read = sockets::read(stream, &mut bytes[len..]);
         let now = sync::now();
@@ -190,8 +222,9 @@ fn first_bytes(
             since.get_or_insert(now);
         }
         let deadline = since.unwrap_or(now) + HANDSHAKE_TIME;
-        if bytes[..len] != MAGIC[..len] || len == MAGIC.len() {
-            return Ok((bytes, len, deadline));
+        let is_line = !MAGIC.starts_with(&bytes[..len]);
+        if is_line || len == MAGIC.len() {
+            return Ok(FirstBytes { bytes: bytes[..len].to_vec(), deadline });
         }
         if now > deadline {
             return Err(Some(TOO_SLOW));
@@ -199,10 +232,16 @@ fn first_bytes(
     }
 }
 
-/// The name under which frames are counted that fail authentication.
+/// The counter for frames that fail authentication.
 pub(crate) const UNAUTHENTIC: &str = "unauthentic_frame";
-const CUT_OFF: Refused = Refused("handshake_cut_off", "it ended within the handshake");
-const TOO_SLOW: Refused = Refused("handshake_too_slow", "it takes longer than 5 s");
+const CUT_OFF: Refused =
+    Refused { reason: "handshake_cut_off", problem: "it ended within the handshake" };
+const TOO_SLOW: Refused =
+    Refused { reason: "handshake_too_slow", problem: "it takes longer than 5 s" };
+
+fn write(stream: &TcpStream, bytes: &[u8], deadline: Instant) -> Result<(), NoHandshake> {
+    sockets::write_by(stream, bytes, deadline).map_err(|_| None)
+}
 
 fn read(stream: &TcpStream, into: &mut [u8], deadline: Instant) -> Result<(), NoHandshake> {
     sockets::read_by(stream, into, deadline).map_err(|error| {

@@ -1,6 +1,7 @@
 //! Reads lines from a connection, with limits for their size and time.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -66,7 +67,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Creates the reader. Reads of `incoming` must have a time-out, so that slow lines are
+    /// Creates the reader. Reads of `incoming` must have a timeout, so that slow lines are
     /// noticed.
     pub(crate) fn new(
         incoming: Incoming,
@@ -74,13 +75,12 @@ impl Lines {
         time: Duration,
         budget: &Arc<MemoryBudget>,
     ) -> Lines {
-        let (buffer, reservation) = (Vec::new(), Reservation::none(budget));
         Lines {
             incoming,
             limit,
             time,
-            buffer,
-            reservation,
+            buffer: Vec::new(),
+            reservation: Reservation::none(budget),
             start: 0,
             searched: 0,
             end: 0,
@@ -92,37 +92,21 @@ impl Lines {
     /// Returns the next line that is not empty, without its end.
     pub(crate) fn next(&mut self) -> Result<Line<'_>, Ending> {
         loop {
-            match memchr::memchr(b'\n', &self.buffer[self.searched..self.end]) {
-                Some(at) => {
-                    let (from, mut to) = (self.start, self.searched + at);
-                    (self.start, self.searched) = (to + 1, to + 1);
-                    self.begun = None;
-                    if std::mem::take(&mut self.skipping) {
-                        continue;
-                    }
-                    if self.buffer[from..to].ends_with(b"\r") {
-                        to -= 1;
-                    }
-                    match to - from {
-                        0 => continue,
-                        len if len > self.limit => {
-                            return Ok(self.beginning(from, to, LineRefused::TooLong));
-                        }
-                        _ => {
-                            replace_lone_surrogates(&mut self.buffer[from..to]);
-                            return Ok(Line::Whole(&self.buffer[from..to]));
-                        }
-                    }
+            if let Some(line) = self.take_buffered_line() {
+                if line.len() > self.limit {
+                    return Ok(self.beginning(line, LineRefused::TooLong));
                 }
-                None => self.searched = self.end,
+                replace_lone_surrogates(&mut self.buffer[line.clone()]);
+                return Ok(Line::Whole(&self.buffer[line]));
             }
             if self.skipping {
-                (self.start, self.searched) = (self.end, self.end);
+                self.start = self.end;
             }
             if let Err(refused) = self.make_room() {
-                let (from, to) = (self.start, self.end);
-                (self.start, self.skipping) = (self.end, true);
-                return Ok(self.beginning(from, to, refused));
+                let line = self.start..self.end;
+                self.start = self.end;
+                self.skipping = true;
+                return Ok(self.beginning(line, refused));
             }
             if !self.read()? {
                 return Ok(Line::None);
@@ -130,15 +114,42 @@ impl Lines {
         }
     }
 
-    fn beginning(&self, from: usize, to: usize, refused: LineRefused) -> Line<'_> {
-        Line::Beginning(&self.buffer[from..to.min(from + BEGINNING)], refused)
+    /// Consumes the next complete line in the buffer, and returns its position without the line
+    /// ending. Empty lines, and the rest of a refused line, are passed over.
+    fn take_buffered_line(&mut self) -> Option<Range<usize>> {
+        while let Some(offset) = memchr::memchr(b'\n', &self.buffer[self.searched..self.end]) {
+            let line_feed = self.searched + offset;
+            let mut line = self.start..line_feed;
+            self.start = line_feed + 1;
+            self.searched = self.start;
+            self.begun = None;
+            if self.skipping {
+                self.skipping = false;
+                continue;
+            }
+            if self.buffer[line.clone()].ends_with(b"\r") {
+                line.end -= 1;
+            }
+            if !line.is_empty() {
+                return Some(line);
+            }
+        }
+        self.searched = self.end;
+        None
+    }
+
+    fn beginning(&self, line: Range<usize>, refused: LineRefused) -> Line<'_> {
+        let len = line.len().min(BEGINNING);
+        Line::Beginning(&self.buffer[line.start..line.start + len], refused)
     }
 
     /// Makes room in the buffer for more of the incomplete line.
     fn make_room(&mut self) -> Result<(), LineRefused> {
         let len = self.end - self.start;
         if len == 0 {
-            (self.start, self.searched, self.end) = (0, 0, 0);
+            self.start = 0;
+            self.searched = 0;
+            self.end = 0;
             if self.buffer.len() > SMALL {
                 self.buffer = Vec::new();
                 self.reservation.resize(0, Duration::ZERO);
@@ -148,7 +159,9 @@ impl Lines {
             return Err(LineRefused::TooLong);
         } else if self.end == self.buffer.len() && self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.searched, self.end, self.start) = (self.searched - self.start, len, 0);
+            self.searched -= self.start;
+            self.start = 0;
+            self.end = len;
         }
         if self.end == self.buffer.len() {
             let size = (self.buffer.len() * 2).max(CHUNK).min(self.limit + CHUNK);
@@ -169,7 +182,7 @@ impl Lines {
             }
             let read = self.incoming.read(&mut self.buffer[self.end..]);
             let now = sync::now();
-            let came = match read {
+            let has_data = match read {
                 Ok(0) => return Err(Ending::Closed),
                 Ok(read) => {
                     self.end += read;
@@ -189,7 +202,7 @@ impl Lines {
             if self.begun.is_some_and(|begun| now - begun > self.time) {
                 return Err(Ending::TooSlow);
             }
-            if came {
+            if has_data {
                 return Ok(true);
             }
         }

@@ -23,7 +23,7 @@ const PROGRESS: usize = 64 << 10;
 /// A sender waits for space in the buffer while the reader takes data. It gives up if the reader
 /// takes less than [`PROGRESS`] bytes in this time.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The write time-out on a writer thread, which then checks the reader's progress.
+/// The write timeout on a writer thread, which then checks the reader's progress.
 const WRITER_TIMEOUT: Duration = Duration::from_millis(100);
 /// The number of times that a sender also writes the lines of others. Then a writer thread
 /// continues, because the sender is a caller or a handler with other work.
@@ -89,6 +89,15 @@ enum Written {
     Failed,
 }
 
+/// The thread that writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Writer {
+    /// A caller or a handler, which has other work to do.
+    Sender,
+    /// A thread that was started for a slow reader.
+    Dedicated,
+}
+
 impl Outbox {
     /// Creates the outbox. `budget` is for the unsent data of all connections.
     pub(crate) fn new(stream: &Arc<Stream>, budget: &Arc<MemoryBudget>) -> Arc<Outbox> {
@@ -128,22 +137,35 @@ impl Outbox {
         }
         state.writing = true;
         drop(state);
-        let (mut lines, mut waiting) = (line, Vec::new());
-        for round in 1.. {
-            match self.write_all(lines, true, |rest| self.hand_over(rest)) {
-                Written::All => {}
-                Written::HandedOver => return Ok(()),
-                Written::Failed => {
-                    self.close();
-                    return if round == 1 { Err(Unsent::Closed) } else { Ok(()) };
-                }
+        match self.write_all(line, Writer::Sender) {
+            Written::All => self.write_lines_of_others(),
+            Written::HandedOver => {}
+            Written::Failed => {
+                self.close();
+                return Err(Unsent::Closed);
             }
-            if !self.take_waiting(&mut waiting) || round >= ROUNDS && self.hand_over(&waiting) {
-                break;
-            }
-            lines = &waiting;
         }
         Ok(())
+    }
+
+    /// Writes the lines that other senders have buffered while this thread was writing.
+    fn write_lines_of_others(self: &Arc<Self>) {
+        let mut lines = Vec::new();
+        let mut rounds = 0;
+        while self.take_waiting(&mut lines) {
+            rounds += 1;
+            if rounds >= ROUNDS && self.hand_over(&lines) {
+                return;
+            }
+            match self.write_all(&lines, Writer::Sender) {
+                Written::All => {}
+                Written::HandedOver => return,
+                Written::Failed => {
+                    self.close();
+                    return;
+                }
+            }
+        }
     }
 
     /// Waits until a line can be buffered or written, or the outbox is closed. Gives up at
@@ -154,19 +176,23 @@ impl Outbox {
         deadline: Instant,
     ) -> Result<MutexGuard<'_, State>, Unsent> {
         let mut state = self.state.lock();
-        let (mut before, mut until) = (None, None);
+        // The reader's progress is checked at intervals of `PATIENCE`.
+        let mut written_at_last_check = None;
+        let mut next_check = None;
         while state.writing && !self.is_closed() && !state.reserve(len) {
             let now = sync::now();
-            if until.is_none_or(|until| now >= until) {
+            if next_check.is_none_or(|check| now >= check) {
                 let written = self.written.load(Ordering::Relaxed);
-                let is_stuck = before.is_some_and(|before| written - before < PROGRESS as u64);
+                let is_stuck =
+                    written_at_last_check.is_some_and(|before| written - before < PROGRESS as u64);
                 if now >= deadline || is_stuck {
                     return Err(Unsent::Full);
                 }
-                (before, until) = (Some(written), Some(deadline.min(now + PATIENCE)));
+                written_at_last_check = Some(written);
+                next_check = Some(deadline.min(now + PATIENCE));
             }
             state.senders += 1;
-            state = self.has_space.wait_until(state, until.unwrap_or(now)).0;
+            state = self.has_space.wait_until(state, next_check.unwrap_or(now)).guard;
             state.senders -= 1;
         }
         Ok(state)
@@ -209,7 +235,7 @@ impl Outbox {
                 sealer.sent(sent);
             }
             if *written == bytes.len() {
-                sealer.rests();
+                sealer.free_long_frame();
                 return Ok(());
             }
             *written += sealer.seal(&bytes[*written..])?;
@@ -240,17 +266,9 @@ impl Outbox {
             return false;
         }
         drop(state);
-        let (outbox, mut bytes) = (self.clone(), rest.to_vec());
-        let started = threads::spawn("writer", move || {
-            let _ = outbox.stream.set_write_timeout(Some(WRITER_TIMEOUT));
-            while outbox.write_all(&bytes, false, |_| false) == Written::All {
-                if !outbox.take_waiting(&mut bytes) {
-                    let _ = outbox.stream.set_write_timeout(Some(WRITE_TIMEOUT));
-                    return;
-                }
-            }
-            outbox.close();
-        });
+        let outbox = self.clone();
+        let rest = rest.to_vec();
+        let started = threads::spawn("writer", move || outbox.write_until_empty(rest));
         if let Err(error) = started {
             log::warn!("closing a connection: cannot start its writer thread: {error}");
             self.close();
@@ -258,31 +276,43 @@ impl Outbox {
         true
     }
 
-    /// Writes the bytes. Whenever the reader is slow, it offers the rest to `hand_over`. A sender,
-    /// which has other work, waits for [`STALL_TIMEOUT`] at most, even if the reader takes data.
-    fn write_all(
-        &self,
-        bytes: &[u8],
-        is_sender: bool,
-        hand_over: impl Fn(&[u8]) -> bool,
-    ) -> Written {
-        let (mut written, mut progress, mut before) = (0, None, 0);
+    /// The work of a writer thread: writes these bytes, and all lines that are buffered meanwhile.
+    fn write_until_empty(self: &Arc<Self>, mut bytes: Vec<u8>) {
+        let _ = self.stream.set_write_timeout(Some(WRITER_TIMEOUT));
+        while self.write_all(&bytes, Writer::Dedicated) == Written::All {
+            if !self.take_waiting(&mut bytes) {
+                let _ = self.stream.set_write_timeout(Some(WRITE_TIMEOUT));
+                return;
+            }
+        }
+        self.close();
+    }
+
+    /// Writes the bytes. If the reader is slow, a sender tries to hand the rest over to a writer
+    /// thread. Failing that, it waits for [`STALL_TIMEOUT`] at most, even if the reader takes data.
+    fn write_all(self: &Arc<Self>, bytes: &[u8], writer: Writer) -> Written {
+        let mut written = 0;
+        let mut written_before_stall = 0;
+        let mut stalled_since = None;
         loop {
             match self.write(bytes, &mut written) {
                 Ok(()) => return Written::All,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if hand_over(&bytes[written..]) {
-                        return Written::HandedOver;
-                    }
-                    let now = sync::now();
-                    if written - before >= PROGRESS && !is_sender {
-                        (progress, before) = (Some(now), written);
-                    } else if now - *progress.get_or_insert(now) > STALL_TIMEOUT {
-                        self.state.lock().was_too_slow = true;
-                        return Written::Failed;
-                    }
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => return Written::Failed,
+            }
+            if writer == Writer::Sender && self.hand_over(&bytes[written..]) {
+                return Written::HandedOver;
+            }
+            let now = sync::now();
+            let has_progressed = written - written_before_stall >= PROGRESS;
+            if writer == Writer::Dedicated && has_progressed {
+                stalled_since = Some(now);
+                written_before_stall = written;
+            }
+            let since = *stalled_since.get_or_insert(now);
+            if now - since > STALL_TIMEOUT {
+                self.state.lock().was_too_slow = true;
+                return Written::Failed;
             }
         }
     }
@@ -305,7 +335,9 @@ impl Outbox {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         self.closed.store(true, Ordering::SeqCst);
-        (state.waiting, state.writing, state.taken) = (Vec::new(), false, 0);
+        state.waiting = Vec::new();
+        state.writing = false;
+        state.taken = 0;
         state.reserve(0);
         self.has_space.notify_all();
         let _ = self.stream.shutdown(Shutdown::Both);

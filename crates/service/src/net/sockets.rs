@@ -16,9 +16,9 @@ pub(crate) type Stream = Unshared<TcpStream>;
 
 /// The number of connections that may wait for `accept`.
 const BACKLOG: i32 = 1_024;
-/// The read time-out. After each one, the reader checks whether a line takes too long.
+/// The read timeout. After each one, the reader checks whether a line takes too long.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The write time-out. After it, a writer thread waits for the slow reader.
+/// The write timeout. After it, a writer thread waits for the slow reader.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_millis(1);
 /// A lost host is noticed after a minute, whether data is being sent to it or not.
 #[cfg(any(target_os = "android", target_os = "linux"))]
@@ -83,14 +83,14 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
     #[cfg(windows)]
     stream.set_nonblocking(true)?;
-    // Without this option, the time-outs of calls still apply.
+    // Without this option, the timeouts of calls still apply.
     let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
     #[cfg(any(target_os = "android", target_os = "linux"))]
     let _ = SockRef::from(stream).set_tcp_user_timeout(Some(SILENCE));
     Ok(())
 }
 
-/// Reads some bytes. Returns `WouldBlock` after the read time-out.
+/// Reads some bytes. Returns `WouldBlock` after the read timeout.
 pub(crate) fn read(mut stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
     match stream.read(into) {
         #[cfg(windows)]
@@ -102,7 +102,7 @@ pub(crate) fn read(mut stream: &TcpStream, into: &mut [u8]) -> io::Result<usize>
     }
 }
 
-/// Writes some bytes. Returns `WouldBlock` after the write time-out, and only if none was sent.
+/// Writes some bytes. Returns `WouldBlock` after the write timeout, and only if none was sent.
 pub(crate) fn write(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     // Windows takes a buffer of any size if it has room for a byte.
     let bytes = if cfg!(windows) { &bytes[..bytes.len().min(64 << 10)] } else { bytes };
@@ -158,8 +158,11 @@ pub(crate) fn write_by(stream: &TcpStream, mut bytes: &[u8], deadline: Instant) 
 
 /// Returns the remaining time, or `TimedOut`.
 fn until(deadline: Instant) -> io::Result<Duration> {
-    let left = deadline.checked_duration_since(sync::now()).filter(|left| !left.is_zero());
-    left.ok_or_else(|| io::ErrorKind::TimedOut.into())
+    let left = deadline.saturating_duration_since(sync::now());
+    if left.is_zero() {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    Ok(left)
 }
 
 /// Returns whether an operation may be repeated, because it timed out or was interrupted.

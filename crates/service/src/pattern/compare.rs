@@ -55,9 +55,10 @@ pub(crate) fn is_glob(pattern: &str) -> bool {
 ///
 /// The number of steps is at most the product of both lengths.
 pub(crate) fn glob_matches(glob: &str, text: &str) -> bool {
-    glob == "*"
-        || text.len() <= MAX_GLOBBED_BYTES
-            && accepts(tokens(glob), text.encode_utf16().map(Token::Unit))
+    if glob == "*" {
+        return true;
+    }
+    text.len() <= MAX_GLOBBED_BYTES && accepts(tokens(glob), text.encode_utf16().map(Token::Unit))
 }
 
 /// Returns whether every text that matches `inner` also matches `outer`. `true` is always correct.
@@ -66,7 +67,7 @@ pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer == "*" || accepts(tokens(outer), tokens(inner))
 }
 
-/// Returns how specific a glob is: the number of its literal UTF-16 units, then that of its `?`.
+/// Returns how specific a glob is: first by its literal UTF-16 units, then by its number of `?`.
 pub(crate) fn specificity(glob: &str) -> (usize, usize) {
     let fixed = tokens(glob).filter(|token| matches!(token, Token::Unit(_))).count();
     let any = tokens(glob).filter(|token| *token == Token::AnyUnit).count();
@@ -96,12 +97,14 @@ impl Iterator for Tokens<'_> {
         match self.0.next()? {
             QUESTION_MARK => Some(Token::AnyUnit),
             STAR => {
-                let mut ahead = self.0.clone();
-                let escaped = ahead.next().filter(|unit| matches!(*unit, STAR | QUESTION_MARK));
-                if escaped.is_some() {
-                    self.0 = ahead;
+                // A star escapes a following star or question mark.
+                match self.0.clone().next() {
+                    Some(escaped @ (STAR | QUESTION_MARK)) => {
+                        self.0.next();
+                        Some(Token::Unit(escaped))
+                    }
+                    _ => Some(Token::AnyText),
                 }
-                Some(escaped.map_or(Token::AnyText, Token::Unit))
             }
             unit => Some(Token::Unit(unit)),
         }
@@ -115,39 +118,43 @@ impl Iterator for Tokens<'_> {
 fn accepts(mut glob: Tokens<'_>, mut text: impl Iterator<Item = Token> + Clone) -> bool {
     let mut last_any_text = None;
     loop {
-        let (mut rest, mut remaining) = (glob.clone(), text.clone());
-        match (rest.next(), remaining.next()) {
+        let mut glob_rest = glob.clone();
+        let mut text_rest = text.clone();
+        match (glob_rest.next(), text_rest.next()) {
             (Some(Token::AnyText), _) => {
-                if rest.clone().next().is_none() {
+                let is_last = glob_rest.clone().next().is_none();
+                if is_last {
                     return true;
                 }
-                glob = rest;
+                glob = glob_rest;
                 last_any_text = Some((glob.clone(), text.clone()));
             }
             (None, None) => return true,
             (_, None) => return false,
             (Some(expected), Some(found)) if stands_for(expected, found) => {
-                (glob, text) = (rest, remaining)
+                glob = glob_rest;
+                text = text_rest;
             }
             _ => {
-                let Some((after, from)) = &mut last_any_text else { return false };
-                from.next();
-                (glob, text) = (after.clone(), from.clone());
+                // Let the last `AnyText` cover one more unit, and try again from there.
+                let Some((glob_after, text_after)) = &mut last_any_text else { return false };
+                text_after.next();
+                glob = glob_after.clone();
+                text = text_after.clone();
             }
         }
     }
 }
 
 fn stands_for(expected: Token, found: Token) -> bool {
-    expected == found || expected == Token::AnyUnit && found != Token::AnyText
+    expected == found || (expected == Token::AnyUnit && found != Token::AnyText)
 }
 
 fn number_as_text(number: &Number) -> String {
-    let exact = number.as_i64().filter(|integer| integer.unsigned_abs() <= MAX_EXACT);
-    exact.map_or_else(
-        || float_as_text(number.as_f64().unwrap_or(f64::NAN)),
-        |integer| integer.to_string(),
-    )
+    match number.as_i64() {
+        Some(integer) if integer.unsigned_abs() <= MAX_EXACT => integer.to_string(),
+        _ => float_as_text(number.as_f64().unwrap_or(f64::NAN)),
+    }
 }
 
 /// Converts a number like ECMAScript's `Number::toString`: the shortest digits that are read back

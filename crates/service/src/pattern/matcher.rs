@@ -30,7 +30,7 @@ use crate::pattern::{Pattern, key_order};
 ///
 /// [`find`](Matcher::find) visits each branch of the trie at most twice. It takes 70 ns with 2,000
 /// patterns of two pairs. The worst case takes about 0.2 s: 4,000 patterns of 63 matching globs and
-/// a last pair that does not match. The length of the message only affects the look-ups of its
+/// a last pair that does not match. The length of the message only affects the lookups of its
 /// keys.
 pub(crate) struct Matcher<T> {
     root: Node<T>,
@@ -84,24 +84,27 @@ impl<T> Matcher<T> {
         message: &impl Compared,
         passed: &[Pattern],
     ) -> Option<(&Pattern, &T)> {
-        let search = |thorough| Search { message, passed, thorough }.from(&self.root, None);
-        search(false).or_else(|| search(true)).map(|(pattern, item)| (pattern, item))
+        let search = |branches| Search { message, passed, branches }.from(&self.root, None);
+        let (pattern, item) = search(Branches::Preferred).or_else(|| search(Branches::All))?;
+        Some((pattern, item))
     }
 
     /// Iterates over all patterns in the order of the search, but a pattern comes before its
     /// extensions.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Pattern, &T)> {
         let mut stack = vec![&self.root];
-        let mut nodes = std::iter::from_fn(move || {
-            let node = stack.pop()?;
-            for choice in node.choices.iter().rev() {
-                stack.extend(choice.globs.iter().rev().map(|(_, next)| next));
-                stack.extend(choice.exact.values().rev());
+        std::iter::from_fn(move || {
+            while let Some(node) = stack.pop() {
+                for choice in node.choices.iter().rev() {
+                    stack.extend(choice.globs.iter().rev().map(|(_, next)| next));
+                    stack.extend(choice.exact.values().rev());
+                }
+                if let Some((pattern, item)) = &node.entry {
+                    return Some((pattern, item));
+                }
             }
-            Some(node)
-        });
-        std::iter::from_fn(move || nodes.find_map(|node| node.entry.as_ref()))
-            .map(|(pattern, item)| (pattern, item))
+            None
+        })
     }
 }
 
@@ -114,8 +117,14 @@ impl<T> Default for Matcher<T> {
 struct Search<'m, M> {
     message: &'m M,
     passed: &'m [Pattern],
-    /// Whether to try all matching branches for a key, and not only the preferred one.
-    thorough: bool,
+    branches: Branches,
+}
+
+/// Which of the matching branches for a key a search follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Branches {
+    Preferred,
+    All,
 }
 
 impl<M: Compared> Search<'_, M> {
@@ -128,14 +137,17 @@ impl<M: Compared> Search<'_, M> {
         node: &'t Node<T>,
         found: Option<&'t (Pattern, T)>,
     ) -> Option<&'t (Pattern, T)> {
-        let found =
-            node.entry.as_ref().filter(|(pattern, _)| !self.passed.contains(pattern)).or(found);
+        let here = node.entry.as_ref().filter(|(pattern, _)| !self.passed.contains(pattern));
+        let found = here.or(found);
         for choice in &node.choices {
             let Some(text) = self.message.compared(&choice.key) else { continue };
-            let most = if self.thorough { usize::MAX } else { 1 };
-            let further = choice.branches(text).take(most).find_map(|next| self.from(next, found));
-            if further.is_some() {
-                return further;
+            for next in choice.branches(text) {
+                if let Some(further) = self.from(next, found) {
+                    return Some(further);
+                }
+                if self.branches == Branches::Preferred {
+                    break;
+                }
             }
         }
         found
@@ -152,13 +164,14 @@ impl<T> Node<T> {
     }
 
     fn choice_or_new(&mut self, key: &str) -> &mut Choice<T> {
-        let place = self.place(key).unwrap_or_else(|place| {
-            self.choices.insert(
-                place,
-                Choice { key: key.into(), exact: BTreeMap::new(), globs: Vec::new() },
-            );
-            place
-        });
+        let place = match self.place(key) {
+            Ok(place) => place,
+            Err(place) => {
+                let choice = Choice { key: key.into(), exact: BTreeMap::new(), globs: Vec::new() };
+                self.choices.insert(place, choice);
+                place
+            }
+        };
         &mut self.choices[place]
     }
 
@@ -205,13 +218,17 @@ impl<T> Choice<T> {
         if !is_glob(value) {
             return self.exact.entry(value.into()).or_insert_with(Node::new);
         }
-        let place = self.globs.iter().position(|(glob, _)| **glob == *value).unwrap_or_else(|| {
-            let rank = |glob: &str| (Reverse(specificity(glob)), glob.to_owned());
-            let place = self.globs.partition_point(|(glob, _)| rank(glob) < rank(value));
-            self.globs.insert(place, (value.into(), Node::new()));
-            place
-        });
-        &mut self.globs[place].1
+        let place = match self.globs.iter().position(|(glob, _)| **glob == *value) {
+            Some(place) => place,
+            None => {
+                let rank = |glob: &str| (Reverse(specificity(glob)), glob.to_owned());
+                let place = self.globs.partition_point(|(glob, _)| rank(glob) < rank(value));
+                self.globs.insert(place, (value.into(), Node::new()));
+                place
+            }
+        };
+        let (_, next) = &mut self.globs[place];
+        next
     }
 
     fn forget(&mut self, value: &str) {

@@ -79,7 +79,10 @@ impl Pattern {
                 None => pairs.push((key.clone(), allowed.clone())),
             }
         }
-        (pairs.len() <= MAX_PAIRS).then(|| Pattern::sorted(pairs))
+        if pairs.len() > MAX_PAIRS {
+            return None;
+        }
+        Some(Pattern::sorted(pairs))
     }
 
     fn sorted(mut pairs: Vec<(Box<str>, Box<str>)>) -> Pattern {
@@ -89,26 +92,19 @@ impl Pattern {
 
     fn of(message: &Map<String, Value>) -> Result<Pattern, PatternError> {
         let mut pairs = Vec::new();
-        let counts = |(key, value): &(&String, &Value)| !value.is_null() && !key.ends_with('$');
-        for (key, value) in message.iter().filter(counts) {
+        for (key, value) in message {
+            if value.is_null() || key.ends_with('$') {
+                continue;
+            }
             if key.len() > MAX_KEY_BYTES {
                 let bytes = key.len();
                 let problem = format!("a key has {bytes} bytes, but the limit is {MAX_KEY_BYTES}");
                 return Err(PatternError(problem));
             }
-            let problem = match value {
-                Value::Array(_) => "is a list; use text, a number, true or false".to_owned(),
-                Value::Object(_) => "is an object; use text, a number, true or false".to_owned(),
-                value => {
-                    let text = as_text(value).unwrap_or_default();
-                    if text.len() <= MAX_VALUE_BYTES {
-                        pairs.push((key.as_str().into(), text.into()));
-                        continue;
-                    }
-                    format!("has {} bytes, but the limit is {MAX_VALUE_BYTES}", text.len())
-                }
-            };
-            return Err(PatternError(format!("the value of the key `{key}` {problem}")));
+            let text = value_text(value).map_err(|problem| {
+                PatternError(format!("the value of the key `{key}` {problem}"))
+            })?;
+            pairs.push((key.as_str().into(), text));
         }
         if pairs.len() > MAX_PAIRS {
             let count = pairs.len();
@@ -118,6 +114,21 @@ impl Pattern {
         }
         Ok(Pattern::sorted(pairs))
     }
+}
+
+/// Converts a value to the text that a pattern stores, or says why it cannot be in a pattern.
+fn value_text(value: &Value) -> Result<Box<str>, String> {
+    let text = match value {
+        Value::Array(_) => return Err("is a list; use text, a number, true or false".to_owned()),
+        Value::Object(_) => {
+            return Err("is an object; use text, a number, true or false".to_owned());
+        }
+        value => as_text(value).unwrap_or_default(),
+    };
+    if text.len() > MAX_VALUE_BYTES {
+        return Err(format!("has {} bytes, but the limit is {MAX_VALUE_BYTES}", text.len()));
+    }
+    Ok(text.into())
 }
 
 /// Compares keys by their UTF-16 units, like JavaScript. Seneca visits keys in this order.
@@ -233,8 +244,9 @@ impl IntoPattern for &Value {
 
 impl<T: Borrow<Value>> IntoPattern for (&str, T) {
     fn into_pattern(self) -> Result<Pattern, PatternError> {
-        let mut pairs = object(self.1.borrow())?.clone();
-        pairs.extend(parse(self.0)?);
+        let (text, value) = self;
+        let mut pairs = object(value.borrow())?.clone();
+        pairs.extend(parse(text)?);
         Pattern::of(&pairs)
     }
 }

@@ -43,13 +43,17 @@ pub(crate) fn write_key(f: &mut impl fmt::Write, key: &str) -> fmt::Result {
 
 /// Writes a value in a form that [`parse`] reads back. Only its [`as_text`] is preserved.
 pub(crate) fn write_value(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
-    let reads_as =
-        |text: &str| typed(text).ok().and_then(|value| as_text(&value).map(|read| read == text));
-    if is_plain(text) && reads_as(text) == Some(true) {
+    if is_plain(text) && reads_back_unchanged(text) {
         f.write_str(text)
     } else {
         write_quoted(f, text)
     }
+}
+
+/// Returns whether text keeps its form when it is parsed without quotes. `1.0` and `null` don't.
+fn reads_back_unchanged(text: &str) -> bool {
+    let Ok(value) = typed(text) else { return false };
+    as_text(&value).is_some_and(|read| read == text)
 }
 
 fn write_quoted(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
@@ -155,9 +159,12 @@ impl<'t> Parser<'t> {
     fn separator(&mut self, closing: char) -> Result<(), String> {
         let end = self.at;
         self.skip_space();
+        if self.takes(',') {
+            return Ok(());
+        }
         match self.peek() {
             None => Ok(()),
-            Some(c) if c == closing || self.takes(',') => Ok(()),
+            Some(c) if c == closing => Ok(()),
             Some(':') => self.fail("a value that contains a colon needs quotes"),
             Some(c) if c == '}' || c == ']' => self.fail(format!("unexpected `{c}`")),
             Some(_) if self.at > end => Ok(()),
@@ -234,7 +241,11 @@ impl<'t> Parser<'t> {
                 }
                 '\\' => match rest.next() {
                     Some('\'') => json.push('\''),
-                    escape => json.extend(['\\'].into_iter().chain(escape)),
+                    Some(escaped) => {
+                        json.push('\\');
+                        json.push(escaped);
+                    }
+                    None => break,
                 },
                 '"' => json.push_str("\\\""),
                 _ => json.push(c),
@@ -247,10 +258,13 @@ impl<'t> Parser<'t> {
         self.at = self.text.len() - self.rest().trim_start_matches(is_space).len();
     }
 
+    /// Consumes the next character if it is `wanted`, and returns whether it did.
     fn takes(&mut self, wanted: char) -> bool {
-        let takes = self.rest().starts_with(wanted);
-        self.at += if takes { wanted.len_utf8() } else { 0 };
-        takes
+        let is_next = self.rest().starts_with(wanted);
+        if is_next {
+            self.at += wanted.len_utf8();
+        }
+        is_next
     }
 
     fn peek(&self) -> Option<char> {
@@ -277,7 +291,10 @@ fn typed(text: &str) -> Result<Value, &'static str> {
         "true" => Ok(Value::Bool(true)),
         "false" => Ok(Value::Bool(false)),
         "null" => Ok(Value::Null),
-        _ => Ok(number(text)?.map_or_else(|| text.into(), Value::Number)),
+        _ => match number(text)? {
+            Some(number) => Ok(Value::Number(number)),
+            None => Ok(text.into()),
+        },
     }
 }
 
@@ -305,9 +322,14 @@ fn number(text: &str) -> Result<Option<Number>, &'static str> {
     }
     // JavaScript has only one type of number, so 1.0 and 1e3 are integers.
     let is_whole = number.fract() == 0.0 && number.abs() <= (1u64 << 53) as f64;
-    let whole = text.parse::<i128>().ok().or(is_whole.then_some(number as i128));
+    let whole = match text.parse::<i128>() {
+        Ok(whole) => Some(whole),
+        Err(_) if is_whole => Some(number as i128),
+        Err(_) => None,
+    };
     let exact = whole.and_then(Number::from_i128);
-    exact.or_else(|| Number::from_f64(number)).ok_or(TOO_LARGE).map(Some)
+    let number = exact.or_else(|| Number::from_f64(number)).ok_or(TOO_LARGE)?;
+    Ok(Some(number))
 }
 
 const NOT_DECIMAL: &str = "write this number with decimal digits only, or put it in quotes";

@@ -69,12 +69,18 @@ pub(super) fn sent(error: &ActError) -> Message {
 /// Seneca's clients read a handler's own code from `orig.code`, `orig.orig.code` or
 /// `details.orig$.code`, and its other fields from the top level.
 fn sent_failure(failure: &Failure) -> Message {
-    let (message, code, details) = (failure.message(), failure.code(), failure.details());
+    let message = failure.message();
+    let code = failure.code();
+    let details = failure.details();
     let mut sent = standard(code::EXECUTE, message);
-    let own = details.and_then(Value::as_object).into_iter().flatten();
-    // Old clients treat an object with a `length` as an array.
-    let own = own.filter(|(key, _)| is_own(key) && *key != "length");
-    sent.extend(own.map(|(key, value)| (key.clone(), value.clone())));
+    if let Some(Value::Object(fields)) = details {
+        for (key, value) in fields {
+            // Old clients treat an object with a `length` as an array.
+            if is_own(key) && key != "length" {
+                sent.insert(key.clone(), value.clone());
+            }
+        }
+    }
     let mut whole = json!({ "message": message, "code": code });
     if let Some(details) = details {
         whole["details"] = details.clone();
@@ -100,11 +106,12 @@ pub(crate) struct WireError {
 
 impl WireError {
     pub(super) fn read(text: &str, is_not_run: bool) -> WireError {
-        let read = || serde_json::from_str::<Value>(text).map_err(|error| error.to_string());
-        let error = json::check(text).and_then(|()| read());
-        let error = error.unwrap_or_else(
-            |problem| json!({ "message": format!("the error cannot be read: {problem}") }),
-        );
+        let parsed = json::check(text)
+            .and_then(|()| serde_json::from_str::<Value>(text).map_err(|error| error.to_string()));
+        let error = match parsed {
+            Ok(error) => error,
+            Err(problem) => json!({ "message": format!("the error cannot be read: {problem}") }),
+        };
         WireError { error, is_not_run }
     }
 
@@ -112,50 +119,61 @@ impl WireError {
         text_at(&self.error, "message")
     }
 
-    /// Returns whether the action did not end in time.
-    pub(crate) fn says_timeout(&self) -> bool {
-        text_at(&self.error, "code") == Some(code::TIMED_OUT)
+    fn code(&self) -> Option<&str> {
+        text_at(&self.error, "code")
     }
 
-    /// Returns whether no action was run because the connection must not be used any more.
+    /// Returns the code of the error that this one wraps.
+    fn inner_code(&self) -> Option<&str> {
+        text_at(self.error.get("orig")?, "code")
+    }
+
+    /// Returns whether the action did not end in time.
+    pub(crate) fn says_timeout(&self) -> bool {
+        self.code() == Some(code::TIMED_OUT)
+    }
+
+    /// Returns whether no action was run because the connection must not be used anymore.
     pub(crate) fn says_reconnect(&self) -> bool {
-        self.is_not_run && text_at(&self.error, "code") == Some(code::RECONNECT)
+        self.is_not_run && self.code() == Some(code::RECONNECT)
     }
 
     /// Returns whether no action was run for this message. Seneca names the message in its error.
     /// If that is another message, a handler was run, and passed on the error of its own call.
     pub(crate) fn is_not_run(&self, message: &Fields<'_>) -> bool {
-        let named = || {
-            let (_, named) = self.message()?.split_once(NOT_FOUND)?;
-            text::parse(named.rsplit_once(NO_DEFAULT)?.0).ok()
-        };
+        if self.is_not_run {
+            return true;
+        }
+        if self.code() != Some(code::NOT_FOUND) {
+            return false;
+        }
+        let Some(named) = self.named_message() else { return false };
         // Seneca abbreviates lists and objects, so they are not compared.
         let is_same = |(key, value): (&String, &Value)| {
             value.is_array() || value.is_object() || message.compared(key) == as_text(value)
         };
-        let is_named = || {
-            named().is_some_and(|named| named.len() == message.len() && named.iter().all(is_same))
-        };
-        self.is_not_run || text_at(&self.error, "code") == Some(code::NOT_FOUND) && is_named()
+        named.len() == message.len() && named.iter().all(is_same)
+    }
+
+    /// Returns the message for which Seneca says that it found no action.
+    fn named_message(&self) -> Option<Message> {
+        let (_, rest) = self.message()?.split_once(NOT_FOUND)?;
+        let (named, _) = rest.rsplit_once(NO_DEFAULT)?;
+        text::parse(named).ok()
     }
 
     /// Returns whether another provider may answer, if the call may run twice.
     pub(crate) fn may_be_repeated(&self) -> bool {
         // An agent sends the first one if it lost the program that served the action. The handler
         // of a service that is being closed fails with the second one when it calls others.
-        let is_lost = self
-            .error
-            .pointer("/orig/code")
-            .is_some_and(|own| own == code::CONNECTION_LOST || own == code::STOPPED);
-        is_lost
-            || matches!(
-                text_at(&self.error, "code"),
-                Some(code::NOT_FOUND | code::OVERLOADED | code::CONNECTION_LOST)
-            )
+        let is_lost = matches!(self.inner_code(), Some(code::CONNECTION_LOST | code::STOPPED));
+        let is_unavailable =
+            matches!(self.code(), Some(code::NOT_FOUND | code::OVERLOADED | code::CONNECTION_LOST));
+        is_lost || is_unavailable
     }
 
     /// Converts the error for the caller. `addr` is the address of the provider, `after` the
-    /// time-out of the call, and `len` the length of the request in bytes.
+    /// timeout of the call, and `len` the length of the request in bytes.
     pub(crate) fn into_error(
         self,
         is_not_run: bool,
@@ -163,15 +181,13 @@ impl WireError {
         after: Duration,
         len: usize,
     ) -> ActError {
-        let own_code = text_at(&self.error, "code").unwrap_or(code::EXECUTE);
-        let message = text_at(&self.error, "message").unwrap_or("an error without a message");
+        let own_code = self.code().unwrap_or(code::EXECUTE);
+        let message = self.message().unwrap_or("an error without a message");
         match own_code {
             code::NOT_FOUND if is_not_run => ActError::NotFound { message: message.to_owned() },
             code::TIMED_OUT => ActError::TimedOut { after },
-            // Seneca 0.9 sends this code for a time-out.
-            _ if self.error.pointer("/orig/code").is_some_and(|code| code == "action-timeout") => {
-                ActError::TimedOut { after }
-            }
+            // Seneca 0.9 sends this code for a timeout.
+            _ if self.inner_code() == Some("action-timeout") => ActError::TimedOut { after },
             code::OVERLOADED if is_not_run => ActError::Overloaded { addr: addr.to_owned() },
             code::LINE_TOO_LONG => {
                 let limit = self
@@ -199,23 +215,27 @@ impl WireError {
             |key| [inner, whole].into_iter().flatten().find_map(|error| text_at(error, key));
         let message = found("message").or_else(|| text_at(details?, "message")).unwrap_or(message);
         let failure = Failure::new(found("code").unwrap_or(own_code), message);
-        match whole.and_then(|whole| whole.get("details")).or_else(|| inner?.get("details")) {
-            Some(details) => failure.with_details(details.clone()),
-            None => match self.own_fields() {
-                own if own.is_empty() => failure,
-                own => failure.with_details(own.into()),
-            },
+        let own_details =
+            whole.and_then(|whole| whole.get("details")).or_else(|| inner?.get("details"));
+        if let Some(details) = own_details {
+            return failure.with_details(details.clone());
         }
+        let own_fields = self.own_fields();
+        if own_fields.is_empty() { failure } else { failure.with_details(own_fields.into()) }
     }
 
     /// Returns the fields that a handler of Seneca added to its error, like `status`.
     fn own_fields(&self) -> Message {
-        let errors = [self.error.get("orig"), Some(&self.error)]
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_object);
-        let own = errors.flatten().filter(|(key, _)| is_own(key));
-        own.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let mut own = Message::new();
+        for error in [self.error.get("orig"), Some(&self.error)] {
+            let Some(Value::Object(fields)) = error else { continue };
+            for (key, value) in fields {
+                if is_own(key) {
+                    own.insert(key.clone(), value.clone());
+                }
+            }
+        }
+        own
     }
 }
 

@@ -19,34 +19,43 @@ use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 /// and serde_json does not limit the depth. A line of 4 MB could overflow the stack and end the
 /// process, so the key is refused in all input.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
-/// The most keys of an object, not counting those in its values.
+/// The maximum number of keys in an object, not counting nested objects.
 const MAX_KEYS: usize = 65_536;
-/// Longer messages are cut off in texts for people. The limit is in characters.
+/// Error messages quote at most this many characters of a message.
 const MAX_SHOWN: usize = 1_000;
 
 /// Refuses a JSON text that contains the key [`RESERVED_KEY`]. Other errors are left to the parser.
 pub(crate) fn check(text: &str) -> Result<(), String> {
-    let is_key = |rest: &[u8]| rest.trim_ascii_start().starts_with(b":");
-    let has_key = |text: &[u8]| {
-        let quoted = format!("\"{RESERVED_KEY}\"");
-        let ends = memmem::find_iter(text, &quoted).map(|at| at + quoted.len());
-        ends.into_iter().any(|end| is_key(&text[end..]))
-    };
+    let json = text.as_bytes();
     // Escapes can hide the key. Most texts have none.
-    let found = match memmem::find(text.as_bytes(), b"\\u00") {
-        Some(_) => has_key(&without_ascii_escapes(text.as_bytes())),
-        None => has_key(text.as_bytes()),
+    let has_escapes = memmem::find(json, b"\\u00").is_some();
+    let found = if has_escapes {
+        has_reserved_key(&without_ascii_escapes(json))
+    } else {
+        has_reserved_key(json)
     };
     if found { Err(format!("the key {RESERVED_KEY} is reserved")) } else { Ok(()) }
 }
 
+fn has_reserved_key(json: &[u8]) -> bool {
+    let quoted = format!("\"{RESERVED_KEY}\"");
+    // Only a key is followed by a colon.
+    let is_key = |at: usize| json[at + quoted.len()..].trim_ascii_start().starts_with(b":");
+    memmem::find_iter(json, &quoted).any(is_key)
+}
+
 /// Replaces escapes like `\u0024` by their character.
 fn without_ascii_escapes(json: &[u8]) -> Vec<u8> {
-    let (mut plain, mut rest) = (Vec::with_capacity(json.len()), json);
-    while let Some(first) = rest.first() {
-        let escaped = utf16_unit(rest).and_then(|unit| u8::try_from(unit).ok());
-        plain.push(escaped.unwrap_or(*first));
-        rest = &rest[if escaped.is_some() { 6 } else { 1 }..];
+    let mut plain = Vec::with_capacity(json.len());
+    let mut rest = json;
+    while let Some(&first) = rest.first() {
+        if let Some(escaped) = utf16_unit(rest).and_then(|unit| u8::try_from(unit).ok()) {
+            plain.push(escaped);
+            rest = &rest[r"\u0024".len()..];
+        } else {
+            plain.push(first);
+            rest = &rest[1..];
+        }
     }
     plain
 }
@@ -104,13 +113,16 @@ impl<'a> Fields<'a> {
 
     /// Reads an object without [`check`]. Its values must be checked before they are parsed.
     pub(crate) fn read_unchecked(text: &'a str) -> Result<Fields<'a>, String> {
-        let (fields, error) = Fields::read_part(text);
-        error.map_or(Ok(fields), |error| Err(problem(&error)))
+        match Fields::read_part(text) {
+            (fields, None) => Ok(fields),
+            (_, Some(error)) => Err(problem(&error)),
+        }
     }
 
     /// Reads the fields before the first error, for example before the end of a cut text.
     pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
-        let (mut values, mut json) = (BTreeMap::new(), serde_json::Deserializer::from_str(text));
+        let mut values = BTreeMap::new();
+        let mut json = serde_json::Deserializer::from_str(text);
         let read = FieldsInto(&mut values).deserialize(&mut json).and_then(|()| json.end());
         (Fields { text, values }, read.err())
     }
@@ -154,7 +166,8 @@ impl Compared for Fields<'_> {
         if text.starts_with(['{', '[']) {
             return Some(STRUCTURE.into());
         }
-        as_text(&serde_json::from_str(text).ok()?).map(|text| text.into_owned().into())
+        let value = serde_json::from_str(text).ok()?;
+        Some(Cow::Owned(as_text(&value)?.into_owned()))
     }
 }
 

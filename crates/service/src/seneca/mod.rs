@@ -1,6 +1,8 @@
 //! Seneca's wire format. Each request and each response is a JSON object on a line of its own.
 
 pub(crate) mod json;
+mod errors;
+
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -12,8 +14,6 @@ use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::seneca::json::Fields;
 use crate::sync;
-
-mod errors;
 
 pub(crate) use errors::WireError;
 
@@ -36,12 +36,12 @@ pub(crate) const INVALID_JSON: &str = "invalid_json";
 pub(crate) fn random_name() -> String {
     const CHARACTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut rest = u128::from(sync::unpredictable());
-    let next = |_| {
-        let character = CHARACTERS[(rest % 36) as usize];
+    let mut name = String::with_capacity(12);
+    for _ in 0..12 {
+        name.push(char::from(CHARACTERS[(rest % 36) as usize]));
         rest /= 36;
-        char::from(character)
-    };
-    (0..12).map(next).collect()
+    }
+    name
 }
 
 /// A received request.
@@ -49,7 +49,7 @@ pub(crate) struct Request<'a> {
     pub(crate) envelope: Envelope<'a>,
     /// Whether the caller waits for an answer.
     pub(crate) sync: bool,
-    /// The time-out of the caller, if it sent one.
+    /// The timeout of the caller, if it sent one.
     pub(crate) timeout: Option<Duration>,
     /// The caller's clock when it sent the request, in milliseconds.
     pub(crate) sent: Option<f64>,
@@ -85,7 +85,8 @@ fn read_line(line: &[u8]) -> Result<Fields<'_>, String> {
 /// Reads the fields of a line of which only the beginning was kept.
 fn read_beginning(line: &[u8]) -> Fields<'_> {
     let line = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    Fields::read_part(line).0
+    let (fields, _error) = Fields::read_part(line);
+    fields
 }
 
 fn is_number(text: &str) -> bool {
@@ -183,11 +184,14 @@ impl<'a> Request<'a> {
         if envelope.id.is_none() {
             let problem = format!("`id` must be a string of 1 to {NAME_BYTES} bytes, or a number");
             return refuse("no_message_id", &problem);
-        } else if line.get("kind") != Some("\"act\"") {
+        }
+        if line.get("kind") != Some("\"act\"") {
             return refuse("invalid_kind_act", "`kind` must be \"act\"");
-        } else if names_instance(envelope.origin) {
+        }
+        if names_instance(envelope.origin) {
             return refuse("own_message", "`origin` is the receiver itself");
-        } else if names_instance(envelope.track) {
+        }
+        if names_instance(envelope.track) {
             return refuse("message_loop", "`track` contains the receiver: the message came back");
         }
         let Some(act) = line.get("act") else {
@@ -196,8 +200,14 @@ impl<'a> Request<'a> {
         let number = |text: Option<&str>| serde_json::from_str::<f64>(text?).ok();
         let timeout = number(line.get("timeout"))
             .and_then(|timeout| Duration::try_from_secs_f64(timeout / 1_000.0).ok());
-        let (sync, sent) = (envelope.sync != Some("false"), number(envelope.client_sent));
-        Ok(Request { envelope, sync, timeout, sent, act, passed: line.get("passed") })
+        Ok(Request {
+            envelope,
+            sync: envelope.sync != Some("false"),
+            timeout,
+            sent: number(envelope.client_sent),
+            act,
+            passed: line.get("passed"),
+        })
     }
 
     /// Reads the keys of the message.
@@ -212,8 +222,8 @@ impl<'a> Request<'a> {
         if passed.len() > MAX_PASSED {
             return Err(format!("`passed` has more than {MAX_PASSED} patterns"));
         }
-        let custom =
-            message.get("custom$").filter(|custom| custom.starts_with('{') && custom.len() > 2);
+        let is_filled_object = |json: &&str| json.starts_with('{') && *json != "{}";
+        let custom = message.get("custom$").filter(is_filled_object);
         Ok(Metadata {
             transaction: self.envelope.transaction().into(),
             custom: custom.map(Into::into),
@@ -235,7 +245,7 @@ pub(crate) fn request(
     act: &str,
 ) -> String {
     let Metadata { transaction, custom, passed, .. } = metadata;
-    // Round up, because a time-out of 0 ms would already have passed.
+    // Round up, because a timeout of 0 ms would already have passed.
     let timeout = timeout.as_micros().div_ceil(1_000);
     let mut line = String::with_capacity(act.len() + 2 * instance.len() + 256);
     push(&mut line, &["/", transaction, r#"","kind":"act","origin":""#, instance]);
@@ -267,7 +277,9 @@ pub(crate) fn with_id(id: &str, request: &str) -> Vec<u8> {
 pub(crate) type Outcome = Result<String, ActError>;
 
 fn push(line: &mut String, parts: &[&str]) {
-    parts.iter().for_each(|part| line.push_str(part));
+    for part in parts {
+        line.push_str(part);
+    }
 }
 
 /// Returns a response with its line feed. `head` is the head for the request, and `now` is in
@@ -275,7 +287,10 @@ fn push(line: &mut String, parts: &[&str]) {
 pub(crate) fn answer(head: &str, now: u64, outcome: &Outcome) -> Vec<u8> {
     match outcome {
         Ok(result) => finish(head, now, r#","res":"#, result),
-        Err(error) => finish_with_error(head, now, is_not_run(error), errors::sent(error)),
+        Err(error) if is_not_run(error) => finish_not_run(head, now, errors::sent(error)),
+        Err(error) => {
+            finish(head, now, r#","error":"#, &Value::from(errors::sent(error)).to_string())
+        }
     }
 }
 
@@ -290,7 +305,7 @@ pub(crate) fn is_not_run(error: &ActError) -> bool {
 
 /// Returns a response to a refused request, or to a line that is not a request.
 pub(crate) fn refusal(head: &str, now: u64, code: &str, problem: &str) -> Vec<u8> {
-    finish_with_error(head, now, true, errors::standard(code, problem))
+    finish_not_run(head, now, errors::standard(code, problem))
 }
 
 /// Returns a response to a request of more than `limit` bytes.
@@ -298,14 +313,14 @@ pub(crate) fn too_long(head: &str, now: u64, limit: usize) -> Vec<u8> {
     let problem = format!("the limit is {limit} bytes (`line_bytes`)");
     let mut error = errors::standard(code::LINE_TOO_LONG, &problem);
     error.insert("limit".to_owned(), limit.into());
-    finish_with_error(head, now, true, error)
+    finish_not_run(head, now, error)
 }
 
-fn finish_with_error(head: &str, now: u64, is_not_run: bool, error: Message) -> Vec<u8> {
+/// Completes a response with an error, and declares that no action was run.
+fn finish_not_run(head: &str, now: u64, error: Message) -> Vec<u8> {
     // `not_run` is not a field of the error: Seneca's handlers pass on errors of their own calls
     // unchanged, and these handlers were run.
-    let name = if is_not_run { r#","not_run":true,"error":"# } else { r#","error":"# };
-    finish(head, now, name, &Value::from(error).to_string())
+    finish(head, now, r#","not_run":true,"error":"#, &Value::from(error).to_string())
 }
 
 fn finish(head: &str, now: u64, name: &str, value: &str) -> Vec<u8> {
@@ -341,18 +356,22 @@ impl<'a> Response<'a> {
         let is_not_run = line.get("not_run") == Some("true");
         let error = line.get("error").map(|error| WireError::read(error, is_not_run));
         let Some(id) = line.get("id").and_then(unquoted) else {
-            return Err(match &error {
-                Some(error) if error.says_reconnect() => NoResponse::Reconnect,
-                Some(error) if error.message().is_some() => {
-                    NoResponse::Refusal(error.message().unwrap_or_default().to_owned())
-                }
-                _ => NoResponse::Junk("it has no `id`".to_owned()),
-            });
+            if error.as_ref().is_some_and(WireError::says_reconnect) {
+                return Err(NoResponse::Reconnect);
+            }
+            return match error.as_ref().and_then(WireError::message) {
+                Some(message) => Err(NoResponse::Refusal(message.to_owned())),
+                None => Err(NoResponse::Junk("it has no `id`".to_owned())),
+            };
         };
         if line.get("kind") != Some("\"res\"") {
             return Err(NoResponse::Junk("`kind` is not \"res\"".to_owned()));
         }
-        Ok(Response { id, outcome: error.map_or(Ok(line.get("res").unwrap_or("null")), Err) })
+        let outcome = match error {
+            Some(error) => Err(error),
+            None => Ok(line.get("res").unwrap_or("null")),
+        };
+        Ok(Response { id, outcome })
     }
 
     /// Returns the id of a response of which only the beginning was kept.

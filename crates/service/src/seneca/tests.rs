@@ -48,7 +48,7 @@ fn written_requests_are_read_back() {
     let empty = write(timeout, "{}");
     assert_eq!(parsed(&empty)["act"], json!({"custom$": {"user": "anna"}}));
 
-    // Shorter time-outs are rounded up to 1 ms.
+    // Shorter timeouts are rounded up to 1 ms.
     let hurried = write(Duration::from_micros(100), act);
     assert_eq!(parsed(&hurried)["timeout"], 1);
 
@@ -178,7 +178,7 @@ fn not_run_is_sent_only_if_no_action_was_run() {
 
 /// Seneca breaks the text of a long message into lines, and removes only the line feeds.
 #[test]
-fn long_messages_are_recognised_in_errors_of_seneca() {
+fn long_messages_are_recognized_in_errors_of_seneca() {
     let text = "seneca: No matching action pattern found for {  role: 'api',  cmd: 'nosuch',  \
         list: [ 1, [Array] ]}, and no default result provided (using a default$ property).";
     let error =

@@ -41,25 +41,26 @@ impl Action {
                 // end the line in which the result is sent.
                 text = text.replace('\n', " ");
             }
-            match text.as_bytes().first() {
-                Some(b'{' | b'[' | b'n') => Ok(text),
-                _ => Err(ActError::InvalidResult(format!(
-                    "{text} is neither an object, an array nor null"
-                ))),
+            // Of all JSON values, only null begins with an `n`.
+            if !text.starts_with(['{', '[', 'n']) {
+                let problem = format!("{text} is neither an object, an array nor null");
+                return Err(ActError::InvalidResult(problem));
             }
+            Ok(text)
         };
         Arc::new(Action { handler: Box::new(handler), parsed_bytes: json::parsed_bytes::<M> })
     }
 
     /// Runs the handler with a message as JSON. A panic becomes the error of the call.
     pub(crate) fn run(&self, message: &str, context: Context) -> Outcome {
-        context.run(|| threads::caught(|| (self.handler)(message))).unwrap_or_else(|text| {
-            log::error!("a handler panicked: {text}");
-            Err(ActError::Failed(Failure::new(
-                "handler_panicked",
-                format!("the handler panicked: {text}"),
-            )))
-        })
+        match context.run(|| threads::caught(|| (self.handler)(message))) {
+            Ok(outcome) => outcome,
+            Err(panic) => {
+                log::error!("a handler panicked: {panic}");
+                let text = format!("the handler panicked: {panic}");
+                Err(ActError::Failed(Failure::new("handler_panicked", text)))
+            }
+        }
     }
 }
 
@@ -106,6 +107,7 @@ impl Actions {
     }
 
     pub(crate) fn clear(&self) {
+        // Drop the handlers after the lock is released.
         let removed = std::mem::take(&mut *self.matcher.lock());
         drop(removed);
     }

@@ -12,9 +12,11 @@ use crate::sync;
 
 /// The number of answers that are kept.
 const MAX_ANSWERS: usize = 4_096;
-/// The total size of the kept answers, in bytes. An answer above 1 MiB, a sixteenth of this, is not
-/// kept. If its request is repeated, it gets no answer, but does not run again either.
+/// The total size of the kept answers, in bytes.
 const MAX_BYTES: usize = 16 << 20;
+/// A larger answer is not kept. If its request is repeated, it gets no answer, but does not run
+/// again either.
+const MAX_ANSWER_BYTES: usize = 1 << 20;
 /// The number of connections that can wait for the same answer.
 const MAX_WAITING: usize = 16;
 
@@ -85,25 +87,31 @@ impl Answers {
         let mut state = self.state.lock();
         let before = state.answers.remove(&key);
         if was_run {
-            let kept = if answer.len() <= MAX_BYTES / 16 { answer.clone() } else { Arc::default() };
-            state.bytes += kept.len();
-            state.oldest.push_back(key);
-            state.answers.insert(key, Answer::Given(kept));
-        }
-        while state.bytes > MAX_BYTES || state.oldest.len() > MAX_ANSWERS {
-            let Some(oldest) = state.oldest.pop_front() else { break };
-            if let Some(Answer::Given(answer)) = state.answers.remove(&oldest) {
-                state.bytes -= answer.len();
-            }
+            state.keep(key, answer);
         }
         drop(state);
         if let Some(Answer::Awaited(waiting)) = before
             && !answer.is_empty()
         {
-            waiting
-                .iter()
-                .filter_map(Weak::upgrade)
-                .for_each(|outbox| outbox.send_or_close_by(answer, sync::now()));
+            for outbox in waiting.iter().filter_map(Weak::upgrade) {
+                outbox.send_or_close_by(answer, sync::now());
+            }
+        }
+    }
+}
+
+impl State {
+    /// Keeps an answer, and forgets the oldest answers that no longer fit.
+    fn keep(&mut self, key: Key, answer: &Arc<Vec<u8>>) {
+        let kept = if answer.len() <= MAX_ANSWER_BYTES { answer.clone() } else { Arc::default() };
+        self.bytes += kept.len();
+        self.oldest.push_back(key);
+        self.answers.insert(key, Answer::Given(kept));
+        while self.bytes > MAX_BYTES || self.oldest.len() > MAX_ANSWERS {
+            let Some(oldest) = self.oldest.pop_front() else { break };
+            if let Some(Answer::Given(answer)) = self.answers.remove(&oldest) {
+                self.bytes -= answer.len();
+            }
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Caller {
     pub(crate) outbox: Arc<Outbox>,
     in_flight: Mutex<InFlight>,
     finished: Condvar,
-    /// The time of the last line, in milliseconds since 1970. At first, that of the connection.
+    /// When the last line arrived, or else the connection, in milliseconds since 1970.
     used: AtomicU64,
     /// Whether the caller has completed the handshake, or needs none.
     has_handshake: AtomicBool,
@@ -44,15 +44,14 @@ impl Caller {
         now: u64,
         has_handshake: bool,
     ) -> Caller {
-        let (used, has_handshake) = (AtomicU64::new(now), AtomicBool::new(has_handshake));
         Caller {
             id,
             addr,
             outbox,
             in_flight: Mutex::default(),
             finished: Condvar::new(),
-            used,
-            has_handshake,
+            used: AtomicU64::new(now),
+            has_handshake: AtomicBool::new(has_handshake),
             is_served: AtomicBool::new(false),
         }
     }
@@ -85,12 +84,13 @@ impl Caller {
     /// sent.
     pub(crate) fn idle_since(&self) -> Option<u64> {
         let is_idle = self.in_flight.lock().requests == 0 && !self.outbox.is_sending();
-        is_idle.then(|| self.used.load(Ordering::Relaxed))
+        if is_idle { Some(self.used.load(Ordering::Relaxed)) } else { None }
     }
 
     /// Counts a request as in progress. Waits while there are too many.
     pub(crate) fn begin(&self) {
-        self.wait_for(MAX_IN_FLIGHT - 1).requests += 1;
+        let mut in_flight = self.wait_for(MAX_IN_FLIGHT - 1);
+        in_flight.requests += 1;
     }
 
     /// Counts a request as finished.
@@ -107,7 +107,7 @@ impl Caller {
     pub(crate) fn wait_until_done(&self) {
         let mut in_flight = self.wait_for(0);
         while self.outbox.is_sending() {
-            in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).0;
+            in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).guard;
         }
     }
 
@@ -116,7 +116,7 @@ impl Caller {
         let mut in_flight = self.in_flight.lock();
         while in_flight.requests > most && !self.outbox.is_closed() {
             in_flight.is_awaited = true;
-            in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).0;
+            in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).guard;
         }
         in_flight.is_awaited = false;
         in_flight

@@ -10,8 +10,13 @@ use crate::lock::{Condvar, Mutex};
 use crate::server::queue::{Answer, Queue, gone_before};
 use crate::sync;
 
-/// An inbox, with the time in which it has to answer.
-type Member = (Arc<Queue>, Option<Duration>);
+/// An inbox in a group.
+#[derive(Clone)]
+struct Member {
+    queue: Arc<Queue>,
+    /// The time in which the inbox has to answer.
+    timeout: Option<Duration>,
+}
 
 #[derive(Default)]
 pub(crate) struct Group {
@@ -31,25 +36,33 @@ struct State {
 impl Group {
     pub(crate) fn add(&self, queue: &Arc<Queue>, timeout: Option<Duration>) {
         let mut state = self.state.lock();
-        state.members.retain(|(other, _)| !Arc::ptr_eq(other, queue));
-        state.members.push((queue.clone(), timeout));
+        state.remove(queue);
+        state.members.push(Member { queue: queue.clone(), timeout });
         self.changed.notify_all();
     }
 
     /// Returns whether the caller has to start the thread that waits for the end of `linger`.
     pub(crate) fn remove(&self, queue: &Arc<Queue>, linger: Duration) -> bool {
         let mut state = self.state.lock();
-        state.members.retain(|(other, _)| !Arc::ptr_eq(other, queue));
-        let before = state.lingers_until;
-        state.lingers_until = before.max((!linger.is_zero()).then(|| sync::now() + linger));
-        before.is_none() && !linger.is_zero()
+        state.remove(queue);
+        if linger.is_zero() {
+            return false;
+        }
+        let has_timer = state.lingers_until.is_some();
+        let end = sync::now() + linger;
+        state.lingers_until = Some(state.lingers_until.map_or(end, |before| before.max(end)));
+        !has_timer
     }
 
-    /// The time for which that thread still has to wait. After `None` it ends.
+    /// Returns how much longer that thread has to wait, or `None` if the lingering is over.
     pub(crate) fn timer_waits_for(&self) -> Option<Duration> {
         let mut state = self.state.lock();
-        state.lingers_until.take_if(|end| *end <= sync::now());
-        state.lingers_until.map(|_| state.time_left())
+        let left = state.time_left();
+        if left.is_zero() {
+            state.lingers_until = None;
+            return None;
+        }
+        Some(left)
     }
 
     /// Refuses the calls that wait for an inbox.
@@ -67,8 +80,9 @@ impl Group {
     /// Gives a call to the least busy inbox, and to the next one if it is not run there.
     pub(crate) fn handle(&self, message: &RawValue) -> Answer {
         let context = Context::current().ok_or_else(gone_before)?;
-        let (mut tried, mut refusal) = (Vec::new(), gone_before());
-        while let Some((queue, timeout)) = self.next(&tried, &context) {
+        let mut tried = Vec::new();
+        let mut refusal = gone_before();
+        while let Some(Member { queue, timeout }) = self.next(&tried, &context) {
             match queue.handle(message, &context, timeout) {
                 Err(failure) if failure.is_not_run() => refusal = failure,
                 answer => return answer,
@@ -78,23 +92,32 @@ impl Group {
         Err(refusal)
     }
 
+    /// Returns the least busy inbox that was not tried yet. If the group is empty but lingers, this
+    /// waits for an inbox.
     fn next(&self, tried: &[Arc<Queue>], context: &Context) -> Option<Member> {
         let mut state = self.state.lock();
         while state.members.is_empty() {
-            let left =
-                Some(state.time_left().min(context.time_left())).filter(|it| !it.is_zero())?;
-            state = self.changed.wait_for(state, left).0;
+            let left = state.time_left().min(context.time_left());
+            if left.is_zero() {
+                return None;
+            }
+            state = self.changed.wait_for(state, left).guard;
         }
-        let is_untried =
-            |index: &usize| !tried.iter().any(|it| Arc::ptr_eq(it, &state.members[*index].0));
-        let untried = (0..state.members.len()).filter(is_untried);
-        let index = untried.min_by_key(|index| state.members[*index].0.len())?;
-        state.members[index..].rotate_left(1);
-        state.members.last().cloned()
+        let was_tried = |member: &Member| tried.iter().any(|it| Arc::ptr_eq(it, &member.queue));
+        let untried = state.members.iter().enumerate().filter(|(_, member)| !was_tried(member));
+        let (index, _) = untried.min_by_key(|(_, member)| member.queue.len())?;
+        // Move it to the end, so that equally busy inboxes take turns.
+        let member = state.members.remove(index);
+        state.members.push(member.clone());
+        Some(member)
     }
 }
 
 impl State {
+    fn remove(&mut self, queue: &Arc<Queue>) {
+        self.members.retain(|member| !Arc::ptr_eq(&member.queue, queue));
+    }
+
     fn time_left(&self) -> Duration {
         self.lingers_until.map_or(Duration::ZERO, |end| end.saturating_duration_since(sync::now()))
     }

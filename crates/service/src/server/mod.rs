@@ -17,7 +17,6 @@ use std::time::Duration;
 use grapevine::support::Unshared;
 
 use crate::lock::Mutex;
-use crate::net::encryption::Refused;
 use crate::net::handshake::{self, Accepted, Handshake};
 use crate::net::outbox::Outbox;
 use crate::net::sockets::{self, Stream};
@@ -28,7 +27,7 @@ use crate::sync::{self, AtomicU64, Ordering, Receiver, Sender, bounded};
 use crate::threads::{self, CLOSING_TIME};
 
 /// The pause after a failed `accept`. The usual reason is a lack of file descriptors.
-const BACK_OFF: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(100);
 /// The same if an idle connection was closed, until its descriptor is free.
 const REUSE_TIME: Duration = Duration::from_millis(1);
 /// The time for a handshake when there are too many connections, in milliseconds. A caller waits
@@ -38,18 +37,26 @@ const HANDSHAKE_MS: u64 = 1_000;
 /// closed.
 const MOVING_TIME: Duration = Duration::from_millis(300);
 
+/// Who a server is meant for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServerKind {
+    /// Other members. Their calls are encrypted if the keys require it.
+    Cluster,
+    /// Callers outside of the cluster. Their calls are never encrypted.
+    Plain,
+}
+
 /// A socket that accepts calls.
 pub(crate) struct Server {
     /// The address of the socket.
     pub(crate) bound: SocketAddr,
-    /// Whether this socket is for callers outside of the cluster. It accepts only plain calls,
-    /// whatever the keys are.
-    pub(crate) is_plain: bool,
+    pub(crate) kind: ServerKind,
     connections: Arc<Connections>,
     /// `None` after the socket was closed.
     listener: Mutex<Option<Arc<Unshared<TcpListener>>>>,
     /// The accepting thread sends a value when it has ended.
-    ended: (Sender<()>, Receiver<()>),
+    report_end: Sender<()>,
+    ended: Receiver<()>,
 }
 
 /// The connections of all servers of a service.
@@ -63,45 +70,31 @@ impl Server {
     /// Binds the socket. Connections are accepted after [`Server::start`].
     pub(crate) fn bind(
         addr: SocketAddr,
-        is_plain: bool,
+        kind: ServerKind,
         connections: &Arc<Connections>,
     ) -> io::Result<Server> {
         let listener = sockets::listen(addr)?;
+        let (report_end, ended) = bounded(1);
         Ok(Server {
             bound: listener.local_addr()?,
-            is_plain,
+            kind,
             connections: connections.clone(),
             listener: Mutex::new(Some(Arc::new(listener))),
-            ended: bounded(1),
+            report_end,
+            ended,
         })
     }
 
     pub(crate) fn start(&self, shared: &Arc<Shared>) -> io::Result<()> {
         let Some(listener) = self.listener.lock().clone() else { return Ok(()) };
-        let (connections, is_plain) = (self.connections.clone(), self.is_plain);
-        let (shared, ended) = (shared.clone(), self.ended.0.clone());
+        let kind = self.kind;
+        let connections = self.connections.clone();
+        let shared = shared.clone();
+        let report_end = self.report_end.clone();
         threads::spawn("service", move || {
-            while !shared.is_closed() {
-                let accepted = listener.accept();
-                if shared.is_closed() {
-                    break;
-                }
-                let started = accepted.and_then(|(stream, addr)| {
-                    start_connection(Stream::new(stream), addr, is_plain, &connections, &shared)
-                });
-                if let Err(error) = started {
-                    shared.counters.refuse("connection_failed", None, &error);
-                    if sockets::is_of_one_connection(&error) {
-                        continue;
-                    }
-                    // An idle connection may hold the descriptor that is missing.
-                    let pause = if connections.close_idle(&shared) { REUSE_TIME } else { BACK_OFF };
-                    // This wait ends early when the service is closed.
-                    let _ = shared.ended.recv_timeout(pause);
-                }
-            }
+            accept_until_closed(&listener, kind, &connections, &shared);
             drop(listener);
-            let _ = ended.send(());
+            let _ = report_end.send(());
         })
     }
 
@@ -113,14 +106,41 @@ impl Server {
         // On some systems, only a new connection ends a waiting `accept`.
         let _ = TcpStream::connect_timeout(&sockets::reachable(self.bound), CLOSING_TIME);
         // Wait until the address is free. No connection is accepted after that.
-        let _ = self.ended.1.recv_timeout(CLOSING_TIME);
+        let _ = self.ended.recv_timeout(CLOSING_TIME);
     }
 }
 
+fn accept_until_closed(
+    listener: &TcpListener,
+    kind: ServerKind,
+    connections: &Arc<Connections>,
+    shared: &Arc<Shared>,
+) {
+    while !shared.is_closed() {
+        let accepted = listener.accept();
+        if shared.is_closed() {
+            break;
+        }
+        let started = accepted.and_then(|(stream, addr)| {
+            start_connection(Stream::new(stream), addr, kind, connections, shared)
+        });
+        let Err(error) = started else { continue };
+        shared.counters.refuse("connection_failed", None, &error);
+        if sockets::is_of_one_connection(&error) {
+            continue;
+        }
+        // An idle connection may hold the descriptor that is missing.
+        let pause = if connections.close_idle(shared) { REUSE_TIME } else { BACKOFF };
+        // This wait ends early when the service is closed.
+        let _ = shared.ended.recv_timeout(pause);
+    }
+}
+
+/// Starts the thread that serves a new connection.
 fn start_connection(
     stream: Stream,
     addr: SocketAddr,
-    is_plain: bool,
+    kind: ServerKind,
     connections: &Arc<Connections>,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
@@ -134,32 +154,37 @@ fn start_connection(
         return Ok(());
     }
     let stream = Arc::new(stream);
-    let (outbox, now) = (Outbox::new(&stream, &shared.unsent), shared.milliseconds(sync::now()));
+    let outbox = Outbox::new(&stream, &shared.unsent);
+    let now = shared.milliseconds(sync::now());
     let id = connections.last_id.fetch_add(1, Ordering::Relaxed);
-    let accepted = (!is_plain).then(|| Accepted::now(&shared.keys));
+    let accepted = match kind {
+        ServerKind::Cluster => Some(Accepted::now(&shared.keys)),
+        ServerKind::Plain => None,
+    };
     let has_handshake = accepted.is_none_or(|accepted| accepted.accepts_plain);
     let caller = Arc::new(Caller::new(id, addr, outbox, now, has_handshake));
     connections.open.lock().insert(id, caller.clone());
     if shared.is_closed() {
         caller.outbox.close();
     }
-    let (shared, open) = (shared.clone(), connections.clone());
+    let shared = shared.clone();
+    let all = connections.clone();
     let started = threads::spawn("connection", move || {
         if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &shared) {
             caller.serve();
-            Requests::serve(handshake, &caller, &shared, is_plain);
+            Requests::serve(handshake, &caller, &shared, kind);
         }
         caller.outbox.close();
         if caller.outbox.was_too_slow() {
-            shared.counters.refuse(
-                "answers_not_read",
-                Some(addr),
-                &"it reads its answers too slowly",
-            );
+            let problem = "it reads its answers too slowly";
+            shared.counters.refuse("answers_not_read", Some(addr), &problem);
         }
-        open.open.lock().remove(&id);
+        all.open.lock().remove(&id);
     });
-    started.inspect_err(|_| drop(connections.open.lock().remove(&id)))
+    if started.is_err() {
+        connections.open.lock().remove(&id);
+    }
+    started
 }
 
 /// Answers the caller's handshake, if the connection needs one. Returns `None` if it fails.
@@ -176,14 +201,14 @@ fn answer_handshake(
             if let Some(session) = handshake.session.take() {
                 caller.outbox.seal(session);
             }
-            return Some(handshake);
+            Some(handshake)
         }
-        Err(Some(Refused(reason, problem))) if !shared.is_closed() => {
-            shared.counters.refuse(reason, Some(caller.addr), &problem);
+        Err(Some(refused)) if !shared.is_closed() => {
+            shared.counters.refuse(refused.reason, Some(caller.addr), &refused.problem);
+            None
         }
-        Err(_) => {}
+        Err(_) => None,
     }
-    None
 }
 
 impl Connections {
@@ -208,9 +233,13 @@ impl Connections {
             let _ = caller.outbox.send(&line, sync::now());
         }
         threads::wait_while(MOVING_TIME, || self.number() > 0);
-        open.iter().for_each(|caller| caller.outbox.close_sending());
+        for caller in &open {
+            caller.outbox.close_sending();
+        }
         threads::wait_while(CLOSING_TIME, || self.number() > 0);
-        open.iter().for_each(|caller| caller.outbox.close());
+        for caller in &open {
+            caller.outbox.close();
+        }
     }
 
     /// Closes an idle connection if the limit is reached. Returns `false` if none is idle.
@@ -224,28 +253,35 @@ impl Connections {
         Connections::close_one(&mut self.open.lock(), shared)
     }
 
-    /// Closes the connection that is idle for longest. Returns `false` if none is idle.
+    /// Closes the connection that has been idle the longest. Returns `false` if none is idle.
     ///
     /// Connections without a finished handshake are closed first if they are older than a second,
     /// or if there are many of them. Otherwise they are closed last, so that new connections do not
     /// displace each other.
     fn close_one(open: &mut HashMap<u64, Arc<Caller>>, shared: &Shared) -> bool {
-        let longest = |has_handshake| {
-            let candidates =
-                open.iter().filter(|(_, caller)| caller.has_handshake() == has_handshake);
-            candidates.filter_map(|(id, caller)| Some((caller.idle_since()?, *id))).min()
-        };
-        let (proven, unproven) = (longest(true), longest(false));
-        let latest = shared.milliseconds(sync::now()).saturating_sub(HANDSHAKE_MS);
-        let are_many = || {
-            open.values().filter(|caller| !caller.has_handshake()).count()
-                > shared.config.connections / 8
-        };
-        let gives_way = unproven.filter(|(since, _)| *since < latest || are_many());
-        let Some((_, id)) = gives_way.or(proven).or(unproven) else { return false };
+        let proven = longest_idle(open.values().filter(|caller| caller.has_handshake()));
+        let unproven = longest_idle(open.values().filter(|caller| !caller.has_handshake()));
+        let overdue_before = shared.milliseconds(sync::now()).saturating_sub(HANDSHAKE_MS);
+        let is_overdue = unproven.is_some_and(|idle| idle.since < overdue_before);
+        let handshakes = open.values().filter(|caller| !caller.has_handshake()).count();
+        let are_many = handshakes > shared.config.connections / 8;
+        let chosen = if is_overdue || are_many { unproven.or(proven) } else { proven.or(unproven) };
+        let Some(Idle { id, .. }) = chosen else { return false };
         if let Some(caller) = open.remove(&id) {
             caller.outbox.close();
         }
         true
     }
+}
+
+/// An idle connection. The smallest one has been idle the longest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Idle {
+    /// In milliseconds since 1970.
+    since: u64,
+    id: u64,
+}
+
+fn longest_idle<'a>(callers: impl Iterator<Item = &'a Arc<Caller>>) -> Option<Idle> {
+    callers.filter_map(|caller| Some(Idle { since: caller.idle_since()?, id: caller.id })).min()
 }

@@ -12,12 +12,20 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 /// For each thread that may run a handler, this many others may wait for the result of a call.
 const MAX_WAITING: usize = 64;
 
-/// A task for the pool. It is called with `false` if it must not run, because the queue is full or
-/// the pool is closed.
-type Task = Box<dyn FnOnce(bool) + Send>;
+/// Tells a task whether it may do its work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    Granted,
+    /// The queue is full, or the pool is closed. The task should only report that.
+    Refused,
+}
+
+type Task = Box<dyn FnOnce(Admission) + Send>;
 
 pub(crate) struct Pool {
-    most: usize,
+    /// The maximum number of handlers that run at the same time.
+    workers: usize,
+    /// The maximum number of waiting tasks.
     queue: usize,
     state: Mutex<State>,
     wake: Condvar,
@@ -37,25 +45,28 @@ struct State {
 }
 
 impl State {
-    /// Returns how many more threads may run a handler. The limit is `most`, and handlers that wait
-    /// for the result of a call do not count. The number is negative if such handlers have
-    /// continued after others took their place.
-    fn free(&self, most: usize) -> isize {
-        (most + self.blocked.min(most * MAX_WAITING)) as isize - (self.threads - self.idle) as isize
+    /// Returns how many threads may be busy. Each blocked handler makes room for another one.
+    fn allowed(&self, workers: usize) -> usize {
+        workers + self.blocked.min(workers * MAX_WAITING)
+    }
+
+    fn busy(&self) -> usize {
+        self.threads - self.idle
     }
 }
 
 impl Pool {
-    pub(crate) fn new(most: usize, queue: usize) -> Arc<Pool> {
-        Arc::new(Pool { most, queue, state: Mutex::default(), wake: Condvar::new() })
+    pub(crate) fn new(workers: usize, queue: usize) -> Arc<Pool> {
+        Arc::new(Pool { workers, queue, state: Mutex::default(), wake: Condvar::new() })
     }
 
     /// Runs a task on the next free thread.
-    pub(crate) fn run(self: &Arc<Self>, task: impl FnOnce(bool) + Send + 'static) {
+    pub(crate) fn run(self: &Arc<Self>, task: impl FnOnce(Admission) + Send + 'static) {
         let mut state = self.state.lock();
         if state.closed || state.waiting.len() >= self.queue {
             drop(state);
-            return task(false);
+            task(Admission::Refused);
+            return;
         }
         state.waiting.push_back(Box::new(task));
         self.wake_thread(state);
@@ -63,11 +74,12 @@ impl Pool {
 
     /// Runs a task before all others, because a handler waits for it. The limit of the queue does
     /// not apply, because the handler keeps its thread until the task ends or times out.
-    pub(crate) fn run_first(self: &Arc<Self>, task: impl FnOnce(bool) + Send + 'static) {
+    pub(crate) fn run_first(self: &Arc<Self>, task: impl FnOnce(Admission) + Send + 'static) {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
-            return task(false);
+            task(Admission::Refused);
+            return;
         }
         state.waiting.push_front(Box::new(task));
         self.wake_thread(state);
@@ -86,13 +98,15 @@ impl Pool {
 
     /// Wakes or starts another thread, if there is work for one and none is coming.
     fn wake_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
-        if state.waiting.is_empty() || state.is_waking || state.free(self.most) <= 0 {
+        let has_room = state.busy() < state.allowed(self.workers);
+        if state.waiting.is_empty() || state.is_waking || !has_room {
             return;
         }
         state.is_waking = true;
         if state.idle > 0 {
             drop(state);
-            return self.wake.notify_one();
+            self.wake.notify_one();
+            return;
         }
         state.threads += 1;
         drop(state);
@@ -113,7 +127,9 @@ impl Pool {
             };
             drop(state);
             log::warn!("cannot start a thread for handlers: {error}");
-            refused.into_iter().for_each(|task| task(false));
+            for task in refused {
+                task(Admission::Refused);
+            }
         }
     }
 
@@ -121,28 +137,28 @@ impl Pool {
         let mut state = self.state.lock();
         state.is_waking = false;
         loop {
-            // Handlers that waited for a call continue, so there are too many threads.
-            if state.free(self.most) < 0 {
+            // Blocked handlers have resumed after other threads took their place.
+            if state.busy() > state.allowed(self.workers) {
                 break;
             }
             if let Some(task) = state.waiting.pop_front() {
                 self.wake_thread(state);
                 // Values that a handler owns may panic when they are dropped.
-                if let Err(text) = threads::caught(|| task(true)) {
+                if let Err(text) = threads::caught(|| task(Admission::Granted)) {
                     log::error!("a handler panicked when it was dropped: {text}");
                 }
                 state = self.state.lock();
                 continue;
             }
-            if state.closed || state.threads > self.most + state.blocked {
+            if state.closed || state.threads > self.workers + state.blocked {
                 break;
             }
             state.idle += 1;
-            let timed_out;
-            (state, timed_out) = self.wake.wait_for(state, IDLE_TIME);
+            let waited = self.wake.wait_for(state, IDLE_TIME);
+            state = waited.guard;
             state.idle -= 1;
             state.is_waking = false;
-            if timed_out && state.waiting.is_empty() {
+            if waited.timed_out && state.waiting.is_empty() {
                 break;
             }
         }
@@ -161,7 +177,9 @@ impl Pool {
         let refused = std::mem::take(&mut state.waiting);
         drop(state);
         self.wake.notify_all();
-        refused.into_iter().for_each(|task| task(false));
+        for task in refused {
+            task(Admission::Refused);
+        }
     }
 }
 
@@ -180,12 +198,12 @@ mod tests {
         let refused = Arc::new(AtomicU64::new(0));
         let run = || {
             let (begun, end, refused) = (begun.clone(), end.clone(), refused.clone());
-            pool.run(move |may_run| match may_run {
-                true => {
+            pool.run(move |admission| match admission {
+                Admission::Granted => {
                     begun.send(()).unwrap();
                     let _ = end.recv();
                 }
-                false => drop(refused.fetch_add(1, Ordering::SeqCst)),
+                Admission::Refused => drop(refused.fetch_add(1, Ordering::SeqCst)),
             });
         };
         for _ in 0..3 {

@@ -16,7 +16,7 @@ use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::sync::{self, Sender, bounded};
 
-/// The most bytes in calls that the program has not read. A single call may exceed it.
+/// The maximum size of the calls that the program has not read yet. A single call may exceed it.
 const UNREAD_BYTES: usize = 8 << 20;
 
 pub(crate) type Answer = Result<Box<RawValue>, Failure>;
@@ -47,9 +47,15 @@ impl Serialize for IncomingCall {
             custom: Message,
         }
         let IncomingCall { message, context } = self;
-        let (call, pattern, transaction) = (context.id(), context.pattern(), context.transaction());
-        let (timeout_ms, custom) = (whole_milliseconds(context.time_left()), context.custom());
-        Form { call, pattern, message, timeout_ms, transaction, custom }.serialize(serializer)
+        let form = Form {
+            call: context.id(),
+            pattern: context.pattern(),
+            message,
+            timeout_ms: whole_milliseconds(context.time_left()),
+            transaction: context.transaction(),
+            custom: context.custom(),
+        };
+        form.serialize(serializer)
     }
 }
 
@@ -65,7 +71,7 @@ pub(crate) struct Queue {
 struct Calls {
     unread: VecDeque<IncomingCall>,
     /// The calls without an answer, read or not.
-    waiting: BTreeMap<u64, (Context, Sender<Answer>)>,
+    waiting: BTreeMap<u64, Waiting>,
     is_closed: bool,
     /// Whether the inbox serves no pattern. It refuses calls that were on their way to it.
     is_withdrawn: bool,
@@ -73,10 +79,19 @@ struct Calls {
     last_used: Option<Instant>,
 }
 
+struct Waiting {
+    context: Context,
+    answer: Sender<Answer>,
+}
+
 impl Queue {
     pub(crate) fn new(capacity: usize) -> Arc<Queue> {
-        let (calls, changed, readiness) = Default::default();
-        Arc::new(Queue { capacity, calls, changed, readiness })
+        Arc::new(Queue {
+            capacity,
+            calls: Mutex::default(),
+            changed: Condvar::new(),
+            readiness: OnceLock::new(),
+        })
     }
 
     /// The number of calls without an answer.
@@ -95,61 +110,76 @@ impl Queue {
         context: &Context,
         timeout: Option<Duration>,
     ) -> Answer {
-        let (id, timeout) =
-            (context.id(), context.time_left().min(timeout.unwrap_or(Duration::MAX)));
-        let (sender, answer) = bounded(1);
+        let timeout = context.time_left().min(timeout.unwrap_or(Duration::MAX));
+        let (sender, receiver) = bounded(1);
+        self.push(message, context, sender)?;
+        // The program decides how many calls it runs at once. If unread calls held all workers, a
+        // call that one of its handlers waits for could not reach it.
+        if let Ok(answer) = context.without_worker(|| receiver.recv_timeout(timeout)) {
+            return answer;
+        }
+        let pattern = context.pattern();
+        let text = format!("the program that serves {pattern} did not answer within {timeout:?}");
+        let failure = Failure::new("action_timeout", text);
+        self.answer(context.id(), Err(failure.clone()));
+        // The program may have answered meanwhile.
+        receiver.try_recv().unwrap_or(Err(failure))
+    }
+
+    /// Adds a call, unless the queue is closed or full.
+    fn push(
+        &self,
+        message: &RawValue,
+        context: &Context,
+        answer: Sender<Answer>,
+    ) -> Result<(), Failure> {
         let mut calls = self.calls.lock();
-        // Handlers that wait for others do not count, or two services could block each other.
-        let busy = calls.waiting.values().filter(|(other, _)| !other.is_waiting()).count();
-        let unread: usize = calls.unread.iter().map(|call| call.message.get().len()).sum();
         if calls.is_closed || calls.is_withdrawn {
             return Err(gone_before());
-        } else if busy >= self.capacity {
+        }
+        // Handlers that wait for others do not count, or two services could block each other.
+        let busy = calls.waiting.values().filter(|call| !call.context.is_waiting()).count();
+        if busy >= self.capacity {
             let text = format!("{busy} calls already wait for the program");
             return Err(Failure::new("overloaded", text).not_run());
-        } else if unread > 0 && unread + message.get().len() > UNREAD_BYTES {
+        }
+        let unread_bytes: usize = calls.unread.iter().map(|call| call.message.get().len()).sum();
+        if unread_bytes > 0 && unread_bytes + message.get().len() > UNREAD_BYTES {
             let text = "the program reads its calls too slowly";
             return Err(Failure::new("overloaded", text).not_run());
         }
-        calls
-            .unread
-            .push_back(IncomingCall { message: message.to_owned(), context: context.clone() });
-        calls.waiting.insert(id, (context.clone(), sender));
+        let call = IncomingCall { message: message.to_owned(), context: context.clone() };
+        calls.unread.push_back(call);
+        calls.waiting.insert(context.id(), Waiting { context: context.clone(), answer });
         self.signal(&calls);
         drop(calls);
         self.changed.notify_one();
-        // The program decides how many calls it runs at once. If unread calls held all workers, a
-        // call that one of its handlers waits for could not reach it.
-        context.without_worker(|| answer.recv_timeout(timeout)).unwrap_or_else(|_| {
-            let pattern = context.pattern();
-            let text =
-                format!("the program that serves {pattern} did not answer within {timeout:?}");
-            let failure = Failure::new("action_timeout", text);
-            self.answer(id, Err(failure.clone()));
-            // The program may have answered meanwhile.
-            answer.try_recv().unwrap_or(Err(failure))
-        })
+        Ok(())
     }
 
     pub(crate) fn next(&self, timeout: Duration) -> Result<IncomingCall, RecvTimeoutError> {
-        let (start, mut calls) = (sync::now(), self.calls.lock());
+        let start = sync::now();
+        let mut calls = self.calls.lock();
         loop {
             let next = calls.unread.pop_front();
             self.signal(&calls);
-            match (next, timeout.saturating_sub(sync::now() - start)) {
-                (Some(call), _) => {
-                    calls.last_used = Some(sync::now());
-                    return Ok(call);
-                }
-                _ if calls.is_closed => return Err(RecvTimeoutError::Disconnected),
-                (None, Duration::ZERO) => return Err(RecvTimeoutError::Timeout),
-                (None, left) => calls = self.changed.wait_for(calls, left).0,
+            if let Some(call) = next {
+                calls.last_used = Some(sync::now());
+                return Ok(call);
             }
+            if calls.is_closed {
+                return Err(RecvTimeoutError::Disconnected);
+            }
+            let left = timeout.saturating_sub(sync::now() - start);
+            if left.is_zero() {
+                return Err(RecvTimeoutError::Timeout);
+            }
+            calls = self.changed.wait_for(calls, left).guard;
         }
     }
 
     pub(crate) fn context(&self, id: u64) -> Option<Context> {
-        self.calls.lock().waiting.get(&id).map(|(context, _)| context.clone())
+        self.calls.lock().waiting.get(&id).map(|call| call.context.clone())
     }
 
     pub(crate) fn answer(&self, id: u64, answer: Answer) -> bool {
@@ -157,15 +187,15 @@ impl Queue {
         calls.last_used = Some(sync::now());
         calls.unread.retain(|call| call.context.id() != id);
         self.signal(&calls);
-        calls.waiting.remove(&id).is_some_and(|(_, sender)| sender.try_send(answer).is_ok())
+        let Some(call) = calls.waiting.remove(&id) else { return false };
+        call.answer.try_send(answer).is_ok()
     }
 
     /// Whether calls wait, and the program has worked on none since this time.
     pub(crate) fn is_unread_since(&self, time: Instant) -> bool {
         let calls = self.calls.lock();
-        !calls.unread.is_empty()
-            && calls.unread.len() == calls.waiting.len()
-            && calls.last_used < Some(time)
+        let all_are_unread = !calls.unread.is_empty() && calls.unread.len() == calls.waiting.len();
+        all_are_unread && calls.last_used.is_none_or(|used| used < time)
     }
 
     /// Refuses further calls, and ends those that wait. Returns whether there were any.
@@ -175,9 +205,10 @@ impl Queue {
             std::mem::replace(&mut *calls, Calls { is_closed: true, ..Calls::default() });
         self.signal(&calls);
         drop(calls);
-        for (id, (_, sender)) in &waiting {
+        for (id, call) in &waiting {
             let is_unread = unread.iter().any(|call| call.context.id() == *id);
-            let _ = sender.try_send(Err(if is_unread { gone_before() } else { gone() }));
+            let failure = if is_unread { gone_before() } else { gone() };
+            let _ = call.answer.try_send(Err(failure));
         }
         self.changed.notify_all();
         !waiting.is_empty()
@@ -189,10 +220,11 @@ impl Queue {
 
     /// Makes the descriptor readable exactly while `next` would not wait.
     fn signal(&self, calls: &Calls) {
-        match self.readiness.get() {
-            Some(readiness) if calls.unread.is_empty() && !calls.is_closed => readiness.clear(),
-            Some(readiness) => readiness.set(),
-            None => {}
+        let Some(readiness) = self.readiness.get() else { return };
+        if calls.unread.is_empty() && !calls.is_closed {
+            readiness.clear();
+        } else {
+            readiness.set();
         }
     }
 }

@@ -13,14 +13,16 @@ use crate::net::handshake::{self, Handshake};
 use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, LineRefused, Lines};
 use crate::net::outbox::Unsent;
 use crate::seneca::{self, Envelope, Request};
+use crate::server::ServerKind;
 use crate::server::actions::Action;
 use crate::server::answers::Key;
 use crate::server::caller::Caller;
+use crate::server::pool::Admission;
 use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
 
-/// A connection that must not be used any more is closed after this time. Its caller was asked to
+/// A connection that must not be used anymore is closed after this time. Its caller was asked to
 /// open another one.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
 
@@ -29,11 +31,11 @@ const NO_MEMORY: &str = "waiting messages use the whole memory budget (`buffered
 /// The connection's key was removed, or the connection is plain although encryption is now
 /// required.
 const KEYS_CHANGED: Refused =
-    Refused("keys_changed", "the keys have changed; open another connection");
-const LATE: Refused = Refused(
-    "late_request",
-    "a request arrived after its caller had given up; open another connection",
-);
+    Refused { reason: "keys_changed", problem: "the keys have changed; open another connection" };
+const LATE: Refused = Refused {
+    reason: "late_request",
+    problem: "a request arrived after its caller had given up; open another connection",
+};
 
 /// Reads the requests of a connection, and queues them for handlers.
 pub(crate) struct Requests<'a> {
@@ -43,56 +45,36 @@ pub(crate) struct Requests<'a> {
     protection: Protection,
     /// The version of the keys for which the protection was checked.
     version: u64,
-    /// The time since which the connection must not be used any more, and the reason.
-    outdated: Option<(Instant, Refused)>,
+    outdated: Option<Outdated>,
+}
+
+/// Since when a connection must not be used anymore, and why.
+#[derive(Clone, Copy)]
+struct Outdated {
+    since: Instant,
+    why: Refused,
 }
 
 impl<'a> Requests<'a> {
-    /// Serves a connection until it ends. `is_plain` tells whether it needs no encryption, whatever
-    /// the keys are.
+    /// Serves a connection until it ends.
     pub(crate) fn serve(
         handshake: Handshake,
         caller: &'a Arc<Caller>,
         shared: &'a Arc<Shared>,
-        is_plain: bool,
+        kind: ServerKind,
     ) {
         let Handshake { incoming, protection, version, .. } = handshake;
         let clock = ClockOffset::default();
         let mut requests = Requests { caller, shared, clock, protection, version, outdated: None };
         let config = &shared.config;
         let mut lines = Lines::new(incoming, config.line_bytes, config.line_time, &shared.budget);
-        // A closed service still refuses requests, so that they move to other providers.
-        let ending = loop {
-            let line = match lines.next() {
-                // Read and ignore further requests. If the socket were closed with unread data, the
-                // system would reset the connection, and the caller would lose the last answers.
-                Ok(_) if shared.is_closed() && caller.outbox.is_closed() => continue,
-                Ok(line) => line,
-                Err(ending) => break ending,
-            };
-            let now = sync::now();
-            if !is_plain {
-                requests.check_keys(now);
-            }
-            if requests.outdated.is_some_and(|(since, _)| now - since > LEAVING_TIME) {
-                break Ending::Closed;
-            }
-            if line != Line::None {
-                caller.use_at(shared.milliseconds(now));
-            }
-            match line {
-                Line::None => {}
-                Line::Whole(line) if requests.take(line, now) => {}
-                Line::Whole(_) => break Ending::Closed,
-                Line::Beginning(line, why) => requests.refuse_beginning(line, why),
-            }
-        };
-        match ending {
+        match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}
             Ending::Broken(_) => return,
             Ending::Unauthentic(error) => {
-                return shared.counters.refuse(handshake::UNAUTHENTIC, Some(caller.addr), &error);
+                shared.counters.refuse(handshake::UNAUTHENTIC, Some(caller.addr), &error);
+                return;
             }
             Ending::TooSlow => {
                 let problem = format!("the limit is {:?} (`line_time`)", config.line_time);
@@ -101,6 +83,46 @@ impl<'a> Requests<'a> {
         }
         // Answer the pending requests.
         caller.wait_until_done();
+    }
+
+    /// Handles lines until there are no more. A closed service keeps reading, because it refuses
+    /// requests so that they move to other providers.
+    fn read_all(&mut self, lines: &mut Lines, kind: ServerKind) -> Ending {
+        loop {
+            let line = match lines.next() {
+                Ok(line) => line,
+                Err(ending) => return ending,
+            };
+            // Read and ignore further requests. If the socket were closed with unread data, the
+            // system would reset the connection, and the caller would lose the last answers.
+            if self.shared.is_closed() && self.caller.outbox.is_closed() {
+                continue;
+            }
+            let now = sync::now();
+            if kind == ServerKind::Cluster {
+                self.check_keys(now);
+            }
+            if self.outdated.is_some_and(|outdated| now - outdated.since > LEAVING_TIME) {
+                return Ending::Closed;
+            }
+            if line != Line::None {
+                self.caller.use_at(self.shared.milliseconds(now));
+            }
+            match line {
+                Line::None => {}
+                Line::Beginning(line, why) => self.refuse_beginning(line, why),
+                Line::Whole(line) => match Request::read(line, &self.shared.instance) {
+                    Ok(request) => self.handle(&request, now),
+                    Err(refused) => {
+                        self.refuse(&refused.envelope, refused.code, &refused.problem);
+                        // The lines after invalid JSON may be the rest of it.
+                        if refused.code == seneca::INVALID_JSON {
+                            return Ending::Closed;
+                        }
+                    }
+                },
+            }
+        }
     }
 
     fn check_keys(&mut self, now: Instant) {
@@ -114,59 +136,66 @@ impl<'a> Requests<'a> {
     }
 
     /// Asks the caller to open another connection before it sends the next request.
-    fn ask_to_reconnect(&mut self, now: Instant, outdated: Refused) {
-        if self.outdated.is_none_or(|(_, before)| before == LATE && outdated != LATE) {
-            self.outdated = Some((now, outdated));
-            self.caller.outbox.send_or_close(&please_reconnect(self.shared, outdated.1));
+    fn ask_to_reconnect(&mut self, now: Instant, why: Refused) {
+        // A late request is the weaker reason, so any other reason replaces it.
+        let is_news = self.outdated.is_none_or(|before| before.why == LATE && why != LATE);
+        if is_news {
+            self.outdated = Some(Outdated { since: now, why });
+            self.caller.outbox.send_or_close(&please_reconnect(self.shared, why.problem));
         }
     }
 
-    /// Takes a line. Returns `false` if the connection must be closed.
-    fn take(&mut self, line: &[u8], now: Instant) -> bool {
+    /// Queues a request, or answers it with an error.
+    fn handle(&mut self, request: &Request<'_>, now: Instant) {
         let shared = self.shared;
-        let request = match Request::read(line, &shared.instance) {
-            Ok(request) => request,
-            Err(refused) => {
-                self.refuse(&refused.envelope, refused.code, &refused.problem);
-                // The lines after invalid JSON may be the rest of it.
-                return refused.code != seneca::INVALID_JSON;
-            }
-        };
         let received = shared.milliseconds(now);
-        let timeout = request.timeout.unwrap_or(shared.config.timeout).min(LONGEST);
-        // A late request is refused, and its caller has to repeat the call. Seneca's clients cannot
-        // do that. They send no time-out, so their requests never count as late.
-        let sent = request.timeout.and(request.sent);
-        let delay = sent.map(|sent| self.clock.delay(now, sent, received as f64));
-        let time_left = timeout.checked_sub(delay.unwrap_or_default());
+        let time_left = self.time_left(request, now, received);
         if time_left.is_none() {
             // The caller has usually given up. If only its clock stopped for a while, it still
             // waits, and repeats the call over a new connection.
             count(&shared.counters.requests_expired);
             self.ask_to_reconnect(now, LATE);
         }
-        // After a late request, messages that expect no answer still run: their senders would not
-        // repeat them.
-        let is_valid_message = !request.sync && time_left.is_some();
-        let outdated = self.outdated.filter(|(_, why)| *why != LATE || !is_valid_message);
-        if let Some((_, Refused(reason, problem))) = outdated {
-            shared.counters.refuse(reason, Some(self.caller.addr), &problem);
-            if request.sync {
-                self.answer_refused(&request.envelope, code::RECONNECT, problem);
+        if let Some(Outdated { why, .. }) = self.outdated {
+            // After a late request, punctual messages that expect no answer still run, because
+            // their senders would not repeat them.
+            let runs_anyway = why == LATE && !request.sync && time_left.is_some();
+            if !runs_anyway {
+                shared.counters.refuse(why.reason, Some(self.caller.addr), &why.problem);
+                if request.sync {
+                    self.answer_refused(&request.envelope, code::RECONNECT, why.problem);
+                }
+                return;
             }
-            return true;
         }
         count(&shared.counters.requests);
         let head = || request.envelope.head(&shared.instance, received);
         let deadline = now + time_left.unwrap_or_default();
-        if let Err(error) = self.queue(&request, head(), now, deadline) {
+        if let Err(error) = self.queue(request, head(), now, deadline) {
             count(&shared.counters.request_errors);
             if request.sync {
                 let now = shared.milliseconds(sync::now());
                 self.caller.outbox.send_or_close(&seneca::answer(&head(), now, &Err(error)));
             }
         }
-        true
+    }
+
+    /// Returns what is left of the request's timeout, or `None` if the request is late.
+    fn time_left(
+        &mut self,
+        request: &Request<'_>,
+        now: Instant,
+        received: u64,
+    ) -> Option<Duration> {
+        let timeout = request.timeout.unwrap_or(self.shared.config.timeout).min(LONGEST);
+        // A late request is refused, and its caller has to repeat the call. Seneca's clients cannot
+        // do that. They send no timeout, so their requests never count as late.
+        if request.timeout.is_some()
+            && let Some(sent) = request.sent
+        {
+            return timeout.checked_sub(self.clock.delay(now, sent, received as f64));
+        }
+        Some(timeout)
     }
 
     /// Queues a request for a handler, unless it was answered before.
@@ -177,24 +206,24 @@ impl<'a> Requests<'a> {
         now: Instant,
         deadline: Instant,
     ) -> Result<(), ActError> {
-        let (shared, caller) = (self.shared, self.caller);
+        let shared = self.shared;
+        let caller = self.caller;
         let unreadable = |problem: String| {
             shared.counters.refuse(code::INVALID_MESSAGE, Some(caller.addr), &problem);
             ActError::InvalidMessage(format!("`act` cannot be read: {problem}"))
         };
         let fields = request.message().map_err(unreadable)?;
         let metadata = request.metadata(&fields).map_err(unreadable)?;
-        let action = match shared.is_open_to_others(&fields) {
-            true => shared.actions.find(&fields, &metadata.passed),
-            false => None,
-        };
         let not_found = || ActError::NotFound { message: fields.shown() };
-        let (own, action) = action.ok_or_else(not_found)?;
+        if !shared.is_open_to_others(&fields) {
+            return Err(not_found());
+        }
+        let (own, action) = shared.actions.find(&fields, &metadata.passed).ok_or_else(not_found)?;
         let message = fields.without_directives();
-        let reservation = Reservation::take(&shared.budget, message.len()).ok_or_else(|| {
+        let Some(reservation) = Reservation::take(&shared.budget, message.len()) else {
             shared.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
-            shared.overloaded()
-        })?;
+            return Err(shared.overloaded());
+        };
         let key = shared.answers.key(&request.envelope.key(caller.id));
         if shared.answers.is_repeated(key, &caller.outbox) {
             return Ok(());
@@ -204,7 +233,7 @@ impl<'a> Requests<'a> {
             key,
             head,
             sync: request.sync,
-            now,
+            received: now,
             deadline,
             action,
             message: message.into(),
@@ -213,7 +242,7 @@ impl<'a> Requests<'a> {
             pending: Pending::begin(shared),
             reservation,
         };
-        shared.pool.run(move |may_run| job.run(may_run));
+        shared.pool.run(move |admission| job.run(admission));
         Ok(())
     }
 
@@ -233,7 +262,8 @@ impl<'a> Requests<'a> {
     fn refuse_beginning(&self, line: &[u8], why: LineRefused) {
         let envelope = Envelope::of_beginning(line);
         if why == LineRefused::NoMemory {
-            return self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
+            self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
+            return;
         }
         let limit = self.shared.config.line_bytes;
         let problem = format!("it is longer than {limit} bytes (`line_bytes`)");
@@ -254,9 +284,11 @@ pub(crate) fn please_reconnect(shared: &Shared, problem: &str) -> Vec<u8> {
 /// A request that waits for a thread, with its message as text.
 struct Job {
     key: Key,
+    /// The beginning of the answer.
     head: String,
+    /// Whether the caller waits for an answer.
     sync: bool,
-    now: Instant,
+    received: Instant,
     deadline: Instant,
     action: Arc<Action>,
     message: String,
@@ -269,59 +301,83 @@ struct Job {
 }
 
 impl Job {
-    fn run(mut self, may_run: bool) {
+    fn run(mut self, admission: Admission) {
         let shared = self.pending.shared.clone();
-        let not_run = if !may_run {
-            Some(shared.overloaded())
-        } else if sync::now() > self.deadline {
-            count(&shared.counters.requests_expired);
-            Some(ActError::TimedOut { after: self.deadline - self.now })
-        } else {
-            let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
-            (!self.reservation.resize(bytes, BUDGET_TIMEOUT)).then(|| {
-                shared.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
-                shared.overloaded()
-            })
-        };
-        let was_run = not_run.is_none();
-        let outcome =
-            not_run.map_or_else(|| self.action.run(&self.message, self.context.clone()), Err);
+        let ready = self.prepare(admission, &shared);
+        let was_run = ready.is_ok();
+        let outcome = ready.and_then(|()| self.action.run(&self.message, self.context.clone()));
         if outcome.is_err() {
             count(&shared.counters.request_errors);
         }
-        let sent = sync::now();
-        shared.counters.request_time.add(sent - self.now);
-        let mut answer = Vec::new();
-        if self.sync {
-            answer = seneca::answer(&self.head, shared.milliseconds(sent), &outcome);
-            let limit = shared.config.line_bytes;
-            if answer.len() > limit + 1 {
-                let error = ActError::InvalidResult(format!(
-                    "it has {} bytes, but the limit is {limit}; \
-                     split it, or raise `line_bytes` on both nodes",
-                    answer.len() - 1
-                ));
-                answer = seneca::answer(&self.head, shared.milliseconds(sent), &Err(error));
-            }
-        }
+        let finished = sync::now();
+        shared.counters.request_time.add(finished - self.received);
+        let answer = if self.sync { self.answer(&outcome, finished, &shared) } else { Vec::new() };
         let answer = Arc::new(answer);
         // Store the answer before sending it, so that a repeated request finds it.
         shared.answers.finish(self.key, &answer, was_run);
         let Some(caller) = self.caller.upgrade() else { return };
-        // `sent` has passed, so this does not wait.
-        if self.sync && caller.outbox.send(&answer, sent) == Err(Unsent::Full) {
-            let bytes = self.message.len() + answer.len();
-            if !may_run && shared.is_closed() {
-                // The service was closed, usually by this thread. Do not wait for a slow reader.
-                caller.outbox.send_or_close_by(&answer, sent);
-            } else if may_run && self.reservation.resize(bytes, Duration::ZERO) {
-                // There is memory for this answer, so other handlers may run meanwhile.
-                shared.pool.wait(|| caller.outbox.send_or_close(&answer));
-            } else {
-                caller.outbox.send_or_close(&answer);
+        if self.sync {
+            // `finished` has passed, so this does not wait.
+            let sent = caller.outbox.send(&answer, finished);
+            if sent == Err(Unsent::Full) {
+                self.send_to_slow_reader(&caller, &answer, admission, &shared);
             }
         }
         caller.finish();
+    }
+
+    /// Checks that the handler should run, and reserves the memory for its parsed message.
+    fn prepare(&mut self, admission: Admission, shared: &Shared) -> Result<(), ActError> {
+        if admission == Admission::Refused {
+            return Err(shared.overloaded());
+        }
+        if sync::now() > self.deadline {
+            count(&shared.counters.requests_expired);
+            return Err(ActError::TimedOut { after: self.deadline - self.received });
+        }
+        let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
+        if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
+            shared.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
+            return Err(shared.overloaded());
+        }
+        Ok(())
+    }
+
+    /// Returns the line with the outcome, or with an error if the outcome is too long to send.
+    fn answer(&self, outcome: &seneca::Outcome, now: Instant, shared: &Shared) -> Vec<u8> {
+        let now = shared.milliseconds(now);
+        let answer = seneca::answer(&self.head, now, outcome);
+        // The line feed doesn't count.
+        let len = answer.len() - 1;
+        let limit = shared.config.line_bytes;
+        if len <= limit {
+            return answer;
+        }
+        let problem = format!(
+            "it has {len} bytes, but the limit is {limit}; split it, or raise `line_bytes` on both \
+             nodes"
+        );
+        seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
+    }
+
+    fn send_to_slow_reader(
+        &mut self,
+        caller: &Caller,
+        answer: &[u8],
+        admission: Admission,
+        shared: &Shared,
+    ) {
+        let bytes = self.message.len() + answer.len();
+        if admission == Admission::Refused && shared.is_closed() {
+            // The service was closed, usually by this thread, so don't wait.
+            caller.outbox.send_or_close_by(answer, sync::now());
+        } else if admission == Admission::Granted && self.reservation.resize(bytes, Duration::ZERO)
+        {
+            // There is memory for this answer, so other handlers may run meanwhile.
+            shared.pool.wait(|| caller.outbox.send_or_close(answer));
+        } else {
+            caller.outbox.send_or_close(answer);
+        }
     }
 }
 
@@ -329,16 +385,23 @@ impl Job {
 ///
 /// For each request, it computes the difference between the time of arrival here and the time at
 /// which the caller sent it, by the caller's clock. The clocks of two hosts can differ by any
-/// amount, but they run at nearly the same speed. So the smallest difference is that of the fastest
-/// request, and a larger one is a delay.
+/// amount, but they run at nearly the same speed. So the fastest request has the smallest
+/// difference, and anything above that is a delay.
 ///
 /// Only the last minutes count, because a clock that is slightly too fast would otherwise make
 /// requests look late after some days.
 #[derive(Debug, Default)]
 pub(crate) struct ClockOffset {
-    /// The start of the current period, and the smallest difference in this and in the previous
-    /// one, in milliseconds.
-    period: Option<(Instant, f64, f64)>,
+    period: Option<Period>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Period {
+    start: Instant,
+    /// The smallest difference in this period, in milliseconds.
+    smallest: f64,
+    /// The smallest difference in the previous period.
+    smallest_before: f64,
 }
 
 impl ClockOffset {
@@ -348,13 +411,16 @@ impl ClockOffset {
     /// clocks of the caller and of this program, in milliseconds.
     fn delay(&mut self, now: Instant, sent: f64, received: f64) -> Duration {
         let offset = received - sent;
-        let (since, current, previous) = self.period.unwrap_or((now, offset, offset));
-        let fastest = current.min(previous);
-        self.period = Some(match now.saturating_duration_since(since) < Self::PERIOD {
-            true => (since, current.min(offset), previous),
-            false => (now, offset, current),
-        });
-        Duration::try_from_secs_f64((offset - fastest).max(0.0) / 1_000.0).unwrap_or(Duration::ZERO)
+        let first = Period { start: now, smallest: offset, smallest_before: offset };
+        let period = self.period.get_or_insert(first);
+        let fastest = period.smallest.min(period.smallest_before);
+        if now.saturating_duration_since(period.start) < Self::PERIOD {
+            period.smallest = period.smallest.min(offset);
+        } else {
+            *period = Period { start: now, smallest: offset, smallest_before: period.smallest };
+        }
+        let delay_ms = (offset - fastest).max(0.0);
+        Duration::try_from_secs_f64(delay_ms / 1_000.0).unwrap_or(Duration::ZERO)
     }
 }
 

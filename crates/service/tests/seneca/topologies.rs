@@ -4,7 +4,7 @@ use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 
 use crate::node::{Client, Server};
-use crate::service::{TIMEOUT, TestService, settings, versions, wait_until};
+use crate::{TIMEOUT, TestService, settings, versions, wait_until};
 
 /// The two roles in the README of seneca-gossip: a client with the pin role:api, and a service,
 /// here one of three. The service runs calls from outside of the cluster itself, and never passes

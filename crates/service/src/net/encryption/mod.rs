@@ -27,6 +27,11 @@ pub(crate) type Hello = [u8; PREAMBLE_BYTES + MESSAGE_BYTES];
 /// The second message: the answer to the caller.
 pub(crate) type Answer = [u8; MESSAGE_BYTES];
 
-/// The reason for refusing a connection: the name of its counter, and a text for people.
+/// Why a connection is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Refused(pub(crate) &'static str, pub(crate) &'static str);
+pub(crate) struct Refused {
+    /// The name of the counter.
+    pub(crate) reason: &'static str,
+    /// The explanation for the log.
+    pub(crate) problem: &'static str,
+}

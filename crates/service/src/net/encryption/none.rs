@@ -7,6 +7,11 @@ use grapevine::Node;
 
 use crate::net::encryption::{Answer, Hello, PREAMBLE_BYTES, Refused};
 
+const NO_KEYS: Refused = Refused {
+    reason: "no_keys",
+    problem: "it is encrypted, and this program is built without the feature `encryption`",
+};
+
 #[derive(Clone)]
 pub(crate) struct Keys;
 
@@ -44,18 +49,15 @@ impl Keys {
     }
 
     pub(crate) fn check(&self, _: [u8; PREAMBLE_BYTES]) -> Result<(), Refused> {
-        Err(Refused(
-            "no_keys",
-            "it is encrypted, and this program is built without the feature `encryption`",
-        ))
+        Err(NO_KEYS)
     }
 
     pub(crate) fn respond(
         &self,
-        preamble: [u8; PREAMBLE_BYTES],
+        _: [u8; PREAMBLE_BYTES],
         _: &Answer,
     ) -> Result<(Answer, Session, Protection), Refused> {
-        Err(self.check(preamble).err().unwrap_or(Refused("no_keys", "")))
+        Err(NO_KEYS)
     }
 }
 

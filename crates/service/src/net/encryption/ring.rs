@@ -44,11 +44,11 @@ impl Keys {
 
     /// Returns the protection for new connections to providers.
     pub(crate) fn for_calls(&self) -> Protection {
-        self.watch
-            .keyring()
-            .as_ref()
-            .and_then(calling)
-            .map_or(Protection::Plain, |key| Protection::Key(key.id()))
+        let keyring = self.watch.keyring();
+        match keyring.as_ref().and_then(key_for_calls) {
+            Some(key) => Protection::Key(key.id()),
+            None => Protection::Plain,
+        }
     }
 
     /// Returns whether calls on connections with this protection are accepted.
@@ -63,9 +63,8 @@ impl Keys {
     /// Starts a handshake. `None` if calls are not encrypted.
     pub(crate) fn initiate(&self) -> io::Result<Option<(Initiator, Hello)>> {
         let keyring = self.watch.keyring();
-        let Some(key) = keyring.as_ref().and_then(calling) else { return Ok(None) };
-        let [g, v] = MAGIC;
-        let preamble = [g, v, VERSION, key.id().on_the_wire()];
+        let Some(key) = keyring.as_ref().and_then(key_for_calls) else { return Ok(None) };
+        let preamble = [MAGIC[0], MAGIC[1], VERSION, key.id().on_the_wire()];
         let (handshake, message) = noise::initiate(key.for_services(), &self.prologue(preamble))?;
         let mut hello = [0; PREAMBLE_BYTES + MESSAGE_BYTES];
         hello[..PREAMBLE_BYTES].copy_from_slice(&preamble);
@@ -74,17 +73,20 @@ impl Keys {
     }
 
     /// Checks whether a handshake with this preamble can be answered.
-    pub(crate) fn check(&self, [_, _, version, key]: [u8; PREAMBLE_BYTES]) -> Result<(), Refused> {
+    pub(crate) fn check(&self, preamble: [u8; PREAMBLE_BYTES]) -> Result<(), Refused> {
+        let [_, _, version, key_id] = preamble;
         if version != VERSION {
-            return Err(Refused("unknown_version", "it uses another version of the protocol"));
+            let problem = "it uses another version of the protocol";
+            return Err(Refused { reason: "unknown_version", problem });
         }
         let Some(keyring) = self.watch.keyring() else {
-            return Err(Refused("no_keys", "it is encrypted, and this node has no keys"));
+            let problem = "it is encrypted, and this node has no keys";
+            return Err(Refused { reason: "no_keys", problem });
         };
-        if keyring.keys().all(|known| known.id().on_the_wire() != key) {
+        if keyring.keys().all(|key| key.id().on_the_wire() != key_id) {
             let problem = "it uses a key that this node does not have; give all nodes of the \
                            cluster the same keys";
-            return Err(Refused("unknown_key", problem));
+            return Err(Refused { reason: "unknown_key", problem });
         }
         Ok(())
     }
@@ -96,17 +98,20 @@ impl Keys {
         message: &Answer,
     ) -> Result<(Answer, Session, Protection), Refused> {
         self.check(preamble)?;
-        let (keyring, prologue) = (self.watch.keyring(), self.prologue(preamble));
-        let keys = keyring
-            .iter()
-            .flat_map(Keyring::keys)
-            .filter(|key| key.id().on_the_wire() == preamble[3]);
-        let answers = keys.filter_map(|key| {
-            let (answer, session) = noise::respond(key.for_services(), &prologue, message)?;
-            Some((answer, session, Protection::Key(key.id())))
-        });
+        let [_, _, _, key_id] = preamble;
+        let keyring = self.watch.keyring();
+        let prologue = self.prologue(preamble);
+        // The id on the wire is a single byte, so several keys may share it.
+        for key in keyring.iter().flat_map(Keyring::keys) {
+            if key.id().on_the_wire() == key_id
+                && let Some((answer, session)) =
+                    noise::respond(key.for_services(), &prologue, message)
+            {
+                return Ok((answer, session, Protection::Key(key.id())));
+            }
+        }
         let problem = "it was made with another key, or in a cluster of another name";
-        answers.into_iter().next().ok_or(Refused("unauthentic_handshake", problem))
+        Err(Refused { reason: "unauthentic_handshake", problem })
     }
 
     /// Returns the data that both sides must agree on. The name of the cluster in it is not sent.
@@ -123,6 +128,9 @@ impl Initiator {
 }
 
 /// Returns the key for outgoing calls, if they are encrypted.
-fn calling(keyring: &Keyring) -> Option<&SecretKey> {
-    (keyring.encryption() != Encryption::Accept).then(|| keyring.primary())
+fn key_for_calls(keyring: &Keyring) -> Option<&SecretKey> {
+    match keyring.encryption() {
+        Encryption::Accept => None,
+        _ => Some(keyring.primary()),
+    }
 }
