@@ -305,8 +305,6 @@ pub enum Command {
     Act(Box<ActArgs>),
     /// Print the counters of the node and of its services.
     Stats(ClientArgs),
-    /// Show the members live, in the whole terminal. Press q to quit.
-    Top(TopArgs),
     /// Remove a peer that has failed or left and will not return, with its map.
     Forget {
         /// The peer, by its name or as ADDRESS:PORT.
@@ -430,20 +428,6 @@ pub struct ClientArgs {
     /// Print the reply as JSON, as in the line protocol.
     #[arg(long)]
     pub json: bool,
-}
-
-#[derive(Debug, Group)]
-pub struct TopArgs {
-    #[command(flatten)]
-    pub agent: ControlArgs,
-    /// The time between two updates, 100ms to 1h.
-    #[arg(
-        long,
-        value_name = "DURATION",
-        value_parser = humantime::parse_duration,
-        default_value = "1s"
-    )]
-    pub every: Duration,
 }
 
 #[derive(Debug, Group)]

@@ -25,7 +25,6 @@ mod events;
 mod args;
 mod client;
 mod commands;
-mod top;
 mod http;
 mod agent;
 
@@ -76,7 +75,6 @@ pub fn default_control() -> Result<PathBuf, String> {
 fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Agent(_) => agent::run(),
-        Command::Top(args) => top::run(&args),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Args::command(), "grapevine", &mut script);

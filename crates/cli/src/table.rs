@@ -23,11 +23,10 @@ impl Cell {
         Cell { style, ..self }
     }
 
-    /// The text, padded or cut to this width.
+    /// The text, padded to this width.
     fn filled(&self, width: usize) -> String {
-        let text = end_of(&self.text, width);
-        let fill = " ".repeat(width - text.chars().count());
-        if self.to_the_right { fill + &text } else { text + &fill }
+        let text = &self.text;
+        if self.to_the_right { format!("{text:>width$}") } else { format!("{text:<width$}") }
     }
 }
 
@@ -46,13 +45,9 @@ pub const HEADING: Style = Style::new().bold();
 
 /// The space between two columns.
 const GAP: usize = 2;
-/// The width that remains for the first column if a table is cut. It fits `255.255.255.255:65535`.
-const MIN_FIRST: usize = 21;
 
-/// Formats rows as aligned lines, with escapes for their styles. If they are too wide, the first
-/// column is cut at the left. Then the last columns are left out, because half a number would
-/// mislead.
-pub fn lines(rows: &[Vec<Cell>], max_width: usize) -> Vec<String> {
+/// Formats rows as aligned lines, with escapes for their styles.
+pub fn lines(rows: &[Vec<Cell>]) -> Vec<String> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         rows.iter()
@@ -61,18 +56,8 @@ pub fn lines(rows: &[Vec<Cell>], max_width: usize) -> Vec<String> {
             .max()
             .unwrap_or(0)
     };
-    let mut widths: Vec<usize> = (0..columns).map(width).collect();
-    fit(&mut widths, max_width);
+    let widths: Vec<usize> = (0..columns).map(width).collect();
     rows.iter().map(|row| line(row, &widths)).collect()
-}
-
-fn fit(widths: &mut Vec<usize>, max_width: usize) {
-    let Some(first) = widths.first().copied() else { return };
-    let others = |widths: &[usize]| widths[1..].iter().map(|width| GAP + width).sum::<usize>();
-    while widths.len() > 1 && first.min(MIN_FIRST) + others(widths) > max_width {
-        widths.pop();
-    }
-    widths[0] = first.min(max_width - others(widths));
 }
 
 fn line(row: &[Cell], widths: &[usize]) -> String {
@@ -94,15 +79,6 @@ fn line(row: &[Cell], widths: &[usize]) -> String {
     line
 }
 
-/// Cuts the beginning of a text that is too long.
-pub fn end_of(text: &str, max_width: usize) -> String {
-    let length = text.chars().count();
-    match length.saturating_sub(max_width) {
-        0 => text.to_owned(),
-        cut => "…".chars().take(max_width).chain(text.chars().skip(cut + 1)).collect(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,32 +93,11 @@ mod tests {
                 Cell::left("alive").styled(state_style("alive")),
             ],
         ];
-        let wide = lines(&rows, 80);
+        let wide = lines(&rows);
         assert_eq!(wide[0], "PEER            KEYS  STATE");
         assert_eq!(wide[1], "127.0.0.1:9000     7  \u{1b}[32malive\u{1b}[0m");
-        assert_eq!(lines(&[], 10), [""; 0]);
+        assert_eq!(lines(&[]), [""; 0]);
         let rows = [vec![Cell::left("A").styled(HEADING)], vec![Cell::left("longer")]];
-        assert_eq!(lines(&rows, 80), ["\u{1b}[1mA\u{1b}[0m", "longer"]);
-    }
-
-    #[test]
-    fn narrow_table_cuts_addresses_and_omits_columns() {
-        let row = |peer: &str| vec![Cell::left(peer), Cell::right("1234"), Cell::right("56")];
-        let rows = [row("[2001:db8::1:2:3]:9000"), row("10.0.0.7:9000")];
-        assert_eq!(
-            lines(&rows, 32),
-            ["[2001:db8::1:2:3]:9000  1234  56", "10.0.0.7:9000           1234  56"]
-        );
-        assert_eq!(
-            lines(&rows, 31),
-            ["…001:db8::1:2:3]:9000  1234  56", "10.0.0.7:9000          1234  56"]
-        );
-        assert_eq!(
-            lines(&rows, 30),
-            ["[2001:db8::1:2:3]:9000  1234", "10.0.0.7:9000           1234"]
-        );
-        assert_eq!(lines(&rows, 26), ["[2001:db8::1:2:3]:9000", "10.0.0.7:9000"]);
-        assert_eq!(lines(&rows, 10), ["…2:3]:9000", "….0.7:9000"]);
-        assert_eq!(lines(&rows, 0), ["", ""]);
+        assert_eq!(lines(&rows), ["\u{1b}[1mA\u{1b}[0m", "longer"]);
     }
 }

@@ -19,9 +19,6 @@ use crate::plain::{self, printable, printable_json};
 use crate::table::{self, Cell};
 use grapevine_embed::whole_milliseconds;
 
-/// Wider than any terminal, so nothing is cut.
-const ANY_WIDTH: usize = usize::MAX;
-
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine join` to wait for it or to see what holds it up";
 
@@ -62,7 +59,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Leave(args) => leave(&args),
         Command::Keygen { output } => keyring::generate(output.as_deref()),
         Command::Keyring(args) => keyring::run(&args),
-        Command::Agent(_) | Command::Top(_) | Command::Completions { .. } => Ok(()),
+        Command::Agent(_) | Command::Completions { .. } => Ok(()),
     }
 }
 
@@ -199,7 +196,7 @@ fn json(value: Value) -> String {
 
 /// Aligns columns. Removes colours if standard output should have none.
 fn aligned(rows: &[Vec<Cell>]) -> Vec<String> {
-    let mut lines = table::lines(rows, ANY_WIDTH);
+    let mut lines = table::lines(rows);
     // `anstream::stdout` would also remove escapes from the value that `get` prints unchanged.
     if AutoStream::choice(&io::stdout()) == ColorChoice::Never {
         lines.iter_mut().for_each(|line| *line = strip_str(line).to_string());

@@ -23,4 +23,3 @@ mod settings;
 mod subscribers;
 #[cfg(target_os = "linux")]
 mod system;
-mod top;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 19] = [
+const COMMANDS: [&str; 18] = [
     "join",
     "ping",
     "owners",
@@ -29,7 +29,6 @@ const COMMANDS: [&str; 19] = [
     "services",
     "act",
     "stats",
-    "top",
     "forget",
     "leave",
     "completions",
@@ -289,16 +288,4 @@ fn events_are_escaped_in_terminals() {
             assert!(!out.chars().any(|c| c.is_control() && c != '\n'), "{out:?}");
         }
     }
-}
-
-#[test]
-fn top_needs_a_terminal() {
-    assert_eq!(
-        run(&["top"]).misused(),
-        "top needs a terminal; `grapevine members` prints the same once"
-    );
-    assert_eq!(
-        run(&["top", "--every", "1ms"]).misused(),
-        "--every 1ms: the range is 100 ms to 1 h"
-    );
 }
