@@ -13,6 +13,7 @@ mod events;
 #[path = "../../guest.rs"]
 mod guest;
 mod handles;
+mod logging;
 mod maps;
 mod node;
 mod offers;

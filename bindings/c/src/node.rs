@@ -12,7 +12,7 @@ use grapevine_service::Service;
 
 use crate::boundary::{Problem, duration, keep, received, run, text, texts, wait};
 use crate::handles::{Handle, borrow, free, give};
-use crate::reports::prepare_with_log;
+use crate::logging::prepare_with_log;
 
 /// The time for leaving if the program gives none. The other members may all have failed.
 const LEAVING_TIME: Duration = Duration::from_secs(60);

@@ -1,0 +1,101 @@
+//! The log, which goes to standard error unless the application reads it.
+
+use std::ffi::{c_char, c_int};
+use std::io::Write;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use grapevine::{Error, Pollable, Subscription};
+use grapevine_embed::host::{self, LogLine, Task};
+use log::LevelFilter;
+
+use crate::boundary::{Problem, received, run, wait};
+use crate::guest;
+use crate::handles::{Handle, borrow, free, give};
+use crate::results::one;
+use crate::system::{descriptor, gv_fd, stay_loaded};
+
+pub type gv_log = Handle<Pollable<Subscription<LogLine>>>;
+
+/// The values are those of the crate `log`.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub enum gv_level {
+    GV_LOG_OFF = 0,
+    GV_LOG_ERROR = 1,
+    GV_LOG_WARNING = 2,
+    GV_LOG_INFO = 3,
+    GV_LOG_DEBUG = 4,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct gv_line {
+    level: gv_level,
+    text: *const c_char,
+}
+
+/// The value of [`guest::forks`] in the process whose log has a reader.
+static HAS_READER: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Prepares the process for threads of the library.
+fn prepare() -> Result<(), Problem> {
+    if host::has_lost_threads() {
+        return Err(Error::Forked.into());
+    }
+    stay_loaded();
+    guest::prepare();
+    Ok(())
+}
+
+/// The same, and writes warnings to standard error unless the log has a reader.
+pub(crate) fn prepare_with_log() -> Result<(), Problem> {
+    prepare()?;
+    if HAS_READER.swap(guest::forks(), Ordering::SeqCst) != guest::forks() {
+        let lines = host::take_log(LevelFilter::Warn);
+        Task::start(move || {
+            for line in lines.iter() {
+                // One write, so that it is not mixed with the lines of the program.
+                let _ =
+                    std::io::stderr().write_all(format!("grapevine: {}\n", line.text).as_bytes());
+            }
+        })?;
+    }
+    Ok(())
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_take_log(level: c_int) -> *mut gv_log {
+    run(|| {
+        let level = usize::try_from(level).ok().and_then(|n| LevelFilter::iter().take(5).nth(n));
+        let level = level.ok_or_else(|| Problem::new("config", "`level` is not a gv_level"))?;
+        prepare()?;
+        HAS_READER.store(guest::forks(), Ordering::SeqCst);
+        Ok(give(host::take_log(level).pollable()?))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_log_fd(log: *const gv_log) -> gv_fd {
+    run(|| Ok(descriptor(&*borrow(log)?)))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn gv_next_line(log: *mut gv_log, timeout: c_int) -> *mut gv_line {
+    use gv_level::*;
+    wait(timeout, ("line", null_mut()), |step| {
+        received(borrow(log)?.recv_timeout(step), |line| {
+            let levels = [GV_LOG_OFF, GV_LOG_ERROR, GV_LOG_WARNING, GV_LOG_INFO];
+            let level = levels.get(line.level as usize).copied().unwrap_or(GV_LOG_DEBUG);
+            one(&line, |line, texts| gv_line { level, text: texts.put(&line.text) })
+        })
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_end_log(log: *mut gv_log) {
+    free(log, |_| {
+        HAS_READER.store(usize::MAX, Ordering::SeqCst);
+        let _ = prepare_with_log();
+    });
+}
