@@ -332,10 +332,9 @@ char *gv_act(gv_node *node, const char *message, int timeout);
  * The same with data from elsewhere, and with options. Both are JSON objects, or NULL. If `pattern`
  * and `data` have the same key, that of `pattern` is used, so data cannot choose the action.
  *
- * The options are "idempotent", "shard", "to", "custom", "all" and "timeout_ms", as for the request
- * `act` in docs/PROGRAM.md. With "all", the result is the number of members that got the message.
- * "for_call" is the id of the gv_call that this call helps to answer; it inherits the context. With
- * "prior", that call is passed on to the next best action.
+ * The options are "idempotent", "shard", "to", "custom" and "timeout_ms", as for the request `act`
+ * in docs/PROGRAM.md. "for_call" is the id of the gv_call that this call helps to answer; it
+ * inherits the context. With "prior", that call is passed on to the next best action.
  */
 char *gv_act_with(gv_node *node, const char *pattern, const char *data, const char *options,
                   int timeout);
@@ -343,6 +342,14 @@ char *gv_act_with(gv_node *node, const char *pattern, const char *data, const ch
 /* The same without waiting, for event loops. Up to 1,024 such calls run at once, each on a thread. */
 gv_pending *gv_act_soon(gv_node *node, const char *pattern, const char *data, const char *options,
                         int timeout);
+
+/*
+ * Sends the message to every member that offers an action for it, without waiting for results.
+ * Returns the number of members, or -1. It takes the options of gv_act_with, except for "shard" and
+ * "to".
+ */
+int gv_tell_all(gv_node *node, const char *pattern, const char *data, const char *options,
+                int timeout);
 
 /* A descriptor that is readable once the call has ended. */
 gv_fd gv_pending_fd(const gv_pending *pending);

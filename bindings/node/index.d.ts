@@ -48,10 +48,10 @@ declare namespace Gossip {
     /** The current state, and then events. `missed` reports a gap, also after a reconnection. */
     events(prefix?: string): Stream<Event>
 
-    /** Sends the message to every member that offers an action for it. Resolves to their number. */
-    act(pattern: Pattern, data: object | null | undefined, options: ActOptions & { all: true }): Promise<number>
     /** Calls an action. If both have a key, `pattern` wins, so put input from users in `data`. */
     act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
+    /** Sends the message to every member that offers an action for it. Resolves to their number. */
+    tellAll(pattern: Pattern, data?: object | null, options?: Omit<ActOptions, 'shard' | 'to'>): Promise<number>
     /** Resolves to true once an action for the message is offered, or to false after 10 s. */
     waitFor(message: Pattern, timeout?: number): Promise<boolean>
     /** Answers matching calls. Other members can call only if the agent has `listen`. */
@@ -107,7 +107,6 @@ declare namespace Gossip {
     shard?: string | number
     /** The name or address of the only member to call. */
     to?: string
-    all?: boolean
     /** Data for the handler, and for those that it calls. */
     custom?: object
     /** Passes the call of `context` on to the next best action. */

@@ -59,8 +59,9 @@ class Link {
         return await agent.request(name, typeof fields === 'function' ? fields(agent) : fields)
       } catch (error) {
         const isLost = error === agent.problem
-        const isRefused = error.code === 'stopped' && (name !== 'act' || error.notRun)
-        mayHaveRun ||= isLost && name === 'act'
+        const isCall = name === 'act' || name === 'tell_all'
+        const isRefused = error.code === 'stopped' && (!isCall || error.notRun)
+        mayHaveRun ||= isLost && isCall
         const lost = () => new GrapevineError('connection_lost', `the call may have run: ${error.message}`)
         if (isLost && !isIdempotent) throw lost()
         if (!isLost && !isRefused) throw error

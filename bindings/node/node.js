@@ -25,7 +25,8 @@ const SETTLE_MS = 5000
 // Requests wait this long for a restarted agent to join, or half of their time-out.
 const REJOIN_MS = 2000
 const HEALTH_CHECK_MS = 50
-const ACT_OPTIONS = ['timeout', 'idempotent', 'shard', 'to', 'all', 'custom', 'prior', 'context']
+const ACT_OPTIONS = ['timeout', 'idempotent', 'shard', 'to', 'custom', 'prior', 'context']
+const TELL_OPTIONS = ['timeout', 'idempotent', 'custom', 'prior', 'context']
 
 /** For each call that a handler has received: its connection, its number, and its slots. */
 const contexts = new WeakMap()
@@ -149,7 +150,16 @@ class Node {
   // Calls
 
   async act(message, data, options = {}) {
-    const { timeout, context, custom, ...fields } = checkOptions(options, ACT_OPTIONS)
+    const reply = await this.#call('act', message, data, checkOptions(options, ACT_OPTIONS))
+    return reply.result
+  }
+
+  async tellAll(message, data, options = {}) {
+    const reply = await this.#call('tell_all', message, data, checkOptions(options, TELL_OPTIONS))
+    return reply.sent
+  }
+
+  async #call(name, message, data, { timeout, context, custom, ...fields }) {
     if (typeof fields.shard === 'number') fields.shard = String(fields.shard)
     if (context !== undefined && !contexts.has(context)) {
       throw new TypeError('context must be the second argument of a handler')
@@ -174,12 +184,11 @@ class Node {
       }
     }
     const send = () => {
-      return this.#link.request('act', fieldsFor, Math.min(this.#timeout, timeLeft()), fields.idempotent === true)
+      return this.#link.request(name, fieldsFor, Math.min(this.#timeout, timeLeft()), fields.idempotent === true)
     }
     const mayRepeat = (error) => isOverloaded(error) || (!fields.prior && this.#mayBeOfferedSoon(error))
     const slots = handled?.agent ? handled.slots : this.#slots
-    const reply = await slots.run(timeLeft(), () => repeat(send, timeLeft, mayRepeat))
-    return fields.all ? reply.sent : reply.result
+    return slots.run(timeLeft(), () => repeat(send, timeLeft, mayRepeat))
   }
 
   async waitFor(message, timeout = WAIT_MS) {

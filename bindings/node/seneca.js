@@ -343,13 +343,13 @@ class Member {
 
   #forward(text, name, seneca, msg, reply, meta) {
     if (this.#isJoining && !this.#problem && !this.#others.has(text)) return this.#hold(seneca, msg, reply, meta)
-    settle(this.#act(msg, meta, this.#observed.has(name) ? { all: true } : {}), reply)
+    settle(this.#act(msg, meta, {}, this.#observed.has(name) ? 'tell_all' : 'act'), reply)
   }
 
-  async #act(msg, meta, fields) {
+  async #act(msg, meta, fields, request = 'act') {
     const { slots = this.#slots } = this.#answering.get(msg.call$) ?? {}
     // Another agent may have been started meanwhile, which does not know the call.
-    const send = () => this.#send(msg, meta, { for_call: this.#answering.get(msg.call$)?.call, ...fields })
+    const send = () => this.#send(request, msg, meta, { for_call: this.#answering.get(msg.call$)?.call, ...fields })
     const left = () => timeLeft(meta)
     try {
       return await slots.run(left(), () => repeat(send, left, isOverloaded))
@@ -364,17 +364,17 @@ class Member {
     }
   }
 
-  async #send(msg, meta, fields) {
+  async #send(request, msg, meta, fields) {
     if (this.#problem) throw this.#problem
     const timeout = timeLeft(meta)
     // Seneca has already reported the time-out to the caller.
     if (timeout <= 0) throw coded('action_timeout', 'the call timed out before it could be sent')
-    const { result } = await this.#agent.request('act', {
+    const { result } = await this.#agent.request(request, {
       message: this.#seneca.util.clean(msg),
       timeout_ms: timeout,
       ...(msg.idempotent$ && { idempotent: true }),
       // Every observer gets the message, so there is no member to select.
-      ...(msg.shard$ !== undefined && !fields.all && { shard: String(msg.shard$) }),
+      ...(msg.shard$ !== undefined && request === 'act' && { shard: String(msg.shard$) }),
       ...(Object.keys(meta.custom ?? {}).length > 0 && { custom: meta.custom }),
       ...fields,
     })

@@ -2,15 +2,16 @@
 
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
+use std::sync::Arc;
 
 use grapevine::{Pollable, RecvTimeoutError};
 use grapevine_embed::host::Task;
-use grapevine_service::{self as service, ActError, CallOptions, json};
+use grapevine_service::{self as service, ActError, CallOptions, Message, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, duration, optional, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
-use crate::node::gv_node;
+use crate::node::{Started, gv_node};
 use crate::results::string;
 use crate::system::{descriptor, gv_fd};
 
@@ -18,12 +19,28 @@ type Outcome = Result<Box<RawValue>, ActError>;
 
 pub type gv_pending = Handle<Pollable<Task<Outcome>>>;
 
-/// Checks the arguments of a call. The result makes it.
-unsafe fn call(
+/// A call whose arguments have been checked.
+struct Checked {
+    node: Arc<Started>,
+    message: Message,
+    options: CallOptions,
+}
+
+impl Checked {
+    fn send(self) -> Outcome {
+        self.node.service.call(self.message).options(self.options).send()
+    }
+
+    fn tell_all(self) -> Result<usize, ActError> {
+        self.node.service.call(self.message).options(self.options).tell_all()
+    }
+}
+
+unsafe fn check(
     node: *mut gv_node,
     [pattern, data, options]: [*const c_char; 3],
     timeout: c_int,
-) -> Result<impl FnOnce() -> Outcome, Problem> {
+) -> Result<Checked, Problem> {
     let node = borrow(node)?;
     // SAFETY: the promises of the header.
     let (pattern, data, options) = unsafe {
@@ -36,7 +53,7 @@ unsafe fn call(
         .unwrap_or_default();
     let timeout = (timeout >= 0).then(|| duration(timeout));
     options.timeout = options.timeout.into_iter().chain(timeout).min();
-    Ok(move || node.service.call(message).options(options).send())
+    Ok(Checked { node, message, options })
 }
 
 #[unsafe(no_mangle)]
@@ -58,7 +75,7 @@ pub unsafe extern "C" fn gv_act_with(
     timeout: c_int,
 ) -> *mut c_char {
     // SAFETY: the promises of the header.
-    run(|| string(unsafe { call(node, [pattern, data, options], timeout) }?()?.get()))
+    run(|| string(unsafe { check(node, [pattern, data, options], timeout) }?.send()?.get()))
 }
 
 #[unsafe(no_mangle)]
@@ -69,8 +86,26 @@ pub unsafe extern "C" fn gv_act_soon(
     options: *const c_char,
     timeout: c_int,
 ) -> *mut gv_pending {
-    // SAFETY: the promises of the header.
-    run(|| Ok(give(Task::start(unsafe { call(node, [pattern, data, options], timeout) }?)?)))
+    run(|| {
+        // SAFETY: the promises of the header.
+        let call = unsafe { check(node, [pattern, data, options], timeout) }?;
+        Ok(give(Task::start(move || call.send())?))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_tell_all(
+    node: *mut gv_node,
+    pattern: *const c_char,
+    data: *const c_char,
+    options: *const c_char,
+    timeout: c_int,
+) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let call = unsafe { check(node, [pattern, data, options], timeout) }?;
+        Ok(c_int::try_from(call.tell_all()?).unwrap_or(c_int::MAX))
+    })
 }
 
 #[unsafe(no_mangle)]

@@ -255,6 +255,8 @@ static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
     /* The shortest time-out counts, wherever it is given. */
     CHECK(!gv_act(second, "{\"cmd\": \"outer\", \"timeout$\": 20}", LONG) && strstr(gv_error(), "ms"));
     CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"timeout_ms\": 30000}", 20) && strstr(gv_error(), "ms"));
+    CHECK(gv_tell_all(second, "cmd:outer", NULL, NULL, LONG) == 1);
+    CHECK(gv_tell_all(second, "cmd:none", NULL, NULL, LONG) == -1 && fails_with("act_not_found"));
     gv_free(call);
     gv_free(prior);
     gv_abandon(pending);

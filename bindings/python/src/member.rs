@@ -149,6 +149,15 @@ impl Member {
         })
     }
 
+    fn tell_all(&self, pattern: &str, data: Option<&str>, options: &str) -> Result<Source> {
+        let message = service::message(pattern, data)?;
+        let options: CallOptions = json::from_slice(&mut Vec::from(options))?;
+        self.soon(|service| {
+            let sent = service.call(message).options(options).tell_all()?;
+            Ok(format!("{{\"sent\":{sent}}}"))
+        })
+    }
+
     fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Source> {
         let message = service::message(pattern, None)?;
         self.soon(move |service| match service.wait_for(message, Duration::from_millis(timeout)) {

@@ -82,7 +82,7 @@ def test_reports(node):
 def test_options_of_a_call(node, other):
     node.serve("cmd:who", lambda call: ["subject"])
     other.serve("cmd:who", lambda call: ["other"])
-    until(lambda: node.act("cmd:who", all=True) == other.act("cmd:who", all=True) == 2)
+    until(lambda: node.tell_all("cmd:who") == other.tell_all("cmd:who") == 2)
     assert node.act("cmd:who", to="other") == ["other"]
     for key in range(10):
         owner = [node.owners(str(key))[0].name]

@@ -138,14 +138,8 @@ impl FromArgMatches for SettingArgs {
 
 #[derive(Debug, Group)]
 pub struct ActArgs {
-    /// The message, such as role:api,cmd:add,left:2. Its values override those of JSON.
-    pub pattern: String,
-    /// The message or further fields of it, as a JSON object.
-    #[arg(value_name = "JSON")]
-    pub message: Option<String>,
-    /// The time limit of the call [default: 22222ms].
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    pub timeout: Option<Duration>,
+    #[command(flatten)]
+    pub call: CallArgs,
     /// The action may run twice. If a connection breaks or a member fails, the call fails over to
     /// another member.
     #[arg(long)]
@@ -154,14 +148,24 @@ pub struct ActArgs {
     #[arg(long, value_name = "KEY")]
     pub shard: Option<String>,
     /// Call the action on this member, given by its name or as ADDRESS:PORT.
-    #[arg(long, value_name = "PEER", conflicts_with = "all")]
+    #[arg(long, value_name = "PEER")]
     pub to: Option<String>,
+}
+
+/// The arguments that `act` and `tell-all` share.
+#[derive(Debug, Group)]
+pub struct CallArgs {
+    /// The message, such as role:api,cmd:add,left:2. Its values override those of JSON.
+    pub pattern: String,
+    /// The message or further fields of it, as a JSON object.
+    #[arg(value_name = "JSON")]
+    pub message: Option<String>,
+    /// The time limit of the call [default: 22222ms].
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub timeout: Option<Duration>,
     /// Data for the handler and for the calls that it makes, as a JSON object (custom$ in Seneca).
     #[arg(long, value_name = "JSON")]
     pub custom: Option<String>,
-    /// Send the message to every member that offers an action for it, and print their number.
-    #[arg(long, conflicts_with_all = ["shard", "idempotent"])]
-    pub all: bool,
     /// Pass the call on to the next best action. Only for commands of --serve.
     #[arg(long, requires = "call")]
     pub prior: bool,
@@ -303,6 +307,8 @@ pub enum Command {
     Services(ClientArgs),
     /// Call an action on a member that offers it, and print the result as JSON.
     Act(Box<ActArgs>),
+    /// Send a message to every member that offers an action for it, and print their number.
+    TellAll(Box<CallArgs>),
     /// Print the counters of the node and of its services.
     Stats(ClientArgs),
     /// Remove a peer that has failed or left and will not return, with its map.

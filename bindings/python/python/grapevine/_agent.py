@@ -431,8 +431,14 @@ class Agent:
         return CallFeed(self, pattern)
 
     def act(self, pattern: str, data: str | None, options: str) -> Mailbox:
+        return self._call("act", pattern, data, options)
+
+    def tell_all(self, pattern: str, data: str | None, options: str) -> Mailbox:
+        return self._call("tell_all", pattern, data, options)
+
+    def _call(self, name: str, pattern: str, data: str | None, options: str) -> Mailbox:
         fields = json.loads(options)
-        line = request("act", {"data": data}, message=pattern, **fields)
+        line = request(name, {"data": data}, message=pattern, **fields)
         wait = min(fields["timeout_ms"] / 1000, 86_400) if "timeout_ms" in fields else None
         return self._soon(line, wait, fields.get("idempotent", False))
 

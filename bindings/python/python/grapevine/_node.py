@@ -166,7 +166,6 @@ class Node:
         idempotent: bool = False,
         shard: str | int | None = None,
         to: str | None = None,
-        all: bool = False,
         custom: Mapping[str, Any] | None = None,
         context: Call | None = None,
         prior: bool = False,
@@ -177,25 +176,34 @@ class Node:
         idempotent: the action may run twice, so the call fails over even after it was sent.
         shard: calls with the same one go to the same member.
         to: the name or address of the only member that may get the call.
-        all: every member with the action gets the message. The result is their number.
         custom: data for `Call.custom` of this call, and of those that it leads to.
         context: the call that this one helps to answer. In a handler of `serve`, its own.
         prior: passes that call on to the next best action.
         """
-        context = context or current_call.get()
-        options = {
-            "timeout_ms": None if timeout is None else milliseconds(timeout),
-            "idempotent": idempotent,
-            "shard": None if shard is None else str(shard),
-            "to": to,
-            "all": all,
-            "custom": custom,
-            "for_call": context and context.id,
-            "prior": prior,
-        }
-        given = dumps({name: value for name, value in options.items() if value is not None})
+        key = None if shard is None else str(shard)
+        options = _call_options(
+            timeout, context, idempotent=idempotent, shard=key, to=to, custom=custom, prior=prior
+        )
         data = None if message is None else dumps(message)
-        return Pending(self._member.act(_pattern(pattern), data, given))
+        return Pending(self._member.act(_pattern(pattern), data, options))
+
+    def tell_all(
+        self,
+        pattern: str | Mapping[str, Any],
+        message: Mapping[str, Any] | None = None,
+        timeout: float | None = None,
+        *,
+        custom: Mapping[str, Any] | None = None,
+        context: Call | None = None,
+        prior: bool = False,
+    ) -> int:
+        """Sends a message to every member that offers an action for it, and returns their number.
+
+        It doesn't wait for results. `act_soon` describes the options.
+        """
+        options = _call_options(timeout, context, custom=custom, prior=prior)
+        data = None if message is None else dumps(message)
+        return int(reply(self._member.tell_all(_pattern(pattern), data, options))["sent"])
 
     def wait_for(self, pattern: str | Mapping[str, Any], timeout: float | None = None) -> bool:
         """Waits until a live member offers an action. Returns False after the timeout."""
@@ -315,6 +323,14 @@ def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _list(texts: Sequence[str]) -> list[str]:
     return [texts] if isinstance(texts, str) else list(texts)
+
+
+def _call_options(timeout: float | None, context: Call | None, **options: Any) -> str:
+    """The options of a call as JSON."""
+    context = context or current_call.get()
+    options["timeout_ms"] = None if timeout is None else milliseconds(timeout)
+    options["for_call"] = context and context.id
+    return dumps({name: value for name, value in options.items() if value is not None})
 
 
 def _pattern(pattern: str | Mapping[str, Any]) -> str:

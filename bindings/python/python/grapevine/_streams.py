@@ -100,7 +100,7 @@ class Pending(Waitable):
             raise TimeoutError("the call is still under way")
         if isinstance(self._outcome, Error):
             raise self._outcome
-        return self._outcome.get("sent", self._outcome.get("result"))
+        return self._outcome.get("result")
 
     def _wait(self, timeout: float | None) -> bool:
         if self._outcome is None:

@@ -10,7 +10,7 @@ use grapevine_service::{self as service, ActError, ServiceInfo, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::calls::Act;
+use crate::agent::calls::{Act, CallKind};
 use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::{Agent, keyring};
@@ -134,9 +134,9 @@ enum Query {
 
 /// The names of all requests.
 const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
-                     services, stats, health, metrics, subscribe, watch, act, wait_for, serve, \
-                     withdraw, reply, forget, keyring, keyring_add, keyring_use, keyring_remove, \
-                     keyring_encryption, keyring_off and leave";
+                     services, stats, health, metrics, subscribe, watch, act, tell_all, wait_for, \
+                     serve, withdraw, reply, forget, keyring, keyring_add, keyring_use, \
+                     keyring_remove, keyring_encryption, keyring_off and leave";
 /// The default time-out of `join` and `wait_for`, and the longest one.
 const WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
@@ -228,7 +228,8 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
             fields_of::<Nothing>(name, fields)?;
             Reply::Metrics { metrics: node.metrics() + &agent.service.metrics() }
         }
-        "act" => return Act::new(fields).map(Asked::Act),
+        "act" => return Act::new(CallKind::Act, fields).map(Asked::Act),
+        "tell_all" => return Act::new(CallKind::TellAll, fields).map(Asked::Act),
         "serve" => return fields_of(name, fields).map(Asked::Serve),
         "reply" => return fields_of(name, fields).map(Asked::Reply),
         "watch" => {

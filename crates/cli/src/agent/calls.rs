@@ -1,4 +1,4 @@
-//! `act`: calls that clients of the agent make. Each has its own thread.
+//! `act` and `tell_all`: calls that clients of the agent make. Each has its own thread.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,15 @@ const CALLS_IN_ALL: usize = 512;
 /// otherwise programs that call each other could block each other.
 const CALLS_FOR_ONE: usize = 16;
 
+/// The request that makes a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CallKind {
+    Act,
+    TellAll,
+}
+
 pub struct Act {
+    kind: CallKind,
     message: Message,
     /// The number of the call that the client answers by making this one.
     for_call: Option<u64>,
@@ -95,16 +103,20 @@ fn overloaded(text: String) -> Problem {
 }
 
 impl Act {
-    pub fn new(fields: Fields<'_>) -> Result<Act, Problem> {
+    pub fn new(kind: CallKind, fields: Fields<'_>) -> Result<Act, Problem> {
+        let request = match kind {
+            CallKind::Act => "act",
+            CallKind::TellAll => "tell_all",
+        };
         let is_subject =
             |(name, _): &(String, _)| ["message", "data", "for_call"].contains(&&**name);
         let (subject, options) = fields.into_iter().partition(is_subject);
-        let Subject { message, data, for_call } = fields_of("act", subject)?;
-        let options = fields_of("act", options)?;
+        let Subject { message, data, for_call } = fields_of(request, subject)?;
+        let options = fields_of(request, options)?;
         let pattern: String =
             serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
         let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;
-        Ok(Act { message, for_call, options })
+        Ok(Act { kind, message, for_call, options })
     }
 
     fn call(self, agent: &Agent, handling: Option<Handling>) -> Result<Reply, Problem> {
@@ -118,15 +130,13 @@ impl Act {
         if !agent.has_joined() && self.needs_cluster(agent) {
             self.wait_for_join(agent)?;
         }
-        let to_all = self.options.all;
         let mut call = agent.service.call(self.message).options(self.options);
         if let Some(context) = context {
             call = call.context(context);
         }
-        if to_all {
-            Ok(Reply::Sent { sent: call.send()? })
-        } else {
-            Ok(Reply::Result { result: call.send()? })
+        match self.kind {
+            CallKind::Act => Ok(Reply::Result { result: call.send()? }),
+            CallKind::TellAll => Ok(Reply::Sent { sent: call.tell_all()? }),
         }
     }
 
@@ -139,7 +149,8 @@ impl Act {
         let is_for_peer = options.to.as_ref().is_some_and(|name| {
             agent.node.peer_info(name).is_none_or(|info| info.peer != agent.node.peer())
         });
-        let selects_providers = options.all || options.prior || is_sharded || is_for_peer;
+        let is_for_all = self.kind == CallKind::TellAll;
+        let selects_providers = is_for_all || options.prior || is_sharded || is_for_peer;
         selects_providers || agent.service.wait_for(self.message.clone(), Duration::ZERO).is_err()
     }
 

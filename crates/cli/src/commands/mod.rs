@@ -52,6 +52,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Watch { prefix, client } => watch(prefix.as_deref(), &client),
         Command::Services(args) => show(&args, "services", &[], services::list),
         Command::Act(args) => services::act(&args),
+        Command::TellAll(args) => services::tell_all(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
         Command::Forget { peer, client } => {
             show(&client, "forget", &[("peer", peer.into())], nothing)

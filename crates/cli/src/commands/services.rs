@@ -6,7 +6,7 @@ use grapevine_service::{self as service, ServiceConfig, json};
 use serde_json::{Map, Value};
 
 use super::{aligned, counters, heading, json as shown_json, print};
-use crate::args::ActArgs;
+use crate::args::{ActArgs, CallArgs};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::plain::{self, printable};
@@ -33,6 +33,26 @@ pub fn list(reply: &Map<String, Value>) -> Vec<String> {
 
 /// Calls an action, and prints its result.
 pub fn act(args: &ActArgs) -> Result<(), Failure> {
+    let options = [
+        ("idempotent", args.idempotent.into()),
+        ("shard", args.shard.as_deref().into()),
+        ("to", args.to.as_deref().into()),
+    ];
+    call("act", &args.call, &options, "result")
+}
+
+/// Sends a message to all providers of an action, and prints their number.
+pub fn tell_all(args: &CallArgs) -> Result<(), Failure> {
+    call("tell_all", args, &[], "sent")
+}
+
+/// Sends a request that makes a call, and prints one field of the reply.
+fn call(
+    request: &str,
+    args: &CallArgs,
+    options: &[(&'static str, Value)],
+    field: &str,
+) -> Result<(), Failure> {
     let message = message(&args.pattern, args.message.as_deref())?;
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let own = message["timeout$"]
@@ -42,19 +62,14 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
     let fields = [
         ("message", message),
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
-        ("idempotent", args.idempotent.into()),
-        ("shard", args.shard.as_deref().into()),
-        ("to", args.to.as_deref().into()),
         (
             "custom",
             args.custom.as_deref().map(|custom| object("--custom", custom)).transpose()?.into(),
         ),
         ("for_call", args.call.into()),
         ("prior", args.prior.into()),
-        ("all", args.all.into()),
     ];
-    let reply = client.exchange("act", &fields)?;
-    let field = if args.all { "sent" } else { "result" };
+    let reply = client.exchange(request, &[&fields, options].concat())?;
     print(&args.client, reply, failure, |reply| {
         vec![shown_json(reply.get(field).cloned().unwrap_or_default())]
     })

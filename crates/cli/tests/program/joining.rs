@@ -28,7 +28,7 @@ fn cluster_requests() -> BTreeMap<&'static str, Value> {
         ("keyring", json!({"do": "keyring"})),
         ("step", json!({"do": "keyring_use", "key_id": "0a1b2c3d"})),
         ("act", json!({"do": "act", "message": "cmd:remote"})),
-        ("all", json!({"do": "act", "message": "cmd:both", "all": true})),
+        ("all", json!({"do": "tell_all", "message": "cmd:both"})),
         ("shard", json!({"do": "act", "message": "cmd:both", "shard": "a"})),
         ("to", json!({"do": "act", "message": "cmd:both", "to": "web"})),
     ])
@@ -85,7 +85,8 @@ fn requests_about_the_cluster_fail_with_what_happened_at_each_seed() {
         let error = talk.ask(request.clone())["error"].take();
         assert_eq!(error["code"], "not_joined", "{request}");
         assert!(error["message"].as_str().unwrap().contains(NOBODY), "{error}");
-        assert_eq!(error["not_run"] == true, request["do"] == "act", "{error}");
+        let is_call = request["do"] == "act" || request["do"] == "tell_all";
+        assert_eq!(error["not_run"] == true, is_call, "{error}");
     }
 }
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 18] = [
+const COMMANDS: [&str; 19] = [
     "join",
     "ping",
     "owners",
@@ -28,6 +28,7 @@ const COMMANDS: [&str; 18] = [
     "watch",
     "services",
     "act",
+    "tell-all",
     "stats",
     "forget",
     "leave",

@@ -70,9 +70,6 @@ pub struct CallOptions {
     /// [`Call::context`], by the [id](Context::id) of a call that waits in an
     /// [`Inbox`](crate::Inbox). If that call has ended, this one has no context.
     pub for_call: Option<u64>,
-    /// Whether [`Call::send`] and [`Call::tell`] do the same as [`Call::tell_all`]. The result of
-    /// `send` is then the number of nodes.
-    pub all: bool,
 }
 
 impl CallOptions {
@@ -101,10 +98,8 @@ impl CallOptions {
             };
             self.shard = Some(key.into_bytes());
         }
-        let selects_one = self.shard.is_some() || self.to.is_some();
-        let selects_twice = self.shard.is_some() && self.to.is_some();
-        if selects_twice || (self.all && selects_one) {
-            let problem = "`all`, `shard` and `to` each choose the provider; use one of them";
+        if self.shard.is_some() && self.to.is_some() {
+            let problem = "`shard` and `to` each choose the provider; use one of them";
             return Err(ActError::InvalidMessage(problem.to_owned()));
         }
         Ok(())
@@ -255,10 +250,6 @@ impl<'a> Call<'a> {
     /// # Errors
     /// Every [`ActError`].
     pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
-        if self.options.all {
-            let nodes = serde_json::from_str(&self.tell_all()?.to_string());
-            return nodes.map_err(|error| ActError::InvalidResult(error.to_string()));
-        }
         let shared = self.shared;
         let begun = sync::now();
         let outcome = self.prepare(Mode::Ask, begun).and_then(|attempt| attempt.make());
@@ -282,9 +273,6 @@ impl<'a> Call<'a> {
     /// [`ActError::InvalidMessage`], [`ActError::MessageTooLarge`], [`ActError::TimedOut`] and
     /// [`ActError::Stopped`]. The message was not sent then.
     pub fn tell(self) -> Result<(), ActError> {
-        if self.options.all {
-            return self.tell_all().map(drop);
-        }
         self.prepare(Mode::Tell, sync::now())?.make()?;
         Ok(())
     }
@@ -297,9 +285,13 @@ impl<'a> Call<'a> {
     /// # Errors
     /// [`ActError::NotFound`] if no node has an action, and the errors of [`Call::tell`] if the
     /// message reached none of them.
-    pub fn tell_all(mut self) -> Result<usize, ActError> {
-        self.options.all = true;
-        self.prepare(Mode::Tell, sync::now())?.tell_all()
+    pub fn tell_all(self) -> Result<usize, ActError> {
+        let attempt = self.prepare(Mode::Tell, sync::now())?;
+        if attempt.shard.is_some() || attempt.to.is_some() {
+            let problem = "`tell_all` sends to every provider, so it takes no `shard` or `to`";
+            return Err(ActError::InvalidMessage(problem.to_owned()));
+        }
+        attempt.tell_all()
     }
 
     /// Combines the options with the directives in the message, which are its keys that end in `$`.

@@ -121,13 +121,13 @@ fn message_to_all_reaches_every_provider() {
         })
         .collect();
     let mut talk = server.connect();
-    let reply = talk.done(json!({"do": "act", "message": "cache:clear,key:1", "all": true}));
+    let reply = talk.done(json!({"do": "tell_all", "message": "cache:clear,key:1"}));
     assert_eq!(reply["sent"], 2);
-    assert_eq!(server.run(&["act", "--all", "cache:clear,key:2"]).done(), "2\n");
+    assert_eq!(server.run(&["tell-all", "cache:clear,key:2"]).done(), "2\n");
     for (_, program) in &mut programs {
         let mut keys: Vec<Value> = (0..2).map(|_| next_call(program).1["key"].take()).collect();
         keys.sort_by_key(Value::to_string);
         assert_eq!(keys, [1, 2]);
     }
-    talk.refused("act_not_found", json!({"do": "act", "message": "cache:other", "all": true}));
+    talk.refused("act_not_found", json!({"do": "tell_all", "message": "cache:other"}));
 }
