@@ -321,7 +321,7 @@ void gv_unsubscribe(gv_events *events);
  * Calls an action, and returns its result as JSON. `message` is a JSON object, or short:
  * "role:api,cmd:add,left:2,right:3". The codes of errors are those in docs/SERVICES.md. The shortest
  * of `timeout`, the option "timeout_ms" and the message's "timeout$" counts. If `timeout` is negative
- * and the others are missing, the setting `timeout` does.
+ * and the others are missing, the setting `service.timeout` does.
  *
  * If this program offers the action itself, its own offer gets the call, and another thread has to
  * answer it.

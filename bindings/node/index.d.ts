@@ -99,7 +99,7 @@ declare namespace Gossip {
   }
 
   interface ActOptions {
-    /** Default: the setting `timeout` of the agent, 22222. */
+    /** Default: the setting `service.timeout` of the agent, 22222. */
     timeout?: number
     /** The action may run twice. The call then survives a failed provider or a restarted agent. */
     idempotent?: boolean
@@ -158,21 +158,20 @@ declare namespace Gossip {
     'limits.transfer_datagrams'?: number
     'limits.events'?: number
     listen?: string
-    advertise_service?: string
+    'service.advertise'?: string
     listen_plain?: string
     pin?: List<string>
     client?: List<string>
-    timeout?: Duration
-    prefer_zone?: boolean
-    workers?: number
-    queue?: number
-    line_bytes?: number
-    buffered_bytes?: number
-    line_time?: Duration
-    connections?: number
-    connections_per_provider?: number
-    connect_timeout?: Duration
-    service_events?: number
+    'service.timeout'?: Duration
+    'service.prefer_zone'?: boolean
+    'service.workers'?: number
+    'service.queue'?: number
+    'service.line_bytes'?: number
+    'service.buffered_bytes'?: number
+    'service.line_time'?: Duration
+    'service.connections'?: number
+    'service.connections_per_provider'?: number
+    'service.connect_timeout'?: Duration
   }
 
   /**

@@ -179,7 +179,7 @@ class Node {
         data: data ?? undefined,
         for_call,
         custom: custom ?? (for_call === undefined ? context?.custom : undefined),
-        // Without the option, the agent's setting `timeout` applies.
+        // Without the option, the agent's setting `service.timeout` applies.
         timeout_ms: timeout === undefined ? undefined : timeLeft(),
       }
     }

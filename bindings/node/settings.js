@@ -7,12 +7,12 @@ const DURATIONS = new Set([
   'interval',
   'batch_period',
   'grace',
-  'timeout',
-  'line_time',
-  'connect_timeout',
+  'service.timeout',
+  'service.line_time',
+  'service.connect_timeout',
   'leave_time',
 ])
-const BOOLEANS = new Set(['prefer_zone'])
+const BOOLEANS = new Set(['service.prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])
 // Options of the program that are no settings.
 const FLAGS = new Set(['help', 'version', 'json', 'stdio'])

@@ -177,7 +177,7 @@ static void *relays(void *unused) {
 }
 
 static void more_calls_than_workers_call_each_other(void) {
-    node = START(LISTEN, "workers", "2");
+    node = START(LISTEN, "service.workers", "2");
     gv_node *caller = START("seed", gv_peer(node));
     calls = gv_offer(node, "role:relay");
     CHECK(gv_wait_for(caller, "role:relay", LONG) == 1);

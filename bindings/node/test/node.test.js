@@ -38,7 +38,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
 
     test('spreads owners over zones, and pings members', async (t) => {
       const { node } = await pair(t)
-      await start(t, { name: 'far', zone: 'eu-b', prefer_zone: false, seed: node.peer })
+      await start(t, { name: 'far', zone: 'eu-b', 'service.prefer_zone': false, seed: node.peer })
       await until('all three are alive', async () => (await node.owners('job', { count: 3 })).length === 3)
       for (const key of 'abcdefghijklmnop') {
         const owners = await node.owners(key, { count: 2, spread: true })

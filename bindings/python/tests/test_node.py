@@ -45,7 +45,7 @@ def test_members_and_owners(node, other):
 
 
 def test_zones_spread_owners(node, other):
-    with Node(seed=other.peer, name="far", zone="eu-b", prefer_zone=False):
+    with Node(seed=other.peer, name="far", zone="eu-b", service_prefer_zone=False):
         until(lambda: len(node.owners("anna", 3)) == 3)
         zones = {it.name: it.zone for it in node.members()}
         assert zones == {"subject": None, "other": None, "far": "eu-b"}

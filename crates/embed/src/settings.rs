@@ -141,7 +141,7 @@ impl Setting {
             "The most events that wait for a slow reader, 1 to 1048576.";
         "listen", service.listen: Option<SocketAddr>,
             "Accept calls from other members at this TCP address. Port 0 selects a free port.";
-        "advertise_service", service.advertise: Option<SocketAddr>,
+        "service.advertise", service.advertise: Option<SocketAddr>,
             "The address at which others reach `listen`, if it differs. With a bind to all \
              addresses, the default is that of `advertise`.";
         "listen_plain", service.listen_plain: Option<SocketAddr>,
@@ -151,24 +151,26 @@ impl Setting {
             "Accept only calls that match this pattern, such as role:api.";
         "client", service.clients: Vec<(String, Pattern)>,
             "Send matching calls to a service outside of the cluster, such as Seneca's.";
-        "timeout", service.timeout: Duration, "The time that a call may take, 1ms to 24h.";
-        "prefer_zone", service.prefer_zone: bool,
+        "service.timeout", service.timeout: Duration,
+            "The time that a call may take, 1ms to 24h.";
+        "service.prefer_zone", service.prefer_zone: bool,
             "Send calls to providers in the `zone` of this node, as long as one of them works.";
-        "workers", service.workers: usize, "The most calls that are answered at once, 1 to 1024.";
-        "queue", service.queue: usize, "The most calls that wait for a worker, 1 to 1048576.";
-        "line_bytes", service.line_bytes: usize, "The longest message in bytes, 1 KiB to 1 GiB.";
-        "buffered_bytes", service.buffered_bytes: usize,
-            "The memory for messages in bytes, four times `line_bytes` to 1 TiB.";
-        "line_time", service.line_time: Duration,
+        "service.workers", service.workers: usize,
+            "The most calls that are answered at once, 1 to 1024.";
+        "service.queue", service.queue: usize,
+            "The most calls that wait for a worker, 1 to 1048576.";
+        "service.line_bytes", service.line_bytes: usize,
+            "The longest message in bytes, 1 KiB to 1 GiB.";
+        "service.buffered_bytes", service.buffered_bytes: usize,
+            "The memory for messages in bytes, four times `service.line_bytes` to 1 TiB.";
+        "service.line_time", service.line_time: Duration,
             "The time in which a message must arrive after its first byte, 10ms to 1h.";
-        "connections", service.connections: usize,
+        "service.connections", service.connections: usize,
             "The most connections from other nodes, 1 to 65536.";
-        "connections_per_provider", service.connections_per_provider: usize,
+        "service.connections_per_provider", service.connections_per_provider: usize,
             "The most connections to one provider, 1 to 64.";
-        "connect_timeout", service.connect_timeout: Duration,
+        "service.connect_timeout", service.connect_timeout: Duration,
             "The time in which a connection must open, 1ms to 1min.";
-        "service_events", service.events: usize,
-            "The most events about services that wait for a slow reader, 1 to 1048576.";
     };
 
     /// Returns the setting with this name.

@@ -86,7 +86,7 @@ impl ServiceBuilder {
     /// Sets the address at which other nodes call this service: [`ServiceConfig::advertise`].
     #[must_use]
     pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
-        self.config.advertise = self.one_addr("advertise_service", addr).or(self.config.advertise);
+        self.config.advertise = self.one_addr("service.advertise", addr).or(self.config.advertise);
         self
     }
 

@@ -108,20 +108,24 @@ impl ServiceConfig {
     /// [`Error::Config`] for the first invalid one.
     pub fn validate(&self) -> Result<(), Error> {
         let milliseconds = Duration::from_millis;
-        within("timeout", self.timeout, milliseconds(1)..=LONGEST)?;
-        within("workers", self.workers, 1..=1_024)?;
-        within("queue", self.queue, 1..=1 << 20)?;
-        within("line_bytes", self.line_bytes, 1 << 10..=1 << 30)?;
+        within("service.timeout", self.timeout, milliseconds(1)..=LONGEST)?;
+        within("service.workers", self.workers, 1..=1_024)?;
+        within("service.queue", self.queue, 1..=1 << 20)?;
+        within("service.line_bytes", self.line_bytes, 1 << 10..=1 << 30)?;
         let least = self.line_bytes.saturating_mul(4);
-        within("buffered_bytes", self.buffered_bytes, least..=at_most(1 << 40))?;
-        within("line_time", self.line_time, milliseconds(10)..=Duration::from_secs(3_600))?;
-        within("connections", self.connections, 1..=65_536)?;
-        within("connections_per_provider", self.connections_per_provider, 1..=64)?;
-        within("connect_timeout", self.connect_timeout, milliseconds(1)..=Duration::from_secs(60))?;
-        within("service_events", self.events, 1..=1 << 20)?;
+        within("service.buffered_bytes", self.buffered_bytes, least..=at_most(1 << 40))?;
+        within("service.line_time", self.line_time, milliseconds(10)..=Duration::from_secs(3_600))?;
+        within("service.connections", self.connections, 1..=65_536)?;
+        within("service.connections_per_provider", self.connections_per_provider, 1..=64)?;
+        within(
+            "service.connect_timeout",
+            self.connect_timeout,
+            milliseconds(1)..=Duration::from_secs(60),
+        )?;
+        within("events", self.events, 1..=1 << 20)?;
         if self.listen.is_none() && self.advertise.is_some() {
             return Err(config(
-                "advertise_service",
+                "service.advertise",
                 "there is no address to accept calls; set `listen` as well".to_owned(),
             ));
         }
@@ -136,7 +140,7 @@ impl ServiceConfig {
         {
             let problem =
                 format!("{advertise} is not reachable; use an address that other nodes can reach");
-            return Err(config("advertise_service", problem));
+            return Err(config("service.advertise", problem));
         }
         for (addr, _) in &self.clients {
             let port = addr.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());

@@ -150,7 +150,7 @@ impl fmt::Display for ActError {
             ActError::MessageTooLarge { len, limit } => write!(
                 f,
                 "the message has {len} bytes, but the limit is {limit}; split it, or raise \
-                 `line_bytes` on both nodes"
+                 `service.line_bytes` on both nodes"
             ),
             ActError::InvalidResult(problem) => write!(f, "invalid result: {problem}"),
             ActError::Stopped => f.write_str("the service is closed"),

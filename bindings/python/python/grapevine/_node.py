@@ -172,7 +172,7 @@ class Node:
     ) -> Pending:
         """Starts a call, for event loops. Each call takes a thread until it has ended.
 
-        timeout: the default is the setting `timeout`, or the message's "timeout$" in milliseconds.
+        timeout: defaults to the message's "timeout$" in milliseconds, or to `service_timeout`.
         idempotent: the action may run twice, so the call fails over even after it was sent.
         shard: calls with the same one go to the same member.
         to: the name or address of the only member that may get the call.

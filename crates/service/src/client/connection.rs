@@ -205,7 +205,9 @@ impl Connection {
                 },
                 Ok(Line::Beginning(line, refused)) => self.drop_answer(line, refused, addr),
                 Err(Ending::Closed) => return "it was closed".to_owned(),
-                Err(Ending::TooSlow) => return "an answer took longer than `line_time`".to_owned(),
+                Err(Ending::TooSlow) => {
+                    return "an answer took longer than `service.line_time`".to_owned();
+                }
                 Err(Ending::Unauthentic(error)) => {
                     self.common.counters.refuse(handshake::UNAUTHENTIC, Some(addr), &error);
                     return error.to_string();
@@ -218,8 +220,10 @@ impl Connection {
     /// Fails the call whose answer was too long to keep. `beginning` is the start of that answer.
     fn drop_answer(&self, beginning: &[u8], refused: LineRefused, addr: SocketAddr) {
         let problem = match refused {
-            LineRefused::TooLong => "it is longer than `line_bytes`",
-            LineRefused::NoMemory => "the memory for answers is used up; raise `buffered_bytes`",
+            LineRefused::TooLong => "it is longer than `service.line_bytes`",
+            LineRefused::NoMemory => {
+                "the memory for answers is used up; raise `service.buffered_bytes`"
+            }
         };
         self.common.counters.refuse("response_too_long", Some(addr), &problem);
         if let Some(id) = Response::id_of_beginning(beginning)

@@ -310,7 +310,7 @@ pub(crate) fn refusal(head: &str, now: u64, code: &str, problem: &str) -> Vec<u8
 
 /// Returns a response to a request of more than `limit` bytes.
 pub(crate) fn too_long(head: &str, now: u64, limit: usize) -> Vec<u8> {
-    let problem = format!("the limit is {limit} bytes (`line_bytes`)");
+    let problem = format!("the limit is {limit} bytes (`service.line_bytes`)");
     let mut error = errors::standard(code::LINE_TOO_LONG, &problem);
     error.insert("limit".to_owned(), limit.into());
     finish_not_run(head, now, error)

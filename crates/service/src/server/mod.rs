@@ -149,7 +149,7 @@ fn start_connection(
         return Ok(());
     }
     if !connections.make_room(shared) {
-        let problem = "all connections are in use; raise `connections`";
+        let problem = "all connections are in use; raise `service.connections`";
         shared.counters.refuse("too_many_connections", Some(addr), &problem);
         return Ok(());
     }

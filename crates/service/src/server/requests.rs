@@ -26,7 +26,7 @@ use crate::sync;
 /// open another one.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
 
-const NO_MEMORY: &str = "waiting messages use the whole memory budget (`buffered_bytes`)";
+const NO_MEMORY: &str = "waiting messages use the whole memory budget (`service.buffered_bytes`)";
 
 /// The connection's key was removed, or the connection is plain although encryption is now
 /// required.
@@ -77,7 +77,7 @@ impl<'a> Requests<'a> {
                 return;
             }
             Ending::TooSlow => {
-                let problem = format!("the limit is {:?} (`line_time`)", config.line_time);
+                let problem = format!("the limit is {:?} (`service.line_time`)", config.line_time);
                 requests.refuse(&Envelope::default(), "line_too_slow", &problem);
             }
         }
@@ -266,7 +266,7 @@ impl<'a> Requests<'a> {
             return;
         }
         let limit = self.shared.config.line_bytes;
-        let problem = format!("it is longer than {limit} bytes (`line_bytes`)");
+        let problem = format!("it is longer than {limit} bytes (`service.line_bytes`)");
         self.shared.counters.refuse(code::LINE_TOO_LONG, Some(self.caller.addr), &problem);
         let now = self.shared.milliseconds(sync::now());
         let head = envelope.head(&self.shared.instance, now);
@@ -354,8 +354,8 @@ impl Job {
             return answer;
         }
         let problem = format!(
-            "it has {len} bytes, but the limit is {limit}; split it, or raise `line_bytes` on both \
-             nodes"
+            "it has {len} bytes, but the limit is {limit}; split it, or raise `service.line_bytes` \
+             on both nodes"
         );
         seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
     }

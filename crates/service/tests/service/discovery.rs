@@ -302,7 +302,7 @@ fn a_wildcard_is_advertised_as_the_address_of_the_node() {
     );
     let nowhere = server().advertise("0.0.0.0:1").start();
     assert!(
-        matches!(nowhere, Err(Error::Config { setting: "advertise_service", .. })),
+        matches!(nowhere, Err(Error::Config { setting: "service.advertise", .. })),
         "{nowhere:?}"
     );
 }

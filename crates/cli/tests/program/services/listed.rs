@@ -98,7 +98,7 @@ fn service_address_can_be_advertised() {
     let start = |args: &[&str]| {
         Agent::start(&[&["--listen", "0.0.0.0:0", "--serve", "a:1=echo '[1]'"], args].concat())
     };
-    let server = start(&["--advertise-service", "127.0.0.1:0"]);
+    let server = start(&["--service-advertise", "127.0.0.1:0"]);
     assert!(listen(&server).starts_with("0.0.0.0:"), "{}", server.ready);
     let port = listen(&server).rsplit_once(':').unwrap().1;
     let caller = calling(&server, &["a:1"]);

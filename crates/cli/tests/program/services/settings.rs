@@ -21,16 +21,16 @@ fn invalid_settings_are_refused() {
         (&["--listen", "nobody"], "--listen: expected ADDRESS:PORT, like 127.0.0.1:"),
         (&["--listen", "127.0.0.1"], "--listen: expected ADDRESS:PORT"),
         (
-            &["--advertise-service", "127.0.0.1:1"],
-            "--advertise-service: there is no address to accept calls; set --listen as well",
+            &["--service-advertise", "127.0.0.1:1"],
+            "--service-advertise: there is no address to accept calls; set --listen as well",
         ),
         (
-            &["--listen", "127.0.0.1:0", "--advertise-service", "0.0.0.0:1"],
-            "--advertise-service: 0.0.0.0:1 is not reachable",
+            &["--listen", "127.0.0.1:0", "--service-advertise", "0.0.0.0:1"],
+            "--service-advertise: 0.0.0.0:1 is not reachable",
         ),
         (
-            &["--listen", "127.0.0.1:0", "--advertise-service", "x"],
-            "--advertise-service: expected ADDRESS:PORT",
+            &["--listen", "127.0.0.1:0", "--service-advertise", "x"],
+            "--service-advertise: expected ADDRESS:PORT",
         ),
         (&["--pin", "a:1"], "--pin: pins apply to calls from other nodes; set --listen as well"),
         (&["--listen", "127.0.0.1:0", "--pin", "a"], "--pin: a: invalid pattern: at character 2"),
@@ -169,7 +169,7 @@ fn service_is_configured_by_the_environment() {
     let outside = serving(&["role:out=echo '[\"out\"]'"], &[]);
     let environment = [
         ("GRAPEVINE_LISTEN", "127.0.0.1:0".to_owned()),
-        ("GRAPEVINE_ADVERTISE_SERVICE", "127.0.0.1:0".to_owned()),
+        ("GRAPEVINE_SERVICE_ADVERTISE", "127.0.0.1:0".to_owned()),
         ("GRAPEVINE_PIN", "role:api,cmd:*; role:b;".to_owned()),
         (
             "GRAPEVINE_CLIENT",
@@ -202,7 +202,7 @@ fn service_is_configured_by_the_environment() {
 fn options_override_variables() {
     for (variable, bad, option, good) in [
         ("GRAPEVINE_LISTEN", "nobody", "--listen", "127.0.0.1:0"),
-        ("GRAPEVINE_ADVERTISE_SERVICE", "0.0.0.0:1", "--advertise-service", "127.0.0.1:1"),
+        ("GRAPEVINE_SERVICE_ADVERTISE", "0.0.0.0:1", "--service-advertise", "127.0.0.1:1"),
         ("GRAPEVINE_PIN", "a", "--pin", "a:1"),
         ("GRAPEVINE_CLIENT", "a", "--client", "127.0.0.1:1=a:1"),
         ("GRAPEVINE_SERVE", "a", "--serve", "a:1=true"),
