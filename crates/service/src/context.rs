@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::message::Message;
 use crate::pattern::Pattern;
-use crate::server::pool::Pool;
+use crate::pool::Pool;
 use crate::sync::{self, AtomicU64, Ordering};
 
 /// Starts at a random number, so that no other process has a call with the same one.

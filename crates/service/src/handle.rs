@@ -8,14 +8,14 @@ use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client::call::Call;
+use crate::actions::Action;
+use crate::call::Call;
 use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig, config};
 use crate::error::{ActError, Failure};
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
-use crate::server::actions::Action;
 use crate::server::{Connections, Server, ServerKind};
 use crate::shared::Shared;
 use crate::stats::{ServiceStats, read};

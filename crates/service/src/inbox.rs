@@ -11,12 +11,12 @@ use grapevine::support::Readiness;
 use grapevine::{Error, Pollable};
 use serde_json::value::RawValue;
 
+use crate::actions::Action;
+use crate::actions::group::Group;
+use crate::actions::queue::{IncomingCall, Queue};
 use crate::config::config;
 use crate::handle::{IfServed, remove_action};
 use crate::lock::Mutex;
-use crate::server::actions::Action;
-use crate::server::group::Group;
-use crate::server::queue::{IncomingCall, Queue};
 use crate::shared::Shared;
 use crate::{Context, Failure, IntoPattern, Pattern, Service, threads};
 

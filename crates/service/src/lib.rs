@@ -42,22 +42,28 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-// Shared by all parts.
+// The lowest layer comes first. Each module uses only those before it.
 mod sync;
-pub mod json;
-mod config;
-mod context;
-mod error;
 mod lock;
-mod message;
-mod shared;
-mod stats;
 mod threads;
-// The parts.
+pub mod json;
+mod error;
 mod pattern;
+mod message;
+mod config;
+mod stats;
+mod pool;
+mod context;
+// The wire.
 mod seneca;
 mod net;
+// The state of a running service.
+mod answers;
+mod actions;
 mod client;
+mod shared;
+// Outgoing and incoming calls.
+mod call;
 mod server;
 // The whole.
 mod cluster;
@@ -66,8 +72,9 @@ mod builder;
 mod inbox;
 mod metrics;
 
+pub use actions::queue::IncomingCall;
 pub use builder::{ServiceBuilder, port_above};
-pub use client::call::{Call, CallOptions};
+pub use call::{Call, CallOptions};
 pub use client::directory::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;
 pub use context::Context;
@@ -76,7 +83,6 @@ pub use handle::Service;
 pub use inbox::Inbox;
 pub use message::{IntoMessage, Message, message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
-pub use server::queue::IncomingCall;
 pub use stats::{Latency, ProviderStats, ServiceStats};
 
 /// Compiles the programs in the guide to services.

@@ -7,6 +7,10 @@ use std::time::Instant;
 
 use grapevine::{Extension, Node};
 
+use crate::actions::Actions;
+use crate::actions::group::Group;
+use crate::actions::queue::Queue;
+use crate::answers::Answers;
 use crate::client::directory::Directory;
 use crate::config::ServiceConfig;
 use crate::error::ActError;
@@ -15,12 +19,8 @@ use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
+use crate::pool::Pool;
 use crate::seneca;
-use crate::server::actions::Actions;
-use crate::server::answers::Answers;
-use crate::server::group::Group;
-use crate::server::pool::Pool;
-use crate::server::queue::Queue;
 use crate::stats::Counters;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
 

@@ -1,7 +1,5 @@
-//! Outgoing calls: finding a provider, its connections, and failover.
+//! The providers of actions: where they are, and the connections to them.
 
-pub(crate) mod attempt;
-pub(crate) mod call;
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod provider;

@@ -1,11 +1,6 @@
 //! Accepts connections from callers, limits their number, and closes them.
 
-pub(crate) mod actions;
-pub(crate) mod answers;
 pub(crate) mod caller;
-pub(crate) mod group;
-pub(crate) mod pool;
-pub(crate) mod queue;
 pub(crate) mod requests;
 
 use std::collections::HashMap;

@@ -4,6 +4,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use crate::actions::Action;
+use crate::answers::Key;
 use crate::config::LONGEST;
 use crate::context::Context;
 use crate::error::{ActError, code};
@@ -12,12 +14,10 @@ use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
 use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, LineRefused, Lines};
 use crate::net::outbox::Unsent;
+use crate::pool::Admission;
 use crate::seneca::{self, Envelope, Request};
 use crate::server::ServerKind;
-use crate::server::actions::Action;
-use crate::server::answers::Key;
 use crate::server::caller::Caller;
-use crate::server::pool::Admission;
 use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::value::RawValue;
 
+use crate::actions::queue::{Answer, Queue, gone_before};
 use crate::context::Context;
 use crate::lock::{Condvar, Mutex};
-use crate::server::queue::{Answer, Queue, gone_before};
 use crate::sync;
 
 /// An inbox in a group.

@@ -1,5 +1,8 @@
 //! The registered actions, and how their handlers run.
 
+pub(crate) mod group;
+pub(crate) mod queue;
+
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
     use crate::context::Metadata;
     use crate::message::Message;
-    use crate::server::pool::Pool;
+    use crate::pool::Pool;
     use crate::sync;
 
     #[test]

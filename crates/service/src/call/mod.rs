@@ -1,5 +1,7 @@
 //! Calls with their own settings.
 
+mod attempt;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::client::attempt::Attempt;
+use crate::call::attempt::Attempt;
 use crate::client::connection::Mode;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
