@@ -15,10 +15,13 @@ use crate::actions::Action;
 use crate::actions::group::Group;
 use crate::actions::queue::{IncomingCall, Queue};
 use crate::config::config;
-use crate::handle::{IfServed, remove_action};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::handle::{IfServed, Service, remove_action};
 use crate::lock::Mutex;
+use crate::pattern::{IntoPattern, Pattern};
 use crate::shared::Shared;
-use crate::{Context, Failure, IntoPattern, Pattern, Service, threads};
+use crate::threads;
 
 /// The longest time for which a pattern stays offered without an inbox.
 const MAX_LINGER: Duration = Duration::from_secs(60);

@@ -39,6 +39,12 @@ pub fn from_slice<'a, T: Deserialize<'a>>(text: &'a mut [u8]) -> serde_json::Res
     serde_json::from_slice(text)
 }
 
+/// Returns the text of an error without its position, because the user does not see the JSON.
+pub(crate) fn problem(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once(" at line ").map_or(&*text, |(problem, _)| problem).to_owned()
+}
+
 /// Returns the UTF-16 unit of an escape like `\ud83d` at the beginning of a text.
 pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"\\u")?.get(..4)?;

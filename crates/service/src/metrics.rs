@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use grapevine::support::{Text, label};
 
-use crate::{Latency, Service};
+use crate::handle::Service;
+use crate::stats::Latency;
 
 impl Service {
     /// Returns the metrics of this service in Prometheus' text format. Append them to those of

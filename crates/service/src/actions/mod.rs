@@ -10,12 +10,13 @@ use serde::de::DeserializeOwned;
 
 use crate::context::Context;
 use crate::error::{ActError, Failure};
+use crate::json;
 use crate::lock::Mutex;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
 use crate::seneca::Outcome;
-use crate::seneca::json;
+use crate::seneca::json::parsed_bytes;
 use crate::threads;
 
 /// A handler with its argument and result types erased.
@@ -51,7 +52,7 @@ impl Action {
             }
             Ok(text)
         };
-        Arc::new(Action { handler: Box::new(handler), parsed_bytes: json::parsed_bytes::<M> })
+        Arc::new(Action { handler: Box::new(handler), parsed_bytes: parsed_bytes::<M> })
     }
 
     /// Runs the handler with a message as JSON. A panic becomes the error of the call.

@@ -17,7 +17,6 @@ use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::ActError;
 use crate::message::{IntoMessage, Message, kind_of};
-use crate::pattern::Pattern;
 use crate::seneca::json;
 use crate::seneca::random_name;
 use crate::shared::Shared;

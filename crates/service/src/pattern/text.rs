@@ -9,8 +9,8 @@ use std::fmt;
 
 use serde_json::{Map, Number, Value};
 
+use crate::json;
 use crate::pattern::compare::as_text;
-use crate::seneca::json;
 
 /// The maximum length of a text: 1 MiB.
 pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;

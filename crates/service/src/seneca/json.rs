@@ -12,7 +12,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::json::utf16_unit;
+use crate::json::{problem, utf16_unit};
 use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
 /// serde_json parses the string after this key as JSON again. That JSON can contain the key again,
@@ -58,12 +58,6 @@ fn without_ascii_escapes(json: &[u8]) -> Vec<u8> {
         }
     }
     plain
-}
-
-/// Returns the text of an error without its position, because the user does not see the JSON.
-pub(crate) fn problem(error: &serde_json::Error) -> String {
-    let text = error.to_string();
-    text.rsplit_once(" at line ").map_or(&*text, |(problem, _)| problem).to_owned()
 }
 
 /// Estimates the memory that a text takes when it is parsed as `T`, in bytes: rather too much than

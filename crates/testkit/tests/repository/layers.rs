@@ -43,33 +43,6 @@ fn check(file: &str, prefix: &str) {
 fn modules_use_only_lower_layers() {
     check("src/lib.rs", "crate::");
     check("src/protocol/mod.rs", "crate::protocol::");
+    check("crates/service/src/lib.rs", "crate::");
     check("crates/cli/src/lib.rs", "crate::");
-}
-
-/// The client and the server of services share state, so their folders use each other.
-#[test]
-fn files_of_services_form_no_cycle() {
-    let root = Path::new(crate::ROOT).join("crates/service/src");
-    let list = |folder: &Path| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let is_split = |path: &Path| ["client", "server", "seneca"].iter().any(|it| path.ends_with(it));
-    let paths = list(&root).flat_map(|path| match is_split(&path) {
-        true => list(&path).collect(),
-        false => vec![path],
-    });
-    let module = |path: std::path::PathBuf| {
-        let name = path.strip_prefix(&root).unwrap().with_extension("");
-        (format!("crate::{}", name.display()).replace(['/', '\\'], "::"), code(&path))
-    };
-    let is_parent = |path: &Path| path.ends_with("mod.rs") || path.ends_with("lib.rs");
-    let mut left: Vec<_> = paths.filter(|path| !is_parent(path)).map(module).collect();
-    assert!(left.len() > 20, "too few files were found");
-    while !left.is_empty() {
-        let uses_another = |(name, code): &(String, String)| {
-            left.iter().any(|(other, _)| other != name && code.contains(&format!("{other}::")))
-        };
-        let lowest = left.iter().position(|module| !uses_another(module));
-        let names: Vec<_> = left.iter().map(|(name, _)| name).collect();
-        let lowest = lowest.unwrap_or_else(|| panic!("there is a cycle in {names:?}"));
-        left.remove(lowest);
-    }
 }
