@@ -263,16 +263,16 @@ fn limits_for(members: &Members, limits: &Limits, owner: Peer) -> Limits {
 }
 
 /// Whether less than an eighth of the memory for all maps would be free with this many bytes more.
-pub(super) fn is_short_of_memory(cx: &Context, more: usize) -> bool {
-    let limit = cx.config.limits.total_bytes;
-    cx.members.copied_bytes().saturating_add(more) > limit - limit / 8
+pub(super) fn is_short_of_memory(members: &Members, limits: &Limits, more: usize) -> bool {
+    let limit = limits.total_bytes;
+    members.copied_bytes().saturating_add(more) > limit - limit / 8
 }
 
 /// The time at which [`expire`] has something to do.
-pub(super) fn next_deadline(cx: &Context) -> Option<Instant> {
-    let copied = cx.members.next_deadline().map(|(deadline, _)| deadline);
-    let own = cx.members.own().map().next_deadline();
-    [own, copied, next_collection(cx.members.own(), cx.config.grace)].into_iter().flatten().min()
+pub(super) fn next_deadline(members: &Members, grace: Duration) -> Option<Instant> {
+    let copied = members.next_deadline().map(|(deadline, _)| deadline);
+    let own = members.own().map().next_deadline();
+    [own, copied, next_collection(members.own(), grace)].into_iter().flatten().min()
 }
 
 /// Ends the TTLs that are due in all maps, and drops old tombstones.

@@ -70,7 +70,7 @@ impl Checksums {
             change_copy(cx, owner, |copy, changed| copy.complete(changed));
             return false;
         }
-        if !member.may_refetch(|bytes| !is_short_of_memory(cx, bytes)) {
+        if !member.may_refetch(|bytes| !is_short_of_memory(&cx.members, &cx.config.limits, bytes)) {
             return false;
         }
         let awaited_version = member.map().owner_version;

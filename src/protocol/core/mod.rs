@@ -167,7 +167,7 @@ impl Core {
         NameConflicts::handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
         self.transfers.handle_interval(cx);
-        self.server.handle_interval(cx);
+        self.server.handle_interval(cx.now, &cx.config.limits);
     }
 
     /// The peer to get changes from while the mesh doesn't deliver them.
@@ -184,7 +184,8 @@ impl Core {
     /// The time at which [`Core::detect`] has something to do.
     pub fn next_detect(&self) -> Instant {
         let forgotten = membership::next_forgotten(&self.cx.members, self.cx.config.grace);
-        let next_expiry = earliest([forgotten.map(|(due, _)| due), maps::next_deadline(&self.cx)]);
+        let in_maps = maps::next_deadline(&self.cx.members, self.cx.config.grace);
+        let next_expiry = earliest([forgotten.map(|(due, _)| due), in_maps]);
         if self.has_left() {
             return next_expiry;
         }
@@ -411,6 +412,8 @@ impl Core {
         let cx = &mut self.cx;
         let source = cx.source(sender);
         membership::correct(cx, sender, &records);
+        // A rumor carries changes that other members may still lack.
+        let is_recent = true;
         for part in rumor.deltas(sender.generation).flatten() {
             // A part of the latest changes would move the copy past the snapshot that completes it.
             let is_partial = part.delta.to < part.delta.owner_version;
@@ -419,9 +422,10 @@ impl Core {
                 self.refutation.check_delta(cx, sender.from, &part);
             } else if !self.clock.is_resuming() && !spoils_snapshot {
                 // After a pause, TTLs may have run out in the socket. The entries are fetched then.
-                maps::apply(cx, &source, &part, Duration::ZERO, true);
+                maps::apply(cx, &source, &part, Duration::ZERO, is_recent);
             }
-            self.transfers.fetch_entries(cx, part.owner, part.delta.owner_progress(), source, true);
+            let progress = part.delta.owner_progress();
+            self.transfers.fetch_entries(cx, part.owner, progress, source, is_recent);
         }
         // Queue the changes for all neighbors first, so that the sender can be skipped.
         self.route_notices();
@@ -482,7 +486,7 @@ impl Core {
                     self.transfers.fetch_entries(cx, owner, progress, source, is_recent);
                 }
                 Notice::MissingValues(owner, source) => {
-                    self.transfers.fetch_values(cx, owner, source)
+                    self.transfers.fetch_values(cx.now, owner, source)
                 }
                 Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
                 Notice::MapArriving(peer) => membership::check_arrival(cx, peer),
@@ -554,7 +558,8 @@ impl Core {
         let is_behind = self.is_behind();
         let sent = self.cx.stats.bytes_sent;
         self.broadcast.flush(&mut self.cx, is_behind);
-        self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
+        let cx = &self.cx;
+        self.server.count_rumors(cx.now, &cx.config, &cx.members, cx.stats.bytes_sent - sent);
         std::mem::swap(&mut self.cx.out, out);
     }
 

@@ -236,7 +236,7 @@ pub(super) fn forget_old_peers(cx: &mut Context) {
 /// Forgets peers that left or failed while memory is short, to make room for the maps of live
 /// peers.
 pub(super) fn free_memory(cx: &mut Context) {
-    while is_short_of_memory(cx, 0) {
+    while is_short_of_memory(&cx.members, &cx.config.limits, 0) {
         let Some(peer) = cx.members.ended().find(|peer| !cx.members.is_out_of_reach(*peer)) else {
             return;
         };

@@ -221,12 +221,12 @@ impl Transfers {
     }
 
     /// Fetches the large values of a map from `source`.
-    pub(super) fn fetch_values(&mut self, cx: &Context, owner: Peer, source: Path) {
+    pub(super) fn fetch_values(&mut self, now: Instant, owner: Peer, source: Path) {
         let new = || MissingValues { source, last: "".into(), since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
         missing.source = source;
         if missing.since.is_none() {
-            missing.since = Some(cx.now);
+            missing.since = Some(now);
         }
         self.queue(owner);
     }
@@ -242,7 +242,7 @@ impl Transfers {
     pub(super) fn handle_interval(&mut self, cx: &Context) {
         for owner in cx.members.awaiting().filter(|owner| cx.members.is_alive(*owner)) {
             if !self.values.contains_key(&owner) {
-                self.fetch_values(cx, owner, cx.path_to(owner));
+                self.fetch_values(cx.now, owner, cx.path_to(owner));
             }
         }
     }

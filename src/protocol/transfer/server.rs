@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::config::Limits;
+use crate::config::{Config, Limits};
 use crate::instant::Instant;
 use crate::member::{Peer, PeerState};
 use crate::protocol::context::Context;
@@ -176,12 +176,11 @@ impl Server {
         }
     }
 
-    pub(crate) fn handle_interval(&mut self, cx: &Context) {
-        let now = cx.now;
+    pub(crate) fn handle_interval(&mut self, now: Instant, limits: &Limits) {
         self.served.retain(|served| now - served.at < KEPT_FOR);
         self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
         self.queued.retain(|request| now - request.arrived < KEPT_FOR);
-        self.trim_snapshots(now, &cx.config.limits);
+        self.trim_snapshots(now, limits);
     }
 
     /// The time that a writer should wait, if requests are waiting for the send budget.
@@ -195,9 +194,15 @@ impl Server {
     }
 
     /// Counts rumors of this size against the send budget.
-    pub(crate) fn count_rumors(&mut self, cx: &Context, bytes: u64) {
+    pub(crate) fn count_rumors(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        members: &Members,
+        bytes: u64,
+    ) {
         if bytes > 0 {
-            self.budget.refill(cx.now, &cx.config, &cx.members);
+            self.budget.refill(now, config, members);
             self.budget.spend_on_rumors(bytes);
         }
     }
