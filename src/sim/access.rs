@@ -29,7 +29,7 @@ impl Engine {
         value: &T,
     ) -> Result<u64, Error> {
         let value = Value::encode(value)?;
-        self.act(at, |node, now, out| node.set(now, key, value, None, out))?
+        self.act(at, |core, now, out| core.set(now, key, value, None, out))?
     }
 
     /// Sets a key of a node that expires after `ttl`.
@@ -44,7 +44,7 @@ impl Engine {
         ttl: Duration,
     ) -> Result<u64, Error> {
         let value = Value::encode(value)?;
-        self.act(at, |node, now, out| node.set(now, key, value, Some(now + ttl), out))?
+        self.act(at, |core, now, out| core.set(now, key, value, Some(now + ttl), out))?
     }
 
     /// Deletes a key of a node.
@@ -52,7 +52,7 @@ impl Engine {
     /// # Errors
     /// Those of [`Node::delete`](crate::node::Node::delete).
     pub fn delete(&mut self, at: Peer, key: &str) -> Result<Option<u64>, Error> {
-        self.act(at, |node, now, out| node.delete(now, key, out))?
+        self.act(at, |core, now, out| core.delete(now, key, out))?
     }
 
     /// Removes a peer, as [`Node::forget`](crate::node::Node::forget) does.
@@ -60,7 +60,7 @@ impl Engine {
     /// # Errors
     /// Those of `Node::forget`.
     pub fn forget(&mut self, at: Peer, peer: Peer) -> Result<(), Error> {
-        self.act(at, |node, now, out| node.forget(now, peer, out))?
+        self.act(at, |core, now, out| core.forget(now, peer, out))?
     }
 
     /// Lets a running node join the cluster of these seeds, without waiting for the result.
@@ -77,7 +77,7 @@ impl Engine {
     /// # Errors
     /// [`Error::Stopped`] if the node is not running.
     pub fn leave(&mut self, peer: Peer) -> Result<(), Error> {
-        self.act(peer, |node, now, out| node.leave(now, out))?;
+        self.act(peer, |core, now, out| core.leave(now, out))?;
         self.trace.line(self.now, peer, "leave");
         Ok(())
     }
@@ -111,19 +111,19 @@ impl Engine {
         self.trace.datagram(self.now, at, from, datagram);
         let tap = self.tap.replace(Vec::new());
         let cause = Cause::Datagram(from);
-        let handed =
-            self.call(at, cause, |node, now, out| node.handle_datagram(now, from, datagram, out));
+        let delivered =
+            self.call(at, cause, |core, now, out| core.handle_datagram(now, from, datagram, out));
         let sent = std::mem::replace(&mut self.tap, tap).unwrap_or_default();
         if let Some(tap) = &mut self.tap {
             tap.extend(sent.iter().cloned());
         }
-        handed.ok_or(Error::Stopped)?;
+        delivered.ok_or(Error::Stopped)?;
         Ok(sent.into_iter().map(|(_, to, bytes)| (to, bytes)).collect())
     }
 
     /// Subscribes to the events of a node. `None` if the node is not running.
     pub fn subscribe(&mut self, at: Peer, filter: EventFilter) -> Option<Subscription> {
-        let host = self.hosts.get(&at).filter(|host| host.node.is_some())?;
+        let host = self.hosts.get(&at).filter(|host| host.core.is_some())?;
         Some(Subscribers::subscribe(&host.subscribers, filter, host.config.limits.events))
     }
 
@@ -131,12 +131,14 @@ impl Engine {
     /// running.
     pub fn snapshot(&self, at: Peer) -> Option<Snapshot> {
         let host = self.hosts.get(&at)?;
-        Some(Snapshot::of(host.node.as_ref()?, host.clock.at(self.now)))
+        Some(Snapshot::of(host.core.as_ref()?, host.clock.at(self.now)))
     }
 
     /// Returns the value of a key of `owner` in JSON, as the node `at` sees it.
     pub fn get(&self, at: Peer, owner: Peer, key: &str) -> Option<String> {
-        Some(self.node(at)?.map(owner)?.get(key)?.readable(self.local(at)?)?.to_string())
+        let entry = self.node(at)?.map(owner)?.get(key)?;
+        let value = entry.readable(self.local(at)?)?;
+        Some(value.to_string())
     }
 
     /// Returns the state of a peer, as the node `at` sees it.
@@ -152,17 +154,17 @@ impl Engine {
 
     /// Returns the core of a node. `None` if the node is not running.
     pub fn node(&self, at: Peer) -> Option<&Core> {
-        self.hosts.get(&at)?.node.as_ref()
+        self.hosts.get(&at)?.core.as_ref()
     }
 
     /// Whether a node is running and has joined its cluster.
     pub fn is_ready(&self, at: Peer) -> bool {
-        self.node(at).is_some_and(|node| node.has_joined(None))
+        self.node(at).is_some_and(|core| core.has_joined(None))
     }
 
     /// Returns the nodes that are running, paused ones and those that have left included.
     pub fn running(&self) -> Vec<Peer> {
-        self.hosts.iter().filter(|(_, host)| host.node.is_some()).map(|(peer, _)| *peer).collect()
+        self.hosts.iter().filter(|(_, host)| host.core.is_some()).map(|(peer, _)| *peer).collect()
     }
 
     /// Whether a node is paused or its machine is asleep.
@@ -207,16 +209,19 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Copies the state of a node at `now` on its clock.
-    fn of(node: &Core, now: Instant) -> Snapshot {
-        let peers = node.peers().map(|(peer, _)| peer).chain([node.me()]);
-        let peers = peers.filter_map(|peer| {
-            let entries = node
-                .map(peer)?
+    fn of(core: &Core, now: Instant) -> Snapshot {
+        let members = core.peers().map(|(peer, _)| peer).chain([core.me()]);
+        let mut peers = BTreeMap::new();
+        for peer in members {
+            let Some(map) = core.map(peer) else { continue };
+            let Some(info) = core.peer(now, peer) else { continue };
+            let entries = map
                 .readable("", now)
-                .map(|entry| PeerEntry::new(peer, node.members().name(peer), now, entry));
-            Some((peer, PeerSnapshot { entries: entries.collect(), info: node.peer(now, peer)? }))
-        });
-        Snapshot { peers: peers.collect() }
+                .map(|entry| PeerEntry::new(peer, core.members().name(peer), now, entry))
+                .collect();
+            peers.insert(peer, PeerSnapshot { info, entries });
+        }
+        Snapshot { peers }
     }
 
     /// Returns the value of a key of a member.

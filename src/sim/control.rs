@@ -11,7 +11,7 @@ use crate::protocol::Core;
 use crate::sim::clock::EXACT;
 use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
-use crate::sim::host::Host;
+use crate::sim::host::{Host, Suspension};
 use crate::sim::network::{Faults, Scope};
 use crate::sim::{Cause, Engine};
 
@@ -72,8 +72,13 @@ impl Engine {
         let peer = Peer::from(addr);
         let number = self.hosts.len() as u64;
         match self.hosts.get_mut(&peer) {
-            Some(host) => (host.config, host.wall_ms) = (config, wall_ms),
-            None => drop(self.hosts.insert(peer, Host::new(number, addr, config, wall_ms))),
+            Some(host) => {
+                host.config = config;
+                host.wall_ms = wall_ms;
+            }
+            None => {
+                self.hosts.insert(peer, Host::new(number, addr, config, wall_ms));
+            }
         }
         self.boot(peer)?;
         Ok(peer)
@@ -87,7 +92,10 @@ impl Engine {
     /// Ends the process of a node, and returns its last state.
     pub(super) fn end_process(&mut self, peer: Peer) -> Option<Core> {
         let mut core = self.hosts.get_mut(&peer)?.crash()?;
-        if let (Some(file), Some(text)) = (core.config().remember.clone(), core.remembered()) {
+        let remembered = core.remembered();
+        if let Some(file) = core.config().remember.clone()
+            && let Some(text) = remembered
+        {
             self.files.insert(file, text);
         }
         self.trace.line(self.now, peer, "stop");
@@ -118,15 +126,18 @@ impl Engine {
     }
 
     fn boot(&mut self, peer: Peer) -> Result<(), Error> {
-        if self.hosts.get(&peer).is_some_and(|host| host.node.is_some()) {
+        if self.hosts.get(&peer).is_some_and(|host| host.core.is_some()) {
             self.crash(peer);
         }
         self.expel(peer.addr());
-        let (now, seed) = (self.now, self.seed);
+        let now = self.now;
+        let seed = self.seed;
         let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
         let mut rng = Draws::new(seed, [host.number, host.runs]).rng(Purpose::Boot);
         host.boot(now, rng.u64(..))?;
-        if let (Some(file), Some(core)) = (&host.config.remember, &mut host.node) {
+        if let Some(file) = &host.config.remember
+            && let Some(core) = &mut host.core
+        {
             let _ = core.recall(self.files.get(file).map_or("", String::as_str));
         }
         self.trace.line(now, peer, "start");
@@ -137,33 +148,37 @@ impl Engine {
 
     /// Suspends the process of a node, like `SIGSTOP`. Datagrams wait in its socket.
     pub fn pause(&mut self, peer: Peer) {
-        self.stop(peer, false);
+        self.suspend(peer, Suspension::Process);
     }
 
     /// Suspends the machine of a node, together with its clock, as on macOS. On Linux the clock of
     /// a node goes on: use [`Engine::pause`]. Datagrams wait in its socket.
     pub fn sleep(&mut self, peer: Peer) {
-        self.stop(peer, true);
+        self.suspend(peer, Suspension::Machine);
     }
 
-    fn stop(&mut self, peer: Peer, asleep: bool) {
-        let Some(host) = self.hosts.get_mut(&peer).filter(|host| host.node.is_some()) else {
+    fn suspend(&mut self, peer: Peer, suspension: Suspension) {
+        let Some(host) = self.hosts.get_mut(&peer).filter(|host| host.core.is_some()) else {
             return;
         };
         if host.paused.is_none() {
-            self.trace.line(self.now, peer, if asleep { "sleep" } else { "pause" });
+            let action = match suspension {
+                Suspension::Process => "pause",
+                Suspension::Machine => "sleep",
+            };
+            self.trace.line(self.now, peer, action);
         }
-        host.pause(self.now, asleep);
+        host.suspend(self.now, suspension);
         self.schedule(peer);
     }
 
     /// Ends a pause or a sleep.
     pub fn resume(&mut self, peer: Peer) {
         let Some(host) = self.hosts.get_mut(&peer) else { return };
-        let asleep = host.asleep;
+        let was_asleep = host.asleep;
         let Some(paused) = host.resume(self.now) else { return };
         self.trace.line(self.now, peer, "resume");
-        if let Some(monitor) = self.monitor.as_mut().filter(|_| asleep) {
+        if was_asleep && let Some(monitor) = &mut self.monitor {
             monitor.slept(self.now, paused);
         }
         self.schedule(peer);
@@ -251,8 +266,12 @@ impl Engine {
     /// Drops all datagrams from the first group to the second.
     pub fn cut_one_way(&mut self, from: &[Peer], to: &[Peer]) {
         self.trace.line(self.now, "network", format_args!("cut {from:?} to {to:?}"));
-        for from in from {
-            self.network.cuts.extend(to.iter().filter(|to| *to != from).map(|to| (*from, *to)));
+        for &sender in from {
+            for &receiver in to {
+                if sender != receiver {
+                    self.network.cuts.insert((sender, receiver));
+                }
+            }
         }
     }
 
@@ -272,8 +291,9 @@ impl Engine {
     pub fn heal_between(&mut self, left: &[Peer], right: &[Peer]) {
         self.trace.line(self.now, "network", format_args!("heal {left:?} and {right:?}"));
         self.network.cuts.retain(|(from, to)| {
-            !(left.contains(from) && right.contains(to)
-                || right.contains(from) && left.contains(to))
+            let is_left_to_right = left.contains(from) && right.contains(to);
+            let is_right_to_left = right.contains(from) && left.contains(to);
+            !is_left_to_right && !is_right_to_left
         });
     }
 

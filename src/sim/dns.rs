@@ -46,6 +46,7 @@ impl Dns {
     /// Replaces the addresses of a hostname. Without any, it no longer resolves.
     pub(super) fn set(&mut self, now: Instant, hostname: &str, ips: Vec<IpAddr>) {
         let changes = self.history.entry(hostname.to_owned()).or_default();
+        // The last of the old changes stays, because it was still in effect an hour ago.
         let old = changes.partition_point(|(at, _)| now - *at > MAX_STALENESS);
         changes.drain(..old.saturating_sub(1));
         changes.push((now, ips));
@@ -58,9 +59,9 @@ impl Dns {
         }
         let (hostname, port) = seed.rsplit_once(':').unwrap_or_default();
         let port = port.parse().unwrap_or_default();
-        let mut changes = self.history.get(hostname).into_iter().flatten();
-        let ips = changes.rfind(|(at, _)| *at <= time).into_iter().flat_map(|(_, ips)| ips);
-        ips.map(|ip| SocketAddr::new(*ip, port)).collect()
+        let Some(changes) = self.history.get(hostname) else { return Vec::new() };
+        let Some((_, ips)) = changes.iter().rfind(|(at, _)| *at <= time) else { return Vec::new() };
+        ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect()
     }
 
     /// Answers a lookup, subject to the faults.

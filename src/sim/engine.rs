@@ -43,11 +43,30 @@ pub struct Engine {
     pub(super) keeps_events: bool,
     /// The nodes that have had events or finished a join since this set was last emptied.
     pub(super) with_news: BTreeSet<Peer>,
-    pub(super) standstill: (Instant, u32),
+    standstill: Standstill,
 }
 
 /// The number of steps at one instant that indicates an endless loop in a node.
 const MAX_STANDSTILL: u32 = 100_000;
+
+/// Counts the steps that pass without the time moving on.
+#[derive(Default)]
+struct Standstill {
+    at: Instant,
+    steps: u32,
+}
+
+impl Standstill {
+    /// Counts a step, and returns whether there have been too many at this instant.
+    fn is_endless(&mut self, now: Instant) -> bool {
+        if self.at == now {
+            self.steps += 1;
+        } else {
+            *self = Standstill { at: now, steps: 0 };
+        }
+        self.steps > MAX_STANDSTILL
+    }
+}
 
 /// The next wake-up of each node and attacker.
 #[derive(Default)]
@@ -98,7 +117,7 @@ impl Engine {
             steps: 0,
             keeps_events: true,
             with_news: BTreeSet::new(),
-            standstill: (Instant::ZERO, 0),
+            standstill: Standstill::default(),
         }
     }
 
@@ -157,7 +176,8 @@ impl Engine {
         limit: Duration,
         mut holds: impl FnMut(&Engine) -> bool,
     ) -> Result<Option<Duration>, Violation> {
-        let (start, end) = (self.now, self.now + limit);
+        let start = self.now;
+        let end = self.now + limit;
         while !holds(self) {
             if !self.step(end)? {
                 return Ok(holds(self).then(|| self.now - start));
@@ -182,12 +202,7 @@ impl Engine {
         }
         self.now = self.now.max(next);
         self.steps += 1;
-        self.standstill = if self.standstill.0 == self.now {
-            (self.now, self.standstill.1 + 1)
-        } else {
-            (self.now, 0)
-        };
-        if self.standstill.1 > MAX_STANDSTILL {
+        if self.standstill.is_endless(self.now) {
             let text =
                 format!("no time has passed in {MAX_STANDSTILL} steps; {wake:?} is always due");
             self.violated(Violation::new("TimePasses", self.now, wake.map(|(_, peer)| peer), text));
@@ -209,7 +224,10 @@ impl Engine {
     /// # Errors
     /// The first broken invariant.
     fn verdict(&self) -> Result<(), Violation> {
-        self.violation.clone().map_or(Ok(()), Err)
+        match &self.violation {
+            Some(violation) => Err(violation.clone()),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn violated(&mut self, violation: Violation) {
@@ -226,8 +244,9 @@ impl Engine {
         let now = self.now;
         let Some(host) = self.hosts.get(&peer) else { return };
         let local = host.clock.at(now);
-        let Some(node) = &host.node else { return };
-        let (next_gossip, next_detect) = (node.next_gossip(), node.next_detect());
+        let Some(core) = &host.core else { return };
+        let next_gossip = core.next_gossip();
+        let next_detect = core.next_detect();
         if host.lookups.iter().any(|(due, _)| *due <= now) {
             self.answer_lookups(peer);
         } else if next_detect <= local {
@@ -249,7 +268,7 @@ impl Engine {
             self.attacker_acts(to, Some(datagram));
             return;
         }
-        let Some(host) = self.hosts.get_mut(&to).filter(|host| host.node.is_some()) else {
+        let Some(host) = self.hosts.get_mut(&to).filter(|host| host.core.is_some()) else {
             self.statistics.unreachable += 1;
             return;
         };
@@ -270,7 +289,7 @@ impl Engine {
             let Datagram { from, bytes, .. } = datagram;
             self.trace.datagram(self.now, peer, from, &bytes);
             let cause = Cause::Datagram(from);
-            self.call(peer, cause, |node, now, out| node.handle_datagram(now, from, &bytes, out));
+            self.call(peer, cause, |core, now, out| core.handle_datagram(now, from, &bytes, out));
         }
     }
 
@@ -284,19 +303,22 @@ impl Engine {
         let now = self.now;
         let host = self.hosts.get_mut(&at)?;
         let local = host.clock.at(now);
-        let node = host.node.as_mut()?;
-        let generation = node.generation();
+        let core = host.core.as_mut()?;
+        let generation = core.generation();
         self.out.clear();
-        let result = call(node, local, &mut self.out);
-        self.statistics.new_generations += u64::from(node.generation() != generation);
+        let result = call(core, local, &mut self.out);
+        if core.generation() != generation {
+            self.statistics.new_generations += 1;
+        }
         let mut out = std::mem::take(&mut self.out);
-        let (draws, mut nonces) = (Draws::new(self.seed, [host.number, host.sent]), None);
+        let draws = Draws::new(self.seed, [host.number, host.sent]);
+        let mut nonces = None;
         let Ok(()) = out.seal(|nonce| {
             nonces.get_or_insert_with(|| draws.rng(Purpose::Nonce)).fill(nonce);
             Ok::<(), Infallible>(())
         });
         if let Some(monitor) = &mut self.monitor {
-            let step = Step { at, run: host.runs, now, local, cause, core: node, out: &out };
+            let step = Step { at, run: host.runs, now, local, cause, core, out: &out };
             if let Err(violation) = monitor.check_step(&step) {
                 self.violated(violation);
             }
@@ -322,7 +344,9 @@ impl Engine {
         for event in out.events.drain(..) {
             self.trace.event(now, at, &event);
             host.subscribers.lock().publish(&event);
-            host.events.extend(self.keeps_events.then_some((now, event)));
+            if self.keeps_events {
+                host.events.push((now, event));
+            }
         }
         for seed in out.resolve.drain(..) {
             // A real node also waits for one lookup before it starts the next.
@@ -383,7 +407,9 @@ impl Engine {
     /// Updates the next wake-up of a node.
     pub(super) fn schedule(&mut self, peer: Peer) {
         // An attacker may have taken the address of a crashed node.
-        if let Some(host) = self.hosts.get(&peer).filter(|_| !self.attackers.contains_key(&peer)) {
+        if !self.attackers.contains_key(&peer)
+            && let Some(host) = self.hosts.get(&peer)
+        {
             self.wakes.set(peer, host.due().map(|due| due.max(self.now)));
         }
     }

@@ -199,17 +199,20 @@ impl Simulated for Process {
             Some(core) => {
                 call(core, engine.local(self.peer).unwrap_or_default(), &mut Output::new())
             }
-            None => _ = engine.call(self.peer, Cause::Call, call),
+            None => {
+                engine.call(self.peer, Cause::Call, call);
+            }
         }
     }
 
     fn subscribe(&self, filter: EventFilter) -> Subscription {
-        let events =
-            (!self.is_stopped()).then(|| self.sim.engine.lock().subscribe(self.peer, filter));
+        if !self.is_stopped()
+            && let Some(events) = self.sim.engine.lock().subscribe(self.peer, filter)
+        {
+            return events;
+        }
         // Without a publisher, a subscription has ended.
-        events
-            .flatten()
-            .unwrap_or_else(|| Subscribers::subscribe(&Arc::default(), EventFilter::all(), 1))
+        Subscribers::subscribe(&Arc::default(), EventFilter::all(), 1)
     }
 
     fn wait_until(&self, timeout: Duration, condition: &mut dyn FnMut() -> bool) -> bool {
@@ -226,8 +229,11 @@ impl Simulated for Process {
     }
 
     fn stop(&self) {
-        let (mut engine, mut ended) = (self.sim.engine.lock(), self.ended.lock());
-        if let Some(host) = engine.hosts.get_mut(&self.peer).filter(|_| ended.is_none()) {
+        let mut engine = self.sim.engine.lock();
+        let mut ended = self.ended.lock();
+        if ended.is_none()
+            && let Some(host) = engine.hosts.get_mut(&self.peer)
+        {
             host.subscribers.lock().publish(&Event::Stopped { panicked: None });
             *ended = engine.end_process(self.peer);
         }

@@ -19,13 +19,22 @@ use crate::sync::Mutex;
 /// The size of a receive buffer in datagrams, as real nodes request it. Further ones are lost.
 const SOCKET_DATAGRAMS: usize = 1_000;
 
+/// What a pause stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Suspension {
+    /// Only the process. The machine's monotonic clock keeps running.
+    Process,
+    /// The whole machine, including its monotonic clock.
+    Machine,
+}
+
 pub(super) struct Host {
     /// Counts machines from 0. Random draws depend on it.
     pub(super) number: u64,
     pub(super) addr: SocketAddr,
     pub(super) config: Config,
     /// `None` while no process runs.
-    pub(super) node: Option<Core>,
+    pub(super) core: Option<Core>,
     /// The number of processes so far.
     pub(super) runs: u64,
     pub(super) clock: Clock,
@@ -53,7 +62,7 @@ impl Host {
             number,
             addr,
             config,
-            node: None,
+            core: None,
             runs: 0,
             clock: Clock::started(Instant::ZERO, EXACT),
             rate: EXACT,
@@ -71,8 +80,8 @@ impl Host {
     /// Starts a new process. The events of earlier ones stay.
     pub(super) fn boot(&mut self, now: Instant, seed: u64) -> Result<(), Error> {
         let me = self.config.advertise.map_or(Peer::from(self.addr), Peer::from);
-        self.node =
-            Some(Core::new(self.config.clone(), me, Instant::ZERO, self.wall_clock(now), seed)?);
+        let core = Core::new(self.config.clone(), me, Instant::ZERO, self.wall_clock(now), seed)?;
+        self.core = Some(core);
         self.clock = Clock::started(now, self.rate);
         self.runs += 1;
         self.paused = None;
@@ -86,13 +95,15 @@ impl Host {
         self.lookups.clear();
         self.socket.clear();
         self.subscribers.lock().end_all();
-        self.node.take()
+        self.core.take()
     }
 
-    /// Suspends the process, or with `asleep` the whole machine and its monotonic clock.
-    pub(super) fn pause(&mut self, now: Instant, asleep: bool) {
-        self.paused = self.paused.or(Some(now));
-        if asleep && !self.asleep {
+    /// Starts a pause, unless one has already started.
+    pub(super) fn suspend(&mut self, now: Instant, suspension: Suspension) {
+        if self.paused.is_none() {
+            self.paused = Some(now);
+        }
+        if suspension == Suspension::Machine && !self.asleep {
             self.asleep = true;
             self.clock.set_rate(now, 0);
         }
@@ -100,7 +111,8 @@ impl Host {
 
     /// Ends a pause, and returns its length.
     pub(super) fn resume(&mut self, now: Instant) -> Option<Duration> {
-        if std::mem::take(&mut self.asleep) {
+        if self.asleep {
+            self.asleep = false;
             self.clock.set_rate(now, self.rate);
         }
         self.paused.take().map(|since| now - since)
@@ -113,11 +125,11 @@ impl Host {
 
     /// Adds a datagram to the receive buffer. Returns `false` if it is full.
     pub(super) fn deliver(&mut self, datagram: Datagram) -> bool {
-        let room = self.socket.len() < SOCKET_DATAGRAMS;
-        if room {
-            self.socket.push_back(datagram);
+        if self.socket.len() >= SOCKET_DATAGRAMS {
+            return false;
         }
-        room
+        self.socket.push_back(datagram);
+        true
     }
 
     pub(super) fn take_datagram(&mut self) -> Option<Datagram> {
@@ -126,11 +138,14 @@ impl Host {
 
     /// The next time at which the node has work, on the simulator's clock.
     pub(super) fn due(&self) -> Option<Instant> {
-        let node = self.node.as_ref().filter(|_| self.paused.is_none())?;
+        let core = self.core.as_ref()?;
+        if self.paused.is_some() {
+            return None;
+        }
         if !self.socket.is_empty() {
             return Some(Instant::ZERO);
         }
-        let timer = self.clock.when(node.next_gossip().min(node.next_detect()));
+        let timer = self.clock.when(core.next_gossip().min(core.next_detect()));
         self.lookups.iter().map(|(due, _)| *due).chain([timer]).min()
     }
 }

@@ -94,9 +94,11 @@ impl Engine {
         }
         for datagram in outbox.datagrams {
             attacker.sent += 1;
-            let is_old = datagram.sent < now;
-            self.statistics.recorded += u64::from(is_old);
-            self.statistics.lies += u64::from(!is_old);
+            if datagram.sent < now {
+                self.statistics.recorded += 1;
+            } else {
+                self.statistics.lies += 1;
+            }
             self.network.send(datagram, attacker.number, attacker.sent, &mut self.statistics);
         }
         let next = attacker.intruder.next();

@@ -105,7 +105,7 @@ impl Scope {
         match *self {
             Scope::Everywhere => true,
             Scope::Node(peer) => peer == from || peer == to,
-            Scope::Link(start, end) => (start, end) == (from, to),
+            Scope::Link(start, end) => start == from && end == to,
         }
     }
 }
@@ -162,16 +162,20 @@ impl Network {
     /// Sends a datagram with faults, which depend on the numbers of the machine and the datagram.
     pub(super) fn send(
         &mut self,
-        datagram: Datagram,
+        mut datagram: Datagram,
         sender: u64,
         number: u64,
         statistics: &mut Statistics,
     ) {
-        let (from, to) = (Peer::from(datagram.from), Peer::from(datagram.to));
+        let from = Peer::from(datagram.from);
+        let to = Peer::from(datagram.to);
         statistics.datagrams += 1;
         if self.cuts.contains(&(from, to)) {
-            let one_way = !self.cuts.contains(&(to, from));
-            *(if one_way { &mut statistics.cut_one_way } else { &mut statistics.cut }) += 1;
+            if self.cuts.contains(&(to, from)) {
+                statistics.cut += 1;
+            } else {
+                statistics.cut_one_way += 1;
+            }
             return;
         }
         let draws = Draws::new(self.seed, [sender, number]);
@@ -193,27 +197,31 @@ impl Network {
             statistics.replayed += 1;
             self.fly(now + between(&REPLAY_AFTER, rng.f64()), datagram.clone());
         }
-        let copies =
-            1 + u64::from(draws.happens(Purpose::Duplication, faults.duplication).is_some());
-        statistics.duplicated += copies - 1;
+        let is_duplicated = draws.happens(Purpose::Duplication, faults.duplication).is_some();
+        let duplicate = is_duplicated.then(|| datagram.clone());
+
         let mut delays = draws.rng(Purpose::Delay);
-        for copy in 0..copies {
-            let mut delay = queued + between(&faults.delay, delays.f64());
-            let held_up =
-                draws.happens(Purpose::Reordering, faults.reordering).filter(|_| copy == 0);
-            if let Some(mut rng) = held_up {
-                statistics.reordered += 1;
-                delay += faults.reordering_delay.mul_f64(rng.f64());
-            }
-            if delay > Faults::NONE.delay.end {
-                statistics.delayed += 1;
-            }
-            let mut datagram = datagram.clone();
-            if copy == 0 {
-                damage(&mut datagram.bytes, draws, &faults, statistics);
-            }
-            self.fly(now + delay, datagram);
+        let mut delay = queued + between(&faults.delay, delays.f64());
+        if let Some(mut rng) = draws.happens(Purpose::Reordering, faults.reordering) {
+            statistics.reordered += 1;
+            delay += faults.reordering_delay.mul_f64(rng.f64());
         }
+        damage(&mut datagram.bytes, draws, &faults, statistics);
+        self.fly_for(delay, datagram, statistics);
+
+        // A duplicate has its own delay, but is neither held up nor damaged.
+        if let Some(duplicate) = duplicate {
+            statistics.duplicated += 1;
+            let delay = queued + between(&faults.delay, delays.f64());
+            self.fly_for(delay, duplicate, statistics);
+        }
+    }
+
+    fn fly_for(&mut self, delay: Duration, datagram: Datagram, statistics: &mut Statistics) {
+        if delay > Faults::NONE.delay.end {
+            statistics.delayed += 1;
+        }
+        self.fly(datagram.sent + delay, datagram);
     }
 
     fn fly(&mut self, arrival: Instant, datagram: Datagram) {
@@ -222,11 +230,19 @@ impl Network {
     }
 
     fn faults_between(&self, from: Peer, to: Peer) -> Faults {
-        let scoped = self.scoped.values().filter(|(scope, _)| scope.covers(from, to));
-        let sites = self.sites.get(&from).copied().zip(self.sites.get(&to).copied());
-        let distance = sites.and_then(|sites| self.between_sites.get(&sites));
-        let others = scoped.map(|(_, faults)| faults).chain(distance);
-        others.fold(self.faults.clone(), |faults, other| faults.and(other))
+        let mut faults = self.faults.clone();
+        for (scope, scoped) in self.scoped.values() {
+            if scope.covers(from, to) {
+                faults = faults.and(scoped);
+            }
+        }
+        if let Some(&from_site) = self.sites.get(&from)
+            && let Some(&to_site) = self.sites.get(&to)
+            && let Some(distance) = self.between_sites.get(&(from_site, to_site))
+        {
+            faults = faults.and(distance);
+        }
+        faults
     }
 
     /// Returns how long a datagram waits for a slow link. `None` if the queue is full.
