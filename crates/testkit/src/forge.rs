@@ -112,7 +112,7 @@ impl Forger<'_> {
             before = *version;
         }
         let mut out = Vec::new();
-        put_delta(&mut out, (None, owner), &delta, &bytes, self.generation);
+        put_delta(&mut out, None, owner, &delta, &bytes, self.generation);
         out
     }
 }

@@ -277,7 +277,7 @@ impl Liar {
             owner_version: version.max(max_version),
         };
         let mut deltas = Vec::new();
-        put_delta(&mut deltas, (None, about.peer), &delta, &entries, START_MS);
+        put_delta(&mut deltas, None, about.peer, &delta, &entries, START_MS);
         let message = if self.rng.bool() {
             Message::Delta(DeltaMessage { fragment: self.fragment(request_id), deltas: &deltas })
         } else {

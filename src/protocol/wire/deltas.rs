@@ -16,7 +16,8 @@ const CONTINUES: u64 = 1;
 /// filled by [`put_entry`], and `base` is the generation in the header of the message.
 pub fn put_delta(
     out: &mut Vec<u8>,
-    (previous, owner): (Option<Peer>, Peer),
+    previous: Option<Peer>,
+    owner: Peer,
     delta: &Delta,
     entries: &[u8],
     base: u64,

@@ -131,7 +131,7 @@ impl Packer {
             // The next entry lies beyond the requested range, so the delta covers all of the range.
             delta.to = until.max(delta.to);
         }
-        put_delta(&mut self.deltas, (self.previous, digest.owner), &delta, &self.entries, base);
+        put_delta(&mut self.deltas, self.previous, digest.owner, &delta, &self.entries, base);
         self.previous = Some(digest.owner);
         digest.progress = delta.progress();
         if is_full { Packed::Cut } else { Packed::All }

@@ -138,7 +138,7 @@ proptest! {
                 written.push((key, previous, ttl.map(|ttl| ms(ttl + 1)), content));
             }
             let previous = expected.last().map(|(previous, _, _)| *previous);
-            put_delta(&mut deltas, (previous, owner), &delta, &bytes, base);
+            put_delta(&mut deltas, previous, owner, &delta, &bytes, base);
             expected.push((owner, delta, written));
         }
         let rumor = Rumor { records: &records, deltas: &deltas, ..Rumor::default() };

@@ -32,7 +32,7 @@ fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
     let entry = |key: u8| grown(&[0x95, 0xa1, key, 0xc4, 1, 7, 2, 0xc0, 0xc0]);
     let mut part = Vec::new();
     let entries = [entry(b'a'), entry(b'b')].concat();
-    put_delta(&mut part, (None, owner), &delta(START_MS, 0, 4), &entries, START_MS);
+    put_delta(&mut part, None, owner, &delta(START_MS, 0, 4), &entries, START_MS);
     // Further fields follow all known ones, so the last two cannot be left out.
     part[0] += 2;
     part.extend([0, 0]);

@@ -99,7 +99,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_record(&mut records, &other_record(), GENERATION);
     let delta = Delta { generation: GENERATION, from: 0, to: 6, gc_version: 0, owner_version: 6 };
     let mut deltas = Vec::new();
-    put_delta(&mut deltas, (None, peer("127.0.0.1:9000")), &delta, &entries(), GENERATION);
+    put_delta(&mut deltas, None, peer("127.0.0.1:9000"), &delta, &entries(), GENERATION);
     let mut acks = Vec::new();
     put_ack(&mut acks, 300, Duration::from_millis(40));
     let rumor =
