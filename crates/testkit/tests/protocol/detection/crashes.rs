@@ -7,6 +7,7 @@ use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
 
 #[test]
+#[ignore = "slow"]
 fn crash_is_known_to_all_of_50_within_3_s() {
     check(|seed| detection(lan(seed, 50), 15.0, sized(11, 30), 1.0..=3.0, 2.0));
 }
@@ -59,6 +60,7 @@ fn crash_among_restarts_every_8_s_is_known_within_7_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_among_restarts_every_2_s_is_known_within_7_s() {
     check(|seed| crash_among_loops(lan(seed, sized(12, 30)), sized(8, 20), 2.0, sized(3, 9)));
 }

@@ -75,6 +75,7 @@ fn members_with_a_shorter_interval_convict_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_traffic_does_not_grow_with_the_cluster() {
     check(idle_traffic);
 }

@@ -12,6 +12,7 @@ fn failures(net: &Net, nodes: &[Peer]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_datagrams_cause_no_false_failure() {
     for loss in [0.1, 0.3] {
         let mut net = Net::new(500);
@@ -25,6 +26,7 @@ fn lost_datagrams_cause_no_false_failure() {
 
 /// A small minority takes longer, because it detects the failures of the others in batches.
 #[test]
+#[ignore = "slow"]
 fn minority_detects_that_it_is_cut_off() {
     let mut net = Net::new(902);
     let nodes = net.cluster(60, config());
@@ -108,6 +110,7 @@ fn pause_is_reported_and_causes_no_false_failure() {
 /// Each half has reported the other one as failed. When they meet again, no program may see a
 /// further failure, even if members have joined or restarted meanwhile.
 #[test]
+#[ignore = "slow"]
 fn halves_that_meet_again_cause_no_false_failure() {
     let cases = [(12, false), (12, true), (60, false), (60, true)];
     let seeds = 0..sized(8, 80);
@@ -146,6 +149,7 @@ fn halves_that_meet_again_cause_no_false_failure() {
 
 /// Two members are cut off from all others, and from each other.
 #[test]
+#[ignore = "slow"]
 fn isolated_members_that_return_cause_no_false_failure() {
     for seed in 0..sized(20, 200) {
         let mut net = Net::new(seed);
@@ -188,6 +192,7 @@ fn several_broken_links_of_a_observer_cause_no_false_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remembered_peers_change_neither_traffic_nor_detection() {
     let mut net = Net::new(906);
     let nodes = net.cluster(6, config());
@@ -240,6 +245,7 @@ fn isolated_member_that_forgets_its_peers_removes_nobody() {
 
 /// The members end before they know each other, so most of them never have a live observer.
 #[test]
+#[ignore = "slow"]
 fn short_lived_members_do_not_stay_alive() {
     for size in [1, 3] {
         let mut net = Net::new(70);

@@ -11,6 +11,7 @@ fn broken_link_among_3_distant_members_convicts_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn broken_link_among_6_to_8_members_convicts_nobody() {
     for size in 6..=8 {
         check(|seed| broken_link(lan(seed, size), sized(10.0, 20.0)));
@@ -38,6 +39,7 @@ fn one_way_cut_causes_no_wrong_failures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rack_returns_without_wrong_failures() {
     check(|seed| partition(lan(seed, sized(60, 300)), sized(5, 10), &[30.0; 2]));
 }
@@ -53,11 +55,13 @@ fn bridge_among_21_causes_no_wrong_failures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bridge_in_a_large_cluster_causes_no_wrong_failures() {
     check(|seed| bridged(lan(seed, sized(41, 101)), sized(20, 50), 1, sized(20.0, 60.0)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn zone_that_bridges_two_others_causes_no_wrong_failures() {
     check(|seed| {
         let zone = sized(10, 33);

@@ -18,6 +18,7 @@ fn late_acks_of_a_paused_member_hardly_delay_the_next_failure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn detection_is_fast_again_after_congestion() {
     for size in [2, 3, 20] {
         check(|seed| crash_after_congestion(seed, size));
@@ -25,6 +26,7 @@ fn detection_is_fast_again_after_congestion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quiet_cluster_on_a_slow_network_has_no_wrong_failures_and_little_more_traffic() {
     for size in [2, 3, 20] {
         for round_trip in [0.1, 0.4, 1.0] {

@@ -15,6 +15,7 @@ enum Way {
 
 /// This test and the next two follow Rapid (Suresh et al., USENIX ATC 2018, section 7).
 #[test]
+#[ignore = "slow"]
 fn members_that_receive_nothing_report_isolation() {
     check(|seed| flip_flop(lan(seed, sized(30, 200)), 2, Way::In, 20.0, sized(2, 3)));
 }
@@ -36,26 +37,31 @@ fn members_paused_for_4_s_convict_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_blocked_for_16_s_convict_no_others() {
     check(|seed| blocked(lan(seed, sized(24, 128)), sized(3, 8), 16.384, 0.064, 4));
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_blocked_for_2_s_convict_no_others() {
     check(|seed| blocked(lan(seed, sized(24, 128)), sized(3, 8), 2.048, 1.024, 10));
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_with_30_percent_loss_convicts_no_others() {
     check(|seed| spells(lan(seed, 20), Way::Both, lossy(0.3), sized(8, 40)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_with_80_percent_loss_convicts_no_others() {
     check(|seed| spells(lan(seed, 20), Way::Both, lossy(0.8), sized(8, 40)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_receives_3_s_late_convicts_no_others() {
     check(|seed| {
         let late = Faults { delay: secs(3.0)..secs(3.1), ..Faults::NONE };

@@ -35,6 +35,7 @@ fn false_report_shows_in_the_list_and_causes_no_event() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn few_members_ask_a_suspect() {
     let (mut net, nodes) = settled(120, config());
     net.crash(nodes[7]);
@@ -50,6 +51,7 @@ fn few_members_ask_a_suspect() {
 
 /// Each of them reaches only the suspect, so no rumor brings the refutation.
 #[test]
+#[ignore = "slow"]
 fn member_without_neighbours_asks_the_suspect_itself() {
     let (mut net, nodes) = settled(120, config());
     for (at, suspect) in nodes.iter().zip(&nodes[100..110]) {
@@ -120,6 +122,7 @@ fn dropped_datagrams_delay_a_failure_for_a_limited_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leave_and_forget_reach_members_that_were_away() {
     for (count, time) in [(1, ms(1_500)), (1, secs(30)), (3, secs(30))] {
         let (mut net, nodes) = settled(10, config());

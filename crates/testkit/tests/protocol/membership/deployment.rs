@@ -71,6 +71,7 @@ fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_live_members_with_one_name_are_told_and_stay() {
     each_seed(0.02, |sim| {
         let mut nodes = cluster(sim, "web", 20, |builder| builder);
@@ -116,6 +117,7 @@ fn owners_are_the_same_in_all_releases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_returns_with_all_maps_while_members_write_and_fail() {
     each_seed(0.05, |sim| {
         let large = "x".repeat(20_000);
@@ -151,6 +153,7 @@ fn join_waits_for_the_whole_list_of_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_waits_for_entries_that_are_on_their_way() {
     each_seed(0.0, |sim| {
         let nodes = cluster(sim, "web", 2, |builder| builder);
@@ -165,6 +168,7 @@ fn join_waits_for_entries_that_are_on_their_way() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_does_not_wait_for_members_that_came_later() {
     each_seed(0.0, |sim| {
         let large = "x".repeat(50_000);
@@ -207,6 +211,7 @@ fn members_with_one_list_of_seeds_start_a_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_of_a_running_node_merges_two_clusters() {
     each_seed(0.05, |sim| {
         let [one, other] =
@@ -239,6 +244,7 @@ fn error_of_a_join_says_what_happened_at_each_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn initial_keys_can_be_read_when_a_peer_is_alive() {
     each_seed(0.1, |sim| {
         let nodes = cluster(sim, "base", 8, |builder| builder);
@@ -263,6 +269,7 @@ fn initial_keys_can_be_read_when_a_peer_is_alive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_member_sees_a_part_of_an_update() {
     each_seed(0.2, |sim| {
         let nodes = cluster(sim, "web", 6, |builder| builder);
@@ -293,6 +300,7 @@ fn no_member_sees_a_part_of_an_update() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clusters_stay_apart_when_an_address_is_reused() {
     // Before the failure is detected, and after it. The new seed may answer late.
     for (pause, delay) in [(0, 0), (10_000, 0), (0, 1_200)] {

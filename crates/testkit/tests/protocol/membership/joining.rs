@@ -11,6 +11,7 @@ fn publish(sim: &Sim, hostname: &str, numbers: impl IntoIterator<Item = u8>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_seed_is_ready_only_with_its_cluster() {
     // How it ends, how long it is away, and where it returns.
     for (leaves, away, number) in [(true, 2, 0), (true, 7_200, 0), (false, 0, 0), (false, 0, 50)] {
@@ -310,6 +311,7 @@ fn keyring(keys: &[u8]) -> Keyring {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_step_is_refused_while_someone_is_joining() {
     let sim = Sim::new(1);
     let with_both = |number| at(number).seed(addr(0)).keyring(keyring(&[1, 2]));

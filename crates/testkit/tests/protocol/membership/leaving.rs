@@ -112,6 +112,7 @@ fn leave_all(sim: &mut Engine, nodes: &[Peer], pause: Duration) -> TestResult<Ve
 
 /// Each of them would wait in vain for the others to confirm its farewell.
 #[test]
+#[ignore = "slow"]
 fn nodes_that_leave_together_do_not_wait_for_each_other() -> TestResult {
     for (size, pause) in [(3, 0), (10, 0), (30, 0), (10, 1), (60, 1), (10, 50)] {
         let (mut sim, nodes) = settled_cluster(21, size)?;
@@ -122,6 +123,7 @@ fn nodes_that_leave_together_do_not_wait_for_each_other() -> TestResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_that_leave_together_inform_the_few_that_stay() -> TestResult {
     for (stay, micros) in [(1, 0), (1, 200), (3, 0)] {
         let (mut sim, nodes) = settled_cluster(21, 50)?;

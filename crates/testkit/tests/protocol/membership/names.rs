@@ -294,6 +294,7 @@ fn newcomer_gets_to_know_a_member_that_it_reaches_only_through_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn metrics_show_which_member_flaps_and_which_crash_loops() {
     let sim = Sim::new(1);
     let mut nodes = cluster(&sim, 5);

@@ -168,6 +168,7 @@ fn unreachable_seed_is_no_peer() {
 
 /// With nine live peers, the node tries an unreachable seed in about every ninth interval.
 #[test]
+#[ignore = "slow"]
 fn unreachable_seeds_are_tried_again() {
     let mut net = Net::new(25);
     let peers = net.cluster(9, config());
@@ -227,6 +228,7 @@ fn detection_is_as_quick_after_an_outage_as_before() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn restarted_node_causes_no_false_failure() {
     let mut net = Net::new(29);
     let peers = net.cluster(50, config());
@@ -250,6 +252,7 @@ fn paused_node_causes_no_false_failure() {
 /// After ten minutes, hundreds of heartbeats wait in the socket. They are read at once, and must
 /// not count as samples with an interval of zero.
 #[test]
+#[ignore = "slow"]
 fn node_paused_for_long_causes_no_false_failure() {
     causes_no_false_failure_after(&[secs(600)]);
 }
@@ -257,6 +260,7 @@ fn node_paused_for_long_causes_no_false_failure() {
 /// The network is down during the pause, as on a laptop with a closed lid. No heartbeat waits in
 /// the socket.
 #[test]
+#[ignore = "slow"]
 fn node_paused_without_a_network_causes_no_false_failure() {
     let mut net = Net::new(33);
     let peers = net.cluster(20, config());

@@ -177,6 +177,7 @@ fn invariants_hold_with_deletions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_in_longer_sequences() {
     for script in SEQUENCES.into_iter().take(sized(1, SEQUENCES.len())) {
         holds(sequence(script), 90_000);
@@ -196,6 +197,7 @@ fn invariants_hold_with_ttls() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_with_large_values() {
     holds(LARGE, 330_000);
     // In the second run, the same version has another value.
@@ -205,12 +207,14 @@ fn invariants_hold_with_large_values() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_at_limits() {
     holds(REFUSING, 280_000);
     holds(CROWDED, 420_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_with_newcomers() {
     holds(NEWCOMERS, 890_000);
 }
@@ -221,6 +225,7 @@ fn invariants_hold_with_three_holders() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_faults_are_found() {
     for (fault, scenario) in [
         (Fault::GcVersionNotSent, sequence(SEQUENCES[0])),

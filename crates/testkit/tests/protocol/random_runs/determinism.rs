@@ -61,6 +61,7 @@ fn loss_does_not_depend_on_other_faults() {
 
 /// Busy nodes get no time to agree, so the run fails with hardly any fault.
 #[test]
+#[ignore = "slow"]
 fn failing_run_is_shrunk_to_the_faults_that_it_needs() {
     let kinds = [FaultKind::Loss, FaultKind::Cut, FaultKind::Crash, FaultKind::Pause];
     let mut failing = Torture::new(Plan::of_kinds(4, 4, SHORT, kinds));

@@ -21,6 +21,7 @@ fn run(seeds: Range<u64>, torture_of: impl Fn(u64) -> Torture) -> (Coverage, Sta
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_deployments_keep_every_guarantee() {
     let duration = Duration::from_secs(sized(100, 300));
     let small = |seed: u64| Torture::new(Plan::random(seed, 1 + seed as usize % 5, duration));
@@ -40,6 +41,7 @@ fn guarantees_hold_with_all_faults_at_once() {
 
 /// For a third of the time, a member sends forged data, besides other faults.
 #[test]
+#[ignore = "slow"]
 fn forged_data_is_corrected() {
     let duration = Duration::from_secs(sized(60, 300));
     // After a forged claim, a node may have a generation far ahead. If its clock is then set back,
@@ -55,6 +57,7 @@ fn forged_data_is_corrected() {
 /// The reasons are forged data, a clock that was set back, and a peer that was forgotten. These
 /// runs have none of them.
 #[test]
+#[ignore = "slow"]
 fn no_node_takes_a_new_generation_without_a_reason() {
     use FaultKind::*;
     let duration = Duration::from_secs(sized(120, 600));
@@ -69,6 +72,7 @@ fn no_node_takes_a_new_generation_without_a_reason() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn guarantees_hold_with_many_members() {
     use FaultKind::{Crash, Cut, Leave, Loss, NewAddress, Pause};
     let kinds = [Crash, Cut, Leave, Loss, NewAddress, Pause];

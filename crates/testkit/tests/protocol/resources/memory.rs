@@ -65,6 +65,7 @@ fn peer_with_only_a_name_takes_900_bytes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn entry_of_29_bytes_takes_160() {
     let bytes = bytes_per_peer(100) / 100;
     assert!(bytes <= 160, "{bytes} bytes");

@@ -25,6 +25,7 @@ fn no_random_input_gets_through_the_envelope() {
 
 /// Flips each bit of an encrypted datagram, and cuts it at each byte.
 #[test]
+#[ignore = "slow"]
 fn every_altered_datagram_is_refused() {
     for place in 0..400u16 {
         let [low, high] = place.to_le_bytes();

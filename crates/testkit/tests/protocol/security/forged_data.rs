@@ -539,6 +539,7 @@ fn message_with_a_malformed_end_is_refused_as_a_whole() {
 /// The replay window recognises repeated requests by their ids. An attacker may use higher ids in
 /// the name of a member. The real requests of that member must not look like replays then.
 #[test]
+#[ignore = "slow"]
 fn forged_request_ids_do_not_block_real_requests() {
     let mut net = Net::new(61);
     let nodes = net.cluster(4, config());

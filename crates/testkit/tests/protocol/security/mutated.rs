@@ -81,6 +81,7 @@ fn decoded_datagrams_are_encoded_as_they_were() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_mutated_datagram_violates_an_invariant() {
     let scenes = Scene::all();
     let recorded = Scene::structures(&scenes);

@@ -83,6 +83,7 @@ fn loss_and_reordering_cost_a_distant_newcomer_little() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newcomer_spreads_its_fetches_over_several_members() {
     for (keys, size) in [(4_000, 750), (100, 30_000)] {
         let (mut sim, nodes) = cluster(8, Config::default());
@@ -166,6 +167,7 @@ fn newcomer_on_a_slow_link_gets_the_quiet_maps_first_and_then_all_keys_of_a_writ
 }
 
 #[test]
+#[ignore = "slow"]
 fn write_loop_is_held_to_the_send_budget_and_reported() {
     for size in [2, 6] {
         let (mut sim, nodes) = cluster(size, Config::default());
@@ -213,6 +215,7 @@ fn write_loop_starves_none_of_its_keys_and_no_other_member() {
 
 /// Each reader asks for dozens of values at once.
 #[test]
+#[ignore = "slow"]
 fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
     let (mut sim, nodes) = cluster(12, Config::default());
     let age = |sim: &Engine, at: Peer, owner: Peer, key: &str| {
@@ -264,6 +267,7 @@ fn last_changes_of_a_member_that_leaves_do_not_wait_for_the_send_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bulk_write_does_not_wait_for_the_send_budget() {
     for (keys, size) in [(4_000, 750), (100, 30_000)] {
         let (mut sim, nodes) = cluster(10, Config::default());

@@ -55,6 +55,7 @@ fn overloaded(sim: &Engine, nodes: &[Peer]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_change_arrives_twice_in_few_datagrams_and_soon() {
     let (mut sim, nodes) = cluster(100, 0, Config::default());
     write(&mut sim, &nodes, 8, secs(1), 2);

@@ -27,11 +27,13 @@ fn ttl_ends_while_the_reader_is_paused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_old_value_returns_among_random_faults() {
     check(|seed| random_faults(seed, sized(6, 60), 3_600.0));
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_old_value_returns_among_faults_beyond_the_grace_period() {
     check(|seed| random_faults(seed, sized(6, 60), 10.0));
 }

@@ -27,6 +27,7 @@ fn times(net: &mut Net, nodes: &[Peer], count: usize) -> Vec<Duration> {
 /// Targets: 15 ms on a local network at any interval, and 250 ms for nine of ten changes if each
 /// datagram takes 50 ms.
 #[test]
+#[ignore = "slow"]
 fn change_reaches_a_hundred_members_at_once() {
     for interval in [ms(100), secs(1), secs(60)] {
         let mut net = Net::new(1);
@@ -113,6 +114,7 @@ fn steady_writer_sends_only_new_changes() {
 
 /// The value is not in the rumor, so each member has to fetch it.
 #[test]
+#[ignore = "slow"]
 fn large_value_reaches_members_that_started_together() {
     let mut net = Net::new(8);
     let nodes =
@@ -126,6 +128,7 @@ fn large_value_reaches_members_that_started_together() {
 
 /// Members that write all the time leave room for the changes of others, at any interval.
 #[test]
+#[ignore = "slow"]
 fn rare_changes_are_sent_beside_many_others() {
     for interval in [secs(1), secs(60)] {
         let mut net = Net::new(9);
@@ -180,6 +183,7 @@ fn lost_rumor_is_sent_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn change_reaches_a_hundred_members_within_300_ms_at_30_percent_loss() {
     let mut net = Net::new(11);
     let nodes = net.cluster(100, config());

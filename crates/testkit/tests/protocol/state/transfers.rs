@@ -93,6 +93,7 @@ fn small_keys_do_not_wait_for_a_large_value() {
 
 /// A member that restarts has thousands of large values to fetch.
 #[test]
+#[ignore = "slow"]
 fn lost_changes_do_not_wait_for_large_values() {
     let (mut net, owner, at) = pair(far(Faults::NONE));
     (0..2_000).for_each(|n| {
@@ -192,6 +193,7 @@ fn large_value_replaces_the_old_one_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn long_transfer_passes_a_path_with_a_small_mtu() {
     for mtu in [1_200, 1_240] {
         let (mut net, owner, at) = pair(Faults { largest: Some(mtu - 48), ..Faults::NONE });

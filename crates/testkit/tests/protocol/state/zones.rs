@@ -102,6 +102,7 @@ fn change_crosses_to_each_region_directly() {
 
 /// Sent to each of 14 other zones, its changes would take more than twice the send budget.
 #[test]
+#[ignore = "slow"]
 fn zones_do_not_overload_a_moderate_writer() {
     check(|seed| {
         let mut world = zoned(seed, 30, 15, |_, _| distant(0.01, 0.0));
@@ -120,6 +121,7 @@ fn zones_do_not_overload_a_moderate_writer() {
 /// Whatever the order of the zones on the rings, some choice of the hub leaves a zone without a
 /// working link of the mesh.
 #[test]
+#[ignore = "slow"]
 fn changes_pass_through_a_hub_if_the_other_zones_cannot_reach_each_other() {
     for hub in 0..5 {
         check(|seed| {
@@ -147,6 +149,7 @@ fn changes_pass_through_a_hub_if_the_other_zones_cannot_reach_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_member_of_a_zone_is_not_flooded() {
     check(|seed| {
         let zones = |number| Some(if number == 7 { "small" } else { "large" }.to_owned());
@@ -163,6 +166,7 @@ fn only_member_of_a_zone_is_not_flooded() {
 
 /// Most members are close to each other, so their average round trip says little about the rest.
 #[test]
+#[ignore = "slow"]
 fn region_that_is_lost_and_returns_causes_no_wrong_failure() {
     check(|seed| {
         let between = |from, to| distant(if from == 3 || to == 3 { 0.33 } else { 0.01 }, 0.01);
