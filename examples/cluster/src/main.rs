@@ -6,9 +6,9 @@
 //! passed.
 //!
 //! ```sh
-//! cargo run --release -p cluster
-//! cargo run --release -p cluster -- --nodes 50 --ipv6
-//! RUST_LOG=grapevine=debug cargo run --release -p cluster -- --nodes 3 2>log
+//! cargo run -p cluster
+//! cargo run -p cluster -- --nodes 50 --ipv6
+//! RUST_LOG=grapevine=debug cargo run -p cluster -- --nodes 3 2>log
 //! ```
 
 mod checks;
