@@ -113,6 +113,7 @@ impl Output {
     }
 
     /// Whether there is nothing to do.
+    #[cfg(feature = "sim")]
     pub fn is_empty(&self) -> bool {
         self.datagrams.is_empty()
             && self.events.is_empty()

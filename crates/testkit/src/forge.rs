@@ -35,6 +35,12 @@ impl Forger<'static> {
     }
 }
 
+impl Default for Forger<'static> {
+    fn default() -> Self {
+        Forger::new()
+    }
+}
+
 impl Forger<'_> {
     pub fn addr(&self) -> SocketAddr {
         self.sender.addr()

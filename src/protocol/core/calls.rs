@@ -128,7 +128,7 @@ impl Core {
     ///
     /// # Errors
     /// [`Error::Config`] for an invalid address, and [`Error::Stopped`] after [`Core::leave`].
-    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+    #[cfg(feature = "sim")]
     pub fn join(&mut self, now: Instant, addr: SocketAddr, out: &mut Output) -> Result<(), Error> {
         let id = self.begin_join(now, &[addr.to_string()], out)?;
         self.end_join(id);

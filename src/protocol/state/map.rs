@@ -103,7 +103,7 @@ impl Map {
     }
 
     /// All entries, tombstones included, in the order of their keys.
-    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+    #[cfg(feature = "sim")]
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.iter()
     }
@@ -186,7 +186,7 @@ impl Map {
     }
 
     /// Whether there are no keys.
-    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+    #[cfg(feature = "sim")]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -206,7 +206,7 @@ impl Map {
     }
 
     /// Whether there are stale entries.
-    #[cfg(any(feature = "sim", all(test, not(shuttle))))]
+    #[cfg(feature = "sim")]
     pub fn has_stale(&self) -> bool {
         self.stale > 0
     }

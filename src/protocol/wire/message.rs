@@ -377,7 +377,7 @@ impl<'a> Message<'a> {
     }
 
     /// The name of the kind in lower case, for logs.
-    #[cfg(any(all(test, not(shuttle)), feature = "sim"))]
+    #[cfg(feature = "sim")]
     pub fn name(&self) -> &'static str {
         let (_, name) = self.kind();
         name

@@ -297,8 +297,7 @@ impl Run<'_> {
         if self.active_faults().any(|fault| *fault == Fault::OtherZone(member)) {
             config.zone = random_zone(&mut rng);
         }
-        let config = with!(Config { keyring: keyring(self.members[member].key_step), ..config });
-        config
+        with!(Config { keyring: keyring(self.members[member].key_step), ..config })
     }
 
     /// Starts a process and its application, and returns its id.
