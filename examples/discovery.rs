@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error::Error, thread};
 
-use grapevine::{Change, Node};
+use grapevine::{Change, Node, SetOptions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         loop {
             match TcpStream::connect_timeout(&addr, CHECK_INTERVAL) {
                 // If this program hangs, the entry expires.
-                Ok(_) => drop(node.set_with_ttl("service/web", &addr, 3 * CHECK_INTERVAL)?),
+                Ok(_) => drop(node.set_with(
+                    "service/web",
+                    &addr,
+                    SetOptions::new().ttl(3 * CHECK_INTERVAL),
+                )?),
                 Err(_) => drop(node.delete("service/web")?),
             }
             thread::sleep(CHECK_INTERVAL);

@@ -9,7 +9,7 @@
 use std::time::Duration;
 use std::{env, error, io, process, thread};
 
-use grapevine::{Builder, Event, Node};
+use grapevine::{Builder, Event, EventFilter, MemberFilter, Node};
 
 const HELP: &str = "commands: set KEY VALUE, get, peers, quit";
 
@@ -22,8 +22,9 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
-    let (node, events) = configure(env::args().skip(1))?.start_with(Node::subscribe)?;
-    println!("{} is up; {HELP}", node.peer());
+    let (node, events) =
+        configure(env::args().skip(1))?.start_with(|node| node.subscribe(EventFilter::all()))?;
+    println!("{} is up; {HELP}", node.addr());
     let printer = thread::spawn(move || events.iter().for_each(print_event));
     print_entries(&node);
     for line in io::stdin().lines() {
@@ -32,7 +33,10 @@ fn run() -> Result<(), Box<dyn error::Error>> {
                 drop(node.set(key, &json(value)).inspect_err(|error| println!("{error}")))
             }
             ["get"] => print_entries(&node),
-            ["peers"] => node.peers().iter().for_each(|p| println!("{} {}", p.peer, p.state)),
+            ["peers"] => node
+                .members(&MemberFilter::all().without_self())
+                .iter()
+                .for_each(|p| println!("{} {}", p.peer, p.state)),
             ["quit"] => break,
             _ => println!("{HELP}"),
         }

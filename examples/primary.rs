@@ -12,13 +12,12 @@
 
 use std::{env, error::Error};
 
-use grapevine::{EventFilter, EventKind, Node};
+use grapevine::{EventFilter, EventKind, MemberFilter, Node};
 
 fn is_primary(node: &Node, size: usize) -> bool {
-    let live = node.live_peers();
-    // The live peers do not include this node.
-    let has_majority = live.len() + 1 > size / 2 && !node.stats().isolated;
-    has_majority && live.iter().all(|peer| node.peer() < *peer)
+    let live = node.members(&MemberFilter::alive());
+    let has_majority = live.len() > size / 2 && !node.stats().isolated;
+    has_majority && live.iter().all(|member| node.addr() <= member.peer)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -29,8 +28,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     use EventKind::{Isolated, PeerAlive, PeerFailed, PeerLeft, Reconnected};
     let kinds = [PeerAlive, PeerFailed, PeerLeft, Isolated, Reconnected];
-    let events = node.subscribe_to(EventFilter::all().kinds(kinds));
-    println!("{} is up", node.peer());
+    let events = node.subscribe(EventFilter::all().kinds(kinds));
+    println!("{} is up", node.addr());
     let mut was_primary = false;
     loop {
         let is_primary = is_primary(&node, size);

@@ -7,7 +7,7 @@
 
 use std::{env, error::Error, time::Duration};
 
-use grapevine::{EventFilter, EventKind, Node};
+use grapevine::{EventFilter, EventKind, MemberFilter, Node};
 
 const JOBS: u32 = 12;
 
@@ -16,15 +16,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
     // Otherwise this node would take all jobs for a moment.
-    node.join(Duration::from_secs(30))?;
+    node.wait_joined(Duration::from_secs(30))?;
 
     use EventKind::{PeerAlive, PeerFailed, PeerLeft};
-    let events = node.subscribe_to(EventFilter::all().kinds([PeerAlive, PeerFailed, PeerLeft]));
+    let events = node.subscribe(EventFilter::all().kinds([PeerAlive, PeerFailed, PeerLeft]));
     loop {
         // If a member fails, only its jobs move. Members may disagree for some seconds. A job is
         // then done twice or not at all.
-        let mine = (1..=JOBS).filter(|job| node.owners(job.to_string(), 1) == [node.peer()]);
-        let members = node.live_peers().len() + 1;
+        let mine = (1..=JOBS)
+            .filter(|job| node.owners(job.to_string(), 1, &MemberFilter::alive()) == [node.addr()]);
+        let members = node.members(&MemberFilter::alive()).len();
         println!("{members} members, my jobs: {:?}", mine.collect::<Vec<_>>());
         if events.recv().is_none() {
             return Ok(());

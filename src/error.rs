@@ -125,12 +125,12 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// [`Node::join`](crate::node::Node::join) has timed out. The text says what happened at each
+    /// [`Node::wait_joined`](crate::node::Node::wait_joined) has timed out. The text says what happened at each
     /// seed.
     #[error("cannot join the cluster: {0}")]
     NotJoined(String),
-    /// [`Node::try_set`](crate::node::Node::try_set) was called while earlier changes wait to be
-    /// passed on. The map is unchanged.
+    /// A write with [`unless_overloaded`](crate::node::SetOptions::unless_overloaded) was refused,
+    /// because earlier changes are still waiting to be passed on. The map is unchanged.
     #[error(
         "members write more than the cluster can pass on; write less, or try again in \
          {retry_after:?}"
@@ -183,7 +183,7 @@ pub enum Error {
         "the node has stopped, but too few peers confirmed within {0:?} that it leaves; some may \
          report it as failed; use a longer timeout"
     )]
-    TimedOut(Duration),
+    LeaveUnconfirmed(Duration),
 }
 
 impl Error {
@@ -194,7 +194,7 @@ impl Error {
 }
 
 fn name_advice(name: &Name) -> &'static str {
-    name.as_peer().map_or("; give the name of a member, or its ADDRESS:PORT", |_| "")
+    name.as_addr().map_or("; give the name of a member, or its ADDRESS:PORT", |_| "")
 }
 
 fn bind_advice(error: &io::Error) -> String {

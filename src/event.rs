@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
 
-use crate::member::{Name, Peer, milliseconds, milliseconds_if_any};
+use crate::member::{Name, PeerAddr, milliseconds, milliseconds_if_any};
 use crate::value::{Key, Value, is_listed};
 
 /// An event: a change of a member, of a key, or of the node itself.
@@ -36,7 +36,7 @@ pub enum Event {
     #[non_exhaustive]
     NewPeer {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// The generation of the peer.
         generation: u64,
     },
@@ -45,7 +45,7 @@ pub enum Event {
     #[non_exhaustive]
     PeerAlive {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the peer.
@@ -55,7 +55,7 @@ pub enum Event {
     #[non_exhaustive]
     PeerFailed {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the peer.
@@ -68,7 +68,7 @@ pub enum Event {
     #[non_exhaustive]
     PeerLeft {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the peer.
@@ -83,7 +83,7 @@ pub enum Event {
     #[non_exhaustive]
     PeerForgotten {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the peer.
@@ -93,7 +93,7 @@ pub enum Event {
     #[non_exhaustive]
     Update {
         /// The member that owns the key.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the member.
@@ -113,7 +113,7 @@ pub enum Event {
     #[non_exhaustive]
     Delete {
         /// The member that owned the key.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the member.
@@ -127,7 +127,7 @@ pub enum Event {
     #[non_exhaustive]
     Expire {
         /// The member that owned the key.
-        peer: Peer,
+        peer: PeerAddr,
         /// Its name.
         name: Name,
         /// The generation of the member.
@@ -191,11 +191,11 @@ pub enum Event {
     },
     /// A live peer has the name of this node. Both get this event, at most once a minute, and both
     /// stay members, but the one that had the name first keeps it, and the other one is a
-    /// [duplicate](crate::member::PeerInfo::duplicate). Give one of them another [`name`](crate::config::Config::name).
+    /// [duplicate](crate::member::Member::duplicate). Give one of them another [`name`](crate::config::Config::name).
     #[non_exhaustive]
     NameConflict {
         /// The peer.
-        peer: Peer,
+        peer: PeerAddr,
         /// The name of both.
         name: Name,
     },
@@ -218,7 +218,7 @@ impl Event {
     }
 
     /// Returns the member that the event is about, if any.
-    pub fn peer(&self) -> Option<Peer> {
+    pub fn peer(&self) -> Option<PeerAddr> {
         match self {
             Event::NewPeer { peer, .. }
             | Event::PeerAlive { peer, .. }
@@ -259,7 +259,7 @@ impl Event {
     }
 }
 
-/// Selects events for [`Node::subscribe_to`](crate::node::Node::subscribe_to). The default is all
+/// Selects events for [`Node::subscribe`](crate::node::Node::subscribe). The default is all
 /// events, except those about the keys of this library: they start with `grapevine/`.
 ///
 /// ```
@@ -273,6 +273,7 @@ impl Event {
 pub struct EventFilter {
     kinds: Option<Vec<EventKind>>,
     key_prefix: Option<String>,
+    wants_current_state: bool,
 }
 
 impl EventFilter {
@@ -295,6 +296,22 @@ impl EventFilter {
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(prefix.into());
         self
+    }
+
+    /// Begins the subscription with the current state, so that you need no separate read.
+    ///
+    /// The state is an [`Event::PeerAlive`] for each live peer, and an [`Event::Update`] for each
+    /// entry that [`Node::find`](crate::node::Node::find) returns. It follows again after
+    /// [`Event::Missed`]. The entries of a peer also follow when it is alive again. An update may
+    /// be reported twice.
+    #[must_use]
+    pub fn with_current_state(mut self) -> Self {
+        self.wants_current_state = true;
+        self
+    }
+
+    pub(crate) fn wants_current_state(&self) -> bool {
+        self.wants_current_state
     }
 
     /// Also selects the events of this kind.

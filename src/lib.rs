@@ -1,29 +1,127 @@
 //! Cluster membership, failure detection and shared state for programs without an async runtime.
 //!
-//! Each [`Node`] has a map of keys and values. Grapevine copies every map to every member by gossip
-//! over UDP, and detects the members that fail. All calls are plain and blocking; background
-//! threads do the rest.
+//! Each [`Node`] owns a map of keys and values. Grapevine copies every map to every member by
+//! gossip over UDP, and detects the members that fail. All calls are plain and blocking, and
+//! background threads do the rest. This page shows the ten most common tasks.
 //!
+//! # 1. Start a node and join a cluster
+//! A node finds its cluster through *seeds*, the addresses of any other members. It joins in the
+//! background, so wait for that if you need the other members' keys right away.
 //! ```
-//! use grapevine::{Change, Node};
+//! use grapevine::Node;
 //! use std::time::Duration;
 //!
-//! let server = Node::builder().bind("127.0.0.1:0").start()?;
-//! server.set("service/web", "10.0.0.7:80")?;
-//!
-//! let client = Node::builder().seed(server.peer()).start()?;
-//! let watch = client.watch("service/");
-//! let change = watch.recv_timeout(Duration::from_secs(10));
-//! assert!(matches!(
-//!     change,
-//!     Ok(Change::Added(entry)) if entry.value.to_string() == r#""10.0.0.7:80""#
-//! ));
-//!
-//! server.leave(Duration::from_secs(5))?;
-//! let change = watch.recv_timeout(Duration::from_secs(10));
-//! assert!(matches!(change, Ok(Change::Removed(_))));
+//! let db = Node::builder().name("db").start()?;
+//! let web = Node::builder().name("web").seed(db.addr()).start()?;
+//! web.wait_joined(Duration::from_secs(10))?;
 //! # Ok::<(), grapevine::Error>(())
 //! ```
+//! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`.
+//!
+//! # 2. Publish a value
+//! A node writes only to its own map. Values can be of any serde type.
+//! ```
+//! # let node = grapevine::Node::builder().start()?;
+//! node.set("service/web", "10.0.0.7:80")?;
+//! node.set("load", &0.7)?;
+//! node.delete("load")?;
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 3. Let a value expire, or change several at once
+//! ```
+//! use grapevine::{SetOptions, Update};
+//! # use std::time::Duration;
+//! # let node = grapevine::Node::builder().start()?;
+//!
+//! node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_secs(30)))?;
+//! node.update(Update::new().set("db/host", "10.0.0.7").set("db/port", &5432))?;
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 4. Read a member's value
+//! Reads never touch the network, because every node has a copy of every map.
+//! ```
+//! # let node = grapevine::Node::builder().name("db").initial("port", &5432).start()?;
+//! if let Some(value) = node.get("db", "port") {
+//!     let port: u16 = value.decode()?;
+//! #   assert_eq!(port, 5432);
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 5. Find out who offers a service
+//! [`Node::find_key`] searches the live members for one key, and [`Node::find`] for a prefix.
+//! ```
+//! # let node = grapevine::Node::builder().initial("service/web", "10.0.0.7:80").start()?;
+//! for entry in node.find_key("service/web") {
+//!     println!("{} listens on {}", entry.name, entry.decode::<String>()?);
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 6. Follow changes
+//! A [`Watch`] begins with the current entries. It also removes a member's entries when that member
+//! fails or leaves.
+//! ```no_run
+//! use grapevine::Change;
+//! # let node = grapevine::Node::builder().start()?;
+//!
+//! for change in node.watch("service/").iter() {
+//!     match change {
+//!         Change::Added(entry) | Change::Updated(entry) => println!("use {}", entry.value),
+//!         Change::Removed(entry) => println!("stop using {}", entry.value),
+//!     }
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 7. List members
+//! ```
+//! use grapevine::MemberFilter;
+//! # let node = grapevine::Node::builder().start()?;
+//!
+//! for member in node.members(&MemberFilter::alive().with_value("role", "web")) {
+//!     println!("{} has been up for {:?}", member.name, member.since);
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 8. React to failures
+//! ```no_run
+//! use grapevine::{Event, EventFilter, EventKind};
+//! # let node = grapevine::Node::builder().start()?;
+//!
+//! for event in node.subscribe(EventFilter::all().kinds([EventKind::PeerFailed])).iter() {
+//!     if let Event::PeerFailed { name, .. } = event {
+//!         println!("{name} has failed");
+//!     }
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 9. Divide work among the members
+//! All members pick the same owner for a key, as long as they agree on who is alive.
+//! ```
+//! use grapevine::MemberFilter;
+//! # let node = grapevine::Node::builder().start()?;
+//!
+//! if node.owners("job/import", 1, &MemberFilter::alive()) == [node.addr()] {
+//!     println!("this job is mine");
+//! }
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! # 10. Leave
+//! A node stops when its last handle is dropped. Leave first, or the others report a failure.
+//! ```
+//! # let node = grapevine::Node::builder().start()?;
+//! node.leave(std::time::Duration::from_secs(5))?;
+//! # Ok::<(), grapevine::Error>(())
+//! ```
+//!
+//! To test your application, run its nodes on a [`MemoryNetwork`](transport::MemoryNetwork), or on
+//! virtual time in the simulator.
 //!
 //! # Features
 //! - `encryption` (default): pre-shared keys, in the module `keyring`.
@@ -76,15 +174,18 @@ pub use config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
 pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use member::{Name, ParsePeerError, Peer, PeerInfo, PeerState};
-pub use node::{Builder, Change, Extension, Health, Node, PeerEntry, Watch};
+pub use member::{Member, MemberState, Name, ParsePeerAddrError, PeerAddr};
+pub use node::{
+    Builder, Change, Entry, Extension, Health, MemberFilter, Node, SetOptions, Update, Watch,
+    WeakNode,
+};
 #[cfg(feature = "encryption")]
-pub use node::{KeyFileWatch, KeyUsage, KeyringReader};
+pub use node::{KeyFileWatch, KeyUsage, KeyringReader, Security};
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::Subscription;
 pub use runtime::transport;
 pub use stats::{Refusal, Refused, Stats};
-pub use value::{Key, Value};
+pub use value::{IntoValue, Key, Value};
 
 /// The types of the core, for the testkit, experiments and benchmarks. Any release may change
 /// them.
@@ -97,7 +198,7 @@ pub mod internals {
     pub use crate::zone::Zone;
 
     /// Moves a node that is still joining to another address, as a change of the network would.
-    pub fn change_address(node: &crate::Node, new: crate::Peer) {
+    pub fn change_address(node: &crate::Node, new: crate::PeerAddr) {
         if let Some(threads) = node.threads() {
             threads.act(&mut Output::new(), |core, now, out| core.change_address(now, new, out));
         }

@@ -17,35 +17,35 @@ use strum::IntoStaticStr;
 /// An IPv4 address equals its IPv4-mapped IPv6 form. With serde, an identity is text.
 ///
 /// ```
-/// use grapevine::Peer;
+/// use grapevine::PeerAddr;
 ///
-/// let peer: Peer = "127.0.0.1:9000".parse()?;
+/// let peer: PeerAddr = "127.0.0.1:9000".parse()?;
 /// assert_eq!(peer, "[::ffff:127.0.0.1]:9000".parse()?);
 /// assert_eq!(peer.to_string(), "127.0.0.1:9000");
-/// # Ok::<(), grapevine::ParsePeerError>(())
+/// # Ok::<(), grapevine::ParsePeerAddrError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 // 18 bytes instead of 24: a node stores the identity of each peer twice.
 #[repr(Rust, packed(2))]
-pub struct Peer {
+pub struct PeerAddr {
     // Integers are compared faster than bytes, and an idle node spends much of its time on that.
     ip_high: u64,
     ip_low: u64,
     port: u16,
 }
 
-impl Peer {
+impl PeerAddr {
     /// Sorts before every member.
-    pub(crate) const LOWEST: Peer = Peer { ip_high: 0, ip_low: 0, port: 0 };
+    pub(crate) const LOWEST: PeerAddr = PeerAddr { ip_high: 0, ip_low: 0, port: 0 };
 
     /// The address and port. An IPv4-mapped IPv6 address is returned as IPv4.
-    pub fn addr(&self) -> SocketAddr {
+    pub fn socket_addr(&self) -> SocketAddr {
         SocketAddr::new(Ipv6Addr::from(self.ip()).to_canonical(), self.port)
     }
 
     /// The reason why no member can have this address, if there is one.
     pub(crate) fn unreachable_because(&self) -> Option<&'static str> {
-        let ip = self.addr().ip();
+        let ip = self.socket_addr().ip();
         if self.port == 0 {
             return Some("the port is 0");
         }
@@ -72,27 +72,27 @@ impl Peer {
     }
 
     /// Decodes an address. `None` for a wrong length, or an IPv4 address in the long form.
-    pub(crate) fn from_wire(bytes: &[u8]) -> Option<Peer> {
+    pub(crate) fn from_wire(bytes: &[u8]) -> Option<PeerAddr> {
         if let Ok([a, b, c, d, port @ ..]) = <[u8; 6]>::try_from(bytes) {
             let addr = (Ipv4Addr::new(a, b, c, d), u16::from_be_bytes(port));
-            return Some(Peer::from(SocketAddr::from(addr)));
+            return Some(PeerAddr::from(SocketAddr::from(addr)));
         }
         let bytes = <[u8; 18]>::try_from(bytes).ok()?;
         let (ip, port) = bytes.split_first_chunk::<16>()?;
         let addr = (Ipv6Addr::from(*ip), u16::from_be_bytes([port[0], port[1]]));
-        Some(Peer::from(SocketAddr::from(addr))).filter(|peer| !peer.is_ipv4())
+        Some(PeerAddr::from(SocketAddr::from(addr))).filter(|peer| !peer.is_ipv4())
     }
 
     /// The XOR of the last four bytes of two encoded addresses. `None` if earlier bytes differ.
-    pub(crate) fn difference(self, other: Peer) -> Option<u32> {
+    pub(crate) fn difference(self, other: PeerAddr) -> Option<u32> {
         let ip = u16::try_from(self.ip() ^ other.ip()).ok()?;
         Some(u32::from(ip) << 16 | u32::from(self.port ^ other.port))
     }
 
     /// The address that has this [difference](Peer::difference) from this one.
-    pub(crate) fn with_difference(self, difference: u32) -> Peer {
+    pub(crate) fn with_difference(self, difference: u32) -> PeerAddr {
         let ip_low = self.ip_low ^ u64::from(difference >> 16);
-        Peer { ip_low, port: self.port ^ difference as u16, ..self }
+        PeerAddr { ip_low, port: self.port ^ difference as u16, ..self }
     }
 
     fn ip(self) -> u128 {
@@ -118,50 +118,50 @@ impl std::ops::Deref for PeerBytes {
     }
 }
 
-impl From<SocketAddr> for Peer {
-    fn from(addr: SocketAddr) -> Peer {
+impl From<SocketAddr> for PeerAddr {
+    fn from(addr: SocketAddr) -> PeerAddr {
         let ip = match addr.ip() {
             IpAddr::V4(v4) => v4.to_ipv6_mapped(),
             IpAddr::V6(v6) => v6,
         };
         let ip = u128::from(ip);
-        Peer { ip_high: (ip >> 64) as u64, ip_low: ip as u64, port: addr.port() }
+        PeerAddr { ip_high: (ip >> 64) as u64, ip_low: ip as u64, port: addr.port() }
     }
 }
 
 /// The text is not the address of a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected ADDRESS:PORT, like 127.0.0.1:9001 or [::1]:9001")]
-pub struct ParsePeerError(());
+pub struct ParsePeerAddrError(());
 
-impl FromStr for Peer {
-    type Err = ParsePeerError;
+impl FromStr for PeerAddr {
+    type Err = ParsePeerAddrError;
 
-    fn from_str(text: &str) -> Result<Peer, Self::Err> {
-        text.parse::<SocketAddr>().map(Peer::from).map_err(|_| ParsePeerError(()))
+    fn from_str(text: &str) -> Result<PeerAddr, Self::Err> {
+        text.parse::<SocketAddr>().map(PeerAddr::from).map_err(|_| ParsePeerAddrError(()))
     }
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for PeerAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.addr().fmt(f)
+        self.socket_addr().fmt(f)
     }
 }
 
-impl fmt::Debug for Peer {
+impl fmt::Debug for PeerAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.addr().fmt(f)
+        self.socket_addr().fmt(f)
     }
 }
 
-impl Serialize for Peer {
+impl Serialize for PeerAddr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Peer {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Peer, D::Error> {
+impl<'de> Deserialize<'de> for PeerAddr {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<PeerAddr, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
 }
@@ -169,13 +169,13 @@ impl<'de> Deserialize<'de> for Peer {
 /// The name of a member: [the one that it was given](crate::config::Config::name), or else its
 /// address. With serde, it is text.
 ///
-/// Calls that select a member take a name, an address as text, or a [`Peer`]. An address also
+/// Calls that select a member take a name, an address as text, or a [`PeerAddr`]. An address also
 /// selects a member that has a name.
 ///
 /// ```
 /// let node = grapevine::Node::builder().name("web-1").initial("role", "web").start()?;
 /// assert_eq!(node.name(), "web-1");
-/// assert_eq!(node.get("web-1", "role"), node.get(node.peer(), "role"));
+/// assert_eq!(node.get("web-1", "role"), node.get(node.addr(), "role"));
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -184,7 +184,7 @@ pub struct Name(Form);
 /// An address is not stored as text, so that members without names take no memory for them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Form {
-    Address(Peer),
+    Address(PeerAddr),
     Given(Arc<str>),
 }
 
@@ -199,7 +199,7 @@ impl Name {
             Err(format!("the name has {} bytes, which is not in the range 1 to 253", text.len()))
         } else if !text.chars().all(is_plain) {
             Err(format!("{text:?} has a space or a special character; use a name like web-1"))
-        } else if text.parse::<Peer>().is_ok() {
+        } else if text.parse::<PeerAddr>().is_ok() {
             Err(format!("{text} is an address, and may be that of another member; leave it out"))
         } else {
             Ok(Name(Form::Given(text.into())))
@@ -207,7 +207,7 @@ impl Name {
     }
 
     /// Returns the address, unless the name is a given one.
-    pub fn as_peer(&self) -> Option<Peer> {
+    pub fn as_addr(&self) -> Option<PeerAddr> {
         if let Form::Address(peer) = self.0 { Some(peer) } else { None }
     }
 
@@ -231,20 +231,20 @@ impl Name {
     }
 
     /// The name with the address, for logs: `web-1 (10.0.0.7:9000)`.
-    pub(crate) fn at(&self, peer: Peer) -> String {
-        if self.as_peer().is_some() { peer.to_string() } else { format!("{self} ({peer})") }
+    pub(crate) fn at(&self, peer: PeerAddr) -> String {
+        if self.as_addr().is_some() { peer.to_string() } else { format!("{self} ({peer})") }
     }
 }
 
-impl From<Peer> for Name {
-    fn from(peer: Peer) -> Name {
+impl From<PeerAddr> for Name {
+    fn from(peer: PeerAddr) -> Name {
         Name(Form::Address(peer))
     }
 }
 
 impl From<&str> for Name {
     fn from(text: &str) -> Name {
-        text.parse::<Peer>().map_or_else(|_| Name(Form::Given(text.into())), Name::from)
+        text.parse::<PeerAddr>().map_or_else(|_| Name(Form::Given(text.into())), Name::from)
     }
 }
 
@@ -295,29 +295,29 @@ impl<'de> Deserialize<'de> for Name {
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
-pub enum PeerState {
+pub enum MemberState {
     /// The peer takes part in the cluster.
     Alive,
     /// The peer stopped without leaving, or cannot be reached.
     Failed,
     /// The peer has left the cluster.
     Left,
-    /// The peer was removed together with its map. [`Node::peers`](crate::node::Node::peers) does
-    /// not list it.
+    /// The peer was removed together with its map, so
+    /// [`Node::members`](crate::node::Node::members) doesn't list it.
     Forgotten,
     /// The peer is new or has returned, and this node is waiting for its keys or for a sign of life.
     /// That usually takes a few round trips.
     Joining,
 }
 
-impl PeerState {
+impl MemberState {
     /// Returns the name in lower case: `joining`, `alive`, `failed`, `left` or `forgotten`.
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-impl fmt::Display for PeerState {
+impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
@@ -328,9 +328,9 @@ impl fmt::Display for PeerState {
 /// With serde, times are whole milliseconds in the fields `since_ms` and `last_heartbeat_ms`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct PeerInfo {
+pub struct Member {
     /// The identity of the member.
-    pub peer: Peer,
+    pub peer: PeerAddr,
     /// The name of the member.
     pub name: Name,
     /// The [zone](crate::config::Config::zone) of the member, if it has one.
@@ -343,7 +343,7 @@ pub struct PeerInfo {
     #[serde(rename = "self")]
     pub is_self: bool,
     /// The state of the member.
-    pub state: PeerState,
+    pub state: MemberState,
     /// Whether the member is alive, but may have failed: an observer has reported it and it may
     /// still refute that, or this node is [isolated](crate::event::Event::Isolated).
     pub suspected: bool,
@@ -407,36 +407,36 @@ mod tests {
 
     #[test]
     fn near_address_is_restored_from_its_difference() {
-        let [one, near, far] =
-            ["10.1.2.3:80", "10.1.7.9:9000", "10.2.2.3:80"].map(|it| it.parse::<Peer>().unwrap());
+        let [one, near, far] = ["10.1.2.3:80", "10.1.7.9:9000", "10.2.2.3:80"]
+            .map(|it| it.parse::<PeerAddr>().unwrap());
         assert_eq!(one.with_difference(one.difference(near).unwrap()), near);
         assert_eq!(one.difference(far), None);
     }
 
     #[test]
     fn one_peer_has_one_spelling() {
-        let plain: Peer = "10.1.2.3:80".parse().unwrap();
-        let mapped: Peer = "[::ffff:10.1.2.3]:80".parse().unwrap();
+        let plain: PeerAddr = "10.1.2.3:80".parse().unwrap();
+        let mapped: PeerAddr = "[::ffff:10.1.2.3]:80".parse().unwrap();
         assert_eq!(plain, mapped);
         assert_eq!(plain.to_wire().len(), 6);
-        assert_eq!(Peer::from_wire(&plain.to_wire()), Some(plain));
-        let six: Peer = "[2001:db8::1]:9000".parse().unwrap();
+        assert_eq!(PeerAddr::from_wire(&plain.to_wire()), Some(plain));
+        let six: PeerAddr = "[2001:db8::1]:9000".parse().unwrap();
         assert_eq!(six.to_wire().len(), 18);
-        assert_eq!(Peer::from_wire(&six.to_wire()), Some(six));
+        assert_eq!(PeerAddr::from_wire(&six.to_wire()), Some(six));
         assert_eq!(six.to_string(), "[2001:db8::1]:9000");
     }
 
     #[test]
     fn wire_form_is_canonical() {
-        let plain: Peer = "10.1.2.3:80".parse().unwrap();
+        let plain: PeerAddr = "10.1.2.3:80".parse().unwrap();
         let long = plain.to_wire().bytes;
         assert_eq!(
-            Peer::from_wire(&long),
+            PeerAddr::from_wire(&long),
             None,
             "a mapped address in the long form would be a second spelling"
         );
         for len in (0..40).filter(|len| *len != 6 && *len != 18) {
-            assert_eq!(Peer::from_wire(&vec![1; len]), None);
+            assert_eq!(PeerAddr::from_wire(&vec![1; len]), None);
         }
     }
 
@@ -451,16 +451,16 @@ mod tests {
             "[ff02::1]:5",
             "[fe80::1]:5",
         ] {
-            assert!(bad.parse::<Peer>().unwrap().unreachable_because().is_some(), "{bad}");
+            assert!(bad.parse::<PeerAddr>().unwrap().unreachable_because().is_some(), "{bad}");
         }
         for good in ["127.0.0.1:1", "[::1]:1", "10.0.0.1:9000", "[2001:db8::1]:65535"] {
-            assert_eq!(good.parse::<Peer>().unwrap().unreachable_because(), None, "{good}");
+            assert_eq!(good.parse::<PeerAddr>().unwrap().unreachable_because(), None, "{good}");
         }
     }
 
     #[test]
     fn scope_and_flow_are_not_part_of_the_identity() {
         let addr = SocketAddr::V6(std::net::SocketAddrV6::new(Ipv6Addr::LOCALHOST, 7, 3, 9));
-        assert_eq!(Peer::from(addr), "[::1]:7".parse().unwrap());
+        assert_eq!(PeerAddr::from(addr), "[::1]:7".parse().unwrap());
     }
 }

@@ -107,6 +107,31 @@ impl Value {
     }
 }
 
+/// What you can store under a key: a reference to anything that implements [`Serialize`], or a
+/// [`Value`].
+///
+/// Pass a `Value` itself rather than a reference, to store exactly its bytes. A reference goes
+/// through `Serialize`, which only keeps what JSON can express.
+pub trait IntoValue {
+    /// Encodes the value, unless it already is encoded.
+    ///
+    /// # Errors
+    /// The same as [`Value::encode`].
+    fn into_value(self) -> Result<Value, Error>;
+}
+
+impl<T: Serialize + ?Sized> IntoValue for &T {
+    fn into_value(self) -> Result<Value, Error> {
+        Value::encode(self)
+    }
+}
+
+impl IntoValue for Value {
+    fn into_value(self) -> Result<Value, Error> {
+        Ok(self)
+    }
+}
+
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(&self.to_json().to_string())

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
-use grapevine::{Builder, Event, Node};
+use grapevine::{Builder, Event, EventFilter, MemberFilter, Node};
 use rustix::process::{Pid, Signal, kill_process};
 
 const NAME: &str = "a_process_that_was_stopped_reports_no_peer_as_failed";
@@ -44,10 +44,10 @@ fn a_process_that_was_stopped_for_20_s_reports_no_peer_as_failed() {
 /// Stops a process until its peers have reported it, and for at least this time.
 fn stop_and_continue(least: Duration) {
     let first = node().start().unwrap();
-    let others: Vec<Node> = (0..2).map(|_| node().seed(first.peer()).start().unwrap()).collect();
+    let others: Vec<Node> = (0..2).map(|_| node().seed(first.addr()).start().unwrap()).collect();
     let mut stopped = Stopped::start(&first);
     stopped.says("has 3 alive");
-    let alive = |node: &Node| node.live_peers().len();
+    let alive = |node: &Node| node.members(&MemberFilter::alive().without_self()).len();
     assert!(first.wait_until(LONG, |node| alive(node) == 3));
 
     stopped.signal(Signal::STOP);
@@ -68,15 +68,19 @@ fn stop_and_continue(least: Duration) {
         assert!(
             node.wait_until(LONG, |node| alive(node) == 3),
             "the process did not return: {:?}",
-            node.peers()
+            node.members(&MemberFilter::all().without_self())
         );
     }
 }
 
 /// Runs in the process to stop. It prints what its node sees before and after the pause.
 fn be_stopped(seed: &str) {
-    let (node, events) = node().seed(seed).start_with(Node::subscribe).unwrap();
-    assert!(node.wait_until(LONG, |node| node.live_peers().len() == 3));
+    let (node, events) =
+        node().seed(seed).start_with(|node| node.subscribe(EventFilter::all())).unwrap();
+    assert!(
+        node.wait_until(LONG, |node| node.members(&MemberFilter::alive().without_self()).len()
+            == 3)
+    );
     // The test stops this process as soon as it has read the next line.
     let before = node.stats().pauses;
     println!("has 3 alive");
@@ -113,7 +117,7 @@ impl Stopped {
         let mut command = Command::new(program);
         command
             .args(["--exact", NAME, "--nocapture"])
-            .env(SEED, seed.peer().to_string())
+            .env(SEED, seed.addr().to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();

@@ -29,11 +29,11 @@ pub(crate) const MAX_KEYS: usize = 8;
 ///
 /// let keyring = Keyring::new(SecretKey::generate()?);
 /// let first = Node::builder().keyring(keyring.clone()).start()?;
-/// let second = Node::builder().keyring(keyring).seed(first.peer()).start()?;
-/// let stranger = Node::builder().seed(first.peer()).start()?;
+/// let second = Node::builder().keyring(keyring).seed(first.addr()).start()?;
+/// let stranger = Node::builder().seed(first.addr()).start()?;
 ///
-/// assert!(second.wait_until(Duration::from_secs(10), |node| node.live_peers() == [first.peer()]));
-/// assert!(stranger.peers().is_empty());
+/// second.wait_joined(Duration::from_secs(10))?;
+/// assert!(stranger.members(&MemberFilter::all().without_self()).is_empty());
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]

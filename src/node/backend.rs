@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::EventFilter;
 use crate::instant::Instant;
+use crate::member::{Name, PeerAddr};
 use crate::protocol::{Core, Output};
 use crate::runtime::Shared;
 use crate::runtime::subscription::{Subscribers, Subscription};
@@ -81,12 +82,32 @@ impl Backend {
         results
     }
 
+    /// Reads something about each live member that holds its name, including this node, in the
+    /// order of their addresses.
+    pub(super) fn read_each_alive<R>(
+        &self,
+        read: impl Fn(&Core, Instant, PeerAddr) -> Option<R>,
+    ) -> Vec<R> {
+        let mut alive: Vec<(PeerAddr, Name)> = self.read_in_turn(|core, _| {
+            let members = core.members();
+            members.listed_alive().map(|peer| (peer, members.name(peer))).collect()
+        });
+        alive.sort_unstable_by_key(|(peer, _)| *peer);
+        self.read_each(&alive, |core, now, (peer, name)| {
+            // A name may move between two turns, and must not show up at both addresses.
+            let members = core.members();
+            let is_unchanged = members.is_listed_alive(*peer) && members.name(*peer) == *name;
+            if is_unchanged { read(core, now, *peer) } else { None }
+        })
+    }
+
     pub(super) fn act<R>(&self, call: impl FnOnce(&mut Core, Instant, &mut Output) -> R) -> R {
         match self {
             Backend::Threads(shared) => shared.act(&mut Output::new(), call),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
-                let (mut call, mut result) = (Some(call), None);
+                let mut call = Some(call);
+                let mut result = None;
                 node.act(&mut |core, now, out| result = call.take().map(|it| it(core, now, out)));
                 #[expect(clippy::expect_used, reason = "a simulated node always has its core")]
                 result.expect("the call was made")
@@ -101,7 +122,8 @@ impl Backend {
             }
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
-                let (mut events, node) = (node.subscribe(filter), node.clone());
+                let mut events = node.subscribe(filter);
+                let node = node.clone();
                 let wait = move |timeout, holds: &mut dyn FnMut() -> bool| {
                     node.wait_until(timeout, holds);
                 };
@@ -123,7 +145,9 @@ impl Backend {
         match self {
             Backend::Threads(shared) => shared.check_running(),
             #[cfg(feature = "sim")]
-            Backend::Simulated(node) => (!node.is_stopped()).then_some(()).ok_or(Error::Stopped),
+            Backend::Simulated(node) if node.is_stopped() => Err(Error::Stopped),
+            #[cfg(feature = "sim")]
+            Backend::Simulated(_) => Ok(()),
         }
     }
 

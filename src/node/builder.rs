@@ -6,8 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
-
 use crate::config::DetectorConfig;
 use crate::config::{Config, Limits, resolve};
 use crate::error::Error;
@@ -18,7 +16,7 @@ use crate::node::Node;
 use crate::process;
 use crate::protocol::{Core, Output};
 use crate::runtime::transport::{Transport, UdpTransport};
-use crate::value::Value;
+use crate::value::IntoValue;
 
 /// Configures and starts a [`Node`].
 ///
@@ -104,7 +102,8 @@ impl Builder {
     #[must_use]
     pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
         if let Some(addr) = self.resolve("bind", addr) {
-            (self.config.bind, self.has_bind) = (addr, true);
+            self.config.bind = addr;
+            self.has_bind = true;
         }
         self
     }
@@ -126,7 +125,7 @@ impl Builder {
         self
     }
 
-    /// Adds a seed, as `HOST`, `HOST:PORT`, a `SocketAddr` or a [`Peer`](crate::Peer):
+    /// Adds a seed, as `HOST`, `HOST:PORT`, a `SocketAddr` or a [`PeerAddr`](crate::PeerAddr):
     /// [`Config::seeds`].
     #[must_use]
     pub fn seed(mut self, seed: impl ToString) -> Self {
@@ -207,8 +206,8 @@ impl Builder {
 
     /// Sets a key of the node before it joins the cluster: [`Config::initial`].
     #[must_use]
-    pub fn initial<T: Serialize + ?Sized>(mut self, key: impl Into<String>, value: &T) -> Self {
-        match Value::encode(value) {
+    pub fn initial(mut self, key: impl Into<String>, value: impl IntoValue) -> Self {
+        match value.into_value() {
             Ok(value) => self.config.initial.push((key.into(), value)),
             Err(error) => self = self.fail(error),
         }
@@ -242,7 +241,7 @@ impl Builder {
     }
 
     /// Starts the node. Returns as soon as the socket is bound; the node joins the cluster in the
-    /// background, and [`Node::join`] waits for that.
+    /// background, and [`Node::wait_joined`] waits for that.
     ///
     /// The call waits for DNS only if the node binds to all addresses, the host has several, and
     /// only the hostnames of the seeds can tell which one to advertise. After one second, the node
@@ -262,13 +261,13 @@ impl Builder {
     /// start may miss the first ones, because seeds answer within a millisecond.
     ///
     /// ```
-    /// use grapevine::{Event, Node};
+    /// use grapevine::{Event, EventFilter, Node};
     ///
     /// let seed = Node::builder().start()?;
-    /// let builder = Node::builder().seed(seed.peer());
-    /// let (node, events) = builder.start_with(Node::subscribe)?;
+    /// let builder = Node::builder().seed(seed.addr());
+    /// let (node, events) = builder.start_with(|node| node.subscribe(EventFilter::all()))?;
     /// let first = events.recv();
-    /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.peer()));
+    /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.addr()));
     /// # drop(node);
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -294,8 +293,13 @@ impl Builder {
     }
 
     fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
-        let invalid = |problem| _ = self.error.get_or_insert(Error::Config { setting, problem });
-        resolve(addr).map_err(invalid).ok()
+        match resolve(addr) {
+            Ok(addr) => Some(addr),
+            Err(problem) => {
+                self.error.get_or_insert(Error::Config { setting, problem });
+                None
+            }
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Entries of maps, as the program reads them.
+//! Entries of maps, as the application reads them.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use serde::de::DeserializeOwned;
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Name, Peer, milliseconds_if_any};
+use crate::member::{Name, PeerAddr, milliseconds_if_any};
 use crate::node::backend::Backend;
 use crate::protocol::Core;
-use crate::protocol::state::{Entry, MapSnapshot, ServedMap};
+use crate::protocol::state::{self, MapSnapshot, ServedMap};
 use crate::value::{Key, Value, is_listed};
 
 /// A key of a member with its value, and what the node knows about them.
@@ -18,9 +18,9 @@ use crate::value::{Key, Value, is_listed};
 /// With serde, the TTL is in whole milliseconds in the field `ttl_ms`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct PeerEntry {
+pub struct Entry {
     /// The member that owns the key.
-    pub peer: Peer,
+    pub peer: PeerAddr,
     /// The name of that member.
     pub name: Name,
     /// The key.
@@ -40,7 +40,7 @@ pub struct PeerEntry {
     pub stale: bool,
 }
 
-impl PeerEntry {
+impl Entry {
     /// Decodes the value as a `T`.
     ///
     /// # Errors
@@ -54,20 +54,26 @@ impl PeerEntry {
         })
     }
 
+    /// Reads the entries with this key prefix of all live members, ordered by member and key.
+    pub(super) fn find(backend: &Backend, prefix: &str) -> Vec<Entry> {
+        let members = MemberSnapshot::all_alive(backend, prefix);
+        members.iter().flat_map(MemberSnapshot::entries).collect()
+    }
+
     /// Reads one entry of a member, whether that is alive or not.
-    pub(super) fn read(node: &Core, now: Instant, peer: Peer, key: &str) -> Option<PeerEntry> {
-        let entry = node.map(peer)?.readable(key, now).next();
-        let entry = entry.filter(|(found, ..)| &***found == key)?;
-        Some(PeerEntry::new(peer, node.members().name(peer), now, entry))
+    pub(super) fn read(core: &Core, now: Instant, peer: PeerAddr, key: &str) -> Option<Entry> {
+        let first = core.map(peer)?.readable(key, now).next();
+        let entry = first.filter(|(found, ..)| found.as_ref() == key)?;
+        Some(Entry::new(peer, core.members().name(peer), now, entry))
     }
 
     pub(crate) fn new(
-        peer: Peer,
+        peer: PeerAddr,
         name: Name,
         now: Instant,
-        (key, entry, value): (&Key, &Entry, &Value),
+        (key, entry, value): (&Key, &state::Entry, &Value),
     ) -> Self {
-        PeerEntry {
+        Entry {
             peer,
             name,
             key: key.clone(),
@@ -83,7 +89,7 @@ impl PeerEntry {
 ///
 /// Taking a snapshot is quick. Building the entries is not, so do that without the node's lock.
 pub(super) struct MemberSnapshot<'a> {
-    pub(super) peer: Peer,
+    pub(super) peer: PeerAddr,
     pub(super) name: Name,
     pub(super) generation: u64,
     map: MapSnapshot<'a>,
@@ -93,11 +99,11 @@ pub(super) struct MemberSnapshot<'a> {
 
 impl<'a> MemberSnapshot<'a> {
     /// Takes a snapshot of a member, whether that is alive or not.
-    pub(super) fn of(node: &Core, now: Instant, peer: Peer, prefix: &'a str) -> Option<Self> {
-        let ServedMap { progress, map, .. } = node.members().map_to_serve(peer)?;
+    pub(super) fn of(core: &Core, now: Instant, peer: PeerAddr, prefix: &'a str) -> Option<Self> {
+        let ServedMap { progress, map, .. } = core.members().map_to_serve(peer)?;
         Some(MemberSnapshot {
             peer,
-            name: node.members().name(peer),
+            name: core.members().name(peer),
             generation: progress.generation,
             map: map.snapshot(prefix, now),
             prefix,
@@ -106,34 +112,26 @@ impl<'a> MemberSnapshot<'a> {
     }
 
     /// Takes a snapshot of a member if it is alive and holds its name.
-    pub(super) fn if_alive(node: &Core, now: Instant, peer: Peer, prefix: &'a str) -> Option<Self> {
-        if !node.members().is_listed_alive(peer) {
+    pub(super) fn if_alive(
+        core: &Core,
+        now: Instant,
+        peer: PeerAddr,
+        prefix: &'a str,
+    ) -> Option<Self> {
+        if !core.members().is_listed_alive(peer) {
             return None;
         }
-        MemberSnapshot::of(node, now, peer, prefix)
+        MemberSnapshot::of(core, now, peer, prefix)
     }
 
     /// Takes a snapshot of each live member, including this node, in the order of their addresses.
     pub(super) fn all_alive(backend: &Backend, prefix: &'a str) -> Vec<Self> {
-        let mut alive: Vec<(Peer, Name)> = backend.read_in_turn(|node, _| {
-            let members = node.members();
-            members.listed_alive().map(|peer| (peer, members.name(peer))).collect()
-        });
-        alive.sort_unstable_by_key(|(peer, _)| *peer);
-        backend.read_each(&alive, |node, now, (peer, name)| {
-            // A name may move between two turns, and must not show up at both addresses.
-            MemberSnapshot::if_alive(node, now, *peer, prefix).filter(|it| it.name == *name)
-        })
+        backend.read_each_alive(|core, now, peer| MemberSnapshot::of(core, now, peer, prefix))
     }
 
     /// The entries, in the order of their keys.
-    pub(super) fn entries(&self) -> impl Iterator<Item = PeerEntry> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
         let listed = self.map.readable().filter(|(key, ..)| is_listed(key, self.prefix));
-        listed.map(|entry| PeerEntry::new(self.peer, self.name.clone(), self.now, entry))
+        listed.map(|entry| Entry::new(self.peer, self.name.clone(), self.now, entry))
     }
-}
-
-/// Returns the entries with this key prefix of all live members, by member and key.
-pub(super) fn find(backend: &Backend, prefix: &str) -> Vec<PeerEntry> {
-    MemberSnapshot::all_alive(backend, prefix).iter().flat_map(MemberSnapshot::entries).collect()
 }

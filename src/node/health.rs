@@ -11,7 +11,7 @@ use crate::node::Node;
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Health {
-    /// The node does not have the state of its cluster yet; see [`Node::join`].
+    /// The node does not have the state of its cluster yet; see [`Node::wait_joined`].
     Joining,
     /// The node has joined, and another member is alive.
     Joined,
@@ -36,7 +36,7 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn health(&self) -> Health {
-        if self.check().is_err() {
+        if self.ensure_running().is_err() {
             return Health::Leaving;
         }
         self.with_core(|core, _| match core.members().alive() {

@@ -18,8 +18,8 @@ impl Node {
     /// # use grapevine::Node;
     /// # use std::time::Duration;
     /// let first = Node::builder().name("db").initial("port", &5432).start()?;
-    /// let second = Node::builder().seed(first.peer()).start()?;
-    /// second.join(Duration::from_secs(10))?;
+    /// let second = Node::builder().seed(first.addr()).start()?;
+    /// second.wait_joined(Duration::from_secs(10))?;
     /// assert!(second.get("db", "port").is_some());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -27,52 +27,56 @@ impl Node {
     /// # Errors
     /// [`Error::NotJoined`], which says what happened at each seed; the node keeps trying.
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn join(&self, timeout: Duration) -> Result<(), Error> {
+    pub fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
         self.wait_for_join(None, timeout)
     }
 
-    /// Joins the cluster of other seeds than those of the settings, and waits like [`Node::join`].
+    /// Joins the cluster of other seeds than those of the settings, and waits like [`Node::wait_joined`].
     /// If this node has peers already, the two clusters merge.
     ///
     /// Seeds are written as for [`Config::seeds`](crate::config::Config::seeds). They are contacted
-    /// only until the call returns. Without any, this is [`Node::join`].
+    /// only until the call returns. Without any, this is [`Node::wait_joined`].
     ///
     /// ```
     /// # use grapevine::Node;
     /// # use std::time::Duration;
-    /// let (first, second) = (Node::builder().start()?, Node::builder().start()?);
-    /// second.join_seeds([first.peer()], Duration::from_secs(10))?;
-    /// assert_eq!(second.live_peers(), [first.peer()]);
+    /// let first = Node::builder().start()?;
+    /// let second = Node::builder().start()?;
+    /// second.join([first.addr()], Duration::from_secs(10))?;
+    /// assert!(second.member(first.addr()).is_some());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::join`], and [`Error::Config`] for an invalid seed.
-    pub fn join_seeds<S: ToString>(
+    /// The same as [`Node::wait_joined`], and [`Error::Config`] for an invalid seed.
+    pub fn join<S: ToString>(
         &self,
         seeds: impl IntoIterator<Item = S>,
         timeout: Duration,
     ) -> Result<(), Error> {
         let seeds: Vec<String> = seeds.into_iter().map(|seed| seed.to_string()).collect();
         if seeds.is_empty() {
-            return self.join(timeout);
+            return self.wait_joined(timeout);
         }
-        self.check()?;
+        self.ensure_running()?;
         if let Some(threads) = self.threads() {
             threads.review_address_with(&seeds);
         }
-        let id = self.write(|node, now, out| node.begin_join(now, &seeds, out))?;
+        let id = self.write(|core, now, out| core.begin_join(now, &seeds, out))?;
         let result = self.wait_for_join(Some(id), timeout);
-        self.inner.backend.act(|node, _, _| node.end_join(id));
+        self.inner.backend.act(|core, _, _| core.end_join(id));
         result
     }
 
     fn wait_for_join(&self, id: Option<JoinId>, timeout: Duration) -> Result<(), Error> {
-        self.check()?;
-        self.wait_until(timeout, |node| node.with_core(|node, _| node.has_joined(id)));
-        self.check()?;
-        self.with_core(
-            |node, _| if node.has_joined(id) { Ok(()) } else { Err(node.not_joined(id)) },
-        )
+        self.ensure_running()?;
+        self.wait_until(timeout, |node| node.with_core(|core, _| core.has_joined(id)));
+        self.ensure_running()?;
+        self.with_core(|core, _| {
+            if core.has_joined(id) {
+                return Ok(());
+            }
+            Err(core.not_joined(id))
+        })
     }
 }

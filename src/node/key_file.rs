@@ -140,9 +140,9 @@ impl KeyFileWatch {
         // A daemon may change its working directory later.
         let file = std::path::absolute(file.path()).map_or(file, KeyFile::new);
         let taken = Some(Stamp::of(&file));
-        node.set_keyring(Some(file.load()?))?;
+        node.security().set_keyring(Some(file.load()?))?;
         let seen = Seen { looked_at: None, taken, problem: None };
-        let stopped = node.subscribe_to(EventFilter::all().kinds([]));
+        let stopped = node.subscribe(EventFilter::all().kinds([]));
         let shared = Arc::new(Shared {
             file,
             ended: AtomicBool::new(false),
@@ -196,7 +196,7 @@ impl KeyFileWatch {
         change: impl FnOnce(&mut Option<Keyring>) -> Result<R, Error>,
     ) -> Result<R, Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
-        node.check()?;
+        node.ensure_running()?;
         let shared = &*self.shared;
         let mut seen = shared.seen.lock();
         // Other programs that change the file wait until this one is done.
@@ -206,7 +206,7 @@ impl KeyFileWatch {
             let problem = format!("{problem}; repair the file before you change keys");
             return Err(shared.file.wrong(problem));
         }
-        let before = node.keyring();
+        let before = node.security().keyring();
         let mut keyring = before.clone();
         let result = change(&mut keyring)?;
         if keyring == before {
@@ -216,7 +216,7 @@ impl KeyFileWatch {
             let written = shared.file.replace(keyring)?;
             seen.taken = Some(Stamp(written.metadata().ok().as_ref().map(changed)));
         }
-        node.set_keyring(keyring)?;
+        node.security().set_keyring(keyring)?;
         Ok(result)
     }
 }
@@ -231,7 +231,7 @@ impl Shared {
             }
             let Some(node) = node.upgrade() else { return };
             let update = || {
-                node.check()?;
+                node.ensure_running()?;
                 self.update(&node)
             };
             // The watch continues after a logger has panicked.
@@ -258,7 +258,7 @@ impl Shared {
         match loaded {
             Ok(keyring) => {
                 seen.problem = None;
-                node.set_keyring(Some(keyring))
+                node.security().set_keyring(Some(keyring))
             }
             Err(Error::KeyFile { problem, .. }) => {
                 seen.problem = Some(problem);
@@ -284,7 +284,7 @@ impl Shared {
         let mut result = Ok(());
         let mut problem = None;
         match loaded {
-            Ok(keyring) => result = node.set_keyring(Some(keyring)),
+            Ok(keyring) => result = node.security().set_keyring(Some(keyring)),
             Err(Error::KeyFile { problem: text, .. }) => problem = Some(text),
             Err(error) => problem = Some(error.to_string()),
         }

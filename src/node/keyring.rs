@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::keyring::{Encryption, KeyId, Keyring, SecretKey, SecretKeyInfo};
-use crate::member::{Name, Peer};
+use crate::member::{Name, PeerAddr};
 use crate::node::Node;
 use crate::protocol::{Core, Output};
 use crate::sync::{self, AtomicU64, Mutex, Ordering};
@@ -37,7 +37,7 @@ impl KeyIds {
         })
     }
 
-    fn of_member(core: &Core, now: Instant, peer: Peer) -> KeyIds {
+    fn of_member(core: &Core, now: Instant, peer: PeerAddr) -> KeyIds {
         let value = core.map(peer).and_then(|map| map.get(KEYRING_KEY)?.readable(now));
         value.and_then(|value| value.decode().ok()).unwrap_or_default()
     }
@@ -84,7 +84,7 @@ fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<Strin
     }
     let members = core.members();
     let mine = KeyIds::of(keyring);
-    let is_cut_off = |peer: &&Peer| {
+    let is_cut_off = |peer: &&PeerAddr| {
         let theirs = KeyIds::of_member(core, now, **peer);
         let is_unknown = members.get(**peer).is_some_and(|member| member.is_arriving());
         is_unknown || !mine.accepts(&theirs) || !theirs.accepts(&mine)
@@ -101,7 +101,7 @@ fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<Strin
 }
 
 /// Follows the keyring of a node, so that you can encrypt your own connections with the keys of the
-/// cluster. [`Node::keyring_reader`] returns it.
+/// cluster. [`Security::keyring_reader`] returns it.
 ///
 /// It never waits for the node's lock, and doesn't keep the node running.
 #[derive(Clone)]
@@ -156,16 +156,30 @@ impl SecretKey {
     }
 }
 
+/// The encryption keys of a running node, and the steps that rotate them. [`Node::security`] returns
+/// it.
+#[derive(Clone, Copy, Debug)]
+pub struct Security<'a> {
+    node: &'a Node,
+}
+
 impl Node {
+    /// Gives access to the encryption keys of this node.
+    pub fn security(&self) -> Security<'_> {
+        Security { node: self }
+    }
+}
+
+impl Security<'_> {
     /// Returns the keyring of this node. `None` if encryption is off.
     pub fn keyring(&self) -> Option<Keyring> {
-        self.with_core(|node, _| node.keyring().cloned())
+        self.node.with_core(|core, _| core.keyring().cloned())
     }
 
     /// Replaces the keyring of this node. `None` turns encryption off.
     ///
     /// The other members keep theirs. [`Keyring`] describes how to change keys without
-    /// interruption, and [`Node::check_keyring`] checks a step before it is taken.
+    /// interruption, and [`Security::check_keyring`] checks a step before it is taken.
     ///
     /// ```
     /// use grapevine::Node;
@@ -175,19 +189,19 @@ impl Node {
     /// let node = Node::builder().keyring(keyring.clone()).start()?;
     ///
     /// keyring.add(SecretKey::generate()?)?;
-    /// node.set_keyring(Some(keyring))?;
-    /// assert_eq!(node.secret_keys().len(), 2);
+    /// node.security().set_keyring(Some(keyring))?;
+    /// assert_eq!(node.security().secret_keys().len(), 2);
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set_keyring(&self, keyring: Option<Keyring>) -> Result<(), Error> {
-        self.write(|node, now, out| {
-            if node.keyring() != keyring.as_ref() {
-                node.change_keyring(keyring.clone(), out);
-                publish(node, now, out);
-                self.inner.keys.set(keyring);
+        self.node.write(|core, now, out| {
+            if core.keyring() != keyring.as_ref() {
+                core.change_keyring(keyring.clone(), out);
+                publish(core, now, out);
+                self.node.inner.keys.set(keyring);
             }
             Ok(())
         })
@@ -202,22 +216,25 @@ impl Node {
     /// [`Error::CutOff`], which names the peers.
     pub fn check_keyring(&self, keyring: Option<&Keyring>) -> Result<(), Error> {
         let cut_off = |node: &Node| node.with_core(|core, now| cut_off(core, now, keyring));
-        self.wait_until(SPREADING_TIME, |node| cut_off(node).is_none());
-        cut_off(self).map_or(Ok(()), |names| Err(Error::CutOff(names)))
+        self.node.wait_until(SPREADING_TIME, |node| cut_off(node).is_none());
+        cut_off(self.node).map_or(Ok(()), |names| Err(Error::CutOff(names)))
     }
 
     /// Returns the ids of the keys of all live members, with the numbers of those that have them.
     pub fn key_usage(&self) -> BTreeMap<KeyId, KeyUsage> {
-        let backend = &self.inner.backend;
+        let backend = &self.node.inner.backend;
         let alive = backend.read(|core, _| [core.members().alive(), &[core.me()]].concat());
         let all =
             backend.read_each(&alive, |core, now, peer| Some(KeyIds::of_member(core, now, *peer)));
         let mut usage = BTreeMap::<KeyId, KeyUsage>::new();
         for ids in &all {
-            for (text, id) in ids.keys.iter().filter_map(|it| Some((it, it.parse().ok()?))) {
+            for text in &ids.keys {
+                let Ok(id) = text.parse() else { continue };
                 let counts = usage.entry(id).or_default();
                 counts.members += 1;
-                counts.encrypting += usize::from(ids.sends() == Some(text));
+                if ids.sends() == Some(text) {
+                    counts.encrypting += 1;
+                }
             }
         }
         usage
@@ -226,7 +243,7 @@ impl Node {
     /// Returns the ids of this node's keys, and how many datagrams each has decrypted. The primary
     /// key comes first.
     pub fn secret_keys(&self) -> Vec<SecretKeyInfo> {
-        self.with_core(|node, _| node.secret_keys().collect())
+        self.node.with_core(|core, _| core.secret_keys().collect())
     }
 
     /// Returns a handle that follows the keyring of this node as it changes.
@@ -236,15 +253,15 @@ impl Node {
     /// use grapevine::keyring::{Keyring, SecretKey};
     ///
     /// let node = Node::builder().start()?;
-    /// let reader = node.keyring_reader();
+    /// let reader = node.security().keyring_reader();
     /// let before = reader.version();
     ///
-    /// node.set_keyring(Some(Keyring::new(SecretKey::generate()?)))?;
+    /// node.security().set_keyring(Some(Keyring::new(SecretKey::generate()?)))?;
     /// assert!(reader.version() > before);
     /// assert_eq!(reader.keyring(), node.keyring());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn keyring_reader(&self) -> KeyringReader {
-        self.inner.keys.clone()
+        self.node.inner.keys.clone()
     }
 }

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
-use crate::member::PeerState;
+use crate::member::{Member, MemberState};
+use crate::node::MemberFilter;
 use crate::node::Node;
 
 impl Node {
@@ -23,22 +24,28 @@ impl Node {
 }
 
 fn write(node: &Node) -> String {
-    let (stats, peers, me) = (node.stats(), node.peers(), node.peer_info(node.peer()));
+    let stats = node.stats();
+    let members = node.members(&MemberFilter::all());
+    let me = members.iter().find(|member| member.is_self);
     let mut text = Text::default();
 
     let version = env!("CARGO_PKG_VERSION");
     text.family("info", "gauge", "The version of Grapevine.", [(label("version", version), 1)]);
-    let uptime = me.as_ref().map_or(0.0, |me| me.since.as_secs_f64());
+    let uptime = me.map_or(0.0, |me| me.since.as_secs_f64());
     text.single("uptime_seconds", "gauge", "The time since the start of the node.", uptime);
-    let states = [PeerState::Joining, PeerState::Alive, PeerState::Failed, PeerState::Left];
-    let members = states.map(|state| {
-        let own = usize::from(state == PeerState::Alive && me.is_some());
-        (label("state", state), peers.iter().filter(|info| info.state == state).count() + own)
+    let states = [MemberState::Joining, MemberState::Alive, MemberState::Failed, MemberState::Left];
+    let counts = states.map(|state| {
+        // This node counts as alive even while it is leaving.
+        let state_of =
+            |member: &Member| if member.is_self { MemberState::Alive } else { member.state };
+        (label("state", state), members.iter().filter(|member| state_of(member) == state).count())
     });
-    text.family("members", "gauge", "The members that this node knows, itself included.", members);
+    text.family("members", "gauge", "The members that this node knows, itself included.", counts);
     // A series must not appear twice, and two members may share a name.
-    let phi: BTreeMap<_, _> =
-        peers.iter().filter_map(|info| Some((label("peer", &info.name), info.phi?))).collect();
+    let phi: BTreeMap<_, _> = members
+        .iter()
+        .filter_map(|member| Some((label("peer", &member.name), member.phi?)))
+        .collect();
     text.family(
         "member_phi",
         "gauge",

@@ -4,6 +4,7 @@ pub(crate) mod backend;
 pub(crate) mod builder;
 pub(crate) mod entry;
 mod extension;
+mod filter;
 #[cfg(feature = "encryption")]
 mod key_file;
 #[cfg(feature = "encryption")]
@@ -21,14 +22,16 @@ pub(crate) mod watch;
 mod writing;
 
 pub use builder::Builder;
-pub use entry::PeerEntry;
+pub use entry::Entry;
 pub use extension::Extension;
+pub use filter::MemberFilter;
 pub use health::Health;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
 #[cfg(feature = "encryption")]
-pub use keyring::{KeyUsage, KeyringReader};
+pub use keyring::{KeyUsage, KeyringReader, Security};
 pub use watch::{Change, Watch};
+pub use writing::{SetOptions, Update};
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -37,7 +40,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Name, Peer};
+use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
@@ -59,10 +62,10 @@ use crate::sync::{self, Mutex};
 /// use std::time::Duration;
 ///
 /// let first = Node::builder().start()?;
-/// let second = Node::builder().seed(first.peer()).start()?;
+/// let second = Node::builder().seed(first.addr()).start()?;
 ///
 /// first.set("greeting", "hello")?;
-/// let has_greeting = |node: &Node| node.get(first.peer(), "greeting").is_some();
+/// let has_greeting = |node: &Node| node.get(first.addr(), "greeting").is_some();
 /// assert!(second.wait_until(Duration::from_secs(10), has_greeting));
 /// # Ok::<(), grapevine::Error>(())
 /// ```
@@ -72,14 +75,24 @@ pub struct Node {
     inner: Arc<Inner>,
 }
 
-/// A handle that does not keep the node running.
-#[cfg(feature = "encryption")]
-pub(crate) struct WeakNode(std::sync::Weak<Inner>);
+/// A handle that doesn't keep its node running. [`Node::downgrade`] creates one.
+///
+/// Give it to background threads, which should end with the node rather than keep it alive.
+///
+/// ```
+/// let node = grapevine::Node::builder().start()?;
+/// let weak = node.downgrade();
+/// assert!(weak.upgrade().is_some());
+/// drop(node);
+/// assert!(weak.upgrade().is_none());
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct WeakNode(std::sync::Weak<Inner>);
 
-#[cfg(feature = "encryption")]
 impl WeakNode {
-    /// Returns the node if another handle keeps it running.
-    pub(crate) fn upgrade(&self) -> Option<Node> {
+    /// Returns the node, or `None` if all of its other handles have been dropped.
+    pub fn upgrade(&self) -> Option<Node> {
         self.0.upgrade().map(|inner| Node { inner })
     }
 }
@@ -114,7 +127,7 @@ impl Node {
                  for both, or bind [::]"
             );
         }
-        let peer = Peer::from(advertise);
+        let peer = PeerAddr::from(advertise);
         config.bind = bound;
         // The application may change its working directory later.
         config.remember = config.remember.map(|file| std::path::absolute(&file).unwrap_or(file));
@@ -125,14 +138,14 @@ impl Node {
         let shared = Shared::new(core, transport, chooser);
         let node = Node::new(Backend::Threads(shared.clone()), bound);
         let prepared = prepare(&node);
-        node.check()?;
+        node.ensure_running()?;
         shared.start_clock();
         let threads = runtime::start(&shared)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
-        log::info!("node {} started, bound to {bound}", node.name().at(node.peer()));
+        log::info!("node {} started, bound to {bound}", node.name().at(node.addr()));
         Ok((node, prepared))
     }
 
@@ -154,20 +167,20 @@ impl Node {
 
     /// Returns the name of the cluster.
     pub fn cluster(&self) -> String {
-        self.with_core(|node, _| node.config().cluster.clone())
+        self.with_core(|core, _| core.config().cluster.clone())
     }
 
     /// Returns the identity of this node: the address that it advertises.
     ///
     /// If the node binds to all addresses and has seeds, this can change until the node has
-    /// [joined](Node::join); see [`Config::advertise`].
-    pub fn peer(&self) -> Peer {
-        self.with_core(|node, _| node.me())
+    /// [joined](Node::wait_joined); see [`Config::advertise`].
+    pub fn addr(&self) -> PeerAddr {
+        self.with_core(|core, _| core.me())
     }
 
     /// Returns the name of this node: the one that it was given, or its address.
     pub fn name(&self) -> Name {
-        self.with_core(|node, _| node.members().name(node.me()))
+        self.with_core(|core, _| core.members().name(core.me()))
     }
 
     /// Returns the address that the socket is bound to.
@@ -179,7 +192,7 @@ impl Node {
     ///
     /// It may rise later, if peers remember a higher generation from before a restart.
     pub fn generation(&self) -> u64 {
-        self.with_core(|node, _| node.generation())
+        self.with_core(|core, _| core.generation())
     }
 
     /// Removes a peer that is not alive, together with its map, from all members.
@@ -188,12 +201,11 @@ impl Node {
     /// that will not return. A peer that returns is added again.
     ///
     /// ```
-    /// # use grapevine::{Node, PeerState};
-    /// # let node = Node::builder().start()?;
-    /// for info in node.peers() {
-    ///     if info.state == PeerState::Failed {
-    ///         node.forget(info.peer)?;
-    ///     }
+    /// use grapevine::{MemberFilter, MemberState};
+    /// # let node = grapevine::Node::builder().start()?;
+    ///
+    /// for member in node.members(&MemberFilter::in_state(MemberState::Failed)) {
+    ///     node.forget(member.peer)?;
     /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -203,9 +215,9 @@ impl Node {
     /// [`Error::ThreadPanicked`] if the node has stopped.
     pub fn forget(&self, peer: impl Into<Name>) -> Result<(), Error> {
         let name = peer.into();
-        self.write(|node, now, out| {
-            let peer = node.members().select(&name).ok_or(Error::UnknownPeer(name))?;
-            node.forget(now, peer, out)
+        self.write(|core, now, out| {
+            let peer = core.members().select(&name).ok_or(Error::UnknownPeer(name))?;
+            core.forget(now, peer, out)
         })
     }
 
@@ -225,8 +237,10 @@ impl Node {
 
     /// Returns the counters of this node.
     pub fn stats(&self) -> Stats {
-        self.threads()
-            .map_or_else(|| self.with_core(|node, _| node.stats()), |threads| threads.stats())
+        match self.threads() {
+            Some(threads) => threads.stats(),
+            None => self.with_core(|core, _| core.stats()),
+        }
     }
 
     /// Returns an error if the node has stopped.
@@ -234,7 +248,7 @@ impl Node {
     /// # Errors
     /// [`Error::Stopped`], or [`Error::ThreadPanicked`] if that was the reason. [`Error::Forked`]
     /// in a process that was forked after the start of the node.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn ensure_running(&self) -> Result<(), Error> {
         self.inner.backend.check_running()
     }
 
@@ -253,17 +267,20 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::TimedOut`] if too few peers confirmed it; the node has stopped anyway.
+    /// [`Error::LeaveUnconfirmed`] if too few peers confirmed it; the node has stopped anyway.
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had stopped before.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        self.write(|node, now, out| {
-            node.leave(now, out);
+        self.write(|core, now, out| {
+            core.leave(now, out);
             Ok(())
         })?;
         let is_confirmed =
-            self.wait_until(timeout, |node| node.with_core(|node, _| node.is_leave_confirmed()));
-        let ended =
-            if is_confirmed { Ok(()) } else { self.check().and(Err(Error::TimedOut(timeout))) };
+            self.wait_until(timeout, |node| node.with_core(|core, _| core.is_leave_confirmed()));
+        let ended = if is_confirmed {
+            Ok(())
+        } else {
+            self.ensure_running().and(Err(Error::LeaveUnconfirmed(timeout)))
+        };
         self.stop();
         ended
     }
@@ -275,9 +292,8 @@ impl Node {
         self.inner.stop();
     }
 
-    /// Creates a handle that does not keep the node running.
-    #[cfg(feature = "encryption")]
-    pub(crate) fn downgrade(&self) -> WeakNode {
+    /// Creates a handle that doesn't keep the node running.
+    pub fn downgrade(&self) -> WeakNode {
         WeakNode(Arc::downgrade(&self.inner))
     }
 
@@ -289,14 +305,14 @@ impl Node {
         &self,
         act: impl FnOnce(&mut Core, Instant, &mut Output) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        self.check()?;
+        self.ensure_running()?;
         self.inner.backend.act(act)
     }
 }
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("peer", &self.peer()).finish_non_exhaustive()
+        f.debug_struct("Node").field("addr", &self.addr()).finish_non_exhaustive()
     }
 }
 

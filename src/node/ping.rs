@@ -18,8 +18,8 @@ impl Node {
     /// # use grapevine::Node;
     /// # use std::time::Duration;
     /// let db = Node::builder().name("db").start()?;
-    /// let node = Node::builder().seed(db.peer()).start()?;
-    /// node.join(Duration::from_secs(10))?;
+    /// let node = Node::builder().seed(db.addr()).start()?;
+    /// node.wait_joined(Duration::from_secs(10))?;
     /// println!("{:?}", node.ping("db", Duration::from_secs(10))?);
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -27,17 +27,17 @@ impl Node {
     /// # Errors
     /// [`Error::UnknownPeer`], and [`Error::NoAnswer`] after the timeout. A lost datagram is not
     /// sent again. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn ping(&self, peer: impl Into<Name>, timeout: Duration) -> Result<Duration, Error> {
-        self.check()?;
-        let name = peer.into();
-        let Some(info) = self.peer_info(&name) else { return Err(Error::UnknownPeer(name)) };
-        if info.is_self {
+    pub fn ping(&self, member: impl Into<Name>, timeout: Duration) -> Result<Duration, Error> {
+        self.ensure_running()?;
+        let name = member.into();
+        let Some(member) = self.member(&name) else { return Err(Error::UnknownPeer(name)) };
+        if member.is_self {
             return Ok(Duration::ZERO);
         }
-        let id = self.write(|node, now, out| node.begin_ping(now, info.peer, out))?;
-        self.wait_until(timeout, |node| node.with_core(|node, _| node.round_trip(id).is_some()));
-        let round_trip = self.inner.backend.act(|node, _, _| node.end_ping(id));
-        self.check()?;
+        let id = self.write(|core, now, out| core.begin_ping(now, member.peer, out))?;
+        self.wait_until(timeout, |node| node.with_core(|core, _| core.round_trip(id).is_some()));
+        let round_trip = self.inner.backend.act(|core, _, _| core.end_ping(id));
+        self.ensure_running()?;
         round_trip.ok_or(Error::NoAnswer { name, timeout })
     }
 }

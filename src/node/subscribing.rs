@@ -1,50 +1,47 @@
-//! Methods that subscribe to the events of the node.
+//! Subscribing to the events of the node.
 
 use std::sync::Arc;
 
 use crate::event::{Event, EventFilter, EventKind};
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::node::backend::Backend;
 use crate::node::entry::MemberSnapshot;
-use crate::node::{Node, PeerEntry};
+use crate::node::{Entry, Node};
 use crate::runtime::subscription::{State, Subscription};
 use crate::sync::Mutex;
 
 impl Node {
-    /// Subscribes to all events from now on.
+    /// Subscribes to the events that `filter` selects, from now on.
     ///
-    /// [`Builder::start_with`](crate::node::builder::Builder::start_with) subscribes before the
-    /// first event.
+    /// To learn what has happened so far, begin with the
+    /// [current state](EventFilter::with_current_state), or subscribe before the first event with
+    /// [`Builder::start_with`](crate::node::builder::Builder::start_with). [`Node::watch`] is
+    /// simpler if you only need entries.
     ///
     /// ```
-    /// # use grapevine::{Event, Node};
+    /// use grapevine::{Event, EventFilter, Node};
+    ///
     /// let node = Node::builder().start()?;
-    /// let events = node.subscribe();
+    /// let events = node.subscribe(EventFilter::all());
     /// node.set("a", &1)?;
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
-    pub fn subscribe(&self) -> Subscription {
-        self.subscribe_to(EventFilter::all())
+    pub fn subscribe(&self, filter: EventFilter) -> Subscription {
+        if filter.wants_current_state() {
+            self.subscribe_with_state(filter)
+        } else {
+            self.inner.backend.subscribe(filter, self.inner.events)
+        }
     }
 
-    /// Subscribes to the events that `filter` selects.
-    pub fn subscribe_to(&self, filter: EventFilter) -> Subscription {
-        self.inner.backend.subscribe(filter, self.inner.events)
-    }
-
-    /// Subscribes to the events that `filter` selects, and begins with the current state.
-    ///
-    /// The state is an [`Event::PeerAlive`] for each live peer, and an [`Event::Update`] for each
-    /// entry that [`Node::find`] returns. It follows again after [`Event::Missed`]. The entries of
-    /// a peer also follow when it is alive again. An update may be reported twice.
-    ///
-    /// [`Node::watch`] is simpler if you need only entries.
-    pub fn subscribe_with_state(&self, filter: EventFilter) -> Subscription {
+    fn subscribe_with_state(&self, filter: EventFilter) -> Subscription {
+        let backend = &self.inner.backend;
         // Subscribe first. A change in between is then reported twice instead of being lost.
-        let mut events = self.subscribe_to(filter.clone().and(EventKind::PeerAlive));
-        let first = whole_state(&self.inner.backend, &filter);
-        let backend = Arc::downgrade(&self.inner.backend);
+        let mut events =
+            backend.subscribe(filter.clone().and(EventKind::PeerAlive), self.inner.events);
+        let first = whole_state(backend, &filter);
+        let backend = Arc::downgrade(backend);
         let read = move |event: &Event| match (event, backend.upgrade()) {
             (Event::Missed { .. }, Some(backend)) => (true, whole_state(&backend, &filter)),
             (Event::PeerAlive { peer, .. }, Some(backend)) => {
@@ -60,25 +57,27 @@ impl Node {
 fn whole_state(backend: &Backend, filter: &EventFilter) -> Vec<Event> {
     let me = backend.read(|core, _| core.me());
     let members = MemberSnapshot::all_alive(backend, filter.prefix());
-    let peers = || members.iter().filter(|member| member.peer != me);
-    let own = members.iter().filter(|member| member.peer == me);
-    let alive = peers().map(|member| Event::PeerAlive {
-        peer: member.peer,
-        name: member.name.clone(),
-        generation: member.generation,
-    });
-    let events = alive.chain(peers().chain(own).flat_map(updates));
-    events.filter(|event| filter.selects(event)).collect()
+    let (own, peers): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.peer == me);
+    let mut events = Vec::new();
+    for member in &peers {
+        let name = member.name.clone();
+        events.push(Event::PeerAlive { peer: member.peer, name, generation: member.generation });
+    }
+    for member in peers.into_iter().chain(own) {
+        events.extend(updates(member));
+    }
+    events.retain(|event| filter.selects(event));
+    events
 }
 
-fn state_of(backend: &Backend, peer: Peer, filter: &EventFilter) -> Vec<Event> {
+fn state_of(backend: &Backend, peer: PeerAddr, filter: &EventFilter) -> Vec<Event> {
     let member = backend
         .read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, filter.prefix()));
     member.iter().flat_map(updates).filter(|event| filter.selects(event)).collect()
 }
 
 fn updates(member: &MemberSnapshot<'_>) -> impl Iterator<Item = Event> {
-    member.entries().map(|PeerEntry { peer, name, key, value, version, ttl, .. }| Event::Update {
+    member.entries().map(|Entry { peer, name, key, value, version, ttl, .. }| Event::Update {
         peer,
         name,
         generation: member.generation,

@@ -12,10 +12,10 @@ use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 use serde::Serialize;
 
 use crate::event::{Event, EventFilter};
-use crate::member::{Name, Peer};
+use crate::member::{Name, PeerAddr};
 use crate::node::Node;
 use crate::node::backend::Backend;
-use crate::node::entry::{self, MemberSnapshot, PeerEntry};
+use crate::node::entry::{Entry, MemberSnapshot};
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
 use crate::sync::{self, Mutex};
@@ -28,13 +28,13 @@ use crate::value::Key;
 #[serde(tag = "change", rename_all = "lowercase")]
 pub enum Change {
     /// The entry exists: it existed when the watch began, its key was set, or its member came back.
-    Added(PeerEntry),
+    Added(Entry),
     /// The key has a new value.
-    Updated(PeerEntry),
+    Updated(Entry),
     /// The entry no longer exists: the key was deleted or expired, or its member failed, left,
     /// moved to another address or restarted without the key. This is the entry as it was last
     /// reported.
-    Removed(PeerEntry),
+    Removed(Entry),
 }
 
 /// The changes of the entries with one key prefix, of all members that are alive. [`Node::watch`]
@@ -71,12 +71,12 @@ impl Node {
     ///     }
     ///     println!("web servers: {addresses:?}");
     /// }
-    /// # assert_eq!(addresses[&node.peer()], "10.0.0.7:80");
+    /// # assert_eq!(addresses[&node.addr()], "10.0.0.7:80");
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch {
         // Subscribe before the first search, so that a change between the two is not lost.
-        let events = self.subscribe_to(EventFilter::all().key_prefix(prefix));
+        let events = self.subscribe(EventFilter::all().key_prefix(prefix));
         let found = self.find(prefix);
         let mut view = View::default();
         view.compare(Vec::new(), found);
@@ -184,7 +184,7 @@ impl Watch {
                     if !core.members().is_listed_alive(peer) {
                         return None;
                     }
-                    PeerEntry::read(core, now, peer, key)
+                    Entry::read(core, now, peer, key)
                 });
                 view.compare(vec![(peer, key.into())], found.into_iter().collect());
             }
@@ -198,7 +198,7 @@ impl Watch {
             }
             _ if matches!(event, Event::Missed { .. }) => {
                 self.events.skip_waiting();
-                let found = entry::find(&backend, &self.prefix);
+                let found = Entry::find(&backend, &self.prefix);
                 let reported = view.reported.keys().cloned().collect();
                 view.compare(reported, found);
             }
@@ -218,15 +218,15 @@ impl fmt::Debug for Watch {
 /// `changes` is filled only when it is empty, so it never holds more than one search finds.
 #[derive(Default)]
 struct View {
-    reported: BTreeMap<(Peer, Key), PeerEntry>,
+    reported: BTreeMap<(PeerAddr, Key), Entry>,
     /// The address under which the entries of each name were reported.
-    holders: BTreeMap<Name, Peer>,
+    holders: BTreeMap<Name, PeerAddr>,
     changes: VecDeque<Change>,
 }
 
 impl View {
     /// The keys of the reported entries of one member.
-    fn reported_of(&self, peer: Peer) -> Vec<(Peer, Key)> {
+    fn reported_of(&self, peer: PeerAddr) -> Vec<(PeerAddr, Key)> {
         let from = self.reported.range((peer, Key::from(""))..);
         from.map(|(id, _)| id.clone()).take_while(|(other, _)| *other == peer).collect()
     }
@@ -234,8 +234,8 @@ impl View {
     /// Turns the difference between the entries under `reported` and those found now into changes.
     ///
     /// Removals come first: an address that moved to another key is then added last.
-    fn compare(&mut self, reported: Vec<(Peer, Key)>, found: Vec<PeerEntry>) {
-        let found: BTreeMap<(Peer, Key), PeerEntry> =
+    fn compare(&mut self, reported: Vec<(PeerAddr, Key)>, found: Vec<Entry>) {
+        let found: BTreeMap<(PeerAddr, Key), Entry> =
             found.into_iter().map(|entry| ((entry.peer, entry.key.clone()), entry)).collect();
         for id in reported.iter().filter(|id| !found.contains_key(id)) {
             self.remove(id);
@@ -258,7 +258,7 @@ impl View {
     /// Removes the entries of a member that had the name or the address of this entry before. The
     /// event about that may still be waiting, but a table by name or by address needs to hear of
     /// the old member's end first.
-    fn make_room_for(&mut self, entry: &PeerEntry) {
+    fn make_room_for(&mut self, entry: &Entry) {
         let old_holder = self.holders.get(&entry.name).copied().filter(|peer| *peer != entry.peer);
         let is_renamed = self.first_of(entry.peer).is_some_and(|old| old.name != entry.name);
         if let Some(old_holder) = old_holder {
@@ -269,18 +269,18 @@ impl View {
         }
     }
 
-    fn remove_all_of(&mut self, peer: Peer) {
+    fn remove_all_of(&mut self, peer: PeerAddr) {
         for id in self.reported_of(peer) {
             self.remove(&id);
         }
     }
 
-    fn first_of(&self, peer: Peer) -> Option<&PeerEntry> {
+    fn first_of(&self, peer: PeerAddr) -> Option<&Entry> {
         let (_, first) = self.reported.range((peer, Key::from(""))..).next()?;
         (first.peer == peer).then_some(first)
     }
 
-    fn remove(&mut self, id: &(Peer, Key)) {
+    fn remove(&mut self, id: &(PeerAddr, Key)) {
         let Some(old) = self.reported.remove(id) else { return };
         if self.first_of(old.peer).is_none() {
             self.holders.remove(&old.name);
@@ -294,9 +294,9 @@ mod tests {
     use super::*;
     use crate::value::Value;
 
-    fn entry(peer: u16, key: &str, value: u32) -> PeerEntry {
-        PeerEntry {
-            peer: Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
+    fn entry(peer: u16, key: &str, value: u32) -> Entry {
+        Entry {
+            peer: PeerAddr::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
             name: format!("web-{peer}").as_str().into(),
             key: key.into(),
             value: Value::encode(&value).unwrap(),
@@ -306,12 +306,12 @@ mod tests {
         }
     }
 
-    fn ids(entries: &[PeerEntry]) -> Vec<(Peer, Key)> {
+    fn ids(entries: &[Entry]) -> Vec<(PeerAddr, Key)> {
         entries.iter().map(|entry| (entry.peer, entry.key.clone())).collect()
     }
 
     /// Returns the changes between two views.
-    fn changes(before: &[PeerEntry], now: &[PeerEntry]) -> Vec<Change> {
+    fn changes(before: &[Entry], now: &[Entry]) -> Vec<Change> {
         let mut view = View::default();
         view.compare(Vec::new(), before.to_vec());
         view.changes.clear();
@@ -361,7 +361,7 @@ mod tests {
     #[test]
     fn renewed_ttl_is_no_change() {
         let old = entry(1, "a", 1);
-        let renewed = PeerEntry { version: 2, ttl: Some(Duration::ZERO), ..old.clone() };
+        let renewed = Entry { version: 2, ttl: Some(Duration::ZERO), ..old.clone() };
         assert_eq!(changes(&[old], &[renewed]), []);
     }
 

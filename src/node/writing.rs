@@ -1,12 +1,11 @@
 //! Methods that change the map of the node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
-
-use serde::Serialize;
 
 use crate::error::Error;
 use crate::node::Node;
-use crate::value::Value;
+use crate::value::{IntoValue, Value};
 
 impl Node {
     /// Sets a key of this node, and returns the version of the value.
@@ -14,70 +13,77 @@ impl Node {
     /// The call returns before the other members have the value. Nothing is sent if the key already
     /// has this value.
     ///
+    /// ```
+    /// let node = grapevine::Node::builder().start()?;
+    /// node.set("service/web", "10.0.0.7:80")?;
+    /// node.set("load", &0.7)?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Encode`], [`Error::ReservedKey`], [`Error::KeyTooLong`], [`Error::ValueTooLarge`]
     /// and [`Error::MapFull`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
     /// stopped.
-    pub fn set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
-        self.set_value(key, Value::encode(value)?, None)
+    pub fn set(&self, key: &str, value: impl IntoValue) -> Result<u64, Error> {
+        self.set_with(key, value, SetOptions::new())
     }
 
-    /// Sets a key that expires on all members after `ttl`.
+    /// Like [`Node::set`], with options such as a TTL.
     ///
     /// ```
-    /// # use grapevine::Node;
-    /// # use std::time::Duration;
+    /// use grapevine::{Node, SetOptions};
+    /// use std::time::Duration;
+    ///
     /// let node = Node::builder().start()?;
-    /// node.set_with_ttl("job/import", "running", Duration::from_millis(50))?;
-    /// assert!(node.get(node.peer(), "job/import").is_some());
-    /// let is_gone = |node: &Node| node.get(node.peer(), "job/import").is_none();
+    /// node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_millis(50)))?;
+    /// let is_gone = |node: &Node| node.get(node.addr(), "job/import").is_none();
     /// assert!(node.wait_until(Duration::from_secs(5), is_gone));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set`].
-    pub fn set_with_ttl<T: Serialize + ?Sized>(
+    /// The same as [`Node::set`], and [`Error::Overloaded`] with
+    /// [`SetOptions::unless_overloaded`].
+    pub fn set_with(
         &self,
         key: &str,
-        value: &T,
-        ttl: Duration,
+        value: impl IntoValue,
+        options: SetOptions,
     ) -> Result<u64, Error> {
-        self.set_value(key, Value::encode(value)?, Some(ttl))
+        self.set_encoded(key, value.into_value()?, options)
     }
 
-    /// Sets a key to a value that is already encoded, for example one of another member.
-    ///
-    /// # Errors
-    /// Those of [`Node::set`], except [`Error::Encode`].
-    pub fn set_value(&self, key: &str, value: Value, ttl: Option<Duration>) -> Result<u64, Error> {
-        self.write(|node, now, out| node.set(now, key, value, ttl.map(|ttl| now + ttl), out))
+    /// Separate from [`Node::set_with`], which is compiled once for each type of value.
+    fn set_encoded(&self, key: &str, value: Value, options: SetOptions) -> Result<u64, Error> {
+        self.write(|core, now, out| {
+            let deadline = options.ttl.map(|ttl| now + ttl);
+            if options.unless_overloaded {
+                core.try_set(now, key, value, deadline, out)
+            } else {
+                core.set(now, key, value, deadline, out)
+            }
+        })
     }
 
-    /// Sets a key, unless there is a backlog: most neighbours of this node are behind with earlier
-    /// changes.
-    ///
-    /// Use it for bulk writes that can wait. [`Node::set`] writes in any case.
+    /// Deletes a key of this node, and returns the version of the deletion. Returns `None` if there
+    /// was no such key.
     ///
     /// ```
-    /// # use grapevine::{Error, Node};
-    /// let node = Node::builder().start()?;
-    /// match node.try_set("load", &0.7) {
-    ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
-    ///     other => println!("version {}", other?),
-    /// }
+    /// # use grapevine::Node;
+    /// let node = Node::builder().initial("rack", "b7").start()?;
+    /// assert!(node.delete("rack")?.is_some());
+    /// assert!(node.delete("rack")?.is_none());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set`], and [`Error::Overloaded`].
-    pub fn try_set<T: Serialize + ?Sized>(&self, key: &str, value: &T) -> Result<u64, Error> {
-        let value = Value::encode(value)?;
-        self.write(|node, now, out| node.try_set(now, key, value, None, out))
+    /// [`Error::ReservedKey`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
+    /// stopped.
+    pub fn delete(&self, key: &str) -> Result<Option<u64>, Error> {
+        self.write(|core, now, out| core.delete(now, key, out))
     }
 
-    /// Sets several small keys at once, and deletes those without a value. No member sees only some
-    /// of the changes.
+    /// Sets and deletes several small keys atomically: no member sees only some of the changes.
     ///
     /// The keys and the encoded values may take up to 800 bytes together, with 12 added for each
     /// key. If one value changes, all keys get new versions and events.
@@ -86,52 +92,119 @@ impl Node {
     /// catches up may see the others first, as with separate writes.
     ///
     /// ```
-    /// use grapevine::{Node, Value};
+    /// use grapevine::{Node, Update};
     ///
     /// let node = Node::builder().start()?;
-    /// let (host, port) = (Value::encode("10.0.0.7")?, Value::encode(&5432)?);
-    /// node.update([("db/host", Some(host)), ("db/port", Some(port)), ("db/error", None)])?;
+    /// let moved = Update::new().set("db/host", "10.0.0.7").set("db/port", &5432);
+    /// node.update(moved.delete("db/error"))?;
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     ///
     /// # Errors
-    /// Those of [`Node::set_value`], and [`Error::UpdateTooLarge`]. Nothing has changed then.
-    pub fn update<'a>(
-        &self,
-        changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,
-    ) -> Result<(), Error> {
-        let changes = changes.into_iter().collect();
-        self.write(|node, now, out| node.update(now, changes, out))
+    /// The same as [`Node::set`], and [`Error::UpdateTooLarge`]. Nothing has changed then.
+    pub fn update(&self, update: Update) -> Result<(), Error> {
+        let Update { changes, error } = update;
+        if let Some(error) = error {
+            return Err(error);
+        }
+        let changes = changes.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
+        self.write(|core, now, out| core.update(now, changes, out))
     }
 
     /// Sets any number of keys, and deletes those without a value. After an error nothing has
-    /// changed. Unlike with [`Node::update`], other members may receive the changes one by one.
+    /// changed, but other members may receive the changes one by one.
     ///
-    /// # Errors
-    /// Those of [`Node::set_value`].
+    /// The agent reloads its configuration with this. It is not part of the stable API.
+    #[doc(hidden)]
     pub fn set_many<'a>(
         &self,
         changes: impl IntoIterator<Item = (&'a str, Option<Value>)>,
     ) -> Result<(), Error> {
         let changes = changes.into_iter().collect();
-        self.write(|node, now, out| node.set_many(now, changes, out))
+        self.write(|core, now, out| core.set_many(now, changes, out))
+    }
+}
+
+/// The options of [`Node::set_with`]. By default, it behaves like [`Node::set`].
+#[derive(Clone, Copy, Debug, Default)]
+#[must_use]
+pub struct SetOptions {
+    ttl: Option<Duration>,
+    unless_overloaded: bool,
+}
+
+impl SetOptions {
+    /// Creates the default options.
+    pub fn new() -> Self {
+        Self::default()
     }
 
-    /// Deletes a key of this node, and returns the version of the deletion. Returns `None` if there
-    /// was no such key.
+    /// Lets the key expire on all members after this time, unless you set it again before. With
+    /// `None`, the default, it never expires.
+    pub fn ttl(mut self, ttl: impl Into<Option<Duration>>) -> Self {
+        self.ttl = ttl.into();
+        self
+    }
+
+    /// Fails with [`Error::Overloaded`] instead of writing while the cluster is behind with earlier
+    /// changes. Use it for bulk writes that can wait.
     ///
     /// ```
-    /// # use grapevine::Node;
-    /// let node = Node::builder().initial("zone", "eu-1").start()?;
-    /// assert!(node.delete("zone")?.is_some());
-    /// assert!(node.delete("zone")?.is_none());
+    /// use grapevine::{Error, Node, SetOptions};
+    ///
+    /// let node = Node::builder().start()?;
+    /// match node.set_with("load", &0.7, SetOptions::new().unless_overloaded()) {
+    ///     Err(Error::Overloaded { retry_after }) => println!("retry in {retry_after:?}"),
+    ///     other => println!("version {}", other?),
+    /// }
     /// # Ok::<(), grapevine::Error>(())
     /// ```
-    ///
-    /// # Errors
-    /// [`Error::ReservedKey`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
-    /// stopped.
-    pub fn delete(&self, key: &str) -> Result<Option<u64>, Error> {
-        self.write(|node, now, out| node.delete(now, key, out))
+    pub fn unless_overloaded(mut self) -> Self {
+        self.unless_overloaded = true;
+        self
+    }
+}
+
+/// Changes that [`Node::update`] makes atomically. If a key occurs twice, the later change counts.
+///
+/// You can also collect one from pairs of a key and an optional value, where `None` deletes the key.
+#[derive(Debug, Default)]
+#[must_use = "pass it to `Node::update`"]
+pub struct Update {
+    changes: BTreeMap<String, Option<Value>>,
+    /// The first value that could not be encoded.
+    error: Option<Error>,
+}
+
+impl Update {
+    /// Creates an update without changes.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets a key. If the value can't be encoded, [`Node::update`] returns the error.
+    pub fn set(mut self, key: impl Into<String>, value: impl IntoValue) -> Self {
+        match value.into_value() {
+            Ok(value) => {
+                self.changes.insert(key.into(), Some(value));
+            }
+            Err(error) => {
+                self.error.get_or_insert(error);
+            }
+        }
+        self
+    }
+
+    /// Deletes a key.
+    pub fn delete(mut self, key: impl Into<String>) -> Self {
+        self.changes.insert(key.into(), None);
+        self
+    }
+}
+
+impl<K: Into<String>> FromIterator<(K, Option<Value>)> for Update {
+    fn from_iter<I: IntoIterator<Item = (K, Option<Value>)>>(changes: I) -> Self {
+        let changes = changes.into_iter().map(|(key, value)| (key.into(), value)).collect();
+        Update { changes, error: None }
     }
 }

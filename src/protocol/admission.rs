@@ -8,7 +8,7 @@ use crate::event::Event;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{KeyId, Keyring, SecretKeyInfo};
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
@@ -231,5 +231,5 @@ fn check_address(cx: &mut Context, sender: &Sender, message: &Message<'_>) -> Re
 
 /// Whether a datagram came from its sender's own address, and not through NAT, for example.
 fn is_at_advertised_address(sender: &Sender) -> bool {
-    Peer::from(sender.from) == sender.peer
+    PeerAddr::from(sender.from) == sender.peer
 }

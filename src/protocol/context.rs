@@ -10,7 +10,7 @@ use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
@@ -26,29 +26,29 @@ use crate::stats::{Refusal, Stats};
 #[derive(Clone, Debug)]
 pub(crate) enum Notice {
     /// The record of a member has changed, and other members may not know that.
-    RecordChanged(Peer),
+    RecordChanged(PeerAddr),
     /// A map has changed after this version, and other members may not know that.
-    MapChanged(Peer, u64),
+    MapChanged(PeerAddr, u64),
     /// A peer has become alive, or is no longer alive.
-    StateChanged(Peer),
+    StateChanged(PeerAddr),
     /// A known peer has a new generation.
-    Restarted(Peer),
+    Restarted(PeerAddr),
     /// A live peer was reported as failed.
-    Suspected(Peer),
+    Suspected(PeerAddr),
     /// This node or a peer was out of reach, and may have missed rumors.
-    Returned(Peer),
+    Returned(PeerAddr),
     /// The source has more of the map of `owner`. `is_recent` if other members may lack it too.
-    MissingEntries { owner: Peer, progress: Progress, source: Path, is_recent: bool },
+    MissingEntries { owner: PeerAddr, progress: Progress, source: Path, is_recent: bool },
     /// The source has announced large values of this owner.
-    MissingValues(Peer, Path),
+    MissingValues(PeerAddr, Path),
     /// A large value of this owner has arrived.
-    ValueArrived(Peer),
+    ValueArrived(PeerAddr),
     /// A part of the map of a peer that is joining has arrived.
-    MapArriving(Peer),
+    MapArriving(PeerAddr),
     /// This node should compare its members with those of a peer.
-    Compare(Peer),
+    Compare(PeerAddr),
     /// A datagram of a doubted peer has arrived, here or at a member that was asked about it.
-    SignOfLife(Peer),
+    SignOfLife(PeerAddr),
 }
 
 /// The state that all components share.
@@ -107,7 +107,7 @@ impl Context {
         }
     }
 
-    pub(crate) fn me(&self) -> Peer {
+    pub(crate) fn me(&self) -> PeerAddr {
         self.members.me()
     }
 
@@ -134,13 +134,13 @@ impl Context {
 
     /// Whether every member could reach this peer. A loopback address means a different node on
     /// each host, so either all members use loopback addresses or none does.
-    pub(crate) fn can_reach(&self, peer: Peer) -> bool {
-        let is_loopback = |peer: Peer| peer.addr().ip().is_loopback();
+    pub(crate) fn can_reach(&self, peer: PeerAddr) -> bool {
+        let is_loopback = |peer: PeerAddr| peer.socket_addr().ip().is_loopback();
         peer.unreachable_because().is_none() && is_loopback(peer) == is_loopback(self.me())
     }
 
     /// Draws up to `count` different live peers.
-    pub(crate) fn sample(&mut self, count: usize) -> Vec<Peer> {
+    pub(crate) fn sample(&mut self, count: usize) -> Vec<PeerAddr> {
         sample(self.members.alive(), count, &mut self.rng)
     }
 
@@ -149,15 +149,15 @@ impl Context {
     /// A node mostly talks to its own zone, but a suspicion has to last long enough for distant
     /// members too. So quick answers from within the zone don't count. Slow ones do, because the
     /// network may be congested, or the zones may be wrong.
-    pub(crate) fn note_round_trip(&mut self, peer: Peer, sample: Duration) {
+    pub(crate) fn note_round_trip(&mut self, peer: PeerAddr, sample: Duration) {
         if sample >= self.round_trip.mean() / 2 || !self.members.is_near(peer) {
             self.round_trip.sample(self.now, sample);
         }
     }
 
     /// The path to a peer, or to an address of which nothing is known.
-    pub(crate) fn path_to(&self, peer: Peer) -> Path {
-        let to = peer.addr();
+    pub(crate) fn path_to(&self, peer: PeerAddr) -> Path {
+        let to = peer.socket_addr();
         let member = self.members.get(peer);
         let is_validated = member.is_some_and(|member| self.now < member.contact.validated_until);
         Path {
@@ -183,7 +183,7 @@ impl Context {
         let sent = self.out.datagram(to, &self.seal, |bytes| message.encode(&header, bytes));
         self.stats.datagrams_sent += 1;
         self.stats.bytes_sent += sent as u64;
-        if let Some(contact) = self.members.contact_mut(Peer::from(to)) {
+        if let Some(contact) = self.members.contact_mut(PeerAddr::from(to)) {
             contact.bytes_sent += sent as u64;
         }
         sent
@@ -208,14 +208,14 @@ impl Context {
     }
 
     /// Sends this node's record of a member, if it has one.
-    pub(crate) fn send_record_of(&mut self, path: &Path, member: Peer) {
+    pub(crate) fn send_record_of(&mut self, path: &Path, member: PeerAddr) {
         if let Some(record) = self.members.record(member) {
             self.send_records(path, &[record]);
         }
     }
 
     /// Asks a peer to answer with a heartbeat.
-    pub(crate) fn send_probe(&mut self, peer: Peer) {
+    pub(crate) fn send_probe(&mut self, peer: PeerAddr) {
         let path = self.path_to(peer).bare();
         self.send(&path, &Message::Probe(Probe { peer }));
     }
@@ -250,7 +250,7 @@ impl Context {
 }
 
 /// Draws up to `count` different peers (Floyd's algorithm).
-pub(super) fn sample(peers: &[Peer], count: usize, rng: &mut Rng) -> Vec<Peer> {
+pub(super) fn sample(peers: &[PeerAddr], count: usize, rng: &mut Rng) -> Vec<PeerAddr> {
     if peers.len() <= count {
         return peers.to_vec();
     }
@@ -280,7 +280,7 @@ mod tests {
     impl Context {
         /// The context of a node with this number of live peers, for tests of components.
         pub(crate) fn with_peers(count: u16) -> Context {
-            let peer = |port| Peer::from(SocketAddr::from(([127, 0, 0, 1], port)));
+            let peer = |port| PeerAddr::from(SocketAddr::from(([127, 0, 0, 1], port)));
             let mut members = Members::new(peer(9_000), None, OwnMap::new(1));
             for port in 1..=count {
                 members.insert(Instant::ZERO, &Record { peer: peer(port), ..members.own_record() });
@@ -296,10 +296,10 @@ mod tests {
         let mut cx = Context::with_peers(20);
         let mut counts = [0; 20];
         for _ in 0..20_000 {
-            let drawn: std::collections::BTreeSet<Peer> = cx.sample(3).into_iter().collect();
+            let drawn: std::collections::BTreeSet<PeerAddr> = cx.sample(3).into_iter().collect();
             assert_eq!(drawn.len(), 3);
             for peer in drawn {
-                counts[usize::from(peer.addr().port()) - 1] += 1;
+                counts[usize::from(peer.socket_addr().port()) - 1] += 1;
             }
         }
         assert!(counts.iter().all(|count| (2_700..3_300).contains(count)), "{counts:?}");

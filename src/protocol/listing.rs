@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::{Name, Peer, PeerState};
+use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::incidents::Incident;
 use crate::protocol::state::{Change, Listed, Member, Members, ServedMap};
@@ -25,7 +25,7 @@ const HANDOVER_INTERVALS: u32 = 3;
 /// Reports a new generation of a peer. Call it before the entries of the old one change.
 pub(super) fn begin_generation(
     members: &mut Members,
-    peer: Peer,
+    peer: PeerAddr,
     generation: u64,
     events: &mut Vec<Event>,
 ) {
@@ -35,7 +35,7 @@ pub(super) fn begin_generation(
 }
 
 /// Brings the listing of a peer up to date with its state. `phi` goes into a failure event.
-pub(super) fn update(cx: &mut Context, peer: Peer, phi: Option<f64>) {
+pub(super) fn update(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     let Some(member) = cx.members.get(peer) else { return };
     // The application has never counted on such a peer, so its end is no news.
     let is_stranger = !member.was_confirmed || cx.members.is_duplicate(peer);
@@ -56,9 +56,9 @@ pub(super) fn update(cx: &mut Context, peer: Peer, phi: Option<f64>) {
 /// The listing that a peer should have now.
 fn due_listing(member: &Member, is_doubted: bool) -> Listed {
     match (member.state(), member.listed) {
-        (PeerState::Failed, _) => Listed::Failed,
-        (PeerState::Left, _) => Listed::Left,
-        (PeerState::Forgotten, _) => Listed::Forgotten,
+        (MemberState::Failed, _) => Listed::Failed,
+        (MemberState::Left, _) => Listed::Left,
+        (MemberState::Forgotten, _) => Listed::Forgotten,
         _ if !member.is_arriving() && !is_doubted => Listed::Alive,
         // It had ended before its map arrived, and is back.
         (_, Listed::Failed | Listed::Left) if member.is_arriving() => Listed::Joining,
@@ -67,7 +67,7 @@ fn due_listing(member: &Member, is_doubted: bool) -> Listed {
 }
 
 /// Publishes the event for the current listing of a peer.
-fn announce(cx: &mut Context, peer: Peer, phi: Option<f64>) {
+fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     let Some(member) = cx.members.get(peer) else { return };
     let generation = member.generation();
     let listed = member.listed;
@@ -93,21 +93,21 @@ fn announce(cx: &mut Context, peer: Peer, phi: Option<f64>) {
     cx.out.events.push(event);
 }
 
-fn forget(cx: &mut Context, peer: Peer) {
+fn forget(cx: &mut Context, peer: PeerAddr) {
     let now = cx.now;
     cx.members
-        .change(peer, |member| member.change_state(now, member.status(), PeerState::Forgotten));
+        .change(peer, |member| member.change_state(now, member.status(), MemberState::Forgotten));
     cx.notify(Notice::StateChanged(peer));
     update(cx, peer, None);
 }
 
-fn count_incident(cx: &mut Context, peer: Peer, name: &Name, incident: Incident) {
+fn count_incident(cx: &mut Context, peer: PeerAddr, name: &Name, incident: Incident) {
     match incident {
         Incident::Failure => cx.stats.failures += 1,
         Incident::Restart => cx.stats.restarts += 1,
     }
     // When a node loses all of its peers at once, it is the one to blame.
-    let peers = cx.members.alive().len() + cx.members.in_state(PeerState::Failed).len();
+    let peers = cx.members.alive().len() + cx.members.in_state(MemberState::Failed).len();
     let was_isolated = cx.members.is_out_of_reach(peer) && peers > 1;
     if incident == Incident::Failure && was_isolated {
         return;
@@ -116,7 +116,7 @@ fn count_incident(cx: &mut Context, peer: Peer, name: &Name, incident: Incident)
 }
 
 fn has_ended(member: &Member) -> bool {
-    matches!(member.state(), PeerState::Failed | PeerState::Left)
+    matches!(member.state(), MemberState::Failed | MemberState::Left)
 }
 
 // Entries.
@@ -131,7 +131,12 @@ pub(super) fn own_map_changed(cx: &mut Context, change: Change) {
 
 /// Reviews the events from index `first` on, which report changes in the map of a peer under the
 /// name that it had so far. These changes may have revealed that it has another name now.
-pub(super) fn review_changes(cx: &mut Context, peer: Peer, first: usize, is_name_affected: bool) {
+pub(super) fn review_changes(
+    cx: &mut Context,
+    peer: PeerAddr,
+    first: usize,
+    is_name_affected: bool,
+) {
     if cx.members.is_duplicate(peer) {
         cx.out.events.truncate(first);
     }
@@ -158,7 +163,7 @@ pub(super) fn review_changes(cx: &mut Context, peer: Peer, first: usize, is_name
 }
 
 /// Gives a peer a new name. It starts out as a duplicate, until the name is settled in its favor.
-fn rename(cx: &mut Context, peer: Peer, name: Name) {
+fn rename(cx: &mut Context, peer: PeerAddr, name: Name) {
     let old_name = cx.members.name(peer);
     cx.members.set_name(peer, name.clone());
     cx.members.set_duplicate(peer, true);
@@ -173,7 +178,7 @@ fn rename(cx: &mut Context, peer: Peer, name: Name) {
 
 /// Reports that the member who was at this address in `generation` is gone, and that someone else
 /// is joining there.
-fn end_name(cx: &mut Context, peer: Peer, generation: u64) {
+fn end_name(cx: &mut Context, peer: PeerAddr, generation: u64) {
     let name = cx.members.name(peer);
     if cx.members.is_listed_alive(peer) {
         count_incident(cx, peer, &name, Incident::Failure);
@@ -189,7 +194,7 @@ fn end_name(cx: &mut Context, peer: Peer, generation: u64) {
 }
 
 /// Takes back everything that the events have said about a member under its name.
-fn withdraw(members: &Members, peer: Peer, generation: u64, events: &mut Vec<Event>) {
+fn withdraw(members: &Members, peer: PeerAddr, generation: u64, events: &mut Vec<Event>) {
     events.push(Event::PeerForgotten { peer, name: members.name(peer), generation });
     if let Some(member) = members.get(peer) {
         events.push(Event::NewPeer { peer, generation: member.generation() });
@@ -213,7 +218,12 @@ pub(super) fn report_own_entries_as_deleted(
 
 /// Reports every entry of a member as set. That includes values whose TTL has just ended, because
 /// the event for that is still to come.
-pub(super) fn report_entries(members: &Members, now: Instant, peer: Peer, events: &mut Vec<Event>) {
+pub(super) fn report_entries(
+    members: &Members,
+    now: Instant,
+    peer: PeerAddr,
+    events: &mut Vec<Event>,
+) {
     let Some(ServedMap { progress, map, .. }) = members.map_to_serve(peer) else { return };
     let name = members.name(peer);
     for (key, entry, value) in map.readable("", Instant::ZERO) {
@@ -229,7 +239,7 @@ pub(super) fn report_entries(members: &Members, now: Instant, peer: Peer, events
 
 /// The event that reports a change in the map of a member.
 pub(super) fn event_of(
-    peer: Peer,
+    peer: PeerAddr,
     name: &Name,
     generation: u64,
     now: Instant,
@@ -259,7 +269,7 @@ enum Claim {
     Alive,
 }
 
-fn claim_of(members: &Members, peer: Peer) -> Claim {
+fn claim_of(members: &Members, peer: PeerAddr) -> Claim {
     let is_doubted = members.is_doubted(peer);
     if is_doubted && members.is_duplicate(peer) {
         return Claim::Weak;
@@ -294,20 +304,21 @@ fn settle(cx: &mut Context, name: &Name) {
 }
 
 /// The member with the best claim to a name. `has_joined` refers to this node.
-fn best_claimant(members: &Members, name: &Name, has_joined: bool) -> Option<Peer> {
-    let started = |peer: Peer| match members.get(peer) {
+fn best_claimant(members: &Members, name: &Name, has_joined: bool) -> Option<PeerAddr> {
+    let started = |peer: PeerAddr| match members.get(peer) {
         Some(member) => member.generation(),
         None if has_joined => members.own().progress().generation,
         // Whatever the clocks say, the members that this node finds were there before it.
         None => u64::MAX,
     };
     // The strongest claim wins, then the earliest start, and then the lowest address.
-    let rank = |peer: &Peer| (claim_of(members, *peer), Reverse(started(*peer)), Reverse(*peer));
+    let rank =
+        |peer: &PeerAddr| (claim_of(members, *peer), Reverse(started(*peer)), Reverse(*peer));
     members.claimants(name).max_by_key(rank)
 }
 
 /// Whether the best claimant of a name may take it from its holder now.
-fn is_handover_due(cx: &Context, holder: Peer, best: Peer) -> bool {
+fn is_handover_due(cx: &Context, holder: PeerAddr, best: PeerAddr) -> bool {
     let claim = claim_of(&cx.members, best);
     if claim != claim_of(&cx.members, holder) {
         return true;
@@ -328,7 +339,7 @@ fn is_handover_due(cx: &Context, holder: Peer, best: Peer) -> bool {
 }
 
 /// Takes a name from its holder, and gives it to `successor`.
-fn hand_over(cx: &mut Context, name: &Name, holder: Peer, successor: Peer) {
+fn hand_over(cx: &mut Context, name: &Name, holder: PeerAddr, successor: PeerAddr) {
     if cx.members.get(holder).is_some_and(has_ended) {
         if successor != cx.me() {
             count_incident(cx, successor, name, Incident::Restart);
@@ -349,7 +360,7 @@ fn hand_over(cx: &mut Context, name: &Name, holder: Peer, successor: Peer) {
 }
 
 /// Makes a duplicate the holder of its name, and reports what the events have left out.
-fn show(cx: &mut Context, peer: Peer) {
+fn show(cx: &mut Context, peer: PeerAddr) {
     cx.members.set_duplicate(peer, false);
     let is_doubted = cx.members.is_doubted(peer);
     cx.members.change(peer, |member| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::path::Path;
@@ -201,7 +201,7 @@ pub(super) fn apply(
 pub(super) fn store_value(
     cx: &mut Context,
     from: SocketAddr,
-    owner: Peer,
+    owner: PeerAddr,
     key: &Key,
     entry: Entry,
 ) {
@@ -220,7 +220,7 @@ pub(super) fn store_value(
 /// Changes the copy of a map. The second argument of `change` publishes an event.
 pub(super) fn change_copy(
     cx: &mut Context,
-    owner: Peer,
+    owner: PeerAddr,
     change: impl FnOnce(&mut Replica, &mut dyn FnMut(Change)),
 ) {
     change_member(cx, owner, None, |member, changed| {
@@ -232,7 +232,7 @@ pub(super) fn change_copy(
 /// restart, `generation` is the new generation, which the events will carry.
 pub(super) fn change_member(
     cx: &mut Context,
-    owner: Peer,
+    owner: PeerAddr,
     generation: Option<u64>,
     change: impl FnOnce(&mut Member, &mut dyn FnMut(Change)),
 ) {
@@ -256,7 +256,7 @@ pub(super) fn change_member(
 }
 
 /// The limits of a copy. `total_bytes` is the part of the memory for all maps that it may use.
-fn limits_for(members: &Members, limits: &Limits, owner: Peer) -> Limits {
+fn limits_for(members: &Members, limits: &Limits, owner: PeerAddr) -> Limits {
     let used = members.get(owner).map_or(0, |member| member.map().bytes());
     let free = limits.total_bytes.saturating_sub(members.copied_bytes());
     Limits { total_bytes: used.saturating_add(free), ..*limits }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Sender;
 use crate::protocol::wire::{Message, Ping};
@@ -17,7 +17,7 @@ pub(crate) struct PingId(u32);
 #[derive(Debug)]
 struct Sent {
     id: PingId,
-    peer: Peer,
+    peer: PeerAddr,
     at: Instant,
     round_trip: Option<Duration>,
 }
@@ -31,7 +31,7 @@ pub(super) struct Pings {
 
 impl Pings {
     /// Sends a ping. Call [`Pings::end`] afterwards.
-    pub(super) fn begin(&mut self, cx: &mut Context, peer: Peer) -> PingId {
+    pub(super) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) -> PingId {
         self.last_id = self.last_id.wrapping_add(1);
         let id = PingId(self.last_id);
         let ping = Ping { id: id.0, is_answer: false };

@@ -2,7 +2,7 @@
 
 use siphasher::sip::SipHasher13;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::state::Members;
 
 /// The bits of a position that the zone decides.
@@ -33,9 +33,9 @@ impl Ring {
     /// Finds the `count` nearest of `peers` on each side of `center`, on the ring with this number.
     pub(super) fn new(
         number: u64,
-        center: Peer,
+        center: PeerAddr,
         count: usize,
-        peers: &[Peer],
+        peers: &[PeerAddr],
         members: &Members,
     ) -> Self {
         let position = position(number, center, members);
@@ -54,7 +54,7 @@ impl Ring {
 
     /// Follows the state of a peer on a ring around this node. Returns whether the nearest members
     /// have changed.
-    pub(super) fn update(&mut self, peer: Peer, members: &Members) -> bool {
+    pub(super) fn update(&mut self, peer: PeerAddr, members: &Members) -> bool {
         if self.is_out_of_place(peer, members) {
             *self = Ring::new(self.number, members.me(), self.count, members.alive(), members);
             return true;
@@ -65,22 +65,22 @@ impl Ring {
         self.place(peer, members)
     }
 
-    pub(super) fn successors(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub(super) fn successors(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.successors.peers()
     }
 
-    pub(super) fn predecessors(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub(super) fn predecessors(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.predecessors.peers()
     }
 
     /// The distance from the center forward to a peer. Its negation is the distance backward.
-    fn distance(&self, peer: Peer, members: &Members) -> u64 {
+    fn distance(&self, peer: PeerAddr, members: &Members) -> u64 {
         position(self.number, peer, members).wrapping_sub(self.position)
     }
 
     /// Whether one of the nearest members is no longer alive, or has moved. A peer moves when it
     /// restarts in another zone.
-    fn is_out_of_place(&self, peer: Peer, members: &Members) -> bool {
+    fn is_out_of_place(&self, peer: PeerAddr, members: &Members) -> bool {
         if !members.is_alive(peer) {
             return self.successors().chain(self.predecessors()).any(|other| other == peer);
         }
@@ -90,7 +90,7 @@ impl Ring {
     }
 
     /// Adds a peer to each side on which it is among the nearest. Returns whether it was added.
-    fn place(&mut self, peer: Peer, members: &Members) -> bool {
+    fn place(&mut self, peer: PeerAddr, members: &Members) -> bool {
         let distance = self.distance(peer, members);
         let is_successor = self.successors.insert(peer, distance, self.count);
         let is_predecessor = self.predecessors.insert(peer, distance.wrapping_neg(), self.count);
@@ -105,21 +105,21 @@ struct Side(Vec<Placed>);
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Placed {
     distance: u64,
-    peer: Peer,
+    peer: PeerAddr,
 }
 
 impl Side {
-    fn peers(&self) -> impl Iterator<Item = Peer> + '_ {
+    fn peers(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.0.iter().map(|placed| placed.peer)
     }
 
     /// Whether the peer is on this side at some other distance.
-    fn has_elsewhere(&self, peer: Peer, distance: u64) -> bool {
+    fn has_elsewhere(&self, peer: PeerAddr, distance: u64) -> bool {
         self.0.iter().any(|placed| placed.peer == peer && placed.distance != distance)
     }
 
     /// Adds a peer if it is new and among the `count` nearest. Returns whether it was added.
-    fn insert(&mut self, peer: Peer, distance: u64, count: usize) -> bool {
+    fn insert(&mut self, peer: PeerAddr, distance: u64, count: usize) -> bool {
         let placed = Placed { distance, peer };
         match self.0.binary_search(&placed) {
             Err(index) if index < count => {
@@ -134,7 +134,7 @@ impl Side {
 
 /// SipHash-1-3 over the address as in datagrams, with the number of the ring as the key. On the
 /// rings of the mesh, the upper bits come from the same hash over the zone.
-fn position(ring: u64, peer: Peer, members: &Members) -> u64 {
+fn position(ring: u64, peer: PeerAddr, members: &Members) -> u64 {
     let hasher = SipHasher13::new_with_keys(ring, 0);
     let of_address = hasher.hash(&peer.to_wire());
     if Ring::MESH.contains(&ring)
@@ -149,7 +149,7 @@ fn position(ring: u64, peer: Peer, members: &Members) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::PeerState;
+    use crate::member::MemberState;
     use crate::protocol::context::Context;
     use crate::protocol::state::Record;
     use crate::zone::Zone;
@@ -163,7 +163,7 @@ mod tests {
             // Several members may change before the ring learns of the first.
             let changed = [(); 3].map(|()| all[rng.usize(..all.len())]);
             for peer in changed {
-                let state = if rng.bool() { PeerState::Alive } else { PeerState::Failed };
+                let state = if rng.bool() { MemberState::Alive } else { MemberState::Failed };
                 let zone = Zone::new(["", "a", "b"][rng.usize(..3)]);
                 let record = Record { zone, ..members.record(peer).unwrap() };
                 members.change(peer, |member| {

@@ -11,7 +11,7 @@ use log::Level;
 
 use crate::config::{Config, seed_with_port};
 use crate::error::Error;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::{LogLine, Output};
 use crate::runtime::Shared;
 use crate::runtime::resolver::Lookups;
@@ -341,7 +341,7 @@ fn can_send(bound: SocketAddr, ip: IpAddr) -> bool {
 }
 
 fn can_be_advertised(ip: IpAddr) -> bool {
-    Peer::from(SocketAddr::new(ip, 1)).unreachable_because().is_none()
+    PeerAddr::from(SocketAddr::new(ip, 1)).unreachable_because().is_none()
 }
 
 /// The addresses from which this host would send to these seeds.

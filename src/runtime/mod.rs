@@ -171,7 +171,7 @@ fn detect(shared: &Arc<Shared>) {
 
 /// Sleeps until the deadline that `next` reads from the core. Returns `false` if the node stops
 /// first.
-fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: fn(&Core) -> Instant) -> bool {
+fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: impl Fn(&Core) -> Instant) -> bool {
     loop {
         // Publish the wake-up time before reading the deadline, so that a concurrent change wakes
         // this thread.

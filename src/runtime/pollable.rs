@@ -24,7 +24,7 @@ use crate::sync::{AtomicBool, Ordering};
 /// use rustix::event::{PollFd, PollFlags, poll};
 ///
 /// let node = Node::builder().start()?;
-/// let events = node.subscribe().pollable()?;
+/// let events = node.subscribe(EventFilter::all()).pollable()?;
 /// node.set("zone", "eu-1")?;
 /// poll(&mut [PollFd::new(&events, PollFlags::IN)], None)?;
 /// while let Ok(event) = events.try_recv() {

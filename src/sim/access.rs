@@ -10,8 +10,8 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::member::{Peer, PeerInfo, PeerState};
-use crate::node::entry::PeerEntry;
+use crate::member::{Member, MemberState, PeerAddr};
+use crate::node::entry::Entry;
 use crate::protocol::{Core, Output};
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::sim::{Cause, Engine};
@@ -24,7 +24,7 @@ impl Engine {
     /// Those of [`Node::set`](crate::node::Node::set).
     pub fn set<T: Serialize + ?Sized>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         key: &str,
         value: &T,
     ) -> Result<u64, Error> {
@@ -38,7 +38,7 @@ impl Engine {
     /// Those of [`Engine::set`].
     pub fn set_with_ttl<T: Serialize + ?Sized>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         key: &str,
         value: &T,
         ttl: Duration,
@@ -51,7 +51,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Node::delete`](crate::node::Node::delete).
-    pub fn delete(&mut self, at: Peer, key: &str) -> Result<Option<u64>, Error> {
+    pub fn delete(&mut self, at: PeerAddr, key: &str) -> Result<Option<u64>, Error> {
         self.act(at, |core, now, out| core.delete(now, key, out))?
     }
 
@@ -59,7 +59,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of `Node::forget`.
-    pub fn forget(&mut self, at: Peer, peer: Peer) -> Result<(), Error> {
+    pub fn forget(&mut self, at: PeerAddr, peer: PeerAddr) -> Result<(), Error> {
         self.act(at, |core, now, out| core.forget(now, peer, out))?
     }
 
@@ -67,7 +67,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::Config`] for an invalid seed, and [`Error::Stopped`] if the node is not running.
-    pub fn begin_join(&mut self, at: Peer, seeds: &[String]) -> Result<(), Error> {
+    pub fn begin_join(&mut self, at: PeerAddr, seeds: &[String]) -> Result<(), Error> {
         self.act(at, |core, now, out| core.begin_join(now, seeds, out))??;
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::Stopped`] if the node is not running.
-    pub fn leave(&mut self, peer: Peer) -> Result<(), Error> {
+    pub fn leave(&mut self, peer: PeerAddr) -> Result<(), Error> {
         self.act(peer, |core, now, out| core.leave(now, out))?;
         self.trace.line(self.now, peer, "leave");
         Ok(())
@@ -88,7 +88,7 @@ impl Engine {
     /// [`Error::Stopped`] if the node is not running, or paused.
     pub fn act<R>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> Result<R, Error> {
         if self.is_paused(at) {
@@ -104,7 +104,7 @@ impl Engine {
     /// [`Error::Stopped`] if the node is not running.
     pub fn inject(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         from: SocketAddr,
         datagram: &[u8],
     ) -> Result<Vec<(SocketAddr, Vec<u8>)>, Error> {
@@ -122,53 +122,53 @@ impl Engine {
     }
 
     /// Subscribes to the events of a node. `None` if the node is not running.
-    pub fn subscribe(&mut self, at: Peer, filter: EventFilter) -> Option<Subscription> {
+    pub fn subscribe(&mut self, at: PeerAddr, filter: EventFilter) -> Option<Subscription> {
         let host = self.hosts.get(&at).filter(|host| host.core.is_some())?;
         Some(Subscribers::subscribe(&host.subscribers, filter, host.config.limits.events))
     }
 
     /// Returns the members and their maps, as a node sees them now. `None` if the node is not
     /// running.
-    pub fn snapshot(&self, at: Peer) -> Option<Snapshot> {
+    pub fn snapshot(&self, at: PeerAddr) -> Option<Snapshot> {
         let host = self.hosts.get(&at)?;
         Some(Snapshot::of(host.core.as_ref()?, host.clock.at(self.now)))
     }
 
     /// Returns the value of a key of `owner` in JSON, as the node `at` sees it.
-    pub fn get(&self, at: Peer, owner: Peer, key: &str) -> Option<String> {
+    pub fn get(&self, at: PeerAddr, owner: PeerAddr, key: &str) -> Option<String> {
         let entry = self.node(at)?.map(owner)?.get(key)?;
         let value = entry.readable(self.local(at)?)?;
         Some(value.to_string())
     }
 
     /// Returns the state of a peer, as the node `at` sees it.
-    pub fn state(&self, at: Peer, peer: Peer) -> Option<PeerState> {
+    pub fn state(&self, at: PeerAddr, peer: PeerAddr) -> Option<MemberState> {
         self.node(at)?.peers().find(|(other, _)| *other == peer).map(|(_, state)| state)
     }
 
     /// Returns the peers that the node `at` lists in this state.
-    pub fn listed(&self, at: Peer, state: PeerState) -> Vec<Peer> {
+    pub fn listed(&self, at: PeerAddr, state: MemberState) -> Vec<PeerAddr> {
         let peers = self.node(at).into_iter().flat_map(Core::peers);
         peers.filter(|(_, other)| *other == state).map(|(peer, _)| peer).collect()
     }
 
     /// Returns the core of a node. `None` if the node is not running.
-    pub fn node(&self, at: Peer) -> Option<&Core> {
+    pub fn node(&self, at: PeerAddr) -> Option<&Core> {
         self.hosts.get(&at)?.core.as_ref()
     }
 
     /// Whether a node is running and has joined its cluster.
-    pub fn is_ready(&self, at: Peer) -> bool {
+    pub fn is_ready(&self, at: PeerAddr) -> bool {
         self.node(at).is_some_and(|core| core.has_joined(None))
     }
 
     /// Returns the nodes that are running, paused ones and those that have left included.
-    pub fn running(&self) -> Vec<Peer> {
+    pub fn running(&self) -> Vec<PeerAddr> {
         self.hosts.iter().filter(|(_, host)| host.core.is_some()).map(|(peer, _)| *peer).collect()
     }
 
     /// Whether a node is paused or its machine is asleep.
-    pub fn is_paused(&self, at: Peer) -> bool {
+    pub fn is_paused(&self, at: PeerAddr) -> bool {
         self.hosts.get(&at).is_some_and(|host| host.paused.is_some())
     }
 
@@ -178,23 +178,23 @@ impl Engine {
     }
 
     /// Returns the nodes that have had events or finished a join since the last call.
-    pub fn take_nodes_with_news(&mut self) -> BTreeSet<Peer> {
+    pub fn take_nodes_with_news(&mut self) -> BTreeSet<PeerAddr> {
         std::mem::take(&mut self.with_news)
     }
 
     /// Returns the time on a node's clock.
-    pub fn local(&self, at: Peer) -> Option<Instant> {
+    pub fn local(&self, at: PeerAddr) -> Option<Instant> {
         Some(self.hosts.get(&at)?.clock.at(self.now))
     }
 
     /// Returns the events of a node since the last [`Engine::take_events`], with the simulator's
     /// time.
-    pub fn events(&self, at: Peer) -> &[(Instant, Event)] {
+    pub fn events(&self, at: PeerAddr) -> &[(Instant, Event)] {
         self.hosts.get(&at).map_or(&[], |host| &host.events)
     }
 
     /// Returns and removes the events of a node.
-    pub fn take_events(&mut self, at: Peer) -> Vec<(Instant, Event)> {
+    pub fn take_events(&mut self, at: PeerAddr) -> Vec<(Instant, Event)> {
         self.hosts.get_mut(&at).map(|host| std::mem::take(&mut host.events)).unwrap_or_default()
     }
 }
@@ -204,7 +204,7 @@ impl Engine {
 #[non_exhaustive]
 pub struct Snapshot {
     /// All members, the node itself included.
-    pub peers: BTreeMap<Peer, PeerSnapshot>,
+    pub peers: BTreeMap<PeerAddr, PeerSnapshot>,
 }
 
 impl Snapshot {
@@ -217,7 +217,7 @@ impl Snapshot {
             let Some(info) = core.peer(now, peer) else { continue };
             let entries = map
                 .readable("", now)
-                .map(|entry| PeerEntry::new(peer, core.members().name(peer), now, entry))
+                .map(|entry| Entry::new(peer, core.members().name(peer), now, entry))
                 .collect();
             peers.insert(peer, PeerSnapshot { info, entries });
         }
@@ -225,7 +225,7 @@ impl Snapshot {
     }
 
     /// Returns the value of a key of a member.
-    pub fn get(&self, peer: Peer, key: &str) -> Option<&Value> {
+    pub fn get(&self, peer: PeerAddr, key: &str) -> Option<&Value> {
         let entries = &self.peers.get(&peer)?.entries;
         let index = entries.binary_search_by(|entry| (*entry.key).cmp(key)).ok()?;
         Some(&entries[index].value)
@@ -237,7 +237,7 @@ impl Snapshot {
 #[non_exhaustive]
 pub struct PeerSnapshot {
     /// The member.
-    pub info: PeerInfo,
+    pub info: Member,
     /// The entries, in the order of their keys.
-    pub entries: Vec<PeerEntry>,
+    pub entries: Vec<Entry>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::Core;
 use crate::sim::clock::EXACT;
 use crate::sim::dns::DnsFaults;
@@ -25,7 +25,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Engine::start`].
-    pub fn cluster(&mut self, n: usize, config: Config) -> Result<Vec<Peer>, Error> {
+    pub fn cluster(&mut self, n: usize, config: Config) -> Result<Vec<PeerAddr>, Error> {
         let mut nodes = Vec::with_capacity(n);
         for _ in 0..n {
             let seeds = nodes.first().copied();
@@ -38,8 +38,8 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Engine::start`].
-    pub fn join(&mut self, mut config: Config, seeds: &[Peer]) -> Result<Peer, Error> {
-        config.seeds.extend(seeds.iter().map(Peer::to_string));
+    pub fn join(&mut self, mut config: Config, seeds: &[PeerAddr]) -> Result<PeerAddr, Error> {
+        config.seeds.extend(seeds.iter().map(PeerAddr::to_string));
         self.start(config)
     }
 
@@ -49,11 +49,11 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Builder::start`](crate::node::builder::Builder::start) for invalid settings.
-    pub fn start(&mut self, config: Config) -> Result<Peer, Error> {
+    pub fn start(&mut self, config: Config) -> Result<PeerAddr, Error> {
         let mut number = self.hosts.len();
         let addr =
             |number: usize| SocketAddr::from(([10, 0, (number >> 8) as u8, number as u8], PORT));
-        while self.hosts.contains_key(&Peer::from(addr(number))) {
+        while self.hosts.contains_key(&PeerAddr::from(addr(number))) {
             number += 1;
         }
         self.start_at(addr(number), config, 0)
@@ -68,8 +68,8 @@ impl Engine {
         addr: SocketAddr,
         config: Config,
         wall_ms: i64,
-    ) -> Result<Peer, Error> {
-        let peer = Peer::from(addr);
+    ) -> Result<PeerAddr, Error> {
+        let peer = PeerAddr::from(addr);
         let number = self.hosts.len() as u64;
         match self.hosts.get_mut(&peer) {
             Some(host) => {
@@ -85,12 +85,12 @@ impl Engine {
     }
 
     /// Ends the process of a node. Its peers receive no message.
-    pub fn crash(&mut self, peer: Peer) {
+    pub fn crash(&mut self, peer: PeerAddr) {
         self.end_process(peer);
     }
 
     /// Ends the process of a node, and returns its last state.
-    pub(super) fn end_process(&mut self, peer: Peer) -> Option<Core> {
+    pub(super) fn end_process(&mut self, peer: PeerAddr) -> Option<Core> {
         let mut core = self.hosts.get_mut(&peer)?.crash()?;
         let remembered = core.remembered();
         if let Some(file) = core.config().remember.clone()
@@ -107,7 +107,7 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Engine::start`]. [`Error::UnknownPeer`] if there was no node at this address.
-    pub fn restart(&mut self, peer: Peer) -> Result<(), Error> {
+    pub fn restart(&mut self, peer: PeerAddr) -> Result<(), Error> {
         let end = self.now + Duration::from_millis(1);
         // Finish the steps that are due. If one breaks an invariant, the next step reports it.
         while self.step(end).unwrap_or(false) {}
@@ -118,18 +118,18 @@ impl Engine {
     ///
     /// # Errors
     /// Those of [`Engine::restart`].
-    pub fn restart_with_clock(&mut self, peer: Peer, wall_ms: i64) -> Result<(), Error> {
+    pub fn restart_with_clock(&mut self, peer: PeerAddr, wall_ms: i64) -> Result<(), Error> {
         if let Some(host) = self.hosts.get_mut(&peer) {
             host.wall_ms = wall_ms;
         }
         self.restart(peer)
     }
 
-    fn boot(&mut self, peer: Peer) -> Result<(), Error> {
+    fn boot(&mut self, peer: PeerAddr) -> Result<(), Error> {
         if self.hosts.get(&peer).is_some_and(|host| host.core.is_some()) {
             self.crash(peer);
         }
-        self.expel(peer.addr());
+        self.expel(peer.socket_addr());
         let now = self.now;
         let seed = self.seed;
         let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
@@ -147,17 +147,17 @@ impl Engine {
     }
 
     /// Suspends the process of a node, like `SIGSTOP`. Datagrams wait in its socket.
-    pub fn pause(&mut self, peer: Peer) {
+    pub fn pause(&mut self, peer: PeerAddr) {
         self.suspend(peer, Suspension::Process);
     }
 
     /// Suspends the machine of a node, together with its clock, as on macOS. On Linux the clock of
     /// a node goes on: use [`Engine::pause`]. Datagrams wait in its socket.
-    pub fn sleep(&mut self, peer: Peer) {
+    pub fn sleep(&mut self, peer: PeerAddr) {
         self.suspend(peer, Suspension::Machine);
     }
 
-    fn suspend(&mut self, peer: Peer, suspension: Suspension) {
+    fn suspend(&mut self, peer: PeerAddr, suspension: Suspension) {
         let Some(host) = self.hosts.get_mut(&peer).filter(|host| host.core.is_some()) else {
             return;
         };
@@ -173,7 +173,7 @@ impl Engine {
     }
 
     /// Ends a pause or a sleep.
-    pub fn resume(&mut self, peer: Peer) {
+    pub fn resume(&mut self, peer: PeerAddr) {
         let Some(host) = self.hosts.get_mut(&peer) else { return };
         let was_asleep = host.asleep;
         let Some(paused) = host.resume(self.now) else { return };
@@ -186,7 +186,7 @@ impl Engine {
 
     /// Makes the monotonic clock of a node run fast, by `ppm` parts per million: -500,000 to
     /// 500,000. The wall clock stays right.
-    pub fn drift(&mut self, peer: Peer, ppm: i32) {
+    pub fn drift(&mut self, peer: PeerAddr, ppm: i32) {
         let ppm = ppm.clamp(-500_000, 500_000);
         let Some(host) = self.hosts.get_mut(&peer) else { return };
         host.rate = EXACT + ppm;
@@ -225,7 +225,7 @@ impl Engine {
 
     /// Puts an address at a site, such as a zone or a region. That says where a node really is,
     /// whatever its setting `zone` claims.
-    pub fn place(&mut self, peer: Peer, site: usize) {
+    pub fn place(&mut self, peer: PeerAddr, site: usize) {
         self.network.sites.insert(peer, site);
     }
 
@@ -258,13 +258,13 @@ impl Engine {
     }
 
     /// Cuts the network between two groups of nodes.
-    pub fn cut(&mut self, left: &[Peer], right: &[Peer]) {
+    pub fn cut(&mut self, left: &[PeerAddr], right: &[PeerAddr]) {
         self.cut_one_way(left, right);
         self.cut_one_way(right, left);
     }
 
     /// Drops all datagrams from the first group to the second.
-    pub fn cut_one_way(&mut self, from: &[Peer], to: &[Peer]) {
+    pub fn cut_one_way(&mut self, from: &[PeerAddr], to: &[PeerAddr]) {
         self.trace.line(self.now, "network", format_args!("cut {from:?} to {to:?}"));
         for &sender in from {
             for &receiver in to {
@@ -276,8 +276,9 @@ impl Engine {
     }
 
     /// Cuts one node off from all others.
-    pub fn isolate(&mut self, peer: Peer) {
-        let others: Vec<Peer> = self.hosts.keys().copied().filter(|other| *other != peer).collect();
+    pub fn isolate(&mut self, peer: PeerAddr) {
+        let others: Vec<PeerAddr> =
+            self.hosts.keys().copied().filter(|other| *other != peer).collect();
         self.cut(&[peer], &others);
     }
 
@@ -288,7 +289,7 @@ impl Engine {
     }
 
     /// Ends the cuts between two groups of nodes.
-    pub fn heal_between(&mut self, left: &[Peer], right: &[Peer]) {
+    pub fn heal_between(&mut self, left: &[PeerAddr], right: &[PeerAddr]) {
         self.trace.line(self.now, "network", format_args!("heal {left:?} and {right:?}"));
         self.network.cuts.retain(|(from, to)| {
             let is_left_to_right = left.contains(from) && right.contains(to);
@@ -305,7 +306,7 @@ impl Engine {
         self.dns.faults = DnsFaults::NONE;
         self.heal();
         while let Some((peer, _)) = self.attackers.first_key_value() {
-            self.expel(peer.addr());
+            self.expel(peer.socket_addr());
         }
         for peer in self.running() {
             self.resume(peer);
@@ -321,7 +322,7 @@ impl Engine {
     }
 
     /// Ends the recording, and returns the datagrams with their senders and receivers.
-    pub fn tapped(&mut self) -> Vec<(Peer, SocketAddr, Vec<u8>)> {
+    pub fn tapped(&mut self) -> Vec<(PeerAddr, SocketAddr, Vec<u8>)> {
         self.tap.take().unwrap_or_default()
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::{Core, Output};
 
 use crate::sim::dns::Dns;
@@ -23,8 +23,8 @@ use crate::sim::trace::Trace;
 pub struct Engine {
     pub(super) seed: u64,
     pub(super) now: Instant,
-    pub(super) hosts: BTreeMap<Peer, Host>,
-    pub(super) attackers: BTreeMap<Peer, Attacker>,
+    pub(super) hosts: BTreeMap<PeerAddr, Host>,
+    pub(super) attackers: BTreeMap<PeerAddr, Attacker>,
     /// The number of attackers so far.
     pub(super) attackers_added: u64,
     pub(super) wakes: Wakes,
@@ -32,7 +32,7 @@ pub struct Engine {
     pub(super) dns: Dns,
     /// The files in which nodes remember their peers.
     pub(super) files: BTreeMap<PathBuf, String>,
-    pub(super) tap: Option<Vec<(Peer, SocketAddr, Vec<u8>)>>,
+    pub(super) tap: Option<Vec<(PeerAddr, SocketAddr, Vec<u8>)>>,
     pub(super) monitor: Option<Box<dyn Monitor>>,
     pub(super) violation: Option<Violation>,
     pub(super) trace: Trace,
@@ -42,7 +42,7 @@ pub struct Engine {
     /// Whether [`Engine::events`] are recorded.
     pub(super) keeps_events: bool,
     /// The nodes that have had events or finished a join since this set was last emptied.
-    pub(super) with_news: BTreeSet<Peer>,
+    pub(super) with_news: BTreeSet<PeerAddr>,
     standstill: Standstill,
 }
 
@@ -71,17 +71,17 @@ impl Standstill {
 /// The next wake-up of each node and attacker.
 #[derive(Default)]
 pub(super) struct Wakes {
-    by_time: BTreeSet<(Instant, Peer)>,
-    by_peer: BTreeMap<Peer, Instant>,
+    by_time: BTreeSet<(Instant, PeerAddr)>,
+    by_peer: BTreeMap<PeerAddr, Instant>,
 }
 
 impl Wakes {
-    fn first(&self) -> Option<(Instant, Peer)> {
+    fn first(&self) -> Option<(Instant, PeerAddr)> {
         self.by_time.first().copied()
     }
 
     /// Replaces the wake-up of a node or attacker. `None` for never.
-    pub(super) fn set(&mut self, peer: Peer, due: Option<Instant>) {
+    pub(super) fn set(&mut self, peer: PeerAddr, due: Option<Instant>) {
         if self.by_peer.get(&peer).copied() == due {
             return;
         }
@@ -236,7 +236,7 @@ impl Engine {
 
     /// Does the work of a node's threads. The detector comes first, which is the hardest order for
     /// a node that was paused.
-    fn wake(&mut self, peer: Peer) {
+    fn wake(&mut self, peer: PeerAddr) {
         if self.attackers.contains_key(&peer) {
             self.attacker_acts(peer, None);
             return;
@@ -263,7 +263,7 @@ impl Engine {
     }
 
     fn arrive(&mut self, datagram: Datagram) {
-        let to = Peer::from(datagram.to);
+        let to = PeerAddr::from(datagram.to);
         if self.attackers.contains_key(&to) {
             self.attacker_acts(to, Some(datagram));
             return;
@@ -281,7 +281,7 @@ impl Engine {
     }
 
     /// Passes the datagrams in the socket to the node.
-    pub(super) fn drain(&mut self, peer: Peer) {
+    pub(super) fn drain(&mut self, peer: PeerAddr) {
         while let Some(datagram) = self.hosts.get_mut(&peer).and_then(Host::take_datagram) {
             if let Some(monitor) = &mut self.monitor {
                 monitor.transit(self.now - datagram.sent);
@@ -296,7 +296,7 @@ impl Engine {
     /// Calls a method of a node's core, and processes the output. `None` if no node runs there.
     pub fn call<R>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         cause: Cause,
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> Option<R> {
@@ -329,7 +329,7 @@ impl Engine {
         Some(result)
     }
 
-    pub(super) fn emit(&mut self, at: Peer, out: &mut Output) {
+    pub(super) fn emit(&mut self, at: PeerAddr, out: &mut Output) {
         let now = self.now;
         for (to, bytes) in out.datagrams() {
             self.send(at, to, bytes);
@@ -358,7 +358,7 @@ impl Engine {
     }
 
     /// Hands a node the results of the lookups that have finished.
-    fn answer_lookups(&mut self, at: Peer) {
+    fn answer_lookups(&mut self, at: PeerAddr) {
         while let Some(host) = self.hosts.get_mut(&at)
             && let Some(index) = host.lookups.iter().position(|(due, _)| *due <= self.now)
         {
@@ -391,7 +391,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn send(&mut self, from: Peer, to: SocketAddr, bytes: &[u8]) {
+    pub(super) fn send(&mut self, from: PeerAddr, to: SocketAddr, bytes: &[u8]) {
         if let Some(tap) = &mut self.tap {
             tap.push((from, to, bytes.to_vec()));
         }
@@ -405,7 +405,7 @@ impl Engine {
     }
 
     /// Updates the next wake-up of a node.
-    pub(super) fn schedule(&mut self, peer: Peer) {
+    pub(super) fn schedule(&mut self, peer: PeerAddr) {
         // An attacker may have taken the address of a crashed node.
         if !self.attackers.contains_key(&peer)
             && let Some(host) = self.hosts.get(&peer)

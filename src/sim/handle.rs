@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::node::backend::{Backend, Simulated};
 use crate::node::{Builder, Node};
 use crate::protocol::{Core, Output};
@@ -69,7 +69,7 @@ impl Sim {
         };
         drop(engine);
         let process = Process { sim: self.clone(), peer, ended: Mutex::default() };
-        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.addr()))
+        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.socket_addr()))
     }
 
     /// Returns the virtual time since the simulation was created.
@@ -117,10 +117,10 @@ impl Sim {
     /// let sim = Sim::new(1);
     /// let first = sim.start(Node::builder())?;
     /// let second = sim.start(Node::builder().seed("gossip.example"))?;
-    /// assert!(second.join(Duration::from_secs(10)).is_err());
+    /// assert!(second.wait_joined(Duration::from_secs(10)).is_err());
     ///
-    /// sim.set_hostname("gossip.example", [first.peer().addr().ip()]);
-    /// second.join(Duration::from_secs(10))?;
+    /// sim.set_hostname("gossip.example", [first.addr().addr().ip()]);
+    /// second.wait_joined(Duration::from_secs(10))?;
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn set_hostname(&self, hostname: &str, ips: impl IntoIterator<Item = IpAddr>) {
@@ -135,27 +135,27 @@ impl Sim {
     }
 
     /// Drops all datagrams between two groups of nodes.
-    pub fn cut(&self, left: &[Peer], right: &[Peer]) {
+    pub fn cut(&self, left: &[PeerAddr], right: &[PeerAddr]) {
         self.engine.lock().cut(left, right);
     }
 
     /// Drops all datagrams from one group of nodes to another.
-    pub fn cut_one_way(&self, from: &[Peer], to: &[Peer]) {
+    pub fn cut_one_way(&self, from: &[PeerAddr], to: &[PeerAddr]) {
         self.engine.lock().cut_one_way(from, to);
     }
 
     /// Cuts a node off from all others.
-    pub fn isolate(&self, peer: Peer) {
+    pub fn isolate(&self, peer: PeerAddr) {
         self.engine.lock().isolate(peer);
     }
 
     /// Suspends the threads of a node, until [`Sim::resume`].
-    pub fn pause(&self, peer: Peer) {
+    pub fn pause(&self, peer: PeerAddr) {
         self.engine.lock().pause(peer);
     }
 
     /// Ends the pause of a node.
-    pub fn resume(&self, peer: Peer) {
+    pub fn resume(&self, peer: PeerAddr) {
         self.engine.lock().resume(peer);
     }
 
@@ -179,7 +179,7 @@ pub fn with_core<R>(node: &Node, read: impl FnOnce(&Core, Instant) -> R) -> R {
 /// One start of a node.
 struct Process {
     sim: Sim,
-    peer: Peer,
+    peer: PeerAddr,
     /// The core after the node has stopped, because its last state can still be read.
     ended: Mutex<Option<Core>>,
 }

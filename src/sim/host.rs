@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::Core;
 use crate::runtime::subscription::Subscribers;
 use crate::sim::clock::{Clock, EXACT, START_MS};
@@ -79,7 +79,7 @@ impl Host {
 
     /// Starts a new process. The events of earlier ones stay.
     pub(super) fn boot(&mut self, now: Instant, seed: u64) -> Result<(), Error> {
-        let me = self.config.advertise.map_or(Peer::from(self.addr), Peer::from);
+        let me = self.config.advertise.map_or(PeerAddr::from(self.addr), PeerAddr::from);
         let core = Core::new(self.config.clone(), me, Instant::ZERO, self.wall_clock(now), seed)?;
         self.core = Some(core);
         self.clock = Clock::started(now, self.rate);

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::sim::Engine;
 use crate::sim::network::Datagram;
 
@@ -66,7 +66,7 @@ const FIRST_ATTACKER: u64 = 1 << 32;
 impl Engine {
     /// Adds an intruder at an address. It replaces a node at this address.
     pub fn intrude(&mut self, addr: SocketAddr, intruder: impl Intruder + 'static) {
-        let peer = Peer::from(addr);
+        let peer = PeerAddr::from(addr);
         self.crash(peer);
         let number = FIRST_ATTACKER + self.attackers_added;
         self.attackers_added += 1;
@@ -76,16 +76,16 @@ impl Engine {
 
     /// Removes an intruder.
     pub fn expel(&mut self, addr: SocketAddr) {
-        let peer = Peer::from(addr);
+        let peer = PeerAddr::from(addr);
         if self.attackers.remove(&peer).is_some() {
             self.wakes.set(peer, None);
         }
     }
 
-    pub(super) fn attacker_acts(&mut self, peer: Peer, received: Option<Datagram>) {
+    pub(super) fn attacker_acts(&mut self, peer: PeerAddr, received: Option<Datagram>) {
         let now = self.now;
         let Some(attacker) = self.attackers.get_mut(&peer) else { return };
-        let mut outbox = Outbox { addr: peer.addr(), now, datagrams: Vec::new() };
+        let mut outbox = Outbox { addr: peer.socket_addr(), now, datagrams: Vec::new() };
         match received {
             Some(Datagram { from, bytes, .. }) => {
                 attacker.intruder.receive(now, from, &bytes, &mut outbox);

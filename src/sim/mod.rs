@@ -13,11 +13,11 @@
 //!
 //! let sim = Sim::new(7);
 //! let server = sim.start(Node::builder().initial("service/web", "10.0.0.7:80"))?;
-//! let client = sim.start(Node::builder().seed(server.peer()))?;
+//! let client = sim.start(Node::builder().seed(server.addr()))?;
 //! let watch = client.watch("service/");
 //! assert!(matches!(watch.recv(), Some(Change::Added(_))));
 //!
-//! sim.isolate(server.peer());
+//! sim.isolate(server.addr());
 //! assert!(matches!(watch.recv(), Some(Change::Removed(_))));
 //! assert!(sim.elapsed() < Duration::from_secs(5));
 //! # Ok::<(), grapevine::Error>(())

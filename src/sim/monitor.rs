@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::{Core, Output};
 
 /// The length at which the text of a [`Violation`] is cut off.
@@ -36,7 +36,7 @@ pub trait Monitor: Any + Send {
 /// A step that a node has just taken.
 pub struct Step<'a> {
     /// The address of its machine.
-    pub at: Peer,
+    pub at: PeerAddr,
     /// The number of processes that this machine has started so far.
     pub run: u64,
     /// The time on the simulator's clock.
@@ -60,14 +60,19 @@ pub struct Violation {
     /// The time on the simulator's clock.
     pub now: Instant,
     /// The node, if it concerns one.
-    pub at: Option<Peer>,
+    pub at: Option<PeerAddr>,
     /// The details.
     pub text: String,
 }
 
 impl Violation {
     /// Creates a violation. A long `text` is cut off.
-    pub fn new(rule: &'static str, now: Instant, at: Option<Peer>, mut text: String) -> Violation {
+    pub fn new(
+        rule: &'static str,
+        now: Instant,
+        at: Option<PeerAddr>,
+        mut text: String,
+    ) -> Violation {
         // Values may be large.
         let end = text.char_indices().nth(MAX_TEXT_CHARS).map_or(text.len(), |(end, _)| end);
         text.truncate(end);

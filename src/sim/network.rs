@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::statistics::Statistics;
 
@@ -95,13 +95,13 @@ pub enum Scope {
     /// All datagrams.
     Everywhere,
     /// Datagrams to and from this node.
-    Node(Peer),
+    Node(PeerAddr),
     /// Datagrams from the first node to the second, but not back.
-    Link(Peer, Peer),
+    Link(PeerAddr, PeerAddr),
 }
 
 impl Scope {
-    fn covers(&self, from: Peer, to: Peer) -> bool {
+    fn covers(&self, from: PeerAddr, to: PeerAddr) -> bool {
         match *self {
             Scope::Everywhere => true,
             Scope::Node(peer) => peer == from || peer == to,
@@ -124,15 +124,15 @@ pub(super) struct Network {
     pub(super) faults: Faults,
     pub(super) scoped: BTreeMap<u64, (Scope, Faults)>,
     /// The site of each address that was placed at one.
-    pub(super) sites: BTreeMap<Peer, usize>,
+    pub(super) sites: BTreeMap<PeerAddr, usize>,
     /// The delay and the other lasting faults from one site to another.
     pub(super) between_sites: BTreeMap<(usize, usize), Faults>,
     /// Pairs of sender and receiver without a connection.
-    pub(super) cuts: BTreeSet<(Peer, Peer)>,
+    pub(super) cuts: BTreeSet<(PeerAddr, PeerAddr)>,
     flying: BTreeMap<(Instant, u64), Datagram>,
     sent: u64,
     /// The time at which a slow link has sent its queue.
-    busy: BTreeMap<(Peer, Peer), Instant>,
+    busy: BTreeMap<(PeerAddr, PeerAddr), Instant>,
 }
 
 impl Network {
@@ -167,8 +167,8 @@ impl Network {
         number: u64,
         statistics: &mut Statistics,
     ) {
-        let from = Peer::from(datagram.from);
-        let to = Peer::from(datagram.to);
+        let from = PeerAddr::from(datagram.from);
+        let to = PeerAddr::from(datagram.to);
         statistics.datagrams += 1;
         if self.cuts.contains(&(from, to)) {
             if self.cuts.contains(&(to, from)) {
@@ -229,7 +229,7 @@ impl Network {
         self.flying.insert((arrival, self.sent), datagram);
     }
 
-    fn faults_between(&self, from: Peer, to: Peer) -> Faults {
+    fn faults_between(&self, from: PeerAddr, to: PeerAddr) -> Faults {
         let mut faults = self.faults.clone();
         for (scope, scoped) in self.scoped.values() {
             if scope.covers(from, to) {
@@ -249,8 +249,8 @@ impl Network {
     fn queue(
         &mut self,
         now: Instant,
-        from: Peer,
-        to: Peer,
+        from: PeerAddr,
+        to: PeerAddr,
         len: usize,
         faults: &Faults,
     ) -> Option<Duration> {

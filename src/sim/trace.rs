@@ -8,7 +8,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::wire::Message;
 use crate::sim::Engine;
 
@@ -20,10 +20,10 @@ pub(super) struct Trace {
 
 impl Trace {
     /// Adds a datagram that a node receives.
-    pub(super) fn datagram(&mut self, now: Instant, at: Peer, from: SocketAddr, bytes: &[u8]) {
+    pub(super) fn datagram(&mut self, now: Instant, at: PeerAddr, from: SocketAddr, bytes: &[u8]) {
         self.hash.write_u64(now.as_micros());
         self.hash.write(&at.to_wire());
-        self.hash.write(&Peer::from(from).to_wire());
+        self.hash.write(&PeerAddr::from(from).to_wire());
         self.hash.write(bytes);
         let Some(text) = &mut self.text else { return };
         let what = match Message::decode(bytes) {
@@ -35,7 +35,7 @@ impl Trace {
 
     /// Adds an event. Formatting its value would take most of the time of a run, so that is left to
     /// recordings.
-    pub(super) fn event(&mut self, now: Instant, at: Peer, event: &Event) {
+    pub(super) fn event(&mut self, now: Instant, at: PeerAddr, event: &Event) {
         self.hash.write_u64(now.as_micros());
         self.hash.write(&at.to_wire());
         self.hash.write_u8(event.kind() as u8);

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Builder, Config, DetectorConfig, Node, Subscription};
+use grapevine::{Builder, Config, DetectorConfig, EventFilter, MemberFilter, Node, Subscription};
 use serde::{Deserialize, Serialize};
 
 /// The first argument of a node process.
@@ -89,7 +89,7 @@ pub fn run(args: &[String]) {
             Order::Health => answer(&node.health()),
             Order::Advertise(addr) => {
                 let initial =
-                    dump(&node).remove(&node.peer().to_string()).expect("its own map").entries;
+                    dump(&node).remove(&node.addr().to_string()).expect("its own map").entries;
                 // Peers that miss the message report a failure instead.
                 let left = node.leave(Duration::from_secs(5)).is_ok();
                 drop(node);
@@ -121,7 +121,8 @@ fn start(setup: &Setup) -> Node {
     for (key, value) in &setup.initial {
         builder = builder.initial(key, value);
     }
-    let (node, events) = builder.start_with(Node::subscribe).expect("the node starts");
+    let (node, events) =
+        builder.start_with(|node| node.subscribe(EventFilter::all())).expect("the node starts");
     std::thread::spawn(move || forward_events(&events));
     node
 }
@@ -138,8 +139,7 @@ fn forward_events(events: &Subscription) {
 }
 
 fn dump(node: &Node) -> Dump {
-    let own = node.peer_info(node.peer());
-    let peers = own.into_iter().chain(node.peers()).map(|info| {
+    let peers = node.members(&MemberFilter::all()).into_iter().map(|info| {
         let entries = node.entries(info.peer);
         let entries = entries
             .iter()

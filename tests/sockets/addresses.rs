@@ -2,7 +2,7 @@
 
 use crate::common::skip;
 use crate::{all_alive, arrives, join, quick, with_others};
-use grapevine::{Error, Peer};
+use grapevine::{Error, MemberFilter, PeerAddr};
 
 #[test]
 fn nodes_find_each_other_over_either_family() {
@@ -12,8 +12,8 @@ fn nodes_find_each_other_over_either_family() {
             continue;
         }
         let first = quick().bind(addr).start().unwrap();
-        let second = quick().bind(addr).seed(first.peer()).start().unwrap();
-        assert_eq!(first.peer().addr(), first.local_addr());
+        let second = quick().bind(addr).seed(first.addr()).start().unwrap();
+        assert_eq!(first.addr().socket_addr(), first.local_addr());
         all_alive(&[&first, &second]);
         first.set("greeting", "hello").unwrap();
         arrives(&second, &first, "greeting", "\"hello\"");
@@ -29,8 +29,8 @@ fn a_dual_stack_node_has_peers_of_both_families() {
     let both = quick().bind("[::]:0").advertise("127.0.0.1:0").start().unwrap();
     let port = both.local_addr().port();
     assert_eq!(
-        both.peer(),
-        format!("127.0.0.1:{port}").parse::<Peer>().unwrap(),
+        both.addr(),
+        format!("127.0.0.1:{port}").parse::<PeerAddr>().unwrap(),
         "port 0 stands for the bound port"
     );
     let four = quick().bind("127.0.0.1:0").seed(format!("127.0.0.1:{port}")).start().unwrap();
@@ -57,7 +57,7 @@ fn a_node_at_an_address_in_use_fails_to_start() {
 fn a_wildcard_is_not_advertised() {
     let _others = with_others();
     let first = quick().bind("0.0.0.0:0").advertise("127.0.0.1:0").start().unwrap();
-    let second = quick().bind("0.0.0.0:0").seed(first.peer()).start().unwrap();
+    let second = quick().bind("0.0.0.0:0").seed(first.addr()).start().unwrap();
     all_alive(&[&first, &second]);
 }
 
@@ -68,5 +68,9 @@ fn a_seed_may_be_a_name() {
     let seed = format!("localhost:{}", first.local_addr().port());
     let second = quick().seed(seed).seed("no-such-host.invalid:9000").start().unwrap();
     all_alive(&[&first, &second]);
-    assert_eq!(second.peers().len(), 1, "the unknown name is not a peer");
+    assert_eq!(
+        second.members(&MemberFilter::all().without_self()).len(),
+        1,
+        "the unknown name is not a peer"
+    );
 }

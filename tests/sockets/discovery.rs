@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Instant;
 
 use grapevine::transport::UdpTransport;
-use grapevine::{Builder, Change, Config, Limits, Node, PeerEntry, PeerState, Watch};
+use grapevine::{Builder, Change, Config, Entry, Limits, MemberState, Node, SetOptions, Watch};
 
 use crate::common::{ms, secs};
 use crate::{LONG, all_alive, join, quick, with_others};
@@ -27,7 +27,7 @@ fn next(watch: &Watch) -> String {
 }
 
 fn found(node: &Node) -> Vec<String> {
-    let line = |entry: &PeerEntry| format!("{} {}", entry.key, entry.value);
+    let line = |entry: &Entry| format!("{} {}", entry.key, entry.value);
     let mut lines: Vec<String> = node.find(PREFIX).iter().map(line).collect();
     // Members are ordered by their ports, which the system chose.
     lines.sort();
@@ -57,7 +57,7 @@ fn writes_expiry_and_leaving_are_changes() {
     assert_eq!(found(&observer), ["service/own \"here\"", "service/web \"b\""]);
 
     // Long enough to arrive on a busy machine.
-    member.set_with_ttl("service/brief", "c", secs(3)).unwrap();
+    member.set_with("service/brief", "c", SetOptions::new().ttl(secs(3))).unwrap();
     assert_eq!(next(&watch), "+service/brief \"c\"");
     assert_eq!(next(&watch), "-service/brief \"c\"");
     observer.delete("service/own").unwrap();
@@ -66,7 +66,7 @@ fn writes_expiry_and_leaving_are_changes() {
     member.leave(LONG).unwrap();
     assert_eq!(next(&watch), "-service/web \"b\"");
     assert_eq!(observer.find(PREFIX), []);
-    assert_eq!(observer.entries(member.peer()).len(), 2, "its map is still readable");
+    assert_eq!(observer.entries(member.addr()).len(), 2, "its map is still readable");
 
     let waiting = thread::spawn(move || watch.recv());
     drop(observer);
@@ -82,7 +82,7 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
     // them.
     let socket = Arc::new(UdpTransport::bind("127.0.0.1:0".parse().unwrap()).unwrap());
     let start = || {
-        let seeds = vec![observer.peer().to_string()];
+        let seeds = vec![observer.addr().to_string()];
         let mut config = Config::default();
         config.interval = ms(100);
         config.seeds = seeds;
@@ -100,12 +100,12 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
 
     member.stop();
     assert_eq!(next(&watch), "-service/web \"a\"");
-    assert_eq!(observer.peer_info(member.peer()).unwrap().state, PeerState::Failed);
+    assert_eq!(observer.member(member.addr()).unwrap().state, MemberState::Failed);
     assert_eq!(observer.find(PREFIX), []);
-    assert!(observer.get(member.peer(), "service/web").is_some(), "its map is still readable");
+    assert!(observer.get(member.addr(), "service/web").is_some(), "its map is still readable");
 
     let again = start();
-    assert_eq!(again.peer(), member.peer());
+    assert_eq!(again.addr(), member.addr());
     assert_eq!(next(&watch), "+service/web \"a\"");
     assert_eq!(found(&observer), ["service/web \"a\""]);
 }
@@ -138,7 +138,7 @@ fn events_without_a_change_do_not_extend_a_time_out() {
     assert_eq!(next(&watch), "+service/web \"a\"");
     let (writer, started) = (node.clone(), Instant::now());
     // Each write renews the TTL, which is an event, but keeps the value.
-    let renew = move || writer.set_with_ttl("service/web", "a", LONG).is_ok();
+    let renew = move || writer.set_with("service/web", "a", SetOptions::new().ttl(LONG)).is_ok();
     let writing = thread::spawn(move || while started.elapsed() < secs(10) && renew() {});
     assert_eq!(watch.recv_timeout(ms(200)).ok(), None);
     assert!((ms(200)..secs(10)).contains(&started.elapsed()), "{:?}", started.elapsed());

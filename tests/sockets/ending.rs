@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use grapevine::{Error, Event, EventFilter, EventKind, Node, PeerState};
+use grapevine::{Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node};
 
 use crate::common::{secs, skip};
 use crate::{LONG, PROCESS, all_alive, join, quick, until, with_others};
@@ -13,22 +13,26 @@ fn peers_list_a_member_that_leaves_as_left() {
     let first = quick().start().unwrap();
     let (second, third) = (join(&first), join(&first));
     all_alive(&[&first, &second, &third]);
-    let events = first.subscribe_to(EventFilter::all().kinds([EventKind::PeerLeft]));
+    let events = first.subscribe(EventFilter::all().kinds([EventKind::PeerLeft]));
     third.set("mine", &1).unwrap();
     let started = Instant::now();
     third.leave(LONG).unwrap();
     assert!(started.elapsed() < secs(10), "{:?}", started.elapsed());
     for node in [&first, &second] {
         let left = |node: &Node| {
-            node.peer_info(third.peer()).is_some_and(|info| info.state == PeerState::Left)
+            node.member(third.addr()).is_some_and(|info| info.state == MemberState::Left)
         };
-        assert!(node.wait_until(LONG, left), "{:?}", node.peers());
+        assert!(
+            node.wait_until(LONG, left),
+            "{:?}",
+            node.members(&MemberFilter::all().without_self())
+        );
     }
     assert!(matches!(events.recv_timeout(LONG).ok(), Some(Event::PeerLeft { peer, .. })
-            if peer == third.peer()));
+            if peer == third.addr()));
     assert!(matches!(third.set("mine", &2), Err(Error::Stopped)));
     assert!(matches!(third.leave(LONG), Err(Error::Stopped)));
-    assert!(third.get(third.peer(), "mine").is_some(), "the map is still readable");
+    assert!(third.get(third.addr(), "mine").is_some(), "the map is still readable");
 }
 
 #[test]
@@ -69,7 +73,7 @@ fn a_node_has_three_threads_until_it_is_dropped() {
     drop(first);
     assert_eq!(node_threads().len(), 6, "a clone keeps the node running");
     for node in [clone, second] {
-        let (events, started) = (node.subscribe(), Instant::now());
+        let (events, started) = (node.subscribe(EventFilter::all()), Instant::now());
         drop(node);
         assert!(started.elapsed() < secs(10), "dropping took {:?}", started.elapsed());
         assert!(matches!(events.iter().last(), Some(Event::Stopped { panicked: None, .. })));
@@ -100,14 +104,19 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
     let _others = with_others();
     let seed = quick().start().unwrap();
     for _ in 0..5 {
-        let settings = quick().seed(seed.peer());
+        let settings = quick().seed(seed.addr());
         let started = settings.start_with(|node| {
             node.stop();
-            node.subscribe()
+            node.subscribe(EventFilter::all())
         });
         assert!(matches!(&started, Err(Error::Stopped)), "{started:?}");
     }
     let last = join(&seed);
     all_alive(&[&seed, &last]);
-    assert_eq!(seed.peers().len(), 1, "{:?}", seed.peers());
+    assert_eq!(
+        seed.members(&MemberFilter::all().without_self()).len(),
+        1,
+        "{:?}",
+        seed.members(&MemberFilter::all().without_self())
+    );
 }

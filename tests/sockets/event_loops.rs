@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{Change, Event, EventFilter, Limits, Node, TryRecvError};
+use grapevine::{Change, Event, EventFilter, Limits, Node, SetOptions, TryRecvError};
 
 use crate::common::event_loop::{EDGE, EventLoop, ROUNDS, drain, for_each_seed};
 use crate::{LONG, quick, with_others};
@@ -22,7 +22,7 @@ fn node_with_queues_of(events: usize) -> Node {
 /// Publishes events that change nothing for a watch.
 fn renew(node: &Node, times: usize) {
     for _ in 0..times {
-        node.set_with_ttl("k/renewed", &0, LONG * 10).unwrap();
+        node.set_with("k/renewed", &0, SetOptions::new().ttl(LONG * 10)).unwrap();
     }
 }
 
@@ -115,8 +115,11 @@ fn subscription_delivers_the_latest_event_and_its_end() {
     for_each_seed(|rng, trigger, what| {
         let node = node_with_queues_of(rng.usize(1..10));
         let filter = EventFilter::all().key_prefix("k/");
-        let events =
-            if rng.bool() { node.subscribe_with_state(filter) } else { node.subscribe_to(filter) };
+        let events = if rng.bool() {
+            node.subscribe(filter.with_current_state())
+        } else {
+            node.subscribe(filter)
+        };
         let events = events.pollable().unwrap();
         let event_loop = EventLoop::new(&events, trigger);
         let mut reader = rng.fork();

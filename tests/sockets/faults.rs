@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use grapevine::transport::{Transport, UdpTransport};
-use grapevine::{Builder, Config, Error, Event, EventFilter, Node};
+use grapevine::{Builder, Config, Error, Event, EventFilter, MemberFilter, Node, SetOptions};
 use parking_lot::Mutex;
 
 use crate::common::{ms, secs};
@@ -151,7 +151,7 @@ fn receive_errors_of_every_kind_are_counted_and_survived() {
     let node = faulty.start(Vec::new());
     let other = join(&node);
     until("all errors are counted", || node.stats().receive_errors == kinds.len() as u64);
-    node.check().unwrap();
+    node.ensure_running().unwrap();
     other.set("after", "all").unwrap();
     arrives(&node, &other, "after", "\"all\"");
 }
@@ -205,7 +205,11 @@ fn node_that_loses_its_address_reports_its_peers() {
     all_alive(&[&node, &others[0], &others[1], &others[2]]);
     faulty.refuse_to_send.store(true, Ordering::SeqCst);
     drop(others);
-    assert!(node.wait_until(LONG, |node| node.live_peers().is_empty()));
+    assert!(
+        node.wait_until(LONG, |node| node
+            .members(&MemberFilter::alive().without_self())
+            .is_empty())
+    );
     let waits = faulty.lost_interruptions.load(Ordering::SeqCst);
     assert!(waits <= 10, "the detector has waited {waits} times");
 }
@@ -218,7 +222,7 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         let node = faulty.start(Vec::new());
         let other = join(&node);
         all_alive(&[&node, &other]);
-        let events = node.subscribe_to(EventFilter::all().kinds([]));
+        let events = node.subscribe(EventFilter::all().kinds([]));
         let waiter = node.clone();
         let waiting = thread::spawn(move || waiter.wait_until(Duration::MAX, |_| false));
         *faulty.panic_in.lock() = Some(name);
@@ -226,14 +230,16 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         // changes are still being sent (100 ms).
         let deadline = Instant::now() + LONG;
         let stopped = loop {
-            let _ = node.set_with_ttl("brief", "x", ms(200));
+            let _ = node.set_with("brief", "x", SetOptions::new().ttl(ms(200)));
             match events.recv_timeout(ms(300)).ok() {
                 Some(event) => break event,
                 None => assert!(Instant::now() < deadline, "{name} has not panicked"),
             }
         };
         assert!(matches!(stopped, Event::Stopped { panicked, .. } if panicked == Some(name)));
-        assert!(matches!(node.check(), Err(Error::ThreadPanicked(panicked)) if panicked == name));
+        assert!(
+            matches!(node.ensure_running(), Err(Error::ThreadPanicked(panicked)) if panicked == name)
+        );
         assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked(_))));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked(_))));
         assert!(!waiting.join().unwrap());

@@ -3,8 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Event, EventFilter, EventKind};
-use grapevine::{Limits, Node};
+use grapevine::{Event, EventFilter, EventKind, Limits, MemberFilter, SetOptions};
 
 use crate::common::ms;
 use crate::common::reserved;
@@ -17,19 +16,22 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
     let second = join(&first);
     all_alive(&[&first, &second]);
     let (done, finished) = crossbeam_channel::unbounded();
-    let (echo, events) =
-        (first.clone(), first.subscribe_to(EventFilter::all().key_prefix("work/")));
+    let (echo, events) = (first.clone(), first.subscribe(EventFilter::all().key_prefix("work/")));
     let loop_thread = thread::spawn(move || {
         for event in events.iter() {
             if let Event::Update { peer, key, value, .. } = event
-                && peer != echo.peer()
+                && peer != echo.addr()
             {
                 // Every method may be called here, on the node that reported the event.
-                echo.set_value(&key.replace("work", "echo"), value, None).unwrap();
-                let known = (echo.peers().len(), echo.find("").len(), echo.stats().alive);
+                echo.set(&key.replace("work", "echo"), value).unwrap();
+                let known = (
+                    echo.members(&MemberFilter::all().without_self()).len(),
+                    echo.find("").len(),
+                    echo.stats().alive,
+                );
                 assert!(known.0 >= 1 && known.1 >= 1);
                 assert!(echo.wait_until(LONG, |node| {
-                    node.get(node.peer(), &key.replace("work", "echo")).is_some()
+                    node.get(node.addr(), &key.replace("work", "echo")).is_some()
                 }));
             }
         }
@@ -39,12 +41,13 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
         thread::spawn(move || {
             for n in 0..50 {
                 node.set(&format!("work/{worker}"), &n).unwrap();
-                node.set_with_ttl(&format!("brief/{worker}"), &n, ms(30)).unwrap();
-                let events = node.subscribe();
+                node.set_with(&format!("brief/{worker}"), &n, SetOptions::new().ttl(ms(30)))
+                    .unwrap();
+                let events = node.subscribe(EventFilter::all());
                 node.delete(&format!("brief/{worker}")).unwrap();
                 let _ = (
                     node.find(""),
-                    node.get(node.peer(), &format!("work/{worker}")),
+                    node.get(node.addr(), &format!("work/{worker}")),
                     events.try_recv(),
                 );
             }
@@ -66,8 +69,8 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
 fn events_arrive_in_order_and_match_the_filter() {
     let _others = with_others();
     let node = quick().start().unwrap();
-    let all = node.subscribe();
-    let some = node.subscribe_to(EventFilter::all().kinds([EventKind::Delete]).key_prefix("a/"));
+    let all = node.subscribe(EventFilter::all());
+    let some = node.subscribe(EventFilter::all().kinds([EventKind::Delete]).key_prefix("a/"));
     for n in 0..100 {
         node.set("a/x", &n).unwrap();
         node.set("b", &n).unwrap();
@@ -93,7 +96,7 @@ fn version(event: &Event) -> u64 {
 fn value_of_another_type_is_an_error_that_names_the_key() {
     let _others = with_others();
     let node = quick().initial("load", "high").start().unwrap();
-    let entry = node.entry(node.peer(), "load").unwrap();
+    let entry = node.entry(node.addr(), "load").unwrap();
     assert_eq!(entry.decode::<String>().unwrap(), "high");
     let problem = entry.decode::<f64>().unwrap_err().to_string();
     assert!(["\"load\"", "f64", "a string"].iter().all(|part| problem.contains(part)), "{problem}");
@@ -104,15 +107,18 @@ fn value_of_another_type_is_an_error_that_names_the_key() {
 fn the_software_version_is_known_and_not_listed_as_a_key() {
     let _others = with_others();
     let first = quick().start().unwrap();
-    let peer = first.peer();
-    let (second, events) = quick().seed(peer.to_string()).start_with(Node::subscribe).unwrap();
-    assert!(second.wait_until(LONG, |node| node.peer_info(peer).is_some()));
-    assert_eq!(second.peer_info(peer).unwrap().software, env!("CARGO_PKG_VERSION"));
+    let peer = first.addr();
+    let (second, events) = quick()
+        .seed(peer.to_string())
+        .start_with(|node| node.subscribe(EventFilter::all()))
+        .unwrap();
+    assert!(second.wait_until(LONG, |node| node.member(peer).is_some()));
+    assert_eq!(second.member(peer).unwrap().software, env!("CARGO_PKG_VERSION"));
     assert_eq!(
         (second.entries(peer), second.find(""), second.watch("").try_recv().ok()),
         (vec![], vec![], None)
     );
-    assert_eq!(second.peer_info(peer).unwrap().keys, 0);
+    assert_eq!(second.member(peer).unwrap().keys, 0);
     second.stop();
     assert!(events.iter().all(|event| event.key().is_none()));
 }
@@ -123,7 +129,7 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
     let mut limits = Limits::default();
     limits.events = 8;
     let node = quick().limits(limits).start().unwrap();
-    let (slow, dropped) = (node.subscribe(), node.subscribe());
+    let (slow, dropped) = (node.subscribe(EventFilter::all()), node.subscribe(EventFilter::all()));
     drop(dropped);
     for n in 0..100 {
         node.set("n", &n).unwrap();
@@ -142,7 +148,7 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
         (slow.recv(), slow.try_recv().ok(), slow.recv_timeout(LONG).ok()),
         (None, None, None)
     );
-    assert_eq!(node.subscribe().recv(), None, "a new subscription does not wait");
+    assert_eq!(node.subscribe(EventFilter::all()).recv(), None, "a new subscription does not wait");
 }
 
 #[test]
@@ -157,7 +163,7 @@ fn wait_until_ends_with_the_condition_the_time_out_or_the_node() {
     for (end, held) in [("set", true), ("stop", false)] {
         let waiter = node.clone();
         let waiting = thread::spawn(move || {
-            waiter.wait_until(Duration::MAX, |node| node.get(node.peer(), "a").is_some())
+            waiter.wait_until(Duration::MAX, |node| node.get(node.addr(), "a").is_some())
         });
         if end == "set" {
             node.set("a", &1).unwrap();

@@ -1,6 +1,6 @@
 //! Helpers for the tests with real sockets.
 
-use grapevine::{Builder, Node};
+use grapevine::{Builder, MemberFilter, Node};
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::common::ms;
@@ -24,21 +24,25 @@ pub fn quick() -> Builder {
 
 /// Starts a node with `first` as its seed.
 pub fn join(first: &Node) -> Node {
-    quick().seed(first.peer()).start().unwrap()
+    quick().seed(first.addr()).start().unwrap()
 }
 
 pub fn all_alive(nodes: &[&Node]) {
     for node in nodes {
         let everyone = |node: &Node| {
-            let alive = node.live_peers();
-            nodes.iter().all(|other| other.peer() == node.peer() || alive.contains(&other.peer()))
+            let alive = node.members(&MemberFilter::alive());
+            nodes.iter().all(|other| alive.iter().any(|member| member.peer == other.addr()))
         };
-        assert!(node.wait_until(LONG, everyone), "{node:?} sees {:?}", node.peers());
+        assert!(
+            node.wait_until(LONG, everyone),
+            "{node:?} sees {:?}",
+            node.members(&MemberFilter::all().without_self())
+        );
     }
 }
 
 pub fn arrives(node: &Node, from: &Node, key: &str, value: &str) {
-    let shown = |node: &Node| node.get(from.peer(), key).map(|value| value.to_string());
+    let shown = |node: &Node| node.get(from.addr(), key).map(|value| value.to_string());
     assert!(
         node.wait_until(LONG, |node| shown(node).as_deref() == Some(value)),
         "{key}: {:?}",

@@ -22,7 +22,7 @@ fn health_shows_the_state_of_a_node() {
     assert!(last.metrics().contains("\ngrapevine_members{state=\"alive\"} 2\n"));
     first.leave(LONG).unwrap();
     until("alone", || last.health() == Health::Alone);
-    last.forget(first.peer()).unwrap();
+    last.forget(first.addr()).unwrap();
     assert_eq!(last.health(), Health::Alone);
 
     let other = join(&last);

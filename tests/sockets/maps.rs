@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use grapevine::Limits;
-use grapevine::{Error, Event, EventFilter, EventKind, Node, Value};
+use grapevine::{Error, Event, EventFilter, EventKind, MemberFilter, Node, SetOptions, Value};
 
 use crate::common::secs;
 use crate::{LONG, all_alive, arrives, join, quick, with_others};
@@ -17,11 +17,11 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
     let limit = Limits::default().value_bytes;
     let bytes: Vec<u8> = (0..limit).map(|n| (n * 7 + n / 251) as u8).collect();
     let value = Value::from_bytes(bytes);
-    first.set_value("large", value.clone(), None).unwrap();
-    assert!(second.wait_until(LONG, |node| node.get(first.peer(), "large").is_some()));
-    assert_eq!(second.get(first.peer(), "large"), Some(value));
+    first.set("large", value.clone()).unwrap();
+    assert!(second.wait_until(LONG, |node| node.get(first.addr(), "large").is_some()));
+    assert_eq!(second.get(first.addr(), "large"), Some(value));
     let larger = Value::from_bytes(vec![0; limit + 1]);
-    let refused = first.set_value("larger", larger, None);
+    let refused = first.set("larger", larger);
     assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most })
             if len == limit + 1 && most == limit));
     assert!(matches!(
@@ -34,13 +34,13 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
 fn a_new_member_receives_all_maps() {
     let _others = with_others();
     let first = quick().start().unwrap();
-    assert!(first.live_peers().is_empty(), "it has no peers");
+    assert!(first.members(&MemberFilter::alive().without_self()).is_empty(), "it has no peers");
     let second = join(&first);
-    assert!(
-        [&first, &second]
-            .iter()
-            .all(|node| node.wait_until(LONG, |node| !node.live_peers().is_empty()))
-    );
+    assert!([&first, &second].iter().all(|node| {
+        node.wait_until(LONG, |node| {
+            !node.members(&MemberFilter::alive().without_self()).is_empty()
+        })
+    }));
     for n in 0..300 {
         first.set(&format!("key{n}"), &n).unwrap();
         second.set(&format!("key{n}"), &vec![n; 20]).unwrap();
@@ -49,13 +49,13 @@ fn a_new_member_receives_all_maps() {
         first.delete(&format!("key{n}")).unwrap();
     }
     let late = join(&first);
-    let keys = |node: &Node| (node.entries(first.peer()).len(), node.entries(second.peer()).len());
+    let keys = |node: &Node| (node.entries(first.addr()).len(), node.entries(second.addr()).len());
     for node in [&late, &second] {
         assert!(node.wait_until(LONG, |node| keys(node) == (200, 300)), "{:?}", keys(node));
     }
-    assert_eq!(late.get(first.peer(), "key299").unwrap().decode::<u32>().unwrap(), 299);
+    assert_eq!(late.get(first.addr(), "key299").unwrap().decode::<u32>().unwrap(), 299);
     assert_eq!(
-        late.get(second.peer(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
+        late.get(second.addr(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
         vec![299; 20]
     );
     // key290 to key299 of two peers, and key29 of one.
@@ -73,19 +73,19 @@ fn a_key_expires_at_its_owner_and_at_the_peers() {
     let second = join(&first);
     all_alive(&[&first, &second]);
     let expired = || EventFilter::all().kinds([EventKind::Expire]);
-    let (here, there) = (first.subscribe_to(expired()), second.subscribe_to(expired()));
+    let (here, there) = (first.subscribe(expired()), second.subscribe(expired()));
     let set = Instant::now();
     // Long enough to arrive on a busy machine.
-    first.set_with_ttl("brief", "x", secs(2)).unwrap();
+    first.set_with("brief", "x", SetOptions::new().ttl(secs(2))).unwrap();
     arrives(&second, &first, "brief", "\"x\"");
     for (node, events) in [(&first, here), (&second, there)] {
         let event = events.recv_timeout(LONG).unwrap();
         assert!(set.elapsed() >= secs(2));
         assert!(
             matches!(&event, Event::Expire { peer, key, value, .. }
-            if *peer == first.peer() && &**key == "brief" && value.to_string() == "\"x\""),
+            if *peer == first.addr() && &**key == "brief" && value.to_string() == "\"x\""),
             "{event:?}"
         );
-        assert_eq!(node.get(first.peer(), "brief"), None);
+        assert_eq!(node.get(first.addr(), "brief"), None);
     }
 }

@@ -54,8 +54,9 @@ pub unsafe extern "C" fn gv_subscribe(node: *mut gv_node, prefix: *const c_char)
     run(|| {
         // SAFETY: the promises of the header.
         let (started, prefix) = (borrow(node)?, unsafe { text("prefix", prefix) }?);
-        started.node().check()?;
-        let events = started.node().subscribe_with_state(EventFilter::all().key_prefix(prefix));
+        started.node().ensure_running()?;
+        let events =
+            started.node().subscribe(EventFilter::all().key_prefix(prefix).with_current_state());
         Ok(give(events.pollable()?))
     })
 }

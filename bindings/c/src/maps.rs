@@ -3,8 +3,10 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use grapevine::{Name, Node, Peer, PeerEntry, PeerInfo, PeerState, Value};
-use grapevine_embed::{value_from_json, whole_milliseconds};
+use grapevine::{
+    Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, Update, Value,
+};
+use grapevine_embed::{member_filter, value_from_json, whole_milliseconds};
 
 use crate::boundary::{Problem, duration, optional, run, text, texts};
 use crate::handles::borrow;
@@ -77,7 +79,7 @@ unsafe fn set(
     // SAFETY: the promises of the header.
     let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
     let ttl = (ttl > 0).then(|| Duration::from_millis(ttl));
-    node.node().set_value(key, value, ttl)?;
+    node.node().set_with(key, value, SetOptions::new().ttl(ttl))?;
     Ok(0)
 }
 
@@ -92,7 +94,7 @@ pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_
         {
             list.push((key, item(2 * list.len() + 1)?.map(value_from_json).transpose()?));
         }
-        node.node().update(list)?;
+        node.node().update(Update::from_iter(list))?;
         Ok(0)
     })
 }
@@ -116,7 +118,7 @@ pub unsafe extern "C" fn gv_get(
         // SAFETY: the promises of the header.
         let (node, peer, key) =
             unsafe { (borrow(node)?, optional("peer", peer)?, text("key", key)?) };
-        let peer = peer.map_or(node.node().peer().into(), Name::from);
+        let peer = peer.map_or(node.node().addr().into(), Name::from);
         let entry = node.node().entry(&peer, key);
         let entry =
             entry.ok_or_else(|| Problem::new("not_found", format!("{peer} has no key {key:?}")))?;
@@ -133,7 +135,7 @@ pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *
     })
 }
 
-pub(crate) fn entry_of(entry: &PeerEntry, texts: &mut Texts) -> gv_entry {
+pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
     let [value, json] = texts.put_value(&entry.value);
     gv_entry {
         peer: texts.put(&entry.peer.to_string()),
@@ -148,7 +150,7 @@ pub(crate) fn entry_of(entry: &PeerEntry, texts: &mut Texts) -> gv_entry {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
-    run(|| list(&borrow(node)?.node().members(), member_of))
+    run(|| list(&borrow(node)?.node().members(&MemberFilter::all()), member_of))
 }
 
 #[unsafe(no_mangle)]
@@ -158,8 +160,9 @@ pub unsafe extern "C" fn gv_owners(
     count: c_int,
     having: *const *const c_char,
 ) -> *mut gv_member {
-    let select =
-        |node: &Node, key: &str, count, having: &[&str]| node.owners_having(key, count, having);
+    let select = |node: &Node, key: &str, count, having: &[&str]| {
+        node.owners(key, count, &member_filter(having))
+    };
     // SAFETY: the promises of the header.
     unsafe { owners(node, key, count, having, select) }
 }
@@ -172,7 +175,7 @@ pub unsafe extern "C" fn gv_spread_owners(
     having: *const *const c_char,
 ) -> *mut gv_member {
     let select = |node: &Node, key: &str, count, having: &[&str]| {
-        node.spread_owners_having(key, count, having)
+        node.spread_owners(key, count, &member_filter(having))
     };
     // SAFETY: the promises of the header.
     unsafe { owners(node, key, count, having, select) }
@@ -183,7 +186,7 @@ unsafe fn owners(
     key: *const c_char,
     count: c_int,
     having: *const *const c_char,
-    select: fn(&Node, &str, usize, &[&str]) -> Vec<Peer>,
+    select: fn(&Node, &str, usize, &[&str]) -> Vec<PeerAddr>,
 ) -> *mut gv_member {
     run(|| {
         // SAFETY: the promises of the header.
@@ -191,7 +194,7 @@ unsafe fn owners(
             unsafe { (borrow(node)?, text("key", key)?, texts("having", having)?) };
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
         let owners = select(node.node(), key, count, &having).into_iter();
-        list(&owners.filter_map(|peer| node.node().peer_info(peer)).collect::<Vec<_>>(), member_of)
+        list(&owners.filter_map(|peer| node.node().member(peer)).collect::<Vec<_>>(), member_of)
     })
 }
 
@@ -205,13 +208,13 @@ pub unsafe extern "C" fn gv_ping(node: *mut gv_node, peer: *const c_char, timeou
     })
 }
 
-fn member_of(info: &PeerInfo, texts: &mut Texts) -> gv_member {
+fn member_of(info: &Member, texts: &mut Texts) -> gv_member {
     gv_member {
         peer: texts.put(&info.peer.to_string()),
         state: match info.state {
-            PeerState::Alive => gv_state::GV_ALIVE,
-            PeerState::Left => gv_state::GV_LEFT,
-            PeerState::Joining => gv_state::GV_JOINING,
+            MemberState::Alive => gv_state::GV_ALIVE,
+            MemberState::Left => gv_state::GV_LEFT,
+            MemberState::Joining => gv_state::GV_JOINING,
             _ => gv_state::GV_FAILED,
         },
         is_self: c_int::from(info.is_self),

@@ -66,7 +66,7 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
-    run(|| borrow(node).map(|started| started.lend(started.node().peer().to_string())))
+    run(|| borrow(node).map(|started| started.lend(started.node().addr().to_string())))
 }
 
 #[unsafe(no_mangle)]
@@ -98,7 +98,7 @@ pub unsafe extern "C-unwind" fn gv_join_seeds(
                 // SAFETY: the promises of the header.
                 let (node, seeds) = (borrow(node)?, unsafe { texts("seeds", seeds) }?);
                 let seeds: Vec<_> = seeds.into_iter().map(String::from).collect();
-                Task::start(move || node.node().join_seeds(seeds, duration(timeout)))?
+                Task::start(move || node.node().join(seeds, duration(timeout)))?
             }
         };
         let joined = received(joining.recv_timeout(step), |joined| match joined {
@@ -126,7 +126,7 @@ pub extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
 pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
-        node.node().check()?;
+        node.node().ensure_running()?;
         Task::start(move || leave(&node, timeout))?;
         Ok(0)
     })

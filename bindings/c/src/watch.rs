@@ -34,7 +34,7 @@ pub unsafe extern "C" fn gv_watch(node: *mut gv_node, prefix: *const c_char) -> 
     run(|| {
         // SAFETY: the promises of the header.
         let (started, prefix) = (borrow(node)?, unsafe { text("prefix", prefix) }?);
-        started.node().check()?;
+        started.node().ensure_running()?;
         Ok(give(started.node().watch(prefix).pollable()?))
     })
 }

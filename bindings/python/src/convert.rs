@@ -1,6 +1,6 @@
 //! Errors and data between Rust and Python.
 
-use grapevine::{PeerEntry, Value};
+use grapevine::{Entry, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -81,7 +81,7 @@ fn value(py: Python<'_>, value: &Value) -> PyResult<Py<PyAny>> {
 }
 
 /// Creates a `grapevine.Entry` without running code in Python, which would triple the time.
-pub(crate) fn entry(py: Python<'_>, entry: &PeerEntry) -> PyResult<Py<PyAny>> {
+pub(crate) fn entry(py: Python<'_>, entry: &Entry) -> PyResult<Py<PyAny>> {
     static CLASS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     static NEW: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let new =

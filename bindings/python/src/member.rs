@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use grapevine::{EventFilter, KeyFileWatch, Name};
+use grapevine::{EventFilter, KeyFileWatch, Name, SetOptions, Update};
 use grapevine_embed::settings::Settings;
-use grapevine_embed::value_from_json;
+use grapevine_embed::{member_filter, value_from_json};
 use grapevine_service::{self as service, ActError, CallOptions, Service, json};
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
@@ -53,12 +53,12 @@ impl Member {
 
     /// The address and the name.
     fn identity(&self) -> Result<(String, String)> {
-        self.with(|it| (it.node().peer().to_string(), it.node().name().to_string()))
+        self.with(|it| (it.node().addr().to_string(), it.node().name().to_string()))
     }
 
     fn set(&self, key: &str, value: &str, ttl: Option<u64>) -> Result<()> {
         let (value, ttl) = (value_from_json(value)?, ttl.map(Duration::from_millis));
-        Ok(self.with(|it| it.node().set_value(key, value, ttl))?.map(drop)?)
+        Ok(self.with(|it| it.node().set_with(key, value, SetOptions::new().ttl(ttl)))?.map(drop)?)
     }
 
     fn update(&self, changes: Vec<(String, Option<String>)>) -> Result<()> {
@@ -66,7 +66,7 @@ impl Member {
         for (key, value) in &changes {
             values.push((&**key, value.as_deref().map(value_from_json).transpose()?));
         }
-        Ok(self.with(|it| it.node().update(values))?.map(drop)?)
+        Ok(self.with(|it| it.node().update(Update::from_iter(values)))?.map(drop)?)
     }
 
     fn delete(&self, key: &str) -> Result<bool> {
@@ -75,7 +75,7 @@ impl Member {
 
     fn get(&self, py: Python<'_>, key: &str, peer: Option<&str>) -> PyResult<Option<Py<PyAny>>> {
         let entry = self.with(|it| {
-            it.node().entry(peer.map_or_else(|| it.node().peer().into(), Name::from), key)
+            it.node().entry(peer.map_or_else(|| it.node().addr().into(), Name::from), key)
         })?;
         entry.map(|entry| convert::entry(py, &entry)).transpose()
     }
@@ -86,7 +86,7 @@ impl Member {
     }
 
     fn members(&self, py: Python<'_>, having: Vec<String>) -> PyResult<Py<PyAny>> {
-        plain(py, &self.with(|it| it.node().members_having(&having))?)
+        plain(py, &self.with(|it| it.node().members(&member_filter(&having)))?)
     }
 
     fn owners(
@@ -99,11 +99,11 @@ impl Member {
     ) -> PyResult<Py<PyAny>> {
         let owners: Vec<_> = self.with(|it| {
             let owners = if spread {
-                it.node().spread_owners_having(key, count, &having)
+                it.node().spread_owners(key, count, &member_filter(&having))
             } else {
-                it.node().owners_having(key, count, &having)
+                it.node().owners(key, count, &member_filter(&having))
             };
-            owners.into_iter().filter_map(|peer| it.node().peer_info(peer)).collect()
+            owners.into_iter().filter_map(|peer| it.node().member(peer)).collect()
         })?;
         plain(py, &owners)
     }
@@ -122,14 +122,15 @@ impl Member {
     }
 
     fn watch(&self, prefix: &str) -> Result<Source> {
-        let watch = self.with(|it| it.node().check().map(|()| it.node().watch(prefix)))??;
+        let watch =
+            self.with(|it| it.node().ensure_running().map(|()| it.node().watch(prefix)))??;
         Ok(Source::new(Kind::Changes(watch.pollable()?)))
     }
 
     fn subscribe(&self, prefix: &str) -> Result<Source> {
-        self.with(|it| it.node().check())??;
+        self.with(|it| it.node().ensure_running())??;
         let filter = EventFilter::all().key_prefix(prefix);
-        let events = self.with(|it| it.node().subscribe_with_state(filter))?;
+        let events = self.with(|it| it.node().subscribe(filter.with_current_state()))?;
         Ok(Source::new(Kind::Events(events.pollable()?)))
     }
 
@@ -168,7 +169,7 @@ impl Member {
 
     fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Source> {
         self.soon(move |service| {
-            service.node().join_seeds(seeds, Duration::from_millis(timeout))?;
+            service.node().join(seeds, Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
         })
     }

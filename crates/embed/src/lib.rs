@@ -9,10 +9,12 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+mod filter;
 pub mod host;
 mod json;
 pub mod settings;
 
+pub use filter::member_filter;
 #[doc(inline)]
 pub use grapevine::support::whole_milliseconds;
 pub use json::{all_stats, value_from_json, value_from_text};

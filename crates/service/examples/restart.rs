@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         thread::sleep(Duration::from_millis(100));
         Ok(json!({"done_by": process::id()}))
     })?;
-    println!("{} is up", service.node().peer());
+    println!("{} is up", service.node().addr());
 
     while !is_ending.load(Ordering::SeqCst) {
         thread::sleep(Duration::from_millis(50));

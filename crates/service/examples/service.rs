@@ -39,7 +39,7 @@ fn run() -> Result<(), Box<dyn error::Error>> {
     service.add("role:api,cmd:add", |numbers: Numbers| answer(numbers.left + numbers.right))?;
     service.add("role:api,cmd:mcl", |numbers: Numbers| answer(numbers.left * numbers.right))?;
     let addr = service.local_addr().ok_or("--listen is missing")?;
-    println!("calls at {addr}, gossip at {}", service.node().peer());
+    println!("calls at {addr}, gossip at {}", service.node().addr());
     let events = service.subscribe();
     thread::spawn(move || events.iter().for_each(|event| print_event(&event)));
     for line in io::stdin().lines() {

@@ -79,7 +79,7 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
             shared.directory.refresh_all(node);
         }
         // A new address of the node arrives as an update of its own entry.
-        let me = node.peer();
+        let me = node.addr();
         if published_as != Some(me) {
             published_as = Some(me);
             publish_again(shared);

@@ -74,7 +74,7 @@ impl Service {
     /// [`Error::Thread`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
         config.validate()?;
-        node.check()?;
+        node.ensure_running()?;
         let bound = Service::bind(&config)?;
         Service::start_bound(config, bound, node)
     }
@@ -102,7 +102,7 @@ impl Service {
         let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
         let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
         let watched = shared.clone();
-        let events = node.subscribe_to(cluster::membership());
+        let events = node.subscribe(cluster::membership());
         if let Err(error) = threads::spawn("directory", move || cluster::watch(&events, &watched)) {
             close(&shared, &[], &bound.connections);
             return Err(Error::Thread(error));
@@ -270,16 +270,16 @@ impl Service {
         }
     }
 
-    /// Waits like [`Node::join`], and makes sure that the service knows the actions of the members.
+    /// Waits like [`Node::wait_joined`], and makes sure that the service knows the actions of the members.
     ///
-    /// The service learns about actions in the background, so a call right after [`Node::join`] may
+    /// The service learns about actions in the background, so a call right after [`Node::wait_joined`] may
     /// still fail with [`ActError::NotFound`].
     ///
     /// # Errors
-    /// The same as for [`Node::join`].
+    /// The same as for [`Node::wait_joined`].
     pub fn join(&self, timeout: Duration) -> Result<(), Error> {
         let shared = &self.inner.shared;
-        shared.node.join(timeout)?;
+        shared.node.wait_joined(timeout)?;
         shared.directory.refresh_all(&shared.node);
         Ok(())
     }
@@ -314,7 +314,7 @@ impl Service {
             && !patterns.is_empty()
         {
             services.push(ServiceInfo {
-                peer: Some(shared.node.peer()),
+                peer: Some(shared.node.addr()),
                 name: Some(shared.node.name()),
                 addr: addr.to_string(),
                 patterns,
@@ -425,7 +425,7 @@ impl Service {
         let begun = sync::now();
         let shared = self.shared();
         let leaving_time = LEAVING_TIME.min(timeout / 4);
-        self.node().check()?;
+        self.node().ensure_running()?;
         let is_in_use = shared.has_pending() || read(&shared.counters.requests) > 0;
         if is_in_use {
             self.drain(timeout - leaving_time);
@@ -487,9 +487,9 @@ fn bound_addr(servers: &[Server], kind: ServerKind) -> Option<SocketAddr> {
 
 fn log_address(shared: &Shared) {
     let Some(addr) = shared.advertised() else { return };
-    let peer = shared.node.peer();
+    let peer = shared.node.addr();
     log::info!("node {peer} accepts calls at {addr}");
-    if addr.ip().is_loopback() && !peer.addr().ip().is_loopback() {
+    if addr.ip().is_loopback() && !peer.socket_addr().ip().is_loopback() {
         log::warn!(
             "nodes on other hosts cannot call {addr}; set `advertise` to an address that they can \
              reach"
@@ -498,7 +498,7 @@ fn log_address(shared: &Shared) {
 }
 
 fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
-    if matches!(shared.node.check(), Err(Error::Forked)) {
+    if matches!(shared.node.ensure_running(), Err(Error::Forked)) {
         // The sockets are shared with the process in which the service runs.
         return;
     }

@@ -128,7 +128,7 @@ impl Shared {
     pub(super) fn advertised(&self) -> Option<SocketAddr> {
         let mut addr = self.addr?;
         if addr.ip().is_unspecified() {
-            addr.set_ip(self.node.peer().addr().ip());
+            addr.set_ip(self.node.addr().socket_addr().ip());
         }
         Some(addr)
     }
@@ -199,7 +199,7 @@ impl Shared {
 
     /// Returns the error for calls that this service has no capacity for.
     pub(super) fn overloaded(&self) -> ActError {
-        ActError::Overloaded { addr: self.node.peer().to_string() }
+        ActError::Overloaded { addr: self.node.addr().to_string() }
     }
 
     /// Returns whether the pins permit other nodes to call with this message.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use grapevine::keyring::KeyFile;
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Error, Node};
+use grapevine::{Error, MemberFilter, Node};
 use grapevine_service::Service;
 use hkdf::Hkdf;
 use memory::{Needle, search};
@@ -111,7 +111,7 @@ fn have_keys() -> Vec<Needle> {
     let interval = Duration::from_millis(50);
     let first = Node::builder().interval(interval).key_file(file.path()).start().unwrap();
     let watch = file.watch(&first, Duration::from_millis(10)).unwrap();
-    let seed = first.peer().to_string();
+    let seed = first.addr().to_string();
     let second =
         Node::builder().interval(interval).keyring(ring).seed(seed.clone()).start().unwrap();
     let stranger = Node::builder()
@@ -120,12 +120,12 @@ fn have_keys() -> Vec<Needle> {
         .seed(seed)
         .start()
         .unwrap();
-    wait(&second, |node| node.live_peers() == [first.peer()]);
+    wait(&second, |node| node.members(&MemberFilter::alive()).len() == 2);
     stranger.set("a", &1).unwrap();
     for n in 0..50 {
         first.set("n", &n).unwrap();
         wait(&second, |node| {
-            node.get(first.peer(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.get(first.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     let later = look_for("added later", &SecretKey::generate().unwrap());
@@ -142,11 +142,11 @@ fn have_keys() -> Vec<Needle> {
     for n in 50..100 {
         second.set("n", &n).unwrap();
         wait(&first, |node| {
-            node.get(second.peer(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.get(second.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     // Services call each other, first with one key and then with another.
-    let service = |ring: &Keyring, seed: Option<grapevine::Peer>| {
+    let service = |ring: &Keyring, seed: Option<grapevine::PeerAddr>| {
         let gossip = Node::builder().interval(interval).keyring(ring.clone()).seeds(seed);
         Service::builder().gossip(gossip).connect_timeout(Duration::from_millis(500))
     };
@@ -154,7 +154,7 @@ fn have_keys() -> Vec<Needle> {
     let ring = Keyring::new(for_calls.clone());
     let provider = service(&ring, None).listen("127.0.0.1:0").start().unwrap();
     provider.add("a:1", |_: Empty| Ok(Empty {})).unwrap();
-    let caller = service(&ring, Some(provider.node().peer())).start().unwrap();
+    let caller = service(&ring, Some(provider.node().addr())).start().unwrap();
     assert!(caller.wait_for("a:1", LONG).is_ok());
     caller.act::<Empty>("a:1").unwrap();
     let replaced = look_for("replaced for calls", &SecretKey::generate().unwrap());
@@ -170,7 +170,7 @@ fn have_keys() -> Vec<Needle> {
     let ring = Keyring::new(generated.clone());
     let misled = service(&ring, None).listen("127.0.0.1:0").advertise(addr).start().unwrap();
     misled.add("b:1", |_: Empty| Ok(Empty {})).unwrap();
-    let outsider = service(&ring, Some(misled.node().peer())).start().unwrap();
+    let outsider = service(&ring, Some(misled.node().addr())).start().unwrap();
     assert!(outsider.wait_for("b:1", LONG).is_ok());
     assert!(outsider.act::<Empty>("b:1").is_err());
     drop((caller, provider, outsider, misled));
@@ -181,7 +181,7 @@ fn have_keys() -> Vec<Needle> {
     ring.add(by_watch.clone()).unwrap();
     file.save(&ring).unwrap();
     let deadline = std::time::Instant::now() + LONG;
-    while first.secret_keys().len() < 4 {
+    while first.security().secret_keys().len() < 4 {
         assert!(std::time::Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -189,7 +189,7 @@ fn have_keys() -> Vec<Needle> {
     fs::write(file.path(), "nonsense").unwrap();
     assert!(file.load().is_err());
     drop(watch);
-    second.set_keyring(None).unwrap();
+    second.security().set_keyring(None).unwrap();
     second.leave(Duration::from_millis(100)).ok();
     stranger.stop();
     all
@@ -214,9 +214,9 @@ fn waiting_thread(done: Receiver<()>) -> Vec<Needle> {
 
 /// Changes the keyring of a node that has one.
 fn change(node: &Node, change: impl FnOnce(&mut Keyring) -> Result<(), Error>) {
-    let mut keyring = node.keyring().unwrap();
+    let mut keyring = node.security().keyring().unwrap();
     change(&mut keyring).unwrap();
-    node.set_keyring(Some(keyring)).unwrap();
+    node.security().set_keyring(Some(keyring)).unwrap();
 }
 
 #[test]

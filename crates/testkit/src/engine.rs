@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use grapevine::internals::Engine;
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 
 use crate::checker::Checks;
 use crate::secs;
@@ -12,7 +12,7 @@ use crate::secs;
 pub type TestResult<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Starts a checked cluster with default settings, and runs it until it is idle.
-pub fn settled_cluster(seed: u64, size: usize) -> TestResult<(Engine, Vec<Peer>)> {
+pub fn settled_cluster(seed: u64, size: usize) -> TestResult<(Engine, Vec<PeerAddr>)> {
     let mut sim = Engine::new(seed).checked();
     let nodes = sim.cluster(size, Config::default())?;
     sim.settle(secs(30))?;

@@ -8,13 +8,13 @@ use grapevine::internals::{
     Fragment, Header, Heartbeat, Instant, Message, Part, Progress, Record, Rumor, START_MS,
     Software, Status, WireContent, put_delta, put_digest, put_entry, put_list, put_record,
 };
-use grapevine::{Key, Peer, Value};
+use grapevine::{Key, PeerAddr, Value};
 
 /// The sender that forged datagrams claim to have.
 #[derive(Clone, Copy)]
 pub struct Forger<'a> {
     pub cluster: &'a str,
-    pub sender: Peer,
+    pub sender: PeerAddr,
     pub generation: u64,
     /// The address token to return to the receiver.
     pub echo: Option<NonZeroU32>,
@@ -43,7 +43,7 @@ impl Default for Forger<'static> {
 
 impl Forger<'_> {
     pub fn addr(&self) -> SocketAddr {
-        self.sender.addr()
+        self.sender.socket_addr()
     }
 
     pub fn encode(&self, message: &Message<'_>) -> Vec<u8> {
@@ -110,7 +110,7 @@ impl Forger<'_> {
     }
 
     /// An encoded delta of one owner. Entries are (key, version, value).
-    pub fn part(&self, owner: Peer, delta: Delta, entries: &[(&str, u64, &str)]) -> Vec<u8> {
+    pub fn part(&self, owner: PeerAddr, delta: Delta, entries: &[(&str, u64, &str)]) -> Vec<u8> {
         let (mut bytes, mut before) = (Vec::new(), delta.from);
         for (key, version, value) in entries {
             let entry = Entry::new(*version, Content::Value(Value::encode(value).unwrap()), None);
@@ -150,12 +150,12 @@ pub fn rumor_body(records: &[u8], deltas: &[u8]) -> Vec<u8> {
     body
 }
 
-pub fn peer(addr: &str) -> Peer {
+pub fn peer(addr: &str) -> PeerAddr {
     addr.parse().unwrap()
 }
 
 /// The record of a live member whose map is at version `max_version`.
-pub fn record(peer: Peer, generation: u64, max_version: u64) -> Record {
+pub fn record(peer: PeerAddr, generation: u64, max_version: u64) -> Record {
     let progress = Progress { generation, max_version, gc_version: 0 };
     let sum = if max_version == 1 { Some(0) } else { None };
     Record { peer, status: Status::ALIVE, software: Software::default(), progress, sum, zone: None }
@@ -167,7 +167,7 @@ pub fn delta(generation: u64, from: u64, to: u64) -> Delta {
 }
 
 /// Returns the entries of `owner` in a datagram, as (key, version, value).
-pub fn entries_of(datagram: &[u8], owner: Peer) -> Vec<(String, u64, String)> {
+pub fn entries_of(datagram: &[u8], owner: PeerAddr) -> Vec<(String, u64, String)> {
     let (header, message) = Message::decode(datagram).unwrap();
     let deltas: Deltas<'_> = match &message {
         Message::Rumor(rumor) => rumor.deltas(header.generation),

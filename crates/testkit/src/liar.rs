@@ -13,7 +13,7 @@ use grapevine::internals::{
     Status, generation_hash, put_ack, put_delta, put_digest, put_entry, put_list, put_range,
     put_record, put_sum,
 };
-use grapevine::{Config, Key, Peer, PeerState, Value};
+use grapevine::{Config, Key, MemberState, PeerAddr, Value};
 
 /// The time between two false claims.
 const EVERY: Duration = Duration::from_millis(150);
@@ -28,14 +28,14 @@ const MAX_DATAGRAM: usize = 1_400;
 /// third parties, with numbers near 2⁶⁴, about peers that do not exist, and in the name of other
 /// members. It also repeats old datagrams.
 pub struct Liar {
-    me: Peer,
+    me: PeerAddr,
     cluster: String,
     seal: Seal,
     rng: Rng,
     next: Instant,
     counter: u64,
     /// The members that it knows.
-    known: BTreeMap<Peer, Record>,
+    known: BTreeMap<PeerAddr, Record>,
     heard: BTreeMap<SocketAddr, Heard>,
     recorded: Vec<(SocketAddr, Vec<u8>)>,
     invented: u32,
@@ -44,9 +44,9 @@ pub struct Liar {
 impl Liar {
     /// Creates an intruder at `addr` that knows `nodes`, with the cluster name and the keys in
     /// `config`.
-    pub fn new(seed: u64, addr: SocketAddr, config: &Config, nodes: &[Peer]) -> Liar {
-        let me = Peer::from(addr);
-        let unknown = |peer: &Peer| (*peer, record(*peer, START_MS, 0));
+    pub fn new(seed: u64, addr: SocketAddr, config: &Config, nodes: &[PeerAddr]) -> Liar {
+        let me = PeerAddr::from(addr);
+        let unknown = |peer: &PeerAddr| (*peer, record(*peer, START_MS, 0));
         Liar {
             me,
             cluster: config.cluster.clone(),
@@ -54,7 +54,7 @@ impl Liar {
                 .keyring
                 .as_ref()
                 .map_or(Seal::NONE, |keyring| Seal::new(keyring, &config.cluster)),
-            rng: Draws::new(seed, [me.addr().port().into(), 0]).rng(Purpose::Lie),
+            rng: Draws::new(seed, [me.socket_addr().port().into(), 0]).rng(Purpose::Lie),
             next: Instant::ZERO,
             counter: 0,
             known: nodes.iter().map(unknown).collect(),
@@ -71,7 +71,7 @@ impl Liar {
     /// Encodes a message in the name of any run of any peer.
     fn encode_as(
         &mut self,
-        (sender, generation): (Peer, u64),
+        (sender, generation): (PeerAddr, u64),
         to: SocketAddr,
         message: &Message<'_>,
     ) -> Vec<u8> {
@@ -129,7 +129,7 @@ impl Liar {
     fn lie(&mut self, to: SocketAddr, outbox: &mut Outbox) {
         let kind = self.rng.choice(0..6).unwrap_or(0);
         let about = match kind {
-            0 => self.known.get(&Peer::from(to)).copied().map(|about| self.distorted(about)),
+            0 => self.known.get(&PeerAddr::from(to)).copied().map(|about| self.distorted(about)),
             1 => self.exaggerated(),
             2 => {
                 let invented: Vec<Record> = (0..INVENTED_AT_ONCE).map(|_| self.invent()).collect();
@@ -178,7 +178,8 @@ impl Liar {
 
     /// Sends a random message in the name of another member.
     fn impersonate(&mut self, to: SocketAddr, outbox: &mut Outbox) {
-        let Some(other) = self.random_member().filter(|other| other.peer.addr() != to) else {
+        let Some(other) = self.random_member().filter(|other| other.peer.socket_addr() != to)
+        else {
             return;
         };
         let about = self.random_member().map(|record| self.distorted(record)).unwrap_or(other);
@@ -213,7 +214,7 @@ impl Liar {
         };
         let datagram = self.encode_as(run, to, &message);
         match self.rng.bool() {
-            true => outbox.send_as(other.peer.addr(), to, datagram),
+            true => outbox.send_as(other.peer.socket_addr(), to, datagram),
             false => outbox.send(to, datagram),
         }
     }
@@ -221,9 +222,9 @@ impl Liar {
     fn distorted(&mut self, mut about: Record) -> Record {
         let incarnation = about.status.incarnation() + self.rng.u32(0..3);
         match self.rng.u8(0..6) {
-            0 => about.status = Status::new(incarnation, PeerState::Left),
-            1 => about.status = Status::new(incarnation, PeerState::Forgotten),
-            2 => about.status = Status::new(incarnation, PeerState::Failed),
+            0 => about.status = Status::new(incarnation, MemberState::Left),
+            1 => about.status = Status::new(incarnation, MemberState::Forgotten),
+            2 => about.status = Status::new(incarnation, MemberState::Failed),
             3 => {
                 about.progress.max_version =
                     about.progress.max_version.wrapping_add(self.rng.u64(1..50))
@@ -245,8 +246,8 @@ impl Liar {
         self.invented += 1;
         let number = if self.rng.bool() { self.invented } else { self.rng.u32(0..200) };
         let [_, a, b, c] = number.to_be_bytes();
-        let peer = Peer::from(SocketAddr::from(([10, 200 | a, b, c], 7_000)));
-        let status = Status::new(self.rng.u32(0..100), PeerState::Alive);
+        let peer = PeerAddr::from(SocketAddr::from(([10, 200 | a, b, c], 7_000)));
+        let status = Status::new(self.rng.u32(0..100), MemberState::Alive);
         Record { status, ..record(peer, START_MS, self.rng.u64(0..3)) }
     }
 
@@ -433,7 +434,7 @@ impl Intruder for Liar {
 
     fn act(&mut self, now: Instant, outbox: &mut Outbox) {
         self.next = now + EVERY;
-        let Some(to) = self.random_member().map(|record| record.peer.addr()) else { return };
+        let Some(to) = self.random_member().map(|record| record.peer.socket_addr()) else { return };
         // Heartbeats make the other nodes treat it as alive and gossip with it.
         self.counter += 1;
         let heartbeat = Heartbeat {
@@ -454,7 +455,7 @@ impl Intruder for Liar {
     }
 }
 
-fn record(peer: Peer, generation: u64, max_version: u64) -> Record {
+fn record(peer: PeerAddr, generation: u64, max_version: u64) -> Record {
     let progress = Progress { generation, max_version, gc_version: 0 };
     Record {
         peer,

@@ -10,7 +10,7 @@ use grapevine::internals::{
     Core, DeltaMessage, Engine, Fragment, Header, Instant, Message, Output, Piece, Status,
     generation_hash,
 };
-use grapevine::{Config, Error, Event, Peer};
+use grapevine::{Config, Error, Event, PeerAddr};
 
 use super::forge::{Forger, digests};
 use super::keyed::{opened, sealed};
@@ -20,7 +20,7 @@ use crate::checker::Checks;
 const STRANGER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)), 9);
 
 /// A watched [`Engine`] that also notes the requests of nodes, so that tests can answer them.
-pub struct Net(Engine, BTreeMap<Peer, Requests>);
+pub struct Net(Engine, BTreeMap<PeerAddr, Requests>);
 
 /// The ids of the last requests that a node sent in response to a handed datagram. It refuses
 /// answers to others.
@@ -49,31 +49,31 @@ impl Net {
         Net(Engine::new(seed).checked(), BTreeMap::new())
     }
 
-    pub fn start(&mut self, config: Config) -> Peer {
+    pub fn start(&mut self, config: Config) -> PeerAddr {
         self.0.start(config).unwrap()
     }
 
-    pub fn join(&mut self, config: Config, seeds: &[Peer]) -> Peer {
+    pub fn join(&mut self, config: Config, seeds: &[PeerAddr]) -> PeerAddr {
         self.0.join(config, seeds).unwrap()
     }
 
-    pub fn cluster(&mut self, n: usize, config: Config) -> Vec<Peer> {
+    pub fn cluster(&mut self, n: usize, config: Config) -> Vec<PeerAddr> {
         self.0.cluster(n, config).unwrap()
     }
 
-    pub fn start_at(&mut self, peer: Peer, config: Config, wall_ms: i64) -> Peer {
-        self.0.start_at(peer.addr(), config, wall_ms).unwrap()
+    pub fn start_at(&mut self, peer: PeerAddr, config: Config, wall_ms: i64) -> PeerAddr {
+        self.0.start_at(peer.socket_addr(), config, wall_ms).unwrap()
     }
 
-    pub fn restart(&mut self, peer: Peer) {
+    pub fn restart(&mut self, peer: PeerAddr) {
         self.0.restart(peer).unwrap();
     }
 
-    pub fn restart_with_clock(&mut self, peer: Peer, wall_ms: i64) {
+    pub fn restart_with_clock(&mut self, peer: PeerAddr, wall_ms: i64) {
         self.0.restart_with_clock(peer, wall_ms).unwrap();
     }
 
-    pub fn leave(&mut self, peer: Peer) {
+    pub fn leave(&mut self, peer: PeerAddr) {
         self.0.leave(peer).unwrap();
     }
 
@@ -116,34 +116,34 @@ impl Net {
         self.disagreement().is_none()
     }
 
-    pub fn node(&self, peer: Peer) -> &Core {
+    pub fn node(&self, peer: PeerAddr) -> &Core {
         self.0.node(peer).expect("the node is running")
     }
 
     /// The members that a node knows, and the number of datagrams that it has refused.
-    pub fn summary(&self, peer: Peer) -> (u64, u64) {
+    pub fn summary(&self, peer: PeerAddr) -> (u64, u64) {
         (self.node(peer).members().fingerprint(), self.node(peer).stats().refused.total())
     }
 
-    pub fn local(&self, peer: Peer) -> Instant {
+    pub fn local(&self, peer: PeerAddr) -> Instant {
         self.0.local(peer).expect("the machine exists")
     }
 
     pub fn act<R>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> R {
         self.0.act(at, call).unwrap()
     }
 
-    pub fn set<T: serde::Serialize + ?Sized>(&mut self, at: Peer, key: &str, value: &T) -> u64 {
+    pub fn set<T: serde::Serialize + ?Sized>(&mut self, at: PeerAddr, key: &str, value: &T) -> u64 {
         self.0.set(at, key, value).unwrap()
     }
 
     pub fn set_with_ttl<T: serde::Serialize + ?Sized>(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         key: &str,
         value: &T,
         ttl: Duration,
@@ -151,11 +151,11 @@ impl Net {
         self.0.set_with_ttl(at, key, value, ttl).unwrap()
     }
 
-    pub fn delete(&mut self, at: Peer, key: &str) -> Option<u64> {
+    pub fn delete(&mut self, at: PeerAddr, key: &str) -> Option<u64> {
         self.0.delete(at, key).unwrap()
     }
 
-    pub fn forget(&mut self, at: Peer, peer: Peer) -> Result<(), Error> {
+    pub fn forget(&mut self, at: PeerAddr, peer: PeerAddr) -> Result<(), Error> {
         self.0.forget(at, peer)
     }
 
@@ -163,7 +163,7 @@ impl Net {
     /// response. It is first [addressed](Net::addressed) to the node.
     pub fn inject(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         from: SocketAddr,
         datagram: &[u8],
     ) -> Vec<(SocketAddr, Vec<u8>)> {
@@ -174,7 +174,7 @@ impl Net {
     /// Addresses a datagram to the present run of a node, with a valid token, unless it names a
     /// run. A delta or piece becomes an answer to the last request of the node. For a delta, the
     /// node is first made to request entries.
-    pub fn addressed(&mut self, at: Peer, from: SocketAddr, datagram: &[u8]) -> Vec<u8> {
+    pub fn addressed(&mut self, at: PeerAddr, from: SocketAddr, datagram: &[u8]) -> Vec<u8> {
         let Ok((header, message)) = Message::decode(datagram) else { return datagram.to_vec() };
         let message = match message {
             Message::Delta(delta) => {
@@ -200,12 +200,12 @@ impl Net {
         out
     }
 
-    fn generation_hash(&self, at: Peer) -> u32 {
+    fn generation_hash(&self, at: PeerAddr) -> u32 {
         generation_hash(at, self.node(at).generation())
     }
 
     /// Returns the token that a node gives to an address. It comes with the refusal of a request.
-    pub fn token(&mut self, at: Peer, from: SocketAddr) -> Option<NonZeroU32> {
+    pub fn token(&mut self, at: PeerAddr, from: SocketAddr) -> Option<NonZeroU32> {
         let request = self.forger(at, from).digest(1, 0, &[]);
         let sent = self.hand_as_it_is(at, from, &request);
         sent.iter().find_map(|(_, datagram)| Message::decode(datagram).ok()?.0.token)
@@ -213,7 +213,7 @@ impl Net {
 
     /// Makes a node request entries, by a rumor that claims newer versions of `owner`, or else of
     /// any peer. Returns the id of the last request.
-    fn draw_request_id(&mut self, at: Peer, owner: Option<Peer>) -> u32 {
+    fn draw_request_id(&mut self, at: PeerAddr, owner: Option<PeerAddr>) -> u32 {
         let mut known: Vec<_> =
             self.node(at).members().iter().map(|(peer, member)| member.record(peer)).collect();
         known.sort_by_key(|record| Some(record.peer) != owner);
@@ -231,15 +231,15 @@ impl Net {
         self.1.get(&at).map_or(0, |requests| requests.digest)
     }
 
-    fn forger(&self, at: Peer, from: SocketAddr) -> Forger<'static> {
+    fn forger(&self, at: PeerAddr, from: SocketAddr) -> Forger<'static> {
         assert_eq!(self.node(at).config().cluster, "grapevine");
-        Forger { sender: Peer::from(from), ..Forger::new() }
+        Forger { sender: PeerAddr::from(from), ..Forger::new() }
     }
 
     /// Hands a datagram to a node without changing it.
     pub fn hand_as_it_is(
         &mut self,
-        at: Peer,
+        at: PeerAddr,
         from: SocketAddr,
         datagram: &[u8],
     ) -> Vec<(SocketAddr, Vec<u8>)> {
@@ -256,7 +256,7 @@ impl Net {
     }
 
     /// Notes the request in a datagram that a node has sent.
-    pub fn note_request(&mut self, at: Peer, datagram: &[u8]) {
+    pub fn note_request(&mut self, at: PeerAddr, datagram: &[u8]) {
         let requests = self.1.entry(at).or_default();
         match Message::decode(datagram) {
             Ok((_, Message::Digest(digest))) => requests.digest = digest.id,
@@ -266,7 +266,7 @@ impl Net {
     }
 
     /// The plain datagrams that nodes of the default cluster sent since [`Engine::tap`].
-    pub fn tapped(&mut self) -> Vec<(Peer, SocketAddr, Vec<u8>)> {
+    pub fn tapped(&mut self) -> Vec<(PeerAddr, SocketAddr, Vec<u8>)> {
         let tapped = self.0.tapped();
         tapped
             .into_iter()
@@ -275,17 +275,17 @@ impl Net {
     }
 
     /// Returns the events since the last call.
-    pub fn take_events(&mut self, at: Peer) -> Vec<Event> {
+    pub fn take_events(&mut self, at: PeerAddr) -> Vec<Event> {
         self.0.take_events(at).into_iter().map(|(_, event)| event).collect()
     }
 
     /// Returns the events of a node that are about this key.
-    pub fn events_of_key(&self, at: Peer, key: &str) -> impl Iterator<Item = &Event> {
+    pub fn events_of_key(&self, at: PeerAddr, key: &str) -> impl Iterator<Item = &Event> {
         let events = self.events(at).iter().map(|(_, event)| event);
         events.filter(move |event| event.key() == Some(key))
     }
 
-    pub fn count(&self, at: Peer, which: impl Fn(&Event) -> bool) -> usize {
+    pub fn count(&self, at: PeerAddr, which: impl Fn(&Event) -> bool) -> usize {
         self.events(at).iter().filter(|(_, event)| which(event)).count()
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine::sim::{Faults, Sim};
-use grapevine::{Builder, Event, Node, Subscription};
+use grapevine::{Builder, Event, MemberFilter, Node, PeerAddr, Subscription};
 
 use crate::{ms, secs};
 
@@ -47,7 +47,14 @@ pub fn start_all(sim: &Sim, size: u8, builder: impl Fn(u8) -> Builder) -> Vec<No
 
 /// Whether all nodes are ready, and list exactly each other as alive.
 pub fn is_whole(nodes: &[Node]) -> bool {
-    nodes.iter().all(|node| node.health().is_ready() && node.live_peers().len() + 1 == nodes.len())
+    nodes.iter().all(|node| {
+        node.health().is_ready() && node.members(&MemberFilter::alive()).len() == nodes.len()
+    })
+}
+
+/// The addresses of the peers that a node lists as alive.
+pub fn live_peers(node: &Node) -> Vec<PeerAddr> {
+    node.members(&MemberFilter::alive().without_self()).iter().map(|member| member.peer).collect()
 }
 
 /// A network with this round trip.
@@ -57,8 +64,11 @@ pub fn round_trip(time: Duration) -> Faults {
 
 /// The members that a node lists, as `NAME STATE`, in alphabetical order.
 pub fn listed(node: &Node) -> Vec<String> {
-    let mut all: Vec<String> =
-        node.members().iter().map(|info| format!("{} {}", info.name, info.state)).collect();
+    let mut all: Vec<String> = node
+        .members(&MemberFilter::all())
+        .iter()
+        .map(|info| format!("{} {}", info.name, info.state))
+        .collect();
     all.sort();
     all
 }

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use grapevine::Key;
-use grapevine::{Node, Peer, PeerState, Value};
+use grapevine::{MemberFilter, MemberState, Node, PeerAddr, Value};
 
 pub fn sees_alive(node: &Node, others: usize) -> Result<(), String> {
-    match node.live_peers().len() {
+    match node.members(&MemberFilter::alive().without_self()).len() {
         alive if alive == others => Ok(()),
         alive => Err(format!("sees {alive} of {others} others alive")),
     }
 }
 
-pub fn sees_state(node: &Node, peer: Peer, state: PeerState) -> Result<(), String> {
-    match node.peer_info(peer) {
+pub fn sees_state(node: &Node, peer: PeerAddr, state: MemberState) -> Result<(), String> {
+    match node.member(peer) {
         Some(info) if info.state == state => Ok(()),
         Some(info) => Err(format!("lists it as {}", info.state)),
         None => Err("does not know it".to_owned()),
@@ -22,7 +22,7 @@ pub fn sees_state(node: &Node, peer: Peer, state: PeerState) -> Result<(), Strin
 
 pub fn sees_value(
     node: &Node,
-    peer: Peer,
+    peer: PeerAddr,
     key: &str,
     expected: Option<&str>,
 ) -> Result<(), String> {
@@ -45,8 +45,8 @@ pub struct Map {
 }
 
 impl Map {
-    pub fn seen_by(node: &Node, peer: Peer) -> Map {
-        let Some(info) = node.peer_info(peer) else { return Map::default() };
+    pub fn seen_by(node: &Node, peer: PeerAddr) -> Map {
+        let Some(info) = node.member(peer) else { return Map::default() };
         let entries = node.entries(peer);
         Map {
             generation: info.generation,

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Builder, Error, Event, EventFilter, EventKind, Node, Peer, Subscription};
+use grapevine::{Builder, Error, Event, EventFilter, EventKind, Node, PeerAddr, Subscription};
 
 use crate::screen::Screen;
 
@@ -33,7 +33,7 @@ pub struct Cluster {
     pub members: Vec<Member>,
     ip: IpAddr,
     deadline: Instant,
-    names: BTreeMap<Peer, String>,
+    names: BTreeMap<PeerAddr, String>,
     /// The events of all nodes, each with the name of the node that reported it.
     pub log: Vec<(String, Event)>,
 }
@@ -54,7 +54,7 @@ impl Cluster {
         &self.members[self.members.len() - 1]
     }
 
-    pub fn name(&self, peer: Peer) -> &str {
+    pub fn name(&self, peer: PeerAddr) -> &str {
         self.names.get(&peer).map_or("an unknown node", String::as_str)
     }
 
@@ -63,10 +63,10 @@ impl Cluster {
         let name = format!("node {}", self.members.len());
         let mut builder = Node::builder().bind((self.ip, 0)).initial("name", &name);
         if let Some(seed) = self.members.first() {
-            builder = builder.seed(seed.node.peer());
+            builder = builder.seed(seed.node.addr());
         }
         let member = Member::start(name, builder)?;
-        self.names.insert(member.node.peer(), member.name.clone());
+        self.names.insert(member.node.addr(), member.name.clone());
         self.members.push(member);
         Ok(self.late())
     }
@@ -83,7 +83,7 @@ impl Cluster {
         node.stop();
         // The socket closes when the last handle is dropped.
         drop(node);
-        let seed = self.members[0].node.peer().to_string();
+        let seed = self.members[0].node.addr().to_string();
         let builder = configure(Node::builder().bind(addr).seed(seed));
         self.members.insert(place, Member::start(name, builder)?);
         Ok(())
@@ -191,7 +191,7 @@ impl Member {
             .start()
             .map_err(|error| format!("{name} cannot start: {error}"))?;
         let kinds = [EventKind::PeerFailed, EventKind::PeerLeft, EventKind::Expire];
-        let events = node.subscribe_to(EventFilter::all().kinds(kinds));
+        let events = node.subscribe(EventFilter::all().kinds(kinds));
         Ok(Member { name, node, started, events })
     }
 }

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
-use grapevine::{Event, Node, Peer, PeerState};
+use grapevine::{Event, MemberState, Node, PeerAddr, SetOptions};
 
 use checks::{Map, sees_alive, sees_state, sees_value};
 use cluster::{Cluster, INTERVAL, Member, seconds};
@@ -84,7 +84,7 @@ fn run_steps(options: &Options, screen: &mut Screen) -> Result<(), String> {
 
 fn start_cluster(cluster: &mut Cluster, nodes: usize, screen: &mut Screen) -> Result<Step, String> {
     let start = Instant::now();
-    let seed = cluster.start_next()?.node.peer();
+    let seed = cluster.start_next()?.node.addr();
     let interval = INTERVAL.as_millis();
     screen.print(&format!("{nodes} nodes, one seed ({seed}), gossip every {interval} ms\n"));
     // The seed is running, and the late peer joins in the next step.
@@ -111,7 +111,7 @@ fn set_key(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let Member { name, node: late, .. } = cluster.late();
     let title = format!("{name} sets greeting = \"hello\": every node reads it");
     let set = || late.set("greeting", "hello");
-    let read = |node: &Node| sees_value(node, late.peer(), "greeting", Some("hello"));
+    let read = |node: &Node| sees_value(node, late.addr(), "greeting", Some("hello"));
     let times = cluster.everywhere_after(screen, &title, set, read)?;
     screen.tick();
     Ok(Step::new("key set", times))
@@ -136,7 +136,7 @@ fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let (node_seconds, after) = (start.elapsed().as_secs_f64() * f64::from(count), sent());
     let last = ROUNDS.to_string();
     let has_all = |node: &Node| {
-        nodes().try_for_each(|owner| sees_value(node, owner.peer(), "load", Some(&last)))
+        nodes().try_for_each(|owner| sees_value(node, owner.addr(), "load", Some(&last)))
     };
     let title = "all nodes write five times a second: every node keeps up";
     let times = cluster.everywhere_since(screen, title, Instant::now(), has_all)?;
@@ -152,8 +152,9 @@ fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
 /// Nodes send each other the remaining time, so each has a deadline on its own clock.
 fn set_key_with_ttl(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let Member { name, node: late, .. } = cluster.late();
-    let (peer, deadline) = (late.peer(), Instant::now() + TTL);
-    let set = || late.set_with_ttl("offer", "today only", deadline - Instant::now());
+    let (peer, deadline) = (late.addr(), Instant::now() + TTL);
+    let set =
+        || late.set_with("offer", "today only", SetOptions::new().ttl(deadline - Instant::now()));
     let read = |node: &Node| sees_value(node, peer, "offer", Some("today only"));
     let expired = |node: &Node| sees_value(node, peer, "offer", None);
     let title = format!("{name} sets a key with a TTL of {} s", TTL.as_secs());
@@ -185,7 +186,7 @@ fn restart_with_another_map(cluster: &mut Cluster, screen: &mut Screen) -> Resul
     let others = cluster.members.len() - 1;
     write_first_map(cluster, place, screen)?;
     let Member { name, node, .. } = &cluster.members[place];
-    let (name, peer, old) = (name.clone(), node.peer(), Map::seen_by(node, node.peer()));
+    let (name, peer, old) = (name.clone(), node.addr(), Map::seen_by(node, node.addr()));
 
     let start = Instant::now();
     cluster.restart(place, |builder| {
@@ -221,43 +222,43 @@ fn write_first_map(cluster: &Cluster, place: usize, screen: &mut Screen) -> Resu
         (1..=10).try_for_each(|load| writer.set("load", &load).map(drop))?;
         writer.set("draft", "to be deleted")
     };
-    let full = |node: &Node| sees_value(node, writer.peer(), "draft", Some("to be deleted"));
+    let full = |node: &Node| sees_value(node, writer.addr(), "draft", Some("to be deleted"));
     cluster.everywhere_after(screen, &title, fill, full)?;
-    let deleted = |node: &Node| sees_value(node, writer.peer(), "draft", None);
+    let deleted = |node: &Node| sees_value(node, writer.addr(), "draft", None);
     cluster.everywhere_after(screen, &title, || writer.delete("draft"), deleted)?;
     Ok(())
 }
 
-fn leave(cluster: &mut Cluster, screen: &mut Screen) -> Result<(Peer, Step), String> {
+fn leave(cluster: &mut Cluster, screen: &mut Screen) -> Result<(PeerAddr, Step), String> {
     let Member { name, node: leaver, .. } = cluster.take(cluster.members.len() - 2);
     let title = format!("{name} leaves: all others list it as left");
     let act = || leaver.leave(Duration::from_secs(5));
-    let left = |node: &Node| sees_state(node, leaver.peer(), PeerState::Left);
+    let left = |node: &Node| sees_state(node, leaver.addr(), MemberState::Left);
     let times = cluster.everywhere_after(screen, &title, act, left)?;
     screen.tick();
-    Ok((leaver.peer(), Step::new("leave", times)))
+    Ok((leaver.addr(), Step::new("leave", times)))
 }
 
-fn kill(cluster: &mut Cluster, screen: &mut Screen) -> Result<(Peer, Step), String> {
+fn kill(cluster: &mut Cluster, screen: &mut Screen) -> Result<(PeerAddr, Step), String> {
     let Member { name, node: killed, .. } = cluster.take(cluster.members.len() - 1);
     let title = format!("{name} is killed: all others detect the failure");
     let kill = || {
         killed.stop();
         Ok(())
     };
-    let failed = |node: &Node| sees_state(node, killed.peer(), PeerState::Failed);
+    let failed = |node: &Node| sees_state(node, killed.addr(), MemberState::Failed);
     let times = cluster.everywhere_after(screen, &title, kill, failed)?;
     screen.tick();
     let step = Step::new("failure", times);
     cluster.gather_events();
     let intervals = step.last() / INTERVAL.as_secs_f64();
     let note =
-        format!("{intervals:.1} intervals, at phi {:.1}", highest_phi(killed.peer(), cluster));
-    Ok((killed.peer(), step.note(&note)))
+        format!("{intervals:.1} intervals, at phi {:.1}", highest_phi(killed.addr(), cluster));
+    Ok((killed.addr(), step.note(&note)))
 }
 
 /// Returns the highest phi with which a node reported this peer as failed.
-fn highest_phi(failed: Peer, cluster: &Cluster) -> f64 {
+fn highest_phi(failed: PeerAddr, cluster: &Cluster) -> f64 {
     let phis = cluster.log.iter().filter_map(|(_, event)| match event {
         Event::PeerFailed { peer, phi, .. } if *peer == failed => *phi,
         _ => None,

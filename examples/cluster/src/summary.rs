@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::{Event, Peer};
+use grapevine::{Event, PeerAddr};
 
 use crate::cluster::{Cluster, Member};
 use crate::screen::{Screen, time};
@@ -55,8 +55,8 @@ pub fn print_times(steps: &[Step], screen: &Screen) {
 pub fn check_events(
     cluster: &mut Cluster,
     nodes: usize,
-    left: Peer,
-    killed: Peer,
+    left: PeerAddr,
+    killed: PeerAddr,
     screen: &Screen,
 ) -> Result<(), String> {
     let (mut expiries, mut leaves, mut failures) = (Vec::new(), Vec::new(), Vec::new());

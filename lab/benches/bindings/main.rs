@@ -35,7 +35,7 @@ fn compare() -> Result<()> {
         .map(|(language, words)| (language, words, [const { Vec::new() }; 3]));
     for _ in 0..ROUNDS {
         for (_, words, times) in &mut clients {
-            let seed = provider.node().peer().to_string();
+            let seed = provider.node().addr().to_string();
             let output = Command::new(&words[0]).args(&words[1..]).arg(seed).output()?;
             assert!(output.status.success(), "{output:?}");
             for (times, time) in times.iter_mut().zip(String::from_utf8(output.stdout)?.lines()) {
@@ -57,7 +57,7 @@ fn client(seed: &str) -> Result<()> {
     service.wait_for("cmd:echo", long)?;
     node.set("key", "10.0.0.7:80")?;
     measure(200_000, |_| {
-        Ok(black_box(node.entry(node.peer(), "key")).map(drop).ok_or("no key")?)
+        Ok(black_box(node.entry(node.addr(), "key")).map(drop).ok_or("no key")?)
     })?;
     measure(100_000, |n| Ok(node.set("key", &n).map(drop)?))?;
     measure(10_000, |_| Ok(service.act::<Value>("cmd:echo,n:1").map(drop)?))?;

@@ -26,7 +26,7 @@ pub fn provide(side: Side, answer: Option<String>) -> Outcome<()> {
         None
     } else {
         let service = ours::provide(side == Side::Keyed)?;
-        println!("{}", service.node().peer());
+        println!("{}", service.node().addr());
         Some(service)
     };
     io::copy(&mut io::stdin(), &mut io::sink())?;

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use grapevine::internals::Instant;
 use grapevine::internals::{Core, Message, Output};
-use grapevine::{Config, Event, Peer};
+use grapevine::{Config, Event, PeerAddr};
 use grapevine_lab::Regions;
 
 use crate::Settings;
@@ -22,8 +22,8 @@ pub fn addr(node: usize) -> SocketAddr {
     SocketAddr::from(([127, 1, (node >> 8) as u8, node as u8], 9_000))
 }
 
-pub fn index(peer: Peer) -> usize {
-    let SocketAddr::V4(addr) = peer.addr() else { unreachable!() };
+pub fn index(peer: PeerAddr) -> usize {
+    let SocketAddr::V4(addr) = peer.socket_addr() else { unreachable!() };
     addr.ip().to_bits() as usize & 0xffff
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Builder, Config, EventFilter, Node, Value};
+use grapevine::{Builder, Config, EventFilter, MemberFilter, Node, Value};
 
 use crate::Settings;
 
@@ -19,7 +19,7 @@ fn cluster(settings: Settings, interval: Duration) -> Vec<Node> {
         let mut config = Config::default();
         config.interval = interval;
         config.limits.keys = 1 << 20;
-        config.seeds.extend(nodes.first().map(|seed| seed.peer().to_string()));
+        config.seeds.extend(nodes.first().map(|seed| seed.addr().to_string()));
         if remaining < owners {
             let entry = |number| (format!("key/{number:08}"), value.clone());
             config.initial = (0..entries / owners).map(entry).collect();
@@ -27,7 +27,9 @@ fn cluster(settings: Settings, interval: Duration) -> Vec<Node> {
         nodes.push(Builder::from(config).start().unwrap());
     }
     for node in &nodes {
-        assert!(node.wait_until(Duration::from_secs(60), |node| node.live_peers().len() == 3));
+        assert!(node.wait_until(Duration::from_secs(60), |node| {
+            node.members(&MemberFilter::alive().without_self()).len() == 3
+        }));
     }
     thread::sleep(Duration::from_secs(3));
     nodes
@@ -37,7 +39,7 @@ fn read(settings: Settings, node: &Node) {
     if settings.has("watch") {
         black_box(node.watch(""));
     } else if settings.has("state") {
-        black_box(node.subscribe_with_state(EventFilter::all()));
+        black_box(node.subscribe(EventFilter::all().with_current_state()));
     } else if settings.has("metrics") {
         black_box(node.metrics());
     } else if settings.has("control") {

@@ -86,7 +86,7 @@ fn run() -> Outcome<()> {
         .gossip(grapevine::Node::builder().interval(INTERVAL))
         .timeout(TIMEOUT)
         .start()?;
-    let seed = service.node().peer().to_string();
+    let seed = service.node().addr().to_string();
     let mut providers = Vec::new();
     for name in NAMES {
         providers.push(Provider::start(name, "127.0.0.1:0", "127.0.0.1:0", &seed)?);
@@ -197,7 +197,7 @@ fn provide(name: &str, listen: &str, gossip: &str, seed: &str) -> Outcome<()> {
         Ok(Square { square: number.value * number.value, by: by.clone() })
     })?;
     let addr = service.local_addr().ok_or("the service does not listen")?;
-    println!("{addr} {}", service.node().peer());
+    println!("{addr} {}", service.node().addr());
     io::copy(&mut io::stdin(), &mut io::sink())?;
     Ok(())
 }

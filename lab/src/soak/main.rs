@@ -23,7 +23,9 @@ use std::{fs, iter, thread};
 
 use clap::Parser;
 use fastrand::Rng;
-use grapevine::{Error, Key, Limits, Node, Peer, Subscription, Value};
+use grapevine::{
+    Error, EventFilter, Key, Limits, MemberFilter, Node, PeerAddr, SetOptions, Subscription, Value,
+};
 use parking_lot::{Mutex, RwLock};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
@@ -108,7 +110,7 @@ impl Cluster {
     /// Starts a node at this address, or at a free port.
     fn start_node(&self, addr: Option<SocketAddr>) -> Result<Node, Error> {
         let seeds = self.places.iter().take(SEEDS);
-        let seeds = seeds.filter_map(|place| Some(place.lock().as_ref()?.peer().to_string()));
+        let seeds = seeds.filter_map(|place| Some(place.lock().as_ref()?.addr().to_string()));
         let mut limits = Limits::default();
         // Forgotten peers keep a record, which counts toward this limit. The limit is low, so
         // that it is reached in the first half of a run. After that, memory must not grow.
@@ -135,7 +137,7 @@ impl Cluster {
             if rng.bool() {
                 match node.leave(Duration::from_secs(5)) {
                     // On a busy machine, too few peers may have confirmed the leave.
-                    Ok(()) | Err(Error::TimedOut(_)) => {}
+                    Ok(()) | Err(Error::LeaveUnconfirmed(_)) => {}
                     Err(error) => return Err(error),
                 }
             } else {
@@ -222,7 +224,7 @@ fn act(
         0..45 => drop(node.set(&format!("gauge/{}", rng.u64(..10)), &rng.f64())?),
         45..70 => {
             let ttl = Duration::from_millis(rng.u64(100..3_000));
-            node.set_with_ttl(&format!("session/{number}"), "logged in", ttl)?;
+            node.set_with(&format!("session/{number}"), "logged in", SetOptions::new().ttl(ttl))?;
         }
         70..84 => {
             node.set(&format!("item/{number}"), &["one", "of", "many"])?;
@@ -237,7 +239,7 @@ fn act(
         89 if may_be_large => drop(node.delete("large")?),
         84..90 => {}
         _ => {
-            subscriptions.push_back(node.subscribe());
+            subscriptions.push_back(node.subscribe(EventFilter::all()));
             if subscriptions.len() > 16 {
                 subscriptions.pop_front();
             }
@@ -249,7 +251,7 @@ fn act(
 }
 
 fn keys(node: &Node) -> impl Iterator<Item = Key> {
-    node.entries(node.peer()).into_iter().map(|entry| entry.key)
+    node.entries(node.addr()).into_iter().map(|entry| entry.key)
 }
 
 /// Checks that each node lists exactly the others as alive, and has the same maps as their owners.
@@ -258,21 +260,25 @@ fn keys(node: &Node) -> impl Iterator<Item = Key> {
 /// # Errors
 /// The first difference.
 fn compare(nodes: &[Node]) -> Result<usize, String> {
-    let entries = |node: &Node, owner: Peer| -> Vec<(Key, u64, Value)> {
+    let entries = |node: &Node, owner: PeerAddr| -> Vec<(Key, u64, Value)> {
         let entries = node.entries(owner).into_iter();
         entries.map(|entry| (entry.key, entry.version, entry.value)).collect()
     };
-    let own: BTreeMap<Peer, _> =
-        nodes.iter().map(|node| (node.peer(), entries(node, node.peer()))).collect();
+    let own: BTreeMap<PeerAddr, _> =
+        nodes.iter().map(|node| (node.addr(), entries(node, node.addr()))).collect();
     for node in nodes {
-        let peers = node.live_peers();
+        let peers = node.members(&MemberFilter::alive().without_self());
         if peers.len() + 1 != nodes.len() {
-            return Err(format!("{node:?} sees {} peers alive: {:?}", peers.len(), node.peers()));
+            return Err(format!(
+                "{node:?} sees {} peers alive: {:?}",
+                peers.len(),
+                node.members(&MemberFilter::all().without_self())
+            ));
         }
-        for owner in peers {
+        for owner in peers.iter().map(|member| member.peer) {
             let held = entries(node, owner);
             if own.get(&owner) != Some(&held) {
-                let info = node.peer_info(owner);
+                let info = node.member(owner);
                 return Err(format!("{node:?} has {} other keys of {owner}: {info:?}", held.len()));
             }
         }

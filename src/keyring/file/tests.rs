@@ -13,6 +13,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::Node;
+use crate::event::EventFilter;
 use crate::keyring::{Encryption, SecretKey};
 
 const LOOK: Duration = Duration::from_millis(10);
@@ -154,27 +155,27 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
     file.create(&old).unwrap();
     let node = Node::builder().start().unwrap();
     let _watch = file.watch(&node, LOOK).unwrap();
-    assert_eq!(node.keyring(), Some(old.clone()));
+    assert_eq!(node.security().keyring(), Some(old.clone()));
     file.save(&new).unwrap();
-    until("the new key is used", || node.keyring() == Some(new.clone()));
+    until("the new key is used", || node.security().keyring() == Some(new.clone()));
     // Write to the same file, with the same length.
     write(&file, format!("{}\n", old.primary().to_base64().as_str()));
-    until("the old key is used", || node.keyring() == Some(old.clone()));
+    until("the old key is used", || node.security().keyring() == Some(old.clone()));
     #[cfg(unix)]
     for bad in ["nonsense", ""] {
         write(&file, bad);
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
         write(&file, format!("{}\n", new.primary().to_base64().as_str()));
-        assert_eq!(node.keyring(), Some(old.clone()));
+        assert_eq!(node.security().keyring(), Some(old.clone()));
         // A corrected mode counts as a change too.
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
-        until("the repaired file is used", || node.keyring() == Some(new.clone()));
+        until("the repaired file is used", || node.security().keyring() == Some(new.clone()));
         file.save(&old).unwrap();
-        until("the old key is used", || node.keyring() == Some(old.clone()));
+        until("the old key is used", || node.security().keyring() == Some(old.clone()));
     }
     fs::remove_file(file.path()).unwrap();
     file.create(&new).unwrap();
-    until("the new file is used", || node.keyring() == Some(new.clone()));
+    until("the new file is used", || node.security().keyring() == Some(new.clone()));
 }
 
 #[test]
@@ -195,13 +196,13 @@ fn key_changes_are_written_to_the_file() {
         })
     };
     change(&|keyring| keyring.add(new.clone()).map(drop)).unwrap();
-    assert_eq!(Some(file.load().unwrap()), node.keyring());
+    assert_eq!(Some(file.load().unwrap()), node.security().keyring());
     change(&|keyring| keyring.use_key(new.id()).map(drop)).unwrap();
     change(&|keyring| keyring.remove(old.id())).unwrap();
-    assert_eq!(node.keyring(), Some(Keyring::new(new.clone())));
-    assert_eq!(Some(file.load().unwrap()), node.keyring());
+    assert_eq!(node.security().keyring(), Some(Keyring::new(new.clone())));
+    assert_eq!(Some(file.load().unwrap()), node.security().keyring());
     assert!(change(&|keyring| keyring.remove(new.id())).is_err());
-    assert_eq!(Some(file.load().unwrap()), node.keyring());
+    assert_eq!(Some(file.load().unwrap()), node.security().keyring());
     // A change does not overwrite the edits of another program.
     write(&file, "nonsense");
     let error = change(&|keyring| keyring.add(old.clone()).map(drop)).unwrap_err().to_string();
@@ -212,12 +213,14 @@ fn key_changes_are_written_to_the_file() {
             && error.ends_with("repair the file before you change keys")
     });
     assert_eq!(fs::read(file.path()).unwrap(), b"nonsense");
-    assert_eq!(node.keyring(), Some(Keyring::new(new.clone())));
+    assert_eq!(node.security().keyring(), Some(Keyring::new(new.clone())));
     write(&file, format!("{}\n", old.to_base64().as_str()));
-    until("the repaired file is used", || node.keyring() == Some(Keyring::new(old.clone())));
+    until("the repaired file is used", || {
+        node.security().keyring() == Some(Keyring::new(old.clone()))
+    });
     // A node without keys leaves the file as it is.
     watch.change(|held| Ok(held.take())).unwrap();
-    assert_eq!((node.keyring(), file.load().unwrap()), (None, Keyring::new(old)));
+    assert_eq!((node.security().keyring(), file.load().unwrap()), (None, Keyring::new(old)));
 }
 
 /// Panics at every warning of a watch.
@@ -281,9 +284,9 @@ fn watch_survives_passing_errors_and_panicking_loggers() {
     assert!(error.contains("cannot read the file"), "{error}");
     setrlimit(Resource::Nofile, limit).unwrap();
 
-    until("the new key is used", || nodes[0].keyring() == Some(new.clone()));
+    until("the new key is used", || nodes[0].security().keyring() == Some(new.clone()));
     asked.reload().unwrap();
-    assert_eq!(nodes[1].keyring(), Some(new));
+    assert_eq!(nodes[1].security().keyring(), Some(new));
 }
 
 /// Two programs add keys at the same time, and none is lost.
@@ -350,7 +353,7 @@ fn a_watch_ends_when_it_is_dropped_or_the_node_stops() {
     let hour = Duration::from_secs(3600);
     drop(file.watch(&node, hour).unwrap());
     let watch = file.watch(&node, hour).unwrap();
-    let events = node.subscribe();
+    let events = node.subscribe(EventFilter::all());
     // This was the last handle.
     drop(node);
     assert_eq!(events.iter().last().map(|event| event.kind()), Some(crate::EventKind::Stopped));
@@ -365,6 +368,6 @@ fn a_watch_ends_when_it_is_dropped_or_the_node_stops() {
     ));
     drop(watch);
     assert!(matches!(file.watch(&node, LOOK), Err(Error::Stopped)));
-    assert_eq!((node.keyring(), LOOKS.load(Ordering::SeqCst)), (Some(old), 0));
+    assert_eq!((node.security().keyring(), LOOKS.load(Ordering::SeqCst)), (Some(old), 0));
     assert!(started.elapsed() < hour / 60);
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::node::{Change, Node};
 use crate::protocol::{Core, Output};
 
 /// The wall clock, in milliseconds since 1970.
 const START_MS: u64 = 1_720_000_000_000;
 
-fn peer(text: &str) -> Peer {
+fn peer(text: &str) -> PeerAddr {
     text.parse().unwrap()
 }
 
@@ -38,7 +38,7 @@ fn joining_node() -> (Node, UdpSocket) {
     (node, seed)
 }
 
-fn change_address(node: &Node, new: Peer) {
+fn change_address(node: &Node, new: PeerAddr) {
     let threads = node.threads().unwrap();
     threads.act(&mut Output::new(), |core, now, out| core.change_address(now, new, out));
 }
@@ -47,7 +47,7 @@ fn change_address(node: &Node, new: Peer) {
 fn name_and_entries_follow_the_address() {
     let (node, _seed) = joining_node();
     node.set("role", "web").unwrap();
-    let old = node.peer();
+    let old = node.addr();
     let new = peer("127.0.0.2:9000");
     let watch = node.watch("");
     let next = || watch.recv_timeout(Duration::from_secs(10)).unwrap();
@@ -56,7 +56,7 @@ fn name_and_entries_follow_the_address() {
     change_address(&node, new);
     assert!(matches!(next(), Change::Removed(entry) if entry.peer == old));
     assert!(matches!(next(), Change::Added(entry) if entry.peer == new));
-    assert_eq!(node.peer(), new);
+    assert_eq!(node.addr(), new);
     assert_eq!(node.name().to_string(), "web-1");
     assert_eq!(node.entry("web-1", "role").unwrap().peer, new);
 }
@@ -87,7 +87,12 @@ fn node_with_a_provisional_address_answers_nobody() {
     for is_provisional in [true, false] {
         core.set_provisional(is_provisional);
         let mut out = Output::new();
-        core.handle_datagram(Instant::ZERO, peer("10.0.0.2:9000").addr(), datagram, &mut out);
+        core.handle_datagram(
+            Instant::ZERO,
+            peer("10.0.0.2:9000").socket_addr(),
+            datagram,
+            &mut out,
+        );
         assert_eq!(out.datagrams().next().is_none(), is_provisional);
     }
 }

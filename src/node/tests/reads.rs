@@ -6,21 +6,22 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::instant::Instant;
+use crate::node::MemberFilter;
 use crate::node::backend::{Backend, Simulated};
 use crate::protocol::{Core, Output};
 use crate::runtime::subscription::Subscription;
 use crate::sim::Engine;
-use crate::{Config, EventFilter, Node, Peer, Value};
+use crate::{Config, EventFilter, Node, PeerAddr, Value};
 
 /// Stands in for the lock of a simulated node, and watches what readers do while they hold it.
 struct Lock {
     engine: Mutex<Engine>,
-    me: Peer,
+    me: PeerAddr,
     /// The most bytes that a reader has allocated in one turn. Unlike time, that is the same on
     /// every machine.
     most_bytes: Mutex<u64>,
     /// Runs whenever a reader has released the lock.
-    in_between: fn(&mut Engine, Peer),
+    in_between: fn(&mut Engine, PeerAddr),
 }
 
 impl Simulated for Lock {
@@ -52,9 +53,13 @@ impl Simulated for Lock {
     fn stop(&self) {}
 }
 
-fn node_of(engine: Engine, me: Peer, in_between: fn(&mut Engine, Peer)) -> (Node, Arc<Lock>) {
+fn node_of(
+    engine: Engine,
+    me: PeerAddr,
+    in_between: fn(&mut Engine, PeerAddr),
+) -> (Node, Arc<Lock>) {
     let lock = Arc::new(Lock { engine: engine.into(), me, most_bytes: 0.into(), in_between });
-    (Node::new(Backend::Simulated(lock.clone()), me.addr()), lock)
+    (Node::new(Backend::Simulated(lock.clone()), me.socket_addr()), lock)
 }
 
 fn with_keys(keys: usize) -> Config {
@@ -67,11 +72,13 @@ fn assert_short_turns(node: &Node, lock: &Lock, limit: u64) {
     type Read = fn(&Node);
     let reads: [(&str, Read); 7] = [
         ("find", |node| drop(node.find(""))),
-        ("entries", |node| drop(node.entries(node.peer()))),
+        ("entries", |node| drop(node.entries(node.addr()))),
         ("watch", |node| drop(node.watch(""))),
-        ("subscribe_with_state", |node| drop(node.subscribe_with_state(EventFilter::all()))),
-        ("members", |node| drop(node.members())),
-        ("peers", |node| drop(node.peers())),
+        ("subscribe_with_state", |node| {
+            drop(node.subscribe(EventFilter::all().with_current_state()))
+        }),
+        ("members", |node| drop(node.members(&MemberFilter::all()))),
+        ("peers", |node| drop(node.members(&MemberFilter::all().without_self()))),
         ("metrics", |node| drop(node.metrics())),
     ];
     for (name, read) in reads {
@@ -98,7 +105,7 @@ fn reads_of_many_members_take_turns() {
     let (node, lock) = node_of(engine, me, |_, _| ());
     assert_short_turns(&node, &lock, 16_000);
     assert_eq!(node.find("").len(), 100);
-    assert_eq!(node.members().len(), 100);
+    assert_eq!(node.members(&MemberFilter::all()).len(), 100);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
@@ -68,7 +68,7 @@ impl AntiEntropy {
     }
 
     /// Compares with a peer that may have failed or restarted. It then answers with a retry.
-    pub(super) fn reconnect(&mut self, cx: &mut Context, peer: Peer) {
+    pub(super) fn reconnect(&mut self, cx: &mut Context, peer: PeerAddr) {
         let mut path = Path { is_validated: false, ..cx.path_to(peer) };
         if !cx.members.is_alive(peer) {
             // It may have returned a token without knowing this node, and so without keeping it.
@@ -90,7 +90,7 @@ impl AntiEntropy {
     pub(super) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
-        peer: Peer,
+        peer: PeerAddr,
         fingerprint: u64,
         is_busy: bool,
     ) {
@@ -107,7 +107,7 @@ impl AntiEntropy {
     }
 
     /// A node that is cut off from its neighbors gets changes from a `substitute`.
-    pub(super) fn handle_interval(&mut self, cx: &mut Context, substitute: Option<Peer>) {
+    pub(super) fn handle_interval(&mut self, cx: &mut Context, substitute: Option<PeerAddr>) {
         self.calm = self.calm.saturating_add(1);
         self.review_in = self.review_in.saturating_sub(1);
         if let Some(peer) = substitute
@@ -218,8 +218,8 @@ fn review(cx: &mut Context, datagrams: usize) {
     for record in &mut records {
         // A peer that failed because this node was isolated still has the status *alive*, which
         // would make the receiver add it.
-        if record.status.state() == PeerState::Alive {
-            record.status = record.status.with(PeerState::Failed);
+        if record.status.state() == MemberState::Alive {
+            record.status = record.status.with(MemberState::Failed);
         }
     }
     cx.rng.shuffle(&mut records);
@@ -301,7 +301,7 @@ fn describe_ranges(cx: &mut Context, path: &Path, mut spans: Vec<Span>) {
 /// and returns its parts.
 fn describe_next_ranges(
     members: &Members,
-    from: Peer,
+    from: PeerAddr,
     spans: &mut VecDeque<Span>,
     room: usize,
 ) -> Vec<u8> {

@@ -60,12 +60,12 @@ fn put_sums(members: &Members, span: Span, parts: usize, out: &mut Vec<u8>) {
 mod tests {
     use super::*;
     use crate::instant::Instant;
-    use crate::member::Peer;
+    use crate::member::PeerAddr;
     use crate::protocol::state::{OwnMap, Progress, Record, Software, Status};
     use crate::protocol::wire::{Part, Parts};
 
     fn members(others: u16) -> Members {
-        let peer = |port: u16| Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)));
+        let peer = |port: u16| PeerAddr::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)));
         let mut members = Members::new(peer(500), None, OwnMap::new(1));
         for port in (1..=others).filter(|port| *port != 500) {
             let progress = Progress { generation: 1, max_version: 1, gc_version: 0 };
@@ -89,7 +89,7 @@ mod tests {
                 assert!(out.len() <= room, "{} bytes of {room} for {others}", out.len());
                 let parts: Vec<_> = Parts::new(&out, None, 1).map(Result::unwrap).collect();
                 assert!(Parts::new(&out, None, 1).are_well_formed());
-                assert_eq!((parts[0].0.from, parts.last().unwrap().0.to), (Peer::LOWEST, None));
+                assert_eq!((parts[0].0.from, parts.last().unwrap().0.to), (PeerAddr::LOWEST, None));
                 for (span, part) in parts {
                     match part {
                         Part::Sum(sum) => assert_eq!(sum, members.sum(span)),

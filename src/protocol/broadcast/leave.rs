@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::broadcast::ids::RumorIds;
 use crate::protocol::context::Context;
 use crate::protocol::path::Sender;
@@ -77,7 +77,7 @@ impl Leave {
         &mut self,
         now: Instant,
         members: &Members,
-        sender: Peer,
+        sender: PeerAddr,
         rumor: &Rumor<'_>,
     ) {
         for (id, _) in rumor.acks().flatten() {
@@ -85,7 +85,7 @@ impl Leave {
                 self.confirmed += 1;
             }
         }
-        let is_leaving_too = members.state(sender) == Some(PeerState::Left);
+        let is_leaving_too = members.state(sender) == Some(MemberState::Left);
         if is_leaving_too && !self.has_informed_all {
             self.has_informed_all = true;
             self.next_announcement = now;
@@ -98,7 +98,7 @@ impl Leave {
 /// is then not acked, so that the sender stays and serves the rest.
 pub(super) fn awaits_last_changes(members: &Members, sender: &Sender, rumor: &Rumor<'_>) -> bool {
     let Some(member) = members.get(sender.peer) else { return false };
-    if member.state() != PeerState::Left {
+    if member.state() != MemberState::Left {
         return false;
     }
     let mut records = rumor.records(sender.generation).flatten();
@@ -116,7 +116,7 @@ mod tests {
         let cx = &mut Context::with_peers(100);
         let mut leave = Leave::new(Instant::ZERO);
         let peer = cx.members.alive()[0];
-        membership::report(cx, peer, PeerState::Left, None);
+        membership::report(cx, peer, MemberState::Left, None);
         let mut ids = RumorIds::after(0);
         let sent = [(); 3].map(|()| {
             leave.announce(cx, Instant::MAX, &mut ids);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::broadcast::queue::{Due, Item, Queue};
 use crate::protocol::context::Context;
 use crate::protocol::path::RoundTrip;
@@ -57,7 +57,7 @@ struct Received {
 
 #[derive(Debug)]
 pub(super) struct Link {
-    pub(super) peer: Peer,
+    pub(super) peer: PeerAddr,
     pub(super) queue: Queue,
     leads_to_another_zone: bool,
     /// The batch period of this node's maps. The neighbor may have another one.
@@ -80,7 +80,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(cx: &Context, peer: Peer, period: Duration) -> Self {
+    pub(super) fn new(cx: &Context, peer: PeerAddr, period: Duration) -> Self {
         Link {
             peer,
             queue: Queue::default(),
@@ -297,7 +297,7 @@ mod tests {
             link.send(cx, 0, Due::ALL, false);
             link.next_deadline().unwrap() - cx.now
         };
-        let owner = Peer::LOWEST;
+        let owner = PeerAddr::LOWEST;
         assert_eq!(time_until_retry(Item::Map(owner, 0)).as_millis(), 1_500);
         assert_eq!(time_until_retry(Item::Record(owner)).as_millis(), 325);
     }

@@ -22,7 +22,7 @@ use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::output::Output;
@@ -78,7 +78,7 @@ impl Broadcast {
     }
 
     /// Follows the state of a peer. A new neighbor gets the changes that the old one did not ack.
-    pub(super) fn state_changed(&mut self, cx: &Context, peer: Peer) {
+    pub(super) fn state_changed(&mut self, cx: &Context, peer: PeerAddr) {
         self.shortcuts.state_changed(&cx.members, peer);
         let mut has_changed = false;
         for ring in &mut self.rings {
@@ -110,7 +110,7 @@ impl Broadcast {
         }
     }
 
-    fn link(&mut self, peer: Peer) -> Option<&mut Link> {
+    fn link(&mut self, peer: PeerAddr) -> Option<&mut Link> {
         self.links.iter_mut().find(|link| link.peer == peer)
     }
 
@@ -149,7 +149,7 @@ impl Broadcast {
     }
 
     /// Whether a rumor about a peer may be lost or late.
-    pub(super) fn may_miss(&self, now: Instant, peer: Peer) -> bool {
+    pub(super) fn may_miss(&self, now: Instant, peer: PeerAddr) -> bool {
         self.records.is_busy(now)
             || self.links.iter().any(|link| link.peer != peer && link.is_silent())
     }
@@ -190,7 +190,7 @@ impl Broadcast {
     }
 
     /// Notes that a peer has these deltas.
-    pub(super) fn skip(&mut self, members: &Members, peer: Peer, deltas: Deltas<'_>) {
+    pub(super) fn skip(&mut self, members: &Members, peer: PeerAddr, deltas: Deltas<'_>) {
         let Some(link) = self.link(peer) else { return };
         for part in deltas.flatten() {
             link.queue.skip_entries(members, part.owner, part.delta.progress());
@@ -286,7 +286,7 @@ impl Broadcast {
     }
 
     fn send_shortcuts(&mut self, cx: &mut Context) -> usize {
-        let neighbors: Vec<Peer> = self.links.iter().map(|link| link.peer).collect();
+        let neighbors: Vec<PeerAddr> = self.links.iter().map(|link| link.peer).collect();
         self.shortcuts.send(cx, &neighbors, self.is_cut_off())
     }
 
@@ -318,7 +318,7 @@ impl Broadcast {
     /// Begins to announce that this node is leaving.
     pub(super) fn leave(&mut self, now: Instant, members: &mut Members) {
         let status = members.own_record().status;
-        members.set_own_status(status.with(PeerState::Left));
+        members.set_own_status(status.with(MemberState::Left));
         if self.leave.is_none() {
             self.leave = Some(Leave::new(now));
         }
@@ -350,7 +350,7 @@ mod tests {
         broadcast.add(cx.now, &cx.members, item);
         broadcast.flush(cx, false);
         let old = broadcast.links[0].peer;
-        membership::report(cx, old, PeerState::Failed, None);
+        membership::report(cx, old, MemberState::Failed, None);
         broadcast.state_changed(cx, old);
         assert_eq!(broadcast.links.len(), 4);
         assert!(broadcast.links.iter().all(|link| link.peer != old && link.items().eq([item])));

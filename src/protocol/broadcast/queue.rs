@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::state::{Members, Progress, Record};
 use crate::protocol::wire::{Digest, Packed, Packer, Rumor, put_record, room_for_record};
 
@@ -16,9 +16,9 @@ const MAX_RECORDS: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
     /// Its record.
-    Record(Peer),
+    Record(PeerAddr),
     /// The entries of its map after this version.
-    Map(Peer, u64),
+    Map(PeerAddr, u64),
 }
 
 /// The kinds of changes whose turn has come.
@@ -36,11 +36,11 @@ impl Due {
 /// number of members, and overwritten values are never sent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    records: BTreeSet<Peer>,
+    records: BTreeSet<PeerAddr>,
     /// The versions up to which the receiver has these maps.
-    maps: BTreeMap<Peer, u64>,
+    maps: BTreeMap<PeerAddr, u64>,
     /// The owner that was sent last. Owners take turns in the order of their addresses.
-    last: Option<Peer>,
+    last: Option<PeerAddr>,
 }
 
 /// The content of one rumor.
@@ -110,7 +110,7 @@ impl Queue {
     }
 
     /// Notes how far the receiver has a map.
-    pub(super) fn skip_entries(&mut self, members: &Members, owner: Peer, theirs: Progress) {
+    pub(super) fn skip_entries(&mut self, members: &Members, owner: PeerAddr, theirs: Progress) {
         let Some(from) = self.maps.get_mut(&owner) else { return };
         let Some(member) = members.of_generation(owner, theirs.generation) else { return };
         *from = theirs.max_version.max(*from);
@@ -155,7 +155,7 @@ impl Queue {
     }
 
     /// The owner after the one that was sent last, or else the first one.
-    fn next_owner(&self) -> Option<Peer> {
+    fn next_owner(&self) -> Option<PeerAddr> {
         let start = self.last.map_or(Bound::Unbounded, Bound::Excluded);
         let later = self.maps.range((start, Bound::Unbounded)).next();
         let (owner, _) = later.or_else(|| self.maps.first_key_value())?;
@@ -169,7 +169,7 @@ impl Queue {
         &mut self,
         now: Instant,
         members: &Members,
-        owner: Peer,
+        owner: PeerAddr,
         record_bytes: usize,
         batch: &mut Batch,
     ) -> bool {

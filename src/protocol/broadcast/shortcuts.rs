@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::broadcast::queue::{Batch, Due, Item, Queue};
 use crate::protocol::context::{Context, sample};
 use crate::protocol::ring::Ring;
@@ -58,7 +58,7 @@ impl Shortcuts {
         }
     }
 
-    pub(super) fn state_changed(&mut self, members: &Members, peer: Peer) {
+    pub(super) fn state_changed(&mut self, members: &Members, peer: PeerAddr) {
         if let Some(ring) = &mut self.candidates {
             ring.update(peer, members);
         }
@@ -70,7 +70,7 @@ impl Shortcuts {
     }
 
     /// Queues a change for the other zones, if it is a change of this node's map.
-    pub(super) fn add_if_own(&mut self, now: Instant, me: Peer, item: Item) {
+    pub(super) fn add_if_own(&mut self, now: Instant, me: PeerAddr, item: Item) {
         let is_own = matches!(item, Item::Map(owner, _) if owner == me);
         let has_zone = self.candidates.is_some();
         if is_own && has_zone && now >= self.paused_until {
@@ -85,7 +85,12 @@ impl Shortcuts {
 
     /// Sends one rumor to members that aren't neighbors, and returns the size of all copies.
     /// `is_cut_off` tells whether the neighbors have stopped answering.
-    pub(super) fn send(&mut self, cx: &mut Context, neighbors: &[Peer], is_cut_off: bool) -> usize {
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Context,
+        neighbors: &[PeerAddr],
+        is_cut_off: bool,
+    ) -> usize {
         if self.random.is_empty() {
             let batch = only_batch(cx, &mut self.other_zones);
             let receivers = self.one_of_each_other_zone(&cx.members);
@@ -116,7 +121,7 @@ impl Shortcuts {
     }
 
     /// The result only changes with the members, so that the receivers see no gaps.
-    fn one_of_each_other_zone(&self, members: &Members) -> Vec<Peer> {
+    fn one_of_each_other_zone(&self, members: &Members) -> Vec<PeerAddr> {
         let mut zones = vec![members.own_zone()];
         let mut chosen = Vec::new();
         for peer in self.candidates.iter().flat_map(Ring::successors) {
@@ -155,7 +160,7 @@ fn changed_bytes(members: &Members, batch: &Batch, limit: usize) -> usize {
 }
 
 /// Draws up to `count` live peers in the zone of this node.
-fn sample_near(members: &Members, count: usize, rng: &mut Rng) -> Vec<Peer> {
+fn sample_near(members: &Members, count: usize, rng: &mut Rng) -> Vec<PeerAddr> {
     let mut peers = sample(members.alive(), count * DRAWS, rng);
     peers.retain(|peer| members.is_near(*peer));
     rng.shuffle(&mut peers);
@@ -164,7 +169,12 @@ fn sample_near(members: &Members, count: usize, rng: &mut Rng) -> Vec<Peer> {
 }
 
 /// Sends a batch to the receivers that aren't neighbors, and returns the size of all copies.
-fn send(cx: &mut Context, batch: &Batch, receivers: Vec<Peer>, neighbors: &[Peer]) -> usize {
+fn send(
+    cx: &mut Context,
+    batch: &Batch,
+    receivers: Vec<PeerAddr>,
+    neighbors: &[PeerAddr],
+) -> usize {
     let rumor = Message::Rumor(batch.rumor());
     let mut bytes = 0;
     for peer in receivers {

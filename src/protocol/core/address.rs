@@ -1,7 +1,7 @@
 //! Changes of this node's own address, which are possible until it has met a peer.
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::broadcast::Broadcast;
 use crate::protocol::core::Core;
 use crate::protocol::detector::Observers;
@@ -21,7 +21,7 @@ impl Core {
     ///
     /// Each of its entries is reported as deleted at the old address, and then as set at the new
     /// one. There are no events if the address is the same.
-    pub fn change_address(&mut self, now: Instant, new: Peer, out: &mut Output) {
+    pub fn change_address(&mut self, now: Instant, new: PeerAddr, out: &mut Output) {
         if !self.can_change_address() {
             return;
         }
@@ -44,7 +44,7 @@ impl Core {
         }
     }
 
-    fn move_to(&mut self, new: Peer) {
+    fn move_to(&mut self, new: PeerAddr) {
         let cx = &mut self.cx;
         maps::expire(cx);
         listing::report_own_entries_as_deleted(&cx.members, cx.now, &mut cx.out.events);

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
-use crate::member::{Peer, PeerInfo, PeerState};
+use crate::member::{Member, MemberState, PeerAddr};
 use crate::protocol::core::Core;
 use crate::protocol::incidents::History;
 use crate::protocol::join::{Answer, JoinId};
@@ -24,7 +24,7 @@ use crate::value::{RESERVED_PREFIX, Value};
 
 impl Core {
     /// The identity of this node.
-    pub fn me(&self) -> Peer {
+    pub fn me(&self) -> PeerAddr {
         self.cx.me()
     }
 
@@ -54,8 +54,8 @@ impl Core {
         let members = self.members();
         let backlogs = [self.broadcast.backlog(), self.transfers.backlog(), self.server.backlog()];
         Stats {
-            peers: members.len() - members.in_state(PeerState::Forgotten).len(),
-            alive: self.peers().filter(|(_, state)| *state == PeerState::Alive).count(),
+            peers: members.len() - members.in_state(MemberState::Forgotten).len(),
+            alive: self.peers().filter(|(_, state)| *state == MemberState::Alive).count(),
             own_keys: members.own().map().len(),
             backlog: backlogs.into_iter().max().unwrap_or(0),
             overloaded: self.broadcast.retry_after(self.cx.now).is_some() || self.is_behind(),
@@ -67,7 +67,7 @@ impl Core {
     /// Whether this node hears from no member at all, or all its peers have failed.
     pub fn is_isolated(&self) -> bool {
         if self.members().alive().is_empty() {
-            return !self.members().in_state(PeerState::Failed).is_empty();
+            return !self.members().in_state(MemberState::Failed).is_empty();
         }
         self.isolation.is_isolated()
     }
@@ -157,7 +157,7 @@ impl Core {
     pub(crate) fn begin_ping(
         &mut self,
         now: Instant,
-        peer: Peer,
+        peer: PeerAddr,
         out: &mut Output,
     ) -> Result<PingId, Error> {
         self.unless_left(now, out, |core| core.pings.begin(&mut core.cx, peer))
@@ -259,7 +259,9 @@ impl Core {
         changes: BTreeMap<&str, Option<Value>>,
         out: &mut Output,
     ) -> Result<(), Error> {
-        changes.keys().try_for_each(|key| check_not_reserved(key))?;
+        for key in changes.keys() {
+            check_not_reserved(key)?;
+        }
         self.unless_left(now, out, |core| maps::set_many(&mut core.cx, changes))?
     }
 
@@ -273,7 +275,9 @@ impl Core {
         changes: BTreeMap<&str, Option<Value>>,
         out: &mut Output,
     ) -> Result<(), Error> {
-        changes.keys().try_for_each(|key| check_not_reserved(key))?;
+        for key in changes.keys() {
+            check_not_reserved(key)?;
+        }
         self.unless_left(now, out, |core| maps::update(&mut core.cx, changes))?
     }
 
@@ -281,21 +285,21 @@ impl Core {
     ///
     /// # Errors
     /// [`Error::UnknownPeer`], and [`Error::StillAlive`], also for this node itself.
-    pub fn forget(&mut self, now: Instant, peer: Peer, out: &mut Output) -> Result<(), Error> {
+    pub fn forget(&mut self, now: Instant, peer: PeerAddr, out: &mut Output) -> Result<(), Error> {
         if peer == self.me() || self.members().is_alive(peer) {
             return Err(Error::StillAlive(self.members().name(peer)));
         }
         let status = match self.members().get(peer) {
-            Some(member) if member.state() != PeerState::Forgotten => member.status(),
+            Some(member) if member.state() != MemberState::Forgotten => member.status(),
             _ => return Err(Error::UnknownPeer(peer.into())),
         };
         self.step(now, out, |core| {
             let cx = &mut core.cx;
             if cx.members.is_out_of_reach(peer) {
                 // The other members may still reach the peer, so they aren't told.
-                membership::report(cx, peer, PeerState::Forgotten, None);
+                membership::report(cx, peer, MemberState::Forgotten, None);
             } else {
-                membership::set_status(cx, peer, status.with(PeerState::Forgotten));
+                membership::set_status(cx, peer, status.with(MemberState::Forgotten));
             }
         });
         Ok(())
@@ -320,29 +324,37 @@ impl Core {
     }
 
     /// The map of a member, which may be this node. `None` for an unknown one.
-    pub fn map(&self, peer: Peer) -> Option<&Map> {
+    pub fn map(&self, peer: PeerAddr) -> Option<&Map> {
         self.members().map_to_serve(peer).map(|served| served.map)
     }
 
+    /// The state in which the application sees a member, which may be this node.
+    pub fn listed_state(&self, peer: PeerAddr) -> Option<MemberState> {
+        if peer == self.me() {
+            return Some(self.members().own_record().status.state());
+        }
+        Some(self.members().get(peer)?.listed_state())
+    }
+
     /// The state of a member with details. The member may be this node.
-    pub fn peer(&self, now: Instant, peer: Peer) -> Option<PeerInfo> {
+    pub fn peer(&self, now: Instant, peer: PeerAddr) -> Option<Member> {
         let Record { progress, status, software, zone, .. } = self.members().record(peer)?;
         let member = self.members().get(peer);
         let state = member.map_or(status.state(), |member| member.listed_state());
-        if state == PeerState::Forgotten {
+        if state == MemberState::Forgotten {
             return None;
         }
         let awake = self.clock.at(now);
         let is_in_doubt =
             member.is_some_and(|member| member.is_suspected() || self.isolation.is_isolated());
-        Some(PeerInfo {
+        Some(Member {
             peer,
             name: self.members().name(peer),
             zone: zone.map(|zone| zone.as_str().to_owned()),
             generation: progress.generation,
             is_self: member.is_none(),
             state,
-            suspected: state == PeerState::Alive && is_in_doubt,
+            suspected: state == MemberState::Alive && is_in_doubt,
             duplicate: self.members().is_duplicate(peer),
             since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
@@ -358,14 +370,14 @@ impl Core {
     }
 
     /// The time since the last heartbeat of a peer, if this node observes it.
-    pub fn last_heartbeat(&self, now: Instant, peer: Peer) -> Option<Duration> {
+    pub fn last_heartbeat(&self, now: Instant, peer: PeerAddr) -> Option<Duration> {
         self.observers.last_heartbeat(peer).map(|at| self.clock.at(now) - at)
     }
 
     /// All peers with their states, in the order of their addresses.
-    pub fn peers(&self) -> impl Iterator<Item = (Peer, PeerState)> + '_ {
+    pub fn peers(&self) -> impl Iterator<Item = (PeerAddr, MemberState)> + '_ {
         let peers = self.members().iter().map(|(peer, member)| (peer, member.listed_state()));
-        peers.filter(|(_, state)| *state != PeerState::Forgotten)
+        peers.filter(|(_, state)| *state != MemberState::Forgotten)
     }
 
     /// Runs a [step](Core::step), or returns [`Error::Stopped`] if this node has left.

@@ -22,7 +22,7 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{Name, Peer};
+use crate::member::{Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
 use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Item};
@@ -78,7 +78,7 @@ impl Core {
     /// errors of [`Core::set`] for an initial key.
     pub fn new(
         config: Config,
-        me: Peer,
+        me: PeerAddr,
         now: Instant,
         unix_ms: u64,
         seed: u64,
@@ -171,7 +171,7 @@ impl Core {
     }
 
     /// The peer to get changes from while the mesh doesn't deliver them.
-    fn substitute_neighbor(&self) -> Option<Peer> {
+    fn substitute_neighbor(&self) -> Option<PeerAddr> {
         if self.broadcast.has_broken_bridge() {
             self.isolation.last_distant_sender()
         } else if self.broadcast.is_cut_off() {

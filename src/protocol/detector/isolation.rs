@@ -7,7 +7,7 @@ use log::Level;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::suspicion::round;
 use crate::protocol::membership;
@@ -21,9 +21,9 @@ const MAX_EXCUSE: u32 = 10;
 pub(crate) struct Isolation {
     /// When the last datagram arrived.
     last_heard: Option<Instant>,
-    last_sender: Option<Peer>,
+    last_sender: Option<PeerAddr>,
     /// The last sender that is not in the zone of this node.
-    distant_sender: Option<Peer>,
+    distant_sender: Option<PeerAddr>,
     is_isolated: bool,
     /// The time at which all peers are reported as failed.
     deadline: Option<Instant>,
@@ -41,17 +41,17 @@ impl Isolation {
     }
 
     /// The member that is most likely to answer.
-    pub(crate) fn last_sender(&self) -> Option<Peer> {
+    pub(crate) fn last_sender(&self) -> Option<PeerAddr> {
         self.last_sender
     }
 
     /// The member outside this node's zone that is most likely to answer.
-    pub(crate) fn last_distant_sender(&self) -> Option<Peer> {
+    pub(crate) fn last_distant_sender(&self) -> Option<PeerAddr> {
         self.distant_sender
     }
 
     /// Notes a datagram. Returns whether it ends an isolation.
-    pub(crate) fn hear(&mut self, cx: &mut Context, sender: Peer) -> bool {
+    pub(crate) fn hear(&mut self, cx: &mut Context, sender: PeerAddr) -> bool {
         self.last_heard = Some(cx.awake);
         self.last_sender = Some(sender);
         if !cx.members.is_near(sender) {
@@ -114,10 +114,10 @@ impl Isolation {
         }
         self.deadline = None;
         // Duplicates go first, so that no name passes to one that is about to fail as well.
-        let (duplicates, holders): (Vec<Peer>, Vec<Peer>) =
+        let (duplicates, holders): (Vec<PeerAddr>, Vec<PeerAddr>) =
             cx.members.alive().iter().partition(|peer| cx.members.is_duplicate(**peer));
         for peer in duplicates.into_iter().chain(holders) {
-            membership::report(cx, peer, PeerState::Failed, None);
+            membership::report(cx, peer, MemberState::Failed, None);
         }
     }
 }

@@ -9,7 +9,7 @@ use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::isolation::Isolation;
@@ -53,7 +53,7 @@ const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 /// A member that this node observes.
 #[derive(Debug)]
 struct Observed {
-    peer: Peer,
+    peer: PeerAddr,
     /// The counter in the last heartbeat. 0 before the first one.
     counter: u64,
     detector: Detector,
@@ -62,7 +62,7 @@ struct Observed {
     /// The additional silence that is tolerated, because earlier reports were refuted.
     patience: Duration,
     /// The member that last reported a sign of life. It may be the only one that reaches both.
-    relay: Option<Peer>,
+    relay: Option<PeerAddr>,
     /// This node began to probe it without being its observer.
     is_swept: bool,
     probes: Probes,
@@ -94,7 +94,7 @@ struct SignOfLife {
     counter: u64,
     at: Instant,
     /// The member that reported it.
-    relay: Option<Peer>,
+    relay: Option<PeerAddr>,
     /// Whether it answers a probe, and so says nothing about the rhythm of the heartbeats.
     is_answer: bool,
 }
@@ -103,7 +103,7 @@ struct SignOfLife {
 #[derive(Debug)]
 struct Relayed {
     since: Instant,
-    peer: Peer,
+    peer: PeerAddr,
     observer: Path,
 }
 
@@ -111,7 +111,7 @@ struct Relayed {
 #[derive(Debug)]
 struct Reported {
     at: Instant,
-    peer: Peer,
+    peer: PeerAddr,
 }
 
 /// Sends heartbeats, and observes those of peers. Silence is measured on the clock that stands
@@ -186,8 +186,8 @@ impl Observers {
     }
 
     /// Follows the state of a peer.
-    pub(crate) fn state_changed(&mut self, cx: &mut Context, peer: Peer) {
-        if self.is_observer_of(peer) && cx.members.state(peer) == Some(PeerState::Left) {
+    pub(crate) fn state_changed(&mut self, cx: &mut Context, peer: PeerAddr) {
+        if self.is_observer_of(peer) && cx.members.state(peer) == Some(MemberState::Left) {
             // Another node with its address may have left. The peer then refutes this.
             cx.send_record_of(&cx.path_to(peer), peer);
         }
@@ -202,7 +202,7 @@ impl Observers {
 
     /// Makes the observed members match the ring.
     fn observe_predecessors(&mut self, awake: Instant) {
-        let predecessors: Vec<Peer> = self.ring.predecessors().collect();
+        let predecessors: Vec<PeerAddr> = self.ring.predecessors().collect();
         // A silent member stays, because its new observer has to begin from the start.
         self.observed.retain(|observed| {
             predecessors.contains(&observed.peer) || observed.is_swept || observed.is_silent()
@@ -216,7 +216,7 @@ impl Observers {
     ///
     /// The peer has forgotten how long the members that it observes have been silent, and it may
     /// restart again before it detects a failure. So this node probes those members once.
-    pub(crate) fn restarted(&mut self, cx: &Context, peer: Peer) {
+    pub(crate) fn restarted(&mut self, cx: &Context, peer: PeerAddr) {
         self.stop_observing(peer);
         self.reported.retain(|reported| reported.peer != peer);
         if !self.is_observer_of(peer) {
@@ -232,7 +232,7 @@ impl Observers {
     /// Publishes the failure of a suspect. If this node has reported it, it probes random members,
     /// whose observers may have failed too. A few survivors would otherwise detect all failures one
     /// after the other.
-    pub(crate) fn failed(&mut self, cx: &mut Context, peer: Peer) {
+    pub(crate) fn failed(&mut self, cx: &mut Context, peer: PeerAddr) {
         let Some(member) = cx.members.get(peer) else { return };
         let state = member.status().state();
         let phi = self.phi_of_failure(cx.awake, peer);
@@ -244,7 +244,7 @@ impl Observers {
     }
 
     /// The φ of a failed peer, if this node has observed its silence for the whole timeout.
-    fn phi_of_failure(&self, awake: Instant, peer: Peer) -> Option<f64> {
+    fn phi_of_failure(&self, awake: Instant, peer: PeerAddr) -> Option<f64> {
         let observed = self.get(peer)?;
         if awake < self.timeouts.fails_at(observed) {
             return None;
@@ -260,20 +260,20 @@ impl Observers {
     }
 
     /// The peers that have not answered a probe.
-    pub(crate) fn silent(&self) -> Vec<Peer> {
+    pub(crate) fn silent(&self) -> Vec<PeerAddr> {
         let silent = self.observed.iter().filter(|observed| observed.is_silent());
         silent.map(|observed| observed.peer).collect()
     }
 
     /// Observes these peers until their next sign of life, as far as there is room.
-    fn sweep(&mut self, awake: Instant, peers: impl Iterator<Item = Peer>) {
+    fn sweep(&mut self, awake: Instant, peers: impl Iterator<Item = PeerAddr>) {
         let room = MAX_PROBED.saturating_sub(self.observed.len());
         for peer in peers.take(room) {
             self.observe(awake, peer);
         }
     }
 
-    fn observe(&mut self, awake: Instant, peer: Peer) {
+    fn observe(&mut self, awake: Instant, peer: PeerAddr) {
         if self.get(peer).is_some() {
             return;
         }
@@ -289,13 +289,13 @@ impl Observers {
         });
     }
 
-    fn stop_observing(&mut self, peer: Peer) {
+    fn stop_observing(&mut self, peer: PeerAddr) {
         self.observed.retain(|observed| observed.peer != peer);
     }
 
     /// The fault may lie with an observer whose reports are refuted, so it waits longer each time
     /// (after Lifeguard: Dadgar, Phillips, Currey 2018, section IV).
-    fn patience(&self, peer: Peer) -> Duration {
+    fn patience(&self, peer: PeerAddr) -> Duration {
         let intervals = match self.reports_of(peer) {
             0 => 0,
             1 => 1,
@@ -307,33 +307,38 @@ impl Observers {
     }
 
     /// How often this node has reported a peer lately.
-    fn reports_of(&self, peer: Peer) -> usize {
+    fn reports_of(&self, peer: PeerAddr) -> usize {
         self.reported.iter().filter(|reported| reported.peer == peer).count()
     }
 
-    fn get(&self, peer: Peer) -> Option<&Observed> {
+    fn get(&self, peer: PeerAddr) -> Option<&Observed> {
         self.observed.iter().find(|observed| observed.peer == peer)
     }
 
-    fn get_mut(&mut self, peer: Peer) -> Option<&mut Observed> {
+    fn get_mut(&mut self, peer: PeerAddr) -> Option<&mut Observed> {
         self.observed.iter_mut().find(|observed| observed.peer == peer)
     }
 
-    fn is_observer_of(&self, peer: Peer) -> bool {
+    fn is_observer_of(&self, peer: PeerAddr) -> bool {
         self.ring.predecessors().any(|other| other == peer)
     }
 
     /// When the last heartbeat of an observed peer arrived.
-    pub(crate) fn last_heartbeat(&self, peer: Peer) -> Option<Instant> {
+    pub(crate) fn last_heartbeat(&self, peer: PeerAddr) -> Option<Instant> {
         self.get(peer)?.detector.last()
     }
 
     /// The suspicion level φ of an observed peer.
-    pub(crate) fn phi(&self, awake: Instant, peer: Peer) -> Option<f64> {
+    pub(crate) fn phi(&self, awake: Instant, peer: PeerAddr) -> Option<f64> {
         Some(self.get(peer)?.detector.phi(awake, &self.timeouts.failure))
     }
 
-    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        peer: PeerAddr,
+        heartbeat: &Heartbeat,
+    ) {
         let Heartbeat { counter, is_answer, .. } = *heartbeat;
         if !is_answer {
             self.only_answers_since = None;
@@ -356,7 +361,7 @@ impl Observers {
 
     /// Answers go to the address that a probe came from, but other heartbeats go to the advertised
     /// address. So if only answers arrive, that address doesn't work.
-    fn warn_of_wrong_address(&mut self, now: Instant, me: Peer, out: &mut Output) {
+    fn warn_of_wrong_address(&mut self, now: Instant, me: PeerAddr, out: &mut Output) {
         if self.warnings.allows_once_a_minute(now) {
             let text = format!(
                 "members answer this node, but cannot reach it at its advertised address {me}; \
@@ -393,7 +398,7 @@ impl Observers {
     }
 
     /// Ends the probes of a peer, unless this node already knows of this heartbeat or a later one.
-    fn note_sign_of_life(&mut self, peer: Peer, sign: SignOfLife) {
+    fn note_sign_of_life(&mut self, peer: PeerAddr, sign: SignOfLife) {
         let Some(index) = self.observed.iter().position(|observed| observed.peer == peer) else {
             return;
         };
@@ -420,7 +425,7 @@ impl Observers {
     }
 
     /// Answers a probe: with a heartbeat if it asks about this node, and otherwise with a report.
-    pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: Peer) {
+    pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: PeerAddr) {
         let path = sender.path.bare();
         if peer == cx.me() {
             let heartbeat = self.new_heartbeat(&cx.members, cx.has_joined);
@@ -440,7 +445,7 @@ impl Observers {
     }
 
     /// The last heartbeat of a peer that this node can vouch for. Without one, the counter is 0.
-    fn report_on(&self, awake: Instant, peer: Peer) -> Report {
+    fn report_on(&self, awake: Instant, peer: PeerAddr) -> Report {
         if let Some(observed) = self.get(peer)
             && let Some(at) = observed.detector.last()
             && at >= self.resumed
@@ -452,7 +457,7 @@ impl Observers {
 
     /// Probes a peer for an observer, which may be the only member that can't reach it. The
     /// observer gets a report when the peer answers.
-    fn relay_probe(&mut self, cx: &mut Context, peer: Peer, observer: Path) {
+    fn relay_probe(&mut self, cx: &mut Context, peer: PeerAddr, observer: Path) {
         let is_repeated = self
             .relayed
             .iter()
@@ -526,18 +531,18 @@ impl Observers {
     }
 
     /// Tells the cluster that a peer has failed, unless it is under suspicion already.
-    fn report_failure(&mut self, cx: &mut Context, peer: Peer) {
+    fn report_failure(&mut self, cx: &mut Context, peer: PeerAddr) {
         let Some(member) = cx.members.get(peer) else { return };
         if member.is_suspected() {
             return;
         }
-        membership::set_status(cx, peer, member.status().with(PeerState::Failed));
+        membership::set_status(cx, peer, member.status().with(MemberState::Failed));
         self.reported.truncate(MAX_PROBED - 1);
         self.reported.push_front(Reported { at: cx.awake, peer });
     }
 
     /// Notes that a peer has refuted a report. That is a sign of life, even if it is out of reach.
-    pub(crate) fn refuted(&mut self, awake: Instant, members: &Members, peer: Peer) {
+    pub(crate) fn refuted(&mut self, awake: Instant, members: &Members, peer: PeerAddr) {
         let patience = self.patience(peer);
         let Some(observed) = self.get_mut(peer) else { return };
         if members.is_doubted(peer) && observed.counter == 0 {
@@ -562,7 +567,7 @@ fn probe(
     cx: &mut Context,
     observed: &mut Observed,
     asks_others_from: Instant,
-    last_sender: Option<Peer>,
+    last_sender: Option<PeerAddr>,
 ) {
     let peer = observed.peer;
     let earlier = observed.probes;
@@ -596,7 +601,7 @@ fn probe(
 }
 
 /// The observers of `center` among `peers`, and the members that it observes.
-fn ring_around(members: &Members, center: Peer, peers: &[Peer]) -> Ring {
+fn ring_around(members: &Members, center: PeerAddr, peers: &[PeerAddr]) -> Ring {
     Ring::new(Ring::OBSERVERS, center, OBSERVERS, peers, members)
 }
 

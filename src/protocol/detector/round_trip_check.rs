@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::wire::Heartbeat;
@@ -33,7 +33,7 @@ pub(crate) struct RoundTripCheck {
 
 #[derive(Clone, Copy, Debug)]
 struct Check {
-    peer: Peer,
+    peer: PeerAddr,
     sent: Instant,
 }
 
@@ -54,7 +54,12 @@ impl RoundTripCheck {
 
     /// Takes the answer to a check. While the estimate is far off, the next check follows in the
     /// next interval.
-    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        peer: PeerAddr,
+        heartbeat: &Heartbeat,
+    ) {
         let Some(check) = self.pending else { return };
         if !heartbeat.is_answer || check.peer != peer {
             return;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::state::Members;
@@ -40,7 +40,7 @@ struct Suspicion {
 /// The peers under suspicion. Times are on the clock that stands still in pauses.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
-    suspects: BTreeMap<Peer, Suspicion>,
+    suspects: BTreeMap<PeerAddr, Suspicion>,
     deadline: Option<Instant>,
     questions: Limiter,
     /// Suspicions that would end before this time are extended, once.
@@ -58,7 +58,7 @@ pub(super) fn round(interval: Duration, round_trip: Duration) -> Duration {
 }
 
 impl Suspicions {
-    pub(crate) fn begin(&mut self, cx: &mut Context, peer: Peer) {
+    pub(crate) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round(cx.config.interval, cx.round_trip.mean());
         let asked = asks.then_some(0);
@@ -89,8 +89,8 @@ impl Suspicions {
     pub(crate) fn handle_deadline(
         &mut self,
         cx: &mut Context,
-        may_miss: impl Fn(Peer) -> bool,
-    ) -> Vec<Peer> {
+        may_miss: impl Fn(PeerAddr) -> bool,
+    ) -> Vec<PeerAddr> {
         let awake = cx.awake;
         self.drop_refuted(awake, &cx.members);
         let round = round(cx.config.interval, cx.round_trip.mean());

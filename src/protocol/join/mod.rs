@@ -14,7 +14,7 @@ use log::Level;
 
 use crate::config::{Config, seed_with_port};
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
@@ -72,7 +72,7 @@ pub(super) struct Joiner {
     has_heard_of_a_cluster: bool,
     contacts: Contacts,
     /// The live peers that had stopped answering this node at the last interval.
-    silent: Vec<Peer>,
+    silent: Vec<PeerAddr>,
     intervals_since_routine: usize,
     intervals_between_routines: usize,
     warnings: Limiter,
@@ -183,7 +183,8 @@ impl Joiner {
     pub(super) fn answered(&mut self, cx: &Context, id: u32, answer: &Answer) -> bool {
         let Some(Contact { to, sent, .. }) = self.contacts.take(cx.now, id) else { return false };
         // A datagram that really leads back to this node went to its port, and returns at once.
-        let is_own_port = to.port() == cx.me().addr().port() || to.port() == cx.config.bind.port();
+        let is_own_port =
+            to.port() == cx.me().socket_addr().port() || to.port() == cx.config.bind.port();
         let is_prompt = cx.now - sent <= MAX_ECHO_DELAY;
         let is_replay = *answer == Answer::Echo && !(is_own_port && is_prompt);
         if !is_replay {
@@ -220,7 +221,12 @@ impl Joiner {
     }
 
     /// Ends the search of each join if a heartbeat shows that this node knows all members.
-    pub(super) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+    pub(super) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        peer: PeerAddr,
+        heartbeat: &Heartbeat,
+    ) {
         if !agrees_on_members(&cx.members, heartbeat.fingerprint) {
             return;
         }
@@ -262,7 +268,7 @@ impl Joiner {
     }
 
     /// Whether any configured seed may lead somewhere other than to this node.
-    fn has_other_seeds(&self, me: Peer) -> bool {
+    fn has_other_seeds(&self, me: PeerAddr) -> bool {
         self.initial.seeds.iter().any(|seed| !seed.is_only(me))
     }
 
@@ -283,7 +289,7 @@ impl Joiner {
         if cx.has_joined {
             return;
         }
-        let is_seed = |seed: &Seed| seed.addresses().any(|peer| peer.addr() == from);
+        let is_seed = |seed: &Seed| seed.addresses().any(|peer| peer.socket_addr() == from);
         let shows_cluster = match reason {
             Refusal::WrongReceiver => self.is_open(cx),
             Refusal::UnknownKey | Refusal::Unencrypted | Refusal::WrongCluster => {
@@ -358,7 +364,7 @@ impl Joiner {
 
     /// Looks for failed peers and lost seeds. `silent` are the live peers that have stopped
     /// answering this node.
-    pub(super) fn handle_interval(&mut self, cx: &mut Context, silent: Vec<Peer>) {
+    pub(super) fn handle_interval(&mut self, cx: &mut Context, silent: Vec<PeerAddr>) {
         self.silent = silent;
         if let Some(remembered) = &mut self.remembered {
             remembered.refresh(&cx.members);
@@ -385,9 +391,9 @@ impl Joiner {
 
     /// Contacts the last address of a member. If it had a name, any later run with that name
     /// answers. Otherwise only the same run does, or a node that [is open](Joiner::is_open).
-    fn look_for(&mut self, cx: &mut Context, peer: Peer) {
+    fn look_for(&mut self, cx: &mut Context, peer: PeerAddr) {
         match cx.members.name(peer).as_given() {
-            Some(name) => self.contacts.send(cx, peer.addr(), name_hash(name)),
+            Some(name) => self.contacts.send(cx, peer.socket_addr(), name_hash(name)),
             None => cx.notify(Notice::Compare(peer)),
         }
     }
@@ -457,7 +463,7 @@ impl Joiner {
     fn look_up_seed(&mut self, cx: &mut Context, index: usize) {
         let seed = &mut self.initial.seeds[index];
         let was_answered = seed.look_up(&mut cx.out);
-        let mut known: Vec<Peer> = seed.addresses().collect();
+        let mut known: Vec<PeerAddr> = seed.addresses().collect();
         if was_answered && known.len() <= CONTACTS_PER_SEED {
             return;
         }
@@ -491,11 +497,12 @@ impl Joiner {
 ///
 /// That is 1/n for a peer that failed n intervals ago, but high enough that the cluster contacts at
 /// least one failed peer in each interval, on average.
-fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(Peer, f64)> {
-    let age = |peer: Peer| members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
-    let mut failed = members.in_state(PeerState::Failed).to_vec();
+fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(PeerAddr, f64)> {
+    let age =
+        |peer: PeerAddr| members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
+    let mut failed = members.in_state(MemberState::Failed).to_vec();
     // A peer may have been forgotten only because this node couldn't reach it.
-    for &peer in members.in_state(PeerState::Forgotten).iter().rev() {
+    for &peer in members.in_state(MemberState::Forgotten).iter().rev() {
         if age(peer) >= config.grace {
             break;
         }
@@ -509,7 +516,7 @@ fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(Pee
 }
 
 /// Whether a peer is alive, and nothing suggests otherwise.
-fn is_in_touch(members: &Members, silent: &[Peer], peer: Peer) -> bool {
+fn is_in_touch(members: &Members, silent: &[PeerAddr], peer: PeerAddr) -> bool {
     let is_suspected = members.get(peer).is_some_and(|member| member.is_suspected());
     members.is_alive(peer) && !is_suspected && !silent.contains(&peer)
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
 use crate::protocol::join::seed::{Answer, Seed};
@@ -59,7 +59,7 @@ enum Phase {
     },
     /// It is fetching the large values of these members up to these versions. Later values don't
     /// count, or a busy cluster could never be joined.
-    Values(Vec<(Peer, u64)>),
+    Values(Vec<(PeerAddr, u64)>),
     Done,
 }
 
@@ -130,7 +130,7 @@ impl Join {
     }
 
     /// Whether a running cluster has had the time to answer, or to find this node as its seed.
-    pub(super) fn has_waited(&self, now: Instant, me: Peer) -> bool {
+    pub(super) fn has_waited(&self, now: Instant, me: PeerAddr) -> bool {
         if self.seeds.iter().any(|seed| seed.is_untried(me)) {
             // DNS may be slow, or have very many addresses.
             return self.has_waited_long(now);
@@ -207,7 +207,7 @@ impl Join {
             }
         }
         // A probe is answered with a heartbeat, which contains the fingerprint.
-        let live_seeds: Vec<Peer> = self.live_seeds(&cx.members).collect();
+        let live_seeds: Vec<PeerAddr> = self.live_seeds(&cx.members).collect();
         if let Some(seed) = cx.rng.choice(live_seeds)
             && Some(seed) != random_peer
         {
@@ -228,20 +228,20 @@ impl Join {
         self.backoff = (self.backoff * 2).min(self.interval);
     }
 
-    fn live_seeds<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = Peer> + 'a {
+    fn live_seeds<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = PeerAddr> + 'a {
         self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
     }
 
     /// Whether a peer can speak for the cluster of the seeds. The peers that this node had before
     /// the join began may never have heard of it.
-    pub(super) fn knows_the_seeds(&self, members: &Members, peer: Peer) -> bool {
+    pub(super) fn knows_the_seeds(&self, members: &Members, peer: PeerAddr) -> bool {
         let is_new = members.get(peer).is_some_and(|member| member.since() >= self.began);
         self.live_seeds(members).any(|seed| is_new || seed == peer)
     }
 
     /// Notes that this node agrees with a peer on the members, and fetches any entries that the
     /// peer has and this node lacks.
-    pub(super) fn agree(&mut self, cx: &mut Context, peer: Peer, heartbeat: &Heartbeat) {
+    pub(super) fn agree(&mut self, cx: &mut Context, peer: PeerAddr, heartbeat: &Heartbeat) {
         self.phase = Phase::Entries { agreed: cx.now };
         if heartbeat.fingerprint == cx.members.fingerprint() {
             return;
@@ -330,7 +330,7 @@ impl Join {
 }
 
 /// A live member whose map exceeds this node's limits, so that some entries were skipped.
-fn over_limit(members: &Members) -> Option<Peer> {
-    let is_over_limit = |peer: &Peer| members.get(*peer).is_some_and(Member::is_over_limit);
+fn over_limit(members: &Members) -> Option<PeerAddr> {
+    let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Member::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::fmt::Write;
 
-use crate::member::{Name, Peer};
+use crate::member::{Name, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
 use crate::protocol::state::Members;
@@ -16,7 +16,7 @@ const MAX_PEERS: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Remembered {
     /// The peers that were alive most recently come first.
-    peers: VecDeque<(Peer, Name)>,
+    peers: VecDeque<(PeerAddr, Name)>,
     /// The index of the peer whose turn is next.
     turn: usize,
 }
@@ -47,7 +47,7 @@ impl Remembered {
     pub(super) fn to_text(&self, cluster: &str) -> String {
         let mut text = heading(cluster) + "\n";
         for (peer, name) in &self.peers {
-            let _ = match name.as_peer() {
+            let _ = match name.as_addr() {
                 Some(_) => writeln!(text, "{peer}"),
                 None => writeln!(text, "{peer} {name}"),
             };
@@ -67,7 +67,7 @@ impl Remembered {
         let me = members.me();
         let later = members.iter().filter(|(peer, _)| *peer > me);
         let earlier = members.iter().take_while(|(peer, _)| *peer < me);
-        let alive: Vec<Peer> = later
+        let alive: Vec<PeerAddr> = later
             .chain(earlier)
             .map(|(peer, _)| peer)
             .filter(|peer| members.is_listed_alive(*peer))
@@ -92,7 +92,7 @@ impl Remembered {
             let (peer, name) = &self.peers[self.turn];
             let is_missing = *peer != cx.me() && !cx.members.is_alive(*peer);
             if is_missing && cx.can_reach(*peer) {
-                contacts.send(cx, peer.addr(), receiver(&cx.members, *peer, name));
+                contacts.send(cx, peer.socket_addr(), receiver(&cx.members, *peer, name));
                 left -= 1;
             }
         }
@@ -105,7 +105,7 @@ fn heading(cluster: &str) -> String {
 
 /// Who should answer at the address of a remembered peer. It may belong to another cluster by now,
 /// so a node that has company says as exactly as it can whom it is looking for.
-fn receiver(members: &Members, peer: Peer, name: &Name) -> u32 {
+fn receiver(members: &Members, peer: PeerAddr, name: &Name) -> u32 {
     if members.alive().is_empty() {
         return ANYONE;
     }

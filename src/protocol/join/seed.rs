@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
 use crate::protocol::output::Output;
@@ -28,7 +28,7 @@ pub(crate) enum Answer {
     NotSent(String),
     Pending,
     /// This member answered. It may advertise another address.
-    Member(Peer),
+    Member(PeerAddr),
     /// The contact came back to this node.
     Echo,
     OtherCluster(String),
@@ -84,12 +84,12 @@ impl Seed {
     }
 
     /// The addresses of the last lookup that succeeded.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.addresses.iter().map(|address| address.addr.into())
     }
 
     /// The members that may be behind the addresses.
-    pub(super) fn members(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub(super) fn members(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         let answered = self.addresses.iter().filter_map(|address| match address.answer {
             Answer::Member(peer) => Some(peer),
             _ => None,
@@ -98,17 +98,17 @@ impl Seed {
     }
 
     /// Whether any address leads to this node.
-    pub(super) fn includes(&self, me: Peer) -> bool {
+    pub(super) fn includes(&self, me: PeerAddr) -> bool {
         self.addresses.iter().any(|address| address.is_own(me))
     }
 
     /// Whether the seed leads to this node and nowhere else.
-    pub(super) fn is_only(&self, me: Peer) -> bool {
+    pub(super) fn is_only(&self, me: PeerAddr) -> bool {
         !self.addresses.is_empty() && self.addresses.iter().all(|address| address.is_own(me))
     }
 
     /// Whether the seed hasn't had a chance to answer yet.
-    pub(super) fn is_untried(&self, me: Peer) -> bool {
+    pub(super) fn is_untried(&self, me: PeerAddr) -> bool {
         let is_untried =
             |address: &Address| address.answer == Answer::NotAsked && !address.is_own(me);
         self.lookup == Lookup::Outstanding || self.addresses.iter().any(is_untried)
@@ -160,7 +160,7 @@ impl Seed {
         cx: &mut Context,
         contacts: &mut Contacts,
         count: usize,
-        is_in_touch: impl Fn(&Members, Peer) -> bool,
+        is_in_touch: impl Fn(&Members, PeerAddr) -> bool,
     ) {
         let mut left = count;
         for _ in 0..self.addresses.len() {
@@ -168,7 +168,7 @@ impl Seed {
                 return;
             }
             let address = &mut self.addresses[0];
-            let peer = Peer::from(address.addr);
+            let peer = PeerAddr::from(address.addr);
             if let Some(reason) = peer.unreachable_because() {
                 address.answer = Answer::NotSent(reason.to_owned());
             } else if is_in_touch(&cx.members, peer) {
@@ -193,7 +193,7 @@ impl Seed {
     }
 
     /// Says what happened at each address. `is_provisional` tells whether `me` is a placeholder.
-    pub(super) fn report(&self, me: Peer, is_provisional: bool) -> String {
+    pub(super) fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
         // Silence says the least, so it comes last.
         let (silent, mut addresses): (Vec<&Address>, Vec<&Address>) =
             self.addresses.iter().partition(|address| address.answer == Answer::Pending);
@@ -221,8 +221,8 @@ impl Address {
         Address { addr, answer: Answer::NotAsked, echoes: 0 }
     }
 
-    fn is_own(&self, me: Peer) -> bool {
-        Peer::from(self.addr) == me || self.echoes >= ECHOES
+    fn is_own(&self, me: PeerAddr) -> bool {
+        PeerAddr::from(self.addr) == me || self.echoes >= ECHOES
     }
 
     /// Notes that a contact is being sent. Answers that explain why a join fails stay until there
@@ -236,8 +236,8 @@ impl Address {
         }
     }
 
-    fn report(&self, me: Peer, is_provisional: bool) -> String {
-        let is_on_loopback = me.addr().ip().is_loopback() && !is_provisional;
+    fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
+        let is_on_loopback = me.socket_addr().ip().is_loopback() && !is_provisional;
         let outcome = match &self.answer {
             _ if self.is_own(me) => "is this node itself",
             Answer::Echo => "sent this node's own datagram back",

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::state::{Members, Record};
@@ -35,12 +35,12 @@ pub(crate) enum SentAs {
 }
 
 /// Believes a record that was just applied, if it is fresh.
-pub(crate) fn weigh(cx: &mut Context, sender: Peer, record: &Record, sent_as: SentAs) {
+pub(crate) fn weigh(cx: &mut Context, sender: PeerAddr, record: &Record, sent_as: SentAs) {
     let peer = record.peer;
     let Some(member) = cx.members.get(peer) else { return };
     let is_current =
         member.generation() == record.progress.generation && member.status() == record.status;
-    let says_alive = is_current && record.status.state() == PeerState::Alive;
+    let says_alive = is_current && record.status.state() == MemberState::Alive;
     if !says_alive || !cx.members.is_doubted(peer) {
         return;
     }
@@ -55,7 +55,7 @@ pub(crate) fn weigh(cx: &mut Context, sender: Peer, record: &Record, sent_as: Se
 }
 
 /// Notes a sign of life of a peer, and starts the rumor that was held back while it was doubted.
-pub(crate) fn confirm(cx: &mut Context, peer: Peer) {
+pub(crate) fn confirm(cx: &mut Context, peer: PeerAddr) {
     if cx.members.is_doubted(peer) {
         believe(cx, peer);
         // To a node that is joining, everyone is news.
@@ -66,7 +66,7 @@ pub(crate) fn confirm(cx: &mut Context, peer: Peer) {
 }
 
 /// Whether the record of a peer says that it is alive, and there is only hearsay for that.
-pub(crate) fn is_unconfirmed(members: &Members, peer: Peer) -> bool {
+pub(crate) fn is_unconfirmed(members: &Members, peer: PeerAddr) -> bool {
     members.is_doubted(peer) && members.get(peer).is_some_and(|member| !member.is_suspected())
 }
 
@@ -74,13 +74,13 @@ pub(crate) fn is_unconfirmed(members: &Members, peer: Peer) -> bool {
 /// heard of them before is old now.
 pub(crate) fn doubt_unreported(members: &mut Members) {
     let duplicates = members.duplicates().iter().copied().filter(|peer| members.is_alive(*peer));
-    let unreported: Vec<Peer> = members.pending().chain(duplicates).collect();
+    let unreported: Vec<PeerAddr> = members.pending().chain(duplicates).collect();
     for peer in unreported {
         members.set_doubted(peer, true);
     }
 }
 
-fn believe(cx: &mut Context, peer: Peer) {
+fn believe(cx: &mut Context, peer: PeerAddr) {
     cx.members.set_doubted(peer, false);
     cx.members.change(peer, |member| member.was_confirmed = true);
     listing::update(cx, peer, None);
@@ -94,7 +94,7 @@ fn is_young(wall_clock: u64, members: &Members, interval: Duration, record: &Rec
     age <= MIN_YOUTH.max(interval * YOUNG_INTERVALS).max(cluster_start)
 }
 
-fn is_established(now: Instant, members: &Members, interval: Duration, peer: Peer) -> bool {
+fn is_established(now: Instant, members: &Members, interval: Duration, peer: PeerAddr) -> bool {
     let alive_for = members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
     members.is_listed_alive(peer) && alive_for >= interval * ESTABLISHED_INTERVALS
 }

@@ -7,7 +7,7 @@ mod refutation;
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::maps::{change_member, is_short_of_memory};
@@ -23,7 +23,7 @@ pub(super) use refutation::{Refutation, first_generation};
 pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> {
     let Record { peer, status, .. } = *record;
     let generation = record.progress.generation;
-    let says_alive = status.state() == PeerState::Alive;
+    let says_alive = status.state() == MemberState::Alive;
     let member = cx.members.get(peer);
     let known_generation = member.map_or(0, |member| member.generation());
     let max_generation = known_generation.max(cx.generation()).saturating_add(MAX_GENERATION_JUMP);
@@ -42,13 +42,13 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
         return Ok(false);
     }
     let has_restarted = generation > known_generation;
-    let is_forgotten = member.state() == PeerState::Forgotten;
+    let is_forgotten = member.state() == MemberState::Forgotten;
     if is_forgotten && has_restarted && !says_alive {
         // There is nothing to report, but the record keeps an older one from bringing the peer back.
         let now = cx.now;
         cx.members.change(peer, |member| {
             member.restart(now, record, |_| ());
-            member.change_state(now, status, PeerState::Forgotten);
+            member.change_state(now, status, MemberState::Forgotten);
         });
         return Ok(false);
     }
@@ -70,9 +70,9 @@ pub(super) fn heartbeat(cx: &mut Context, sender: &Sender, status: Status) -> bo
             cx.send_record_of(&sender.path, sender.peer);
             false
         }
-        Some(member) if member.state() != PeerState::Forgotten => {
+        Some(member) if member.state() != MemberState::Forgotten => {
             set_status(cx, sender.peer, status);
-            status.state() == PeerState::Alive
+            status.state() == MemberState::Alive
         }
         _ => {
             // This node doesn't list the sender, so it needs the sender's record first.
@@ -97,7 +97,8 @@ pub(super) fn correct(cx: &mut Context, sender: &Sender, records: &[Record]) {
 }
 
 fn needs_correction(members: &Members, mine: &Record, theirs: &Record) -> bool {
-    let has_ended = matches!(members.state(mine.peer), Some(PeerState::Failed | PeerState::Left));
+    let has_ended =
+        matches!(members.state(mine.peer), Some(MemberState::Failed | MemberState::Left));
     let lacks_last_entries = has_ended
         && mine.status == theirs.status
         && mine.progress.max_version > theirs.progress.max_version
@@ -111,7 +112,7 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
     }
     if cx.members.len() >= cx.config.limits.peers {
         let replaced = cx.members.replaceable().ok_or(Refusal::TooManyPeers)?;
-        report(cx, replaced, PeerState::Forgotten, None);
+        report(cx, replaced, MemberState::Forgotten, None);
         cx.members.remove(replaced);
     }
     cx.members.insert(cx.now, record);
@@ -139,12 +140,12 @@ fn restart(cx: &mut Context, record: &Record) {
     let peer = record.peer;
     let generation = record.progress.generation;
     let state = state_after(cx, peer, record.status);
-    if cx.members.state(peer) == Some(PeerState::Forgotten) {
+    if cx.members.state(peer) == Some(MemberState::Forgotten) {
         // Its old name has been reported gone already.
         cx.members.set_name(peer, peer.into());
     }
     listing::begin_generation(&mut cx.members, peer, generation, &mut cx.out.events);
-    cx.members.set_doubted(peer, state == PeerState::Alive);
+    cx.members.set_doubted(peer, state == MemberState::Alive);
     let now = cx.now;
     change_member(cx, peer, Some(generation), |member, changed| {
         // If the new map is empty, the old entries disappear at once.
@@ -157,7 +158,7 @@ fn restart(cx: &mut Context, record: &Record) {
 }
 
 /// Updates the listing of a peer if its map has arrived.
-pub(super) fn check_arrival(cx: &mut Context, peer: Peer) {
+pub(super) fn check_arrival(cx: &mut Context, peer: PeerAddr) {
     let has_arrived = cx.members.change(peer, |member| member.finish_arrival()).unwrap_or(false);
     if has_arrived {
         listing::update(cx, peer, None);
@@ -165,7 +166,7 @@ pub(super) fn check_arrival(cx: &mut Context, peer: Peer) {
 }
 
 /// Changes the status of a peer if the new one is higher, or confirms that it is alive.
-pub(super) fn set_status(cx: &mut Context, peer: Peer, status: Status) {
+pub(super) fn set_status(cx: &mut Context, peer: PeerAddr, status: Status) {
     let Some(member) = cx.members.get(peer) else { return };
     if !member.is_changed_by(status) {
         return;
@@ -174,7 +175,7 @@ pub(super) fn set_status(cx: &mut Context, peer: Peer, status: Status) {
     let old_state = member.state();
     let state = match old_state {
         // Its status still rises, so that no record with a lower one brings it back.
-        PeerState::Forgotten => PeerState::Forgotten,
+        MemberState::Forgotten => MemberState::Forgotten,
         _ => state_after(cx, peer, status),
     };
     cx.members.change(peer, |member| member.change_state(cx.now, status, state));
@@ -184,44 +185,44 @@ pub(super) fn set_status(cx: &mut Context, peer: Peer, status: Status) {
     if status != old_status {
         cx.notify(Notice::RecordChanged(peer));
     }
-    if status.state() == PeerState::Alive {
+    if status.state() == MemberState::Alive {
         cx.notify(Notice::Returned(peer));
     }
 }
 
 /// The state to report for a new status. *Failed* and *forgotten* are claims of other members, so
 /// they only begin the suspicion of a live peer.
-fn state_after(cx: &mut Context, peer: Peer, status: Status) -> PeerState {
+fn state_after(cx: &mut Context, peer: PeerAddr, status: Status) -> MemberState {
     match status.state() {
-        PeerState::Failed | PeerState::Forgotten if cx.members.is_alive(peer) => {
+        MemberState::Failed | MemberState::Forgotten if cx.members.is_alive(peer) => {
             cx.notify(Notice::Suspected(peer));
-            PeerState::Alive
+            MemberState::Alive
         }
         state => state,
     }
 }
 
 /// Reports a state to the application. The status that other members receive stays as it is.
-pub(super) fn report(cx: &mut Context, peer: Peer, state: PeerState, phi: Option<f64>) {
+pub(super) fn report(cx: &mut Context, peer: PeerAddr, state: MemberState, phi: Option<f64>) {
     if cx.members.state(peer) != Some(state) {
         cx.members.change(peer, |member| member.change_state(cx.now, member.status(), state));
         publish(cx, peer, phi);
     }
 }
 
-fn publish(cx: &mut Context, peer: Peer, phi: Option<f64>) {
+fn publish(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     cx.notify(Notice::StateChanged(peer));
     listing::update(cx, peer, phi);
 }
 
 /// When the next grace period ends, and for which peer.
-pub(super) fn next_forgotten(members: &Members, grace: Duration) -> Option<(Instant, Peer)> {
+pub(super) fn next_forgotten(members: &Members, grace: Duration) -> Option<(Instant, PeerAddr)> {
     let oldest_in = |state| {
         let peer = *members.in_state(state).first()?;
         let due = members.get(peer)?.since() + grace;
         Some((due, peer))
     };
-    [PeerState::Failed, PeerState::Left].into_iter().filter_map(oldest_in).min()
+    [MemberState::Failed, MemberState::Left].into_iter().filter_map(oldest_in).min()
 }
 
 /// Forgets the peers whose grace period has ended.
@@ -229,7 +230,7 @@ pub(super) fn forget_old_peers(cx: &mut Context) {
     while let Some((due, peer)) = next_forgotten(&cx.members, cx.config.grace)
         && due <= cx.now
     {
-        report(cx, peer, PeerState::Forgotten, None);
+        report(cx, peer, MemberState::Forgotten, None);
     }
 }
 
@@ -240,6 +241,6 @@ pub(super) fn free_memory(cx: &mut Context) {
         let Some(peer) = cx.members.ended().find(|peer| !cx.members.is_out_of_reach(*peer)) else {
             return;
         };
-        report(cx, peer, PeerState::Forgotten, None);
+        report(cx, peer, MemberState::Forgotten, None);
     }
 }

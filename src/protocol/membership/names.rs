@@ -3,7 +3,7 @@
 use log::Level;
 
 use crate::event::Event;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::membership::refutation::take_generation_above;
@@ -33,14 +33,14 @@ impl NameConflicts {
     /// Probes one of the live peers that have this node's name, to get a heartbeat from it.
     pub(crate) fn handle_interval(cx: &mut Context) {
         let name = cx.members.name(cx.me());
-        let peers: Vec<Peer> =
+        let peers: Vec<PeerAddr> =
             cx.members.claimants(&name).filter(|peer| cx.members.is_alive(*peer)).collect();
         if let Some(peer) = cx.rng.choice(peers) {
             cx.send_probe(peer);
         }
     }
 
-    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: Peer) {
+    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: PeerAddr) {
         let name = cx.members.name(cx.me());
         // A peer that is joining may still have the name of an earlier node at its address.
         let is_named =

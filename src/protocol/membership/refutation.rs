@@ -7,7 +7,7 @@ use fastrand::Rng;
 use log::Level;
 
 use crate::event::Event;
-use crate::member::PeerState;
+use crate::member::MemberState;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::state::{OwnMap, Progress, Status};
@@ -54,7 +54,7 @@ impl Refutation {
     ) {
         let own = cx.members.own_record();
         let mine = own.progress;
-        if own.status.state() == PeerState::Left || claim.generation < mine.generation {
+        if own.status.state() == MemberState::Left || claim.generation < mine.generation {
             return;
         }
         let is_ahead = claim.generation > mine.generation
@@ -92,7 +92,7 @@ impl Refutation {
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
-        claimed: PeerState,
+        claimed: MemberState,
         refuted: Status,
     ) {
         if !self.incarnations.allows(cx.now, cx.config.interval / 10, 10) {

@@ -16,7 +16,7 @@ use fastrand::Rng;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 
 pub(super) use round_trip::RoundTrip;
 
@@ -58,7 +58,7 @@ impl Tokens {
 
     fn of(&self, epoch: u64, addr: SocketAddr) -> NonZeroU32 {
         let mut hasher = SipHasher13::new_with_keys(self.secret[0], self.secret[1]);
-        hasher.write(&Peer::from(addr).to_wire());
+        hasher.write(&PeerAddr::from(addr).to_wire());
         hasher.write_u64(epoch);
         NonZeroU32::new(hasher.finish() as u32).unwrap_or(NonZeroU32::MIN)
     }
@@ -93,7 +93,7 @@ impl Path {
 /// The sender of a datagram that was made for this generation of the node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sender {
-    pub(crate) peer: Peer,
+    pub(crate) peer: PeerAddr,
     pub(crate) generation: u64,
     pub(crate) from: SocketAddr,
     /// The path for answers.

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use crate::instant::Instant;
-use crate::member::{Name, Peer, PeerState};
+use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::map::Map;
 use crate::protocol::state::own::Change;
@@ -45,7 +45,7 @@ pub struct Member {
     status: Status,
     /// Overrides the state in `status` for the application, until the next change or sign of life.
     /// It is never sent to other members.
-    reported: Option<PeerState>,
+    reported: Option<MemberState>,
     software: Software,
     /// Boxed, so that a cluster without zones doesn't pay for them.
     zone: Option<Box<Zone>>,
@@ -93,7 +93,7 @@ impl Member {
         let mut copy = self.copy.take().unwrap_or_default();
         copy.restart(now, &record.progress, changed);
         self.generation = record.progress.generation;
-        if record.status.state() == PeerState::Alive {
+        if record.status.state() == MemberState::Alive {
             self.since = now;
         }
         self.software = record.software;
@@ -119,27 +119,27 @@ impl Member {
     }
 
     /// The state of the peer, as this node reports it.
-    pub fn state(&self) -> PeerState {
+    pub fn state(&self) -> MemberState {
         self.reported.unwrap_or(self.status.state())
     }
 
     /// The state that the application sees.
-    pub fn listed_state(&self) -> PeerState {
+    pub fn listed_state(&self) -> MemberState {
         match self.listed {
-            Listed::Joining => PeerState::Joining,
-            Listed::Alive | Listed::Restarting => PeerState::Alive,
-            Listed::Failed => PeerState::Failed,
-            Listed::Left => PeerState::Left,
-            Listed::Forgotten => PeerState::Forgotten,
+            Listed::Joining => MemberState::Joining,
+            Listed::Alive | Listed::Restarting => MemberState::Alive,
+            Listed::Failed => MemberState::Failed,
+            Listed::Left => MemberState::Left,
+            Listed::Forgotten => MemberState::Forgotten,
         }
     }
 
     /// The name of this generation of the peer. `None` until enough of its map has arrived to tell.
-    pub fn name_in_map(&self, peer: Peer) -> Option<Name> {
+    pub fn name_in_map(&self, peer: PeerAddr) -> Option<Name> {
         let version = self.progress().max_version;
         let is_complete = version >= self.map().owner_version.max(1);
         let may_lack_name = version < NAME_VERSION && !is_complete;
-        if self.state() == PeerState::Forgotten || may_lack_name {
+        if self.state() == MemberState::Forgotten || may_lack_name {
             return None;
         }
         Some(self.given_name().unwrap_or(peer.into()))
@@ -174,7 +174,7 @@ impl Member {
 
     /// Whether a member has reported the peer as failed, and it may still refute that.
     pub fn is_suspected(&self) -> bool {
-        self.reported == Some(PeerState::Alive)
+        self.reported == Some(MemberState::Alive)
     }
 
     /// The time of the last change of state, or of the last restart.
@@ -183,13 +183,13 @@ impl Member {
     }
 
     /// Changes the status, and the state that this node reports. A forgotten peer loses its map.
-    pub fn change_state(&mut self, now: Instant, status: Status, state: PeerState) {
+    pub fn change_state(&mut self, now: Instant, status: Status, state: MemberState) {
         if state != self.state() {
             self.since = now;
         }
         self.status = status;
         self.reported = if state == status.state() { None } else { Some(state) };
-        if state == PeerState::Forgotten {
+        if state == MemberState::Forgotten {
             self.copy = None;
             self.named_in = 0;
             self.was_confirmed = false;
@@ -198,8 +198,9 @@ impl Member {
 
     /// Whether a record with this status would change what this node reports.
     pub fn is_changed_by(&self, status: Status) -> bool {
-        let is_confirmed =
-            self.reported.is_some() && status == self.status && status.state() == PeerState::Alive;
+        let is_confirmed = self.reported.is_some()
+            && status == self.status
+            && status.state() == MemberState::Alive;
         status > self.status || is_confirmed
     }
 
@@ -230,10 +231,10 @@ impl Member {
     }
 
     /// The record that this node sends about the peer.
-    pub fn record(&self, peer: Peer) -> Record {
+    pub fn record(&self, peer: PeerAddr) -> Record {
         let mut progress = self.progress();
         let mut sum = self.copy.as_ref().map_or(Some(0), |copy| copy.sum());
-        if self.state() == PeerState::Forgotten {
+        if self.state() == MemberState::Forgotten {
             // Its map was dropped, which is not the same as being empty.
             progress.max_version = 0;
             sum = None;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::instant::Instant;
-use crate::member::{Name, Peer, PeerState};
+use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::entry::Entry;
 use crate::protocol::state::map::Map;
@@ -13,21 +13,21 @@ use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
 use crate::zone::Zone;
 
-/// A range of addresses, in the order of [`Peer`].
+/// A range of addresses, in the order of [`PeerAddr`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The first address.
-    pub from: Peer,
+    pub from: PeerAddr,
     /// The end, excluded. `None` for the end of all addresses.
-    pub to: Option<Peer>,
+    pub to: Option<PeerAddr>,
 }
 
 impl Span {
     /// All addresses.
-    pub const ALL: Span = Span { from: Peer::LOWEST, to: None };
+    pub const ALL: Span = Span { from: PeerAddr::LOWEST, to: None };
 
     /// Whether the address is within the range.
-    pub fn contains(&self, peer: Peer) -> bool {
+    pub fn contains(&self, peer: PeerAddr) -> bool {
         peer >= self.from && self.to.is_none_or(|to| peer < to)
     }
 }
@@ -49,7 +49,7 @@ pub struct ServedMap<'a> {
 /// live members. Members with the same fingerprint agree on who is alive, and on all their maps.
 #[derive(Clone, Debug)]
 pub struct Members {
-    me: Peer,
+    me: PeerAddr,
     status: Status,
     own_zone: Option<Zone>,
     own: OwnMap,
@@ -58,31 +58,31 @@ pub struct Members {
     peers: Vec<Slot>,
     /// The peers by state, in the order in which they entered it. Forgotten peers stay listed, so
     /// that outdated records cannot bring them back.
-    lists: [Vec<Peer>; 4],
+    lists: [Vec<PeerAddr>; 4],
     /// The live peers whose maps have not arrived.
-    arriving: BTreeSet<Peer>,
+    arriving: BTreeSet<PeerAddr>,
     /// The live peers that are only known from hearsay so far.
-    doubted: BTreeSet<Peer>,
+    doubted: BTreeSet<PeerAddr>,
     /// The members whose name another member holds. This node may be among them.
-    duplicates: BTreeSet<Peer>,
+    duplicates: BTreeSet<PeerAddr>,
     /// The members that were given a name, this node included. Both lists are sorted.
-    names: Vec<(Peer, Name)>,
-    by_name: Vec<(Name, Peer)>,
+    names: Vec<(PeerAddr, Name)>,
+    by_name: Vec<(Name, PeerAddr)>,
     fingerprint: u64,
     /// The next end of a TTL in the copy of each map that has one.
-    deadlines: BTreeSet<(Instant, Peer)>,
+    deadlines: BTreeSet<(Instant, PeerAddr)>,
     /// The size of all copies together.
     copied_bytes: usize,
     /// The number of entries in all copies together.
     copied_entries: usize,
     /// The peers with large values that have not arrived.
-    awaiting: BTreeSet<Peer>,
+    awaiting: BTreeSet<PeerAddr>,
 }
 
 /// The place of a peer in the sorted table.
 #[derive(Clone, Debug)]
 struct Slot {
-    peer: Peer,
+    peer: PeerAddr,
     /// See [`live_hash`].
     hash: u64,
     /// Boxed, because an insertion moves all later slots.
@@ -92,7 +92,7 @@ struct Slot {
 /// The part of a member that the indexes depend on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Outline {
-    state: PeerState,
+    state: MemberState,
     hash: u64,
     deadline: Option<Instant>,
     bytes: usize,
@@ -111,14 +111,14 @@ impl Outline {
             bytes: map.bytes(),
             entries: map.len(),
             is_awaiting: !map.has_all_values(),
-            is_arriving: slot.member.is_arriving() && slot.member.state() == PeerState::Alive,
+            is_arriving: slot.member.is_arriving() && slot.member.state() == MemberState::Alive,
         }
     }
 }
 
 impl Members {
     /// Creates the members of a node without peers.
-    pub fn new(me: Peer, own_zone: Option<Zone>, own: OwnMap) -> Self {
+    pub fn new(me: PeerAddr, own_zone: Option<Zone>, own: OwnMap) -> Self {
         let mut members = Members {
             me,
             status: Status::ALIVE,
@@ -143,7 +143,7 @@ impl Members {
     }
 
     /// The identity of this node.
-    pub fn me(&self) -> Peer {
+    pub fn me(&self) -> PeerAddr {
         self.me
     }
 
@@ -153,12 +153,12 @@ impl Members {
     }
 
     /// The zone of a member, which may be this node.
-    pub fn zone(&self, peer: Peer) -> Option<&Zone> {
+    pub fn zone(&self, peer: PeerAddr) -> Option<&Zone> {
         if peer == self.me { self.own_zone() } else { self.get(peer)?.zone() }
     }
 
     /// Whether this node has a zone, and the member is in the same one.
-    pub fn is_near(&self, peer: Peer) -> bool {
+    pub fn is_near(&self, peer: PeerAddr) -> bool {
         self.own_zone.is_some() && self.zone(peer) == self.own_zone()
     }
 
@@ -199,37 +199,37 @@ impl Members {
     }
 
     /// One peer.
-    pub fn get(&self, peer: Peer) -> Option<&Member> {
+    pub fn get(&self, peer: PeerAddr) -> Option<&Member> {
         let index = self.search(peer).ok()?;
         Some(&self.peers[index].member)
     }
 
     /// The state of a peer, as this node reports it.
-    pub fn state(&self, peer: Peer) -> Option<PeerState> {
+    pub fn state(&self, peer: PeerAddr) -> Option<MemberState> {
         self.get(peer).map(Member::state)
     }
 
     /// Whether this node reports a peer as alive.
-    pub fn is_alive(&self, peer: Peer) -> bool {
-        self.state(peer) == Some(PeerState::Alive)
+    pub fn is_alive(&self, peer: PeerAddr) -> bool {
+        self.state(peer) == Some(MemberState::Alive)
     }
 
     /// A peer with this generation, unless it is forgotten.
-    pub fn of_generation(&self, peer: Peer, generation: u64) -> Option<&Member> {
+    pub fn of_generation(&self, peer: PeerAddr, generation: u64) -> Option<&Member> {
         self.unless_forgotten(peer).filter(|member| member.generation() == generation)
     }
 
-    fn unless_forgotten(&self, peer: Peer) -> Option<&Member> {
-        self.get(peer).filter(|member| member.state() != PeerState::Forgotten)
+    fn unless_forgotten(&self, peer: PeerAddr) -> Option<&Member> {
+        self.get(peer).filter(|member| member.state() != MemberState::Forgotten)
     }
 
     /// The index of a peer, or else the index at which it belongs.
-    fn search(&self, peer: Peer) -> Result<usize, usize> {
+    fn search(&self, peer: PeerAddr) -> Result<usize, usize> {
         self.peers.binary_search_by_key(&peer, |slot| slot.peer)
     }
 
     /// All peers in the order of their addresses, forgotten ones included.
-    pub fn iter(&self) -> impl Iterator<Item = (Peer, &Member)> {
+    pub fn iter(&self) -> impl Iterator<Item = (PeerAddr, &Member)> {
         self.peers.iter().map(|slot| (slot.peer, &*slot.member))
     }
 
@@ -244,7 +244,7 @@ impl Members {
     }
 
     /// The record of a member, which may be this node.
-    pub fn record(&self, peer: Peer) -> Option<Record> {
+    pub fn record(&self, peer: PeerAddr) -> Option<Record> {
         if peer == self.me {
             Some(self.own_record())
         } else {
@@ -253,7 +253,7 @@ impl Members {
     }
 
     /// The map of a member, which may be this node.
-    pub fn map_to_serve(&self, owner: Peer) -> Option<ServedMap<'_>> {
+    pub fn map_to_serve(&self, owner: PeerAddr) -> Option<ServedMap<'_>> {
         if owner == self.me {
             let progress = self.own.progress();
             return Some(ServedMap { progress, map: self.own.map(), last: progress.max_version });
@@ -267,60 +267,60 @@ impl Members {
     }
 
     /// The peers in this state, in the order in which they came into it.
-    pub fn in_state(&self, state: PeerState) -> &[Peer] {
+    pub fn in_state(&self, state: MemberState) -> &[PeerAddr] {
         self.lists.get(state as usize).map_or(&[], Vec::as_slice)
     }
 
     /// The live peers whose map or sign of life is still missing.
-    pub fn pending(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub fn pending(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         let only_doubted = self.doubted().filter(|peer| !self.arriving.contains(peer));
         self.arriving.iter().copied().chain(only_doubted)
     }
 
     /// The live peers known only from hearsay. A peer is doubted whenever it comes to life.
-    pub fn doubted(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub fn doubted(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.doubted.iter().copied()
     }
 
     /// Whether a peer is [doubted](Members::doubted).
-    pub fn is_doubted(&self, peer: Peer) -> bool {
+    pub fn is_doubted(&self, peer: PeerAddr) -> bool {
         self.doubted.contains(&peer)
     }
 
     /// Begins or ends the [doubt](Members::doubted) about a live peer.
-    pub fn set_doubted(&mut self, peer: Peer, is_doubted: bool) {
+    pub fn set_doubted(&mut self, peer: PeerAddr, is_doubted: bool) {
         set_membership(&mut self.doubted, peer, is_doubted);
     }
 
     /// The members whose name another member holds. This node may be among them.
-    pub fn duplicates(&self) -> &BTreeSet<Peer> {
+    pub fn duplicates(&self) -> &BTreeSet<PeerAddr> {
         &self.duplicates
     }
 
     /// Whether a member is a [duplicate](Members::duplicates).
-    pub fn is_duplicate(&self, peer: Peer) -> bool {
+    pub fn is_duplicate(&self, peer: PeerAddr) -> bool {
         self.duplicates.contains(&peer)
     }
 
     /// Makes a member a [duplicate](Members::duplicates), or the holder of its name.
-    pub fn set_duplicate(&mut self, peer: Peer, is_duplicate: bool) {
+    pub fn set_duplicate(&mut self, peer: PeerAddr, is_duplicate: bool) {
         set_membership(&mut self.duplicates, peer, is_duplicate);
     }
 
     /// Whether the application sees a member as alive under its name. It may be this node.
-    pub fn is_listed_alive(&self, peer: Peer) -> bool {
+    pub fn is_listed_alive(&self, peer: PeerAddr) -> bool {
         let listed = self.get(peer).map(Member::listed_state);
-        let is_alive = peer == self.me || listed == Some(PeerState::Alive);
+        let is_alive = peer == self.me || listed == Some(MemberState::Alive);
         is_alive && !self.is_duplicate(peer)
     }
 
     /// The members that are [listed as alive](Members::is_listed_alive), in no order.
-    pub fn listed_alive(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub fn listed_alive(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.alive().iter().copied().chain([self.me]).filter(|peer| self.is_listed_alive(*peer))
     }
 
     /// The name of a member.
-    pub fn name(&self, peer: Peer) -> Name {
+    pub fn name(&self, peer: PeerAddr) -> Name {
         match self.names.binary_search_by_key(&peer, |(peer, _)| *peer) {
             Ok(index) => {
                 let (_, name) = &self.names[index];
@@ -331,13 +331,13 @@ impl Members {
     }
 
     /// Changes the name of a member.
-    pub fn set_name(&mut self, peer: Peer, name: Name) {
+    pub fn set_name(&mut self, peer: PeerAddr, name: Name) {
         let at = self.names.partition_point(|(other, _)| *other < peer);
         if self.names.get(at).is_some_and(|(other, _)| *other == peer) {
             self.names.remove(at);
             self.by_name.retain(|(_, other)| *other != peer);
         }
-        if name.as_peer().is_none() {
+        if name.as_addr().is_none() {
             self.names.insert(at, (peer, name.clone()));
             let named = (name, peer);
             let index = self.by_name.partition_point(|other| *other < named);
@@ -346,30 +346,32 @@ impl Members {
     }
 
     /// The members that were given this name and aren't forgotten. This node may be among them.
-    pub fn claimants<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = Peer> + 'a {
+    pub fn claimants<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = PeerAddr> + 'a {
         let from = self.by_name.partition_point(|(other, _)| other < name);
         let named = self.by_name[from..].iter().take_while(move |(other, _)| other == name);
-        named.map(|(_, peer)| *peer).filter(|peer| self.state(*peer) != Some(PeerState::Forgotten))
+        named
+            .map(|(_, peer)| *peer)
+            .filter(|peer| self.state(*peer) != Some(MemberState::Forgotten))
     }
 
     /// The member that a name or an address selects.
-    pub fn select(&self, name: &Name) -> Option<Peer> {
-        name.as_peer().or_else(|| self.claimants(name).find(|peer| !self.is_duplicate(*peer)))
+    pub fn select(&self, name: &Name) -> Option<PeerAddr> {
+        name.as_addr().or_else(|| self.claimants(name).find(|peer| !self.is_duplicate(*peer)))
     }
 
     /// The live peers.
-    pub fn alive(&self) -> &[Peer] {
-        self.in_state(PeerState::Alive)
+    pub fn alive(&self) -> &[PeerAddr] {
+        self.in_state(MemberState::Alive)
     }
 
     /// The peers that have left or failed.
-    pub fn ended(&self) -> impl Iterator<Item = Peer> + '_ {
-        self.in_state(PeerState::Left).iter().chain(self.in_state(PeerState::Failed)).copied()
+    pub fn ended(&self) -> impl Iterator<Item = PeerAddr> + '_ {
+        self.in_state(MemberState::Left).iter().chain(self.in_state(MemberState::Failed)).copied()
     }
 
     /// Whether a peer that is not alive here counts as failed only because this node was isolated.
-    pub fn is_out_of_reach(&self, peer: Peer) -> bool {
-        self.get(peer).is_some_and(|member| member.status().state() == PeerState::Alive)
+    pub fn is_out_of_reach(&self, peer: PeerAddr) -> bool {
+        self.get(peer).is_some_and(|member| member.status().state() == MemberState::Alive)
     }
 
     /// Whether a record shows a copy of this node's map that has all versions, and yet differs.
@@ -380,12 +382,12 @@ impl Members {
     }
 
     /// The peer to remove when the table is full and a new peer needs the room.
-    pub fn replaceable(&self) -> Option<Peer> {
-        self.in_state(PeerState::Forgotten).iter().copied().chain(self.ended()).next()
+    pub fn replaceable(&self) -> Option<PeerAddr> {
+        self.in_state(MemberState::Forgotten).iter().copied().chain(self.ended()).next()
     }
 
     /// The contact data of a peer.
-    pub fn contact_mut(&mut self, peer: Peer) -> Option<&mut Contact> {
+    pub fn contact_mut(&mut self, peer: PeerAddr) -> Option<&mut Contact> {
         let index = self.search(peer).ok()?;
         Some(&mut self.peers[index].member.contact)
     }
@@ -403,7 +405,7 @@ impl Members {
     }
 
     /// Removes a peer together with its record.
-    pub fn remove(&mut self, peer: Peer) {
+    pub fn remove(&mut self, peer: PeerAddr) {
         if let Ok(index) = self.search(peer) {
             let slot = self.peers.remove(index);
             self.subtract(peer, Outline::of(&slot));
@@ -415,7 +417,11 @@ impl Members {
     }
 
     /// Changes a peer, and updates the fingerprint and the indexes.
-    pub fn change<R>(&mut self, peer: Peer, change: impl FnOnce(&mut Member) -> R) -> Option<R> {
+    pub fn change<R>(
+        &mut self,
+        peer: PeerAddr,
+        change: impl FnOnce(&mut Member) -> R,
+    ) -> Option<R> {
         let index = self.search(peer).ok()?;
         let slot = &mut self.peers[index];
         let before = Outline::of(slot);
@@ -429,12 +435,12 @@ impl Members {
         if before.state != after.state {
             self.unlist(peer, before.state);
             self.lists[after.state as usize].push(peer);
-            self.set_doubted(peer, after.state == PeerState::Alive);
+            self.set_doubted(peer, after.state == MemberState::Alive);
         }
         Some(result)
     }
 
-    fn add(&mut self, peer: Peer, outline: Outline) {
+    fn add(&mut self, peer: PeerAddr, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_add(outline.hash);
         self.copied_bytes += outline.bytes;
         self.copied_entries += outline.entries;
@@ -449,7 +455,7 @@ impl Members {
         }
     }
 
-    fn subtract(&mut self, peer: Peer, outline: Outline) {
+    fn subtract(&mut self, peer: PeerAddr, outline: Outline) {
         self.fingerprint = self.fingerprint.wrapping_sub(outline.hash);
         self.copied_bytes -= outline.bytes;
         self.copied_entries -= outline.entries;
@@ -460,7 +466,7 @@ impl Members {
         }
     }
 
-    fn unlist(&mut self, peer: Peer, state: PeerState) {
+    fn unlist(&mut self, peer: PeerAddr, state: MemberState) {
         self.lists[state as usize].retain(|other| *other != peer);
     }
 
@@ -475,7 +481,7 @@ impl Members {
     }
 
     /// The live members in a range with the hashes of their records, this node included.
-    pub fn live(&self, span: Span) -> impl Iterator<Item = (Peer, u64)> + Clone + '_ {
+    pub fn live(&self, span: Span) -> impl Iterator<Item = (PeerAddr, u64)> + Clone + '_ {
         let (_, mut slots) = split_before(&self.peers, span.from);
         if let Some(to) = span.to {
             slots = split_before(slots, to).0;
@@ -489,12 +495,12 @@ impl Members {
     }
 
     /// The next end of a TTL in the copy of a map.
-    pub fn next_deadline(&self) -> Option<(Instant, Peer)> {
+    pub fn next_deadline(&self) -> Option<(Instant, PeerAddr)> {
         self.deadlines.first().copied()
     }
 
     /// The peers with large values that have not arrived.
-    pub fn awaiting(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub fn awaiting(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.awaiting.iter().copied()
     }
 
@@ -515,11 +521,11 @@ impl Members {
 }
 
 /// Splits sorted slots into those below `peer` and the rest.
-fn split_before(slots: &[Slot], peer: Peer) -> (&[Slot], &[Slot]) {
+fn split_before(slots: &[Slot], peer: PeerAddr) -> (&[Slot], &[Slot]) {
     slots.split_at(slots.partition_point(|slot| slot.peer < peer))
 }
 
-fn set_membership(set: &mut BTreeSet<Peer>, peer: Peer, is_member: bool) {
+fn set_membership(set: &mut BTreeSet<PeerAddr>, peer: PeerAddr, is_member: bool) {
     if is_member {
         set.insert(peer);
     } else {
@@ -528,16 +534,16 @@ fn set_membership(set: &mut BTreeSet<Peer>, peer: Peer, is_member: bool) {
 }
 
 /// 0 for a member that is not alive, which the fingerprint leaves out.
-fn live_hash(state: PeerState, record: &Record) -> u64 {
-    if state == PeerState::Alive { record.hash().max(1) } else { 0 }
+fn live_hash(state: MemberState, record: &Record) -> u64 {
+    if state == MemberState::Alive { record.hash().max(1) } else { 0 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn peer(port: u16) -> Peer {
-        Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)))
+    fn peer(port: u16) -> PeerAddr {
+        PeerAddr::from(std::net::SocketAddr::from(([127, 0, 0, 1], port)))
     }
 
     fn record(port: u16, generation: u64) -> Record {
@@ -562,7 +568,7 @@ mod tests {
 
     fn ports(members: &Members, from: u16, to: Option<u16>) -> Vec<u16> {
         let span = Span { from: peer(from), to: to.map(peer) };
-        members.live(span).map(|(peer, _)| peer.addr().port()).collect()
+        members.live(span).map(|(peer, _)| peer.socket_addr().port()).collect()
     }
 
     #[test]
@@ -593,7 +599,11 @@ mod tests {
         let mut b = members(2, &[1, 3]);
         assert_eq!(a.fingerprint(), b.fingerprint());
         b.change(peer(3), |member| {
-            member.change_state(Instant::ZERO, Status::new(1, PeerState::Alive), PeerState::Alive)
+            member.change_state(
+                Instant::ZERO,
+                Status::new(1, MemberState::Alive),
+                MemberState::Alive,
+            )
         });
         assert_ne!(a.fingerprint(), b.fingerprint());
     }
@@ -607,21 +617,21 @@ mod tests {
             let now = Instant::from_micros(step);
             match rng.u8(0..6) {
                 _ if one == members.me() => {
-                    members.set_own_status(Status::new(step as u32, PeerState::Alive))
+                    members.set_own_status(Status::new(step as u32, MemberState::Alive))
                 }
                 0 => members.remove(one),
                 1 | 2 if members.get(one).is_none() => {
-                    members.insert(now, &record(one.addr().port(), step))
+                    members.insert(now, &record(one.socket_addr().port(), step))
                 }
                 3 => drop(
                     members.change(one, |member| member.restart(now, &record(1, step + 1), |_| ())),
                 ),
                 _ => {
                     let states = [
-                        PeerState::Alive,
-                        PeerState::Failed,
-                        PeerState::Left,
-                        PeerState::Forgotten,
+                        MemberState::Alive,
+                        MemberState::Failed,
+                        MemberState::Left,
+                        MemberState::Forgotten,
                     ];
                     let status = Status::new(0, states[rng.usize(0..4)]);
                     members.change(one, |member| member.change_state(now, status, status.state()));
@@ -630,7 +640,7 @@ mod tests {
             assert_eq!(members.fingerprint(), members.sum(Span::ALL));
             let mut alive = members.alive().to_vec();
             alive.sort_unstable();
-            let is_alive = |(_, member): &(Peer, &Member)| member.state() == PeerState::Alive;
+            let is_alive = |(_, member): &(PeerAddr, &Member)| member.state() == MemberState::Alive;
             assert_eq!(
                 alive,
                 members.iter().filter(is_alive).map(|(peer, _)| peer).collect::<Vec<_>>()

@@ -5,7 +5,7 @@ use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
 
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::state::progress::Progress;
 use crate::zone::Zone;
 
@@ -24,7 +24,7 @@ impl Status {
     pub const MAX_INCARNATION: u32 = (1 << 30) - 1;
 
     /// Creates a status. An incarnation above the highest one counts as the highest.
-    pub fn new(incarnation: u32, state: PeerState) -> Status {
+    pub fn new(incarnation: u32, state: MemberState) -> Status {
         let incarnation = incarnation.min(Status::MAX_INCARNATION);
         Status((incarnation << 2) | state as u32)
     }
@@ -35,24 +35,24 @@ impl Status {
     }
 
     /// The state of the member.
-    pub fn state(self) -> PeerState {
+    pub fn state(self) -> MemberState {
         match self.0 & 3 {
-            0 => PeerState::Alive,
-            1 => PeerState::Failed,
-            2 => PeerState::Left,
-            _ => PeerState::Forgotten,
+            0 => MemberState::Alive,
+            1 => MemberState::Failed,
+            2 => MemberState::Left,
+            _ => MemberState::Forgotten,
         }
     }
 
     /// The same incarnation in another state.
-    pub fn with(self, state: PeerState) -> Status {
+    pub fn with(self, state: MemberState) -> Status {
         Status::new(self.incarnation(), state)
     }
 
     /// The status of a live member that refutes this one. `None` above the highest incarnation.
     pub fn refuted(self) -> Option<Status> {
         let next = self.incarnation() + 1;
-        (next <= Status::MAX_INCARNATION).then(|| Status::new(next, PeerState::Alive))
+        (next <= Status::MAX_INCARNATION).then(|| Status::new(next, MemberState::Alive))
     }
 
     /// The encoding in datagrams: 4 × incarnation + state.
@@ -101,7 +101,7 @@ impl fmt::Display for Software {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The member.
-    pub peer: Peer,
+    pub peer: PeerAddr,
     /// Its status in the generation that `progress` names.
     pub status: Status,
     /// The software that it runs.
@@ -150,16 +150,17 @@ mod tests {
 
     #[test]
     fn higher_incarnation_wins_and_then_the_later_state() {
-        let states = [PeerState::Alive, PeerState::Failed, PeerState::Left, PeerState::Forgotten];
+        let states =
+            [MemberState::Alive, MemberState::Failed, MemberState::Left, MemberState::Forgotten];
         let all: Vec<Status> =
             (0..3).flat_map(|n| states.map(|state| Status::new(n, state))).collect();
         assert!(all.is_sorted());
         for status in all {
             assert_eq!(Status::from_wire(status.to_wire()), Some(status));
             let refuted = status.refuted().unwrap();
-            assert!(refuted > status && refuted.state() == PeerState::Alive);
+            assert!(refuted > status && refuted.state() == MemberState::Alive);
         }
-        assert_eq!(Status::new(u32::MAX, PeerState::Failed).refuted(), None);
+        assert_eq!(Status::new(u32::MAX, MemberState::Failed).refuted(), None);
     }
 
     #[test]

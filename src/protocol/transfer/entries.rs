@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::config::{Config, Limits};
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
@@ -24,7 +24,7 @@ const BUFFERED_WINDOWS: usize = 2;
 /// A delta in the reorder buffer: it arrived before those that it builds on.
 #[derive(Debug)]
 struct Buffered {
-    owner: Peer,
+    owner: PeerAddr,
     delta: Delta,
     entries: Vec<u8>,
     /// The TTLs of the entries count from here.
@@ -43,7 +43,7 @@ struct Partial {
 /// A map that is incomplete.
 #[derive(Debug)]
 struct Wanted {
-    owner: Peer,
+    owner: PeerAddr,
     /// The version that was announced. A helper may not have reached it.
     announced: u64,
     /// The version of the owner according to the last delta, or else the announced one.
@@ -67,7 +67,7 @@ pub(super) struct EntriesTransfer {
 
 impl EntriesTransfer {
     /// `owners` are paired with the versions that were announced.
-    pub(super) fn new(owners: Vec<(Peer, u64)>, is_recent: bool) -> Self {
+    pub(super) fn new(owners: Vec<(PeerAddr, u64)>, is_recent: bool) -> Self {
         let wanted = |(owner, announced)| Wanted { owner, announced, goal: announced, first: None };
         EntriesTransfer {
             wanted: owners.into_iter().map(wanted).collect(),
@@ -78,7 +78,7 @@ impl EntriesTransfer {
         }
     }
 
-    pub(super) fn owners(&self) -> impl Iterator<Item = Peer> + '_ {
+    pub(super) fn owners(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.wanted.iter().map(|wanted| wanted.owner)
     }
 
@@ -93,7 +93,7 @@ impl EntriesTransfer {
     }
 
     /// Keeps only the maps for which `is_wanted` holds.
-    pub(super) fn retain(&mut self, is_wanted: impl Fn(Peer) -> bool) {
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(PeerAddr) -> bool) {
         self.wanted.retain(|wanted| is_wanted(wanted.owner));
         self.buffer.retain(|buffered| is_wanted(buffered.owner));
     }
@@ -139,7 +139,7 @@ impl EntriesTransfer {
     }
 
     /// The requests for all entries after `progress`, except those in the buffer.
-    fn digests(&self, owner: Peer, mut progress: Progress) -> Vec<Digest> {
+    fn digests(&self, owner: PeerAddr, mut progress: Progress) -> Vec<Digest> {
         let buffered = self.buffer.iter().filter(|buffered| buffered.owner == owner);
         let mut heads: Vec<Delta> = buffered.map(|buffered| buffered.delta).collect();
         heads.retain(|delta| {
@@ -241,7 +241,7 @@ impl EntriesTransfer {
     }
 
     /// Notes how far the owner of a map is, according to a delta.
-    fn follow_owner(&mut self, owner: Peer, delta: Delta) {
+    fn follow_owner(&mut self, owner: PeerAddr, delta: Delta) {
         let Some(wanted) = self.wanted.iter_mut().find(|wanted| wanted.owner == owner) else {
             return;
         };
@@ -268,7 +268,7 @@ impl EntriesTransfer {
     }
 
     /// Applies the buffered deltas of a map that no longer lie behind a gap.
-    fn apply_buffered(&mut self, cx: &mut Context, source: &Path, owner: Peer) {
+    fn apply_buffered(&mut self, cx: &mut Context, source: &Path, owner: PeerAddr) {
         while let Some(buffered) = self.next_buffered(&cx.members, owner) {
             let entries = Entries::new(&buffered.entries, buffered.delta.from);
             let part = OwnerDelta { owner, delta: buffered.delta, entries };
@@ -276,7 +276,7 @@ impl EntriesTransfer {
         }
     }
 
-    fn next_buffered(&mut self, members: &Members, owner: Peer) -> Option<Buffered> {
+    fn next_buffered(&mut self, members: &Members, owner: PeerAddr) -> Option<Buffered> {
         let held = progress(members, owner);
         let is_next =
             |next: &Buffered| next.owner == owner && next.delta.from <= held.start_for(&next.delta);
@@ -285,7 +285,7 @@ impl EntriesTransfer {
     }
 }
 
-fn progress(members: &Members, owner: Peer) -> Progress {
+fn progress(members: &Members, owner: PeerAddr) -> Progress {
     members.get(owner).map_or(Progress::default(), |member| member.progress())
 }
 

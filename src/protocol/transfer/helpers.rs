@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
 use crate::protocol::state::Members;
@@ -20,7 +20,7 @@ const MARGIN: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 struct Helper {
-    peer: Peer,
+    peer: PeerAddr,
     /// Its shortest time from a request to the end of the answer, or to the timeout.
     response_time: Option<Duration>,
 }
@@ -39,8 +39,8 @@ impl Helpers {
         &mut self,
         members: &Members,
         rng: &mut Rng,
-        announcer: Peer,
-    ) -> Option<Peer> {
+        announcer: PeerAddr,
+    ) -> Option<PeerAddr> {
         self.helpers.retain(|helper| members.is_alive(helper.peer));
         if self.helpers.is_empty() || members.alive().len() != self.drawn_among {
             self.draw(members, rng, announcer);
@@ -62,19 +62,19 @@ impl Helpers {
     }
 
     /// Notes how long a request to a member took.
-    pub(super) fn measured(&mut self, peer: Peer, time: Duration) {
+    pub(super) fn measured(&mut self, peer: PeerAddr, time: Duration) {
         if let Some(helper) = self.helpers.iter_mut().find(|helper| helper.peer == peer) {
             helper.response_time = Some(helper.response_time.map_or(time, |old| old.min(time)));
         }
     }
 
     /// Stops asking a member that doesn't answer, or doesn't have the state itself.
-    pub(super) fn remove(&mut self, peer: Peer) {
+    pub(super) fn remove(&mut self, peer: PeerAddr) {
         self.helpers.retain(|helper| helper.peer != peer);
     }
 
     /// Fills up the helpers. The announcer comes first, so that a small state takes one request.
-    fn draw(&mut self, members: &Members, rng: &mut Rng, announcer: Peer) {
+    fn draw(&mut self, members: &Members, rng: &mut Rng, announcer: PeerAddr) {
         self.drawn_among = members.alive().len();
         let mut candidates = members.alive().to_vec();
         if candidates.iter().any(|peer| members.is_near(*peer)) {
@@ -92,7 +92,7 @@ impl Helpers {
 
 /// The path to a helper, if it will answer a request right away. Otherwise an empty request gets
 /// its token for the next time, and the transfer doesn't lose a round trip.
-pub(super) fn path_without_delay(cx: &mut Context, helper: Peer) -> Option<Path> {
+pub(super) fn path_without_delay(cx: &mut Context, helper: PeerAddr) -> Option<Path> {
     let path = cx.path_to(helper);
     if path.echo.is_some() {
         return Some(path);

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, RoundTrip, Sender};
 use crate::protocol::state::{Member, Members, Progress};
@@ -131,7 +131,7 @@ impl Transfer {
     }
 
     /// The owner of the value, or of the first map.
-    fn owner(&self) -> Option<Peer> {
+    fn owner(&self) -> Option<PeerAddr> {
         match &self.target {
             Target::Entries(entries) => entries.owners().next(),
             Target::Value(value) => Some(value.name.owner),
@@ -146,7 +146,7 @@ impl Transfer {
         }
     }
 
-    fn has_entries_of(&self, owner: Peer) -> bool {
+    fn has_entries_of(&self, owner: PeerAddr) -> bool {
         match &self.target {
             Target::Entries(entries) => entries.owners().any(|other| other == owner),
             Target::Value(_) => false,
@@ -185,10 +185,10 @@ struct MissingValues {
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     running: Vec<Transfer>,
-    entries: BTreeMap<Peer, MissingEntries>,
-    values: BTreeMap<Peer, MissingValues>,
+    entries: BTreeMap<PeerAddr, MissingEntries>,
+    values: BTreeMap<PeerAddr, MissingValues>,
     /// The owners in `values` that wait for their next turn.
-    turns: VecDeque<Peer>,
+    turns: VecDeque<PeerAddr>,
     /// The window that the last transfer has reached.
     last_window: Option<usize>,
     /// Whether a transfer may end or begin.
@@ -203,7 +203,7 @@ impl Transfers {
     pub(super) fn fetch_entries(
         &mut self,
         cx: &Context,
-        owner: Peer,
+        owner: PeerAddr,
         progress: Progress,
         source: Path,
         is_recent: bool,
@@ -221,7 +221,7 @@ impl Transfers {
     }
 
     /// Fetches the large values of a map from `source`.
-    pub(super) fn fetch_values(&mut self, now: Instant, owner: Peer, source: Path) {
+    pub(super) fn fetch_values(&mut self, now: Instant, owner: PeerAddr, source: Path) {
         let new = || MissingValues { source, last: "".into(), since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
         missing.source = source;
@@ -231,7 +231,7 @@ impl Transfers {
         self.queue(owner);
     }
 
-    fn queue(&mut self, owner: Peer) {
+    fn queue(&mut self, owner: PeerAddr) {
         if !self.turns.contains(&owner) {
             self.turns.push_back(owner);
         }
@@ -259,7 +259,7 @@ impl Transfers {
     }
 
     /// Whether a snapshot of this map is on its way.
-    pub(super) fn is_fetching_snapshot(&self, owner: Peer) -> bool {
+    pub(super) fn is_fetching_snapshot(&self, owner: PeerAddr) -> bool {
         self.running.iter().any(|transfer| transfer.is_outpaced() && transfer.has_entries_of(owner))
     }
 
@@ -561,7 +561,7 @@ impl Transfers {
         while self.free(&cx.config.limits, Share::FirstEntries) > 0 {
             let oldest = self.unrequested_entries().min_by_key(|(_, missing)| missing.since);
             let Some((oldest_owner, &oldest)) = oldest else { return };
-            let mut owners: Vec<(Peer, u64)> = self
+            let mut owners: Vec<(PeerAddr, u64)> = self
                 .unrequested_entries()
                 .filter(|(owner, missing)| *owner >= oldest_owner && missing.is_like(&oldest))
                 .map(|(owner, missing)| (owner, missing.progress.max_version))
@@ -580,7 +580,7 @@ impl Transfers {
     }
 
     /// The maps with missing entries for which no transfer is running.
-    fn unrequested_entries(&self) -> impl Iterator<Item = (Peer, &MissingEntries)> {
+    fn unrequested_entries(&self) -> impl Iterator<Item = (PeerAddr, &MissingEntries)> {
         let is_running = |owner| self.running.iter().any(|transfer| transfer.has_entries_of(owner));
         let all = self.entries.iter().map(|(owner, missing)| (*owner, missing));
         all.filter(move |(owner, _)| !is_running(*owner))
@@ -595,7 +595,7 @@ impl Transfers {
         }
     }
 
-    fn begin_next_value(&mut self, cx: &mut Context, owner: Peer) {
+    fn begin_next_value(&mut self, cx: &mut Context, owner: PeerAddr) {
         // The values of one owner share two windows, because they may all come over the same slow
         // link.
         let max_in_flight = 2 * self.first_window();
@@ -632,7 +632,7 @@ impl Transfers {
 fn begin_request(
     cx: &mut Context,
     window: &mut Window,
-    server: Peer,
+    server: PeerAddr,
     most: usize,
 ) -> (u32, AnswerLimit) {
     let id = cx.next_request();
@@ -661,7 +661,7 @@ fn other_server(cx: &mut Context, transfer: &Transfer) -> Option<Path> {
     let is_owners_turn = failures % 2 == 0;
     if is_owners_turn
         && let Some(owner) = transfer.owner()
-        && matches!(cx.members.state(owner), Some(PeerState::Alive | PeerState::Left))
+        && matches!(cx.members.state(owner), Some(MemberState::Alive | MemberState::Left))
     {
         return Some(cx.path_to(owner));
     }
@@ -676,15 +676,15 @@ fn random_server(cx: &mut Context) -> Option<Path> {
 /// Whether to ask an owner for the rest of its map, after `server` has sent all that it has. Only
 /// maps that still have to arrive are worth it: under overload, the copies of other members may
 /// never be complete.
-fn is_worth_asking(members: &Members, owner: Peer, server: &Path) -> bool {
+fn is_worth_asking(members: &Members, owner: PeerAddr, server: &Path) -> bool {
     let is_incomplete = |member: &Member| {
         member.is_arriving() && member.progress().max_version < member.map().owner_version
     };
-    let can_be_asked = owner.addr() != server.to && members.is_alive(owner);
+    let can_be_asked = owner.socket_addr() != server.to && members.is_alive(owner);
     can_be_asked && members.get(owner).is_some_and(is_incomplete)
 }
 
-fn is_arriving(members: &Members, owner: Peer) -> bool {
+fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
     members.get(owner).is_some_and(Member::is_arriving)
 }
 
@@ -693,7 +693,7 @@ fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
 }
 
 /// Whether a copy with this progress has entries that are missing here.
-fn lacks(members: &Members, owner: Peer, progress: &Progress) -> bool {
+fn lacks(members: &Members, owner: PeerAddr, progress: &Progress) -> bool {
     let member = members.of_generation(owner, progress.generation);
     member.is_some_and(|member| member.progress().is_behind(progress))
 }

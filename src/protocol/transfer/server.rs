@@ -8,7 +8,7 @@ use fastrand::Rng;
 
 use crate::config::{Config, Limits};
 use crate::instant::Instant;
-use crate::member::{Peer, PeerState};
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
@@ -71,7 +71,7 @@ struct ServedValue {
 /// A group of queued requests. The groups are served round-robin, in the order of this type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
-    owner: Option<Peer>,
+    owner: Option<PeerAddr>,
     is_value: bool,
 }
 
@@ -160,7 +160,7 @@ impl Server {
     }
 
     /// Answers the requests that have waited for a value of this owner.
-    pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: Peer) {
+    pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: PeerAddr) {
         for request in std::mem::take(&mut self.waiting) {
             let has_arrived = match &request.wanted {
                 Wanted::Value(wanted) => {
@@ -216,7 +216,7 @@ impl Server {
         while !self.queued.is_empty() {
             self.budget.refill(cx.now, &cx.config, &cx.members);
             // A node that leaves writes no more, and has little time to pass on its last changes.
-            let has_left = cx.members.own_record().status.state() == PeerState::Left;
+            let has_left = cx.members.own_record().status.state() == MemberState::Left;
             let available = if has_left { usize::MAX } else { self.budget.available() };
             if available == 0 {
                 return;

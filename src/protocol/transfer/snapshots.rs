@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::state::{Map, Members, Progress, ServedMap};
 use crate::protocol::transfer::server::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::wire::Digest;
@@ -17,7 +17,7 @@ use crate::protocol::wire::Digest;
 #[derive(Debug)]
 struct Snapshot {
     receiver: SocketAddr,
-    owner: Peer,
+    owner: PeerAddr,
     progress: Progress,
     /// `map` has the entries after this version.
     from: u64,
@@ -83,7 +83,7 @@ impl Snapshots {
 }
 
 impl Snapshot {
-    fn is_for(&self, receiver: SocketAddr, owner: Peer) -> bool {
+    fn is_for(&self, receiver: SocketAddr, owner: PeerAddr) -> bool {
         self.receiver == receiver && self.owner == owner
     }
 }

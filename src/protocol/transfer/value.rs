@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
@@ -19,7 +19,7 @@ const RANGE_BYTES: usize = 10;
 /// A key in the map of one generation of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Name {
-    pub(super) owner: Peer,
+    pub(super) owner: PeerAddr,
     pub(super) generation: u64,
     pub(super) key: Key,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::path::RoundTrip;
 use crate::protocol::wire::{AnswerLimit, End, Fragment, SAFE_DATAGRAM};
 
@@ -116,7 +116,7 @@ impl Answer {
 #[derive(Debug)]
 struct Request {
     id: u32,
-    server: Peer,
+    server: PeerAddr,
     /// When the request was sent. The first answer takes this, to measure the round trip.
     sent: Option<Instant>,
 }
@@ -178,7 +178,7 @@ impl Window {
         now: Instant,
         round_trip: &RoundTrip,
         id: u32,
-        server: Peer,
+        server: PeerAddr,
         most: usize,
     ) {
         self.requests.truncate(MAX_ATTEMPTS as usize);
@@ -210,7 +210,11 @@ impl Window {
 
     /// Returns the server of a request and the time since it was sent, but only for the first
     /// answer to it.
-    pub(super) fn take_round_trip(&mut self, now: Instant, id: u32) -> Option<(Peer, Duration)> {
+    pub(super) fn take_round_trip(
+        &mut self,
+        now: Instant,
+        id: u32,
+    ) -> Option<(PeerAddr, Duration)> {
         let request = self.requests.iter_mut().find(|request| request.id == id)?;
         let sent = request.sent.take()?;
         Some((request.server, now - sent))

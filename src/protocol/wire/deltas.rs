@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, KeyCache, ValueId};
 use crate::protocol::wire::records::{millis, read_peer, reads};
@@ -16,8 +16,8 @@ const CONTINUES: u64 = 1;
 /// filled by [`put_entry`], and `base` is the generation in the header of the message.
 pub fn put_delta(
     out: &mut Vec<u8>,
-    previous: Option<Peer>,
-    owner: Peer,
+    previous: Option<PeerAddr>,
+    owner: PeerAddr,
     delta: &Delta,
     entries: &[u8],
     base: u64,
@@ -93,7 +93,7 @@ pub(super) const ENTRY_HEAD_BYTES: usize = 25;
 #[derive(Clone, Debug)]
 pub struct OwnerDelta<'a> {
     /// The owner.
-    pub owner: Peer,
+    pub owner: PeerAddr,
     /// The head.
     pub delta: Delta,
     /// The entries.
@@ -105,7 +105,7 @@ pub struct OwnerDelta<'a> {
 pub struct Deltas<'a> {
     reader: Reader<'a>,
     base: u64,
-    previous: Option<Peer>,
+    previous: Option<PeerAddr>,
 }
 
 impl<'a> Deltas<'a> {

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use siphasher::sip::SipHasher13;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::wire::envelope::{
     ENVELOPE_BYTES, MAGIC, NO_KEY, PROTOCOL_VERSION, SEALED_ENVELOPE_BYTES, check, checksum,
@@ -23,7 +23,7 @@ pub struct Header<'a> {
     /// authenticates it.
     pub cluster: &'a str,
     /// The sender's identity.
-    pub sender: Peer,
+    pub sender: PeerAddr,
     /// The generation of the sender. Generations in the message are encoded as differences from
     /// this one.
     pub generation: u64,
@@ -110,7 +110,7 @@ pub(super) fn open<'a>(
 }
 
 /// The hash of a generation of a node, for [`Header::receiver`]. It is never 0.
-pub fn generation_hash(peer: Peer, generation: u64) -> u32 {
+pub fn generation_hash(peer: PeerAddr, generation: u64) -> u32 {
     let mut hasher = SipHasher13::new();
     hasher.write(&peer.to_wire());
     hasher.write(&generation.to_le_bytes());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
@@ -44,7 +44,7 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
     /// The member.
-    pub peer: Peer,
+    pub peer: PeerAddr,
 }
 
 /// Measures a round trip for the application. The receiver returns it at once.
@@ -60,7 +60,7 @@ pub struct Ping {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The member.
-    pub peer: Peer,
+    pub peer: PeerAddr,
     /// Its last heartbeat.
     pub counter: u64,
     /// The time since then.
@@ -98,7 +98,7 @@ pub struct Compare<'a> {
     /// Rises with each request of a generation.
     pub id: u32,
     /// The start of the range. `None` starts at the lowest address.
-    pub from: Option<Peer>,
+    pub from: Option<PeerAddr>,
     /// The sums or records of the sender, for each part of the range.
     pub parts: &'a [u8],
 }
@@ -155,7 +155,7 @@ pub struct Fetch<'a> {
     /// The datagrams that may answer.
     pub limit: AnswerLimit,
     /// The owner of the value.
-    pub owner: Peer,
+    pub owner: PeerAddr,
     /// The generation of the owner.
     pub generation: u64,
     /// The key of the value.

@@ -1,7 +1,7 @@
 //! Filling datagrams with deltas, up to their size.
 
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::state::{Entry, Members, Offer, ServedMap};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;
@@ -37,7 +37,7 @@ pub enum Packed {
 pub struct Packer {
     deltas: Vec<u8>,
     entries: Vec<u8>,
-    previous: Option<Peer>,
+    previous: Option<PeerAddr>,
     room: usize,
     is_rumor: bool,
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Progress, Record, Software, Span, Status};
 use crate::zone::Zone;
@@ -68,7 +68,7 @@ impl<'a> Records<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
     /// The owner.
-    pub owner: Peer,
+    pub owner: PeerAddr,
     /// How far the sender's copy is.
     pub progress: Progress,
     /// The highest requested version. 0 for all.
@@ -169,13 +169,13 @@ pub enum Part<'a> {
 }
 
 /// Appends a part that ends at `to`: `None` to skip it, or `Some` with a sum.
-pub fn put_sum(out: &mut Vec<u8>, to: Option<Peer>, sum: Option<u64>) {
+pub fn put_sum(out: &mut Vec<u8>, to: Option<PeerAddr>, sum: Option<u64>) {
     put_boundary(out, to);
     out.put_optional(sum);
 }
 
 /// Appends a part that ends at `to` with all records in it.
-pub fn put_list(out: &mut Vec<u8>, to: Option<Peer>, records: &[u8]) {
+pub fn put_list(out: &mut Vec<u8>, to: Option<PeerAddr>, records: &[u8]) {
     put_boundary(out, to);
     out.put_bin(records);
 }
@@ -188,13 +188,13 @@ pub(crate) const PART_BYTES: usize = 29;
 pub struct Parts<'a> {
     reader: Reader<'a>,
     /// `None` once a part has reached the end of all addresses.
-    from: Option<Peer>,
+    from: Option<PeerAddr>,
     base: u64,
 }
 
 impl<'a> Parts<'a> {
-    pub(crate) fn new(bytes: &'a [u8], from: Option<Peer>, base: u64) -> Self {
-        Parts { reader: Reader::new(bytes), from: Some(from.unwrap_or(Peer::LOWEST)), base }
+    pub(crate) fn new(bytes: &'a [u8], from: Option<PeerAddr>, base: u64) -> Self {
+        Parts { reader: Reader::new(bytes), from: Some(from.unwrap_or(PeerAddr::LOWEST)), base }
     }
 
     fn read(&mut self) -> Result<(Span, Part<'a>), Malformed> {
@@ -268,31 +268,31 @@ reads!(Ranges, Range<usize>);
 reads!(Parts, (Span, Part<'a>));
 
 /// Appends the start or end of a range. `None` leaves the range open on that side.
-pub(super) fn put_boundary(out: &mut Vec<u8>, boundary: Option<Peer>) {
+pub(super) fn put_boundary(out: &mut Vec<u8>, boundary: Option<PeerAddr>) {
     match boundary {
         Some(peer) => out.put_bin(&peer.to_wire()),
         None => out.put_nil(),
     }
 }
 
-pub(super) fn read_boundary(reader: &mut Reader<'_>) -> Result<Option<Peer>, Malformed> {
+pub(super) fn read_boundary(reader: &mut Reader<'_>) -> Result<Option<PeerAddr>, Malformed> {
     if reader.nil() { Ok(None) } else { read_peer(reader).map(Some) }
 }
 
-pub(super) fn read_peer(reader: &mut Reader<'_>) -> Result<Peer, Malformed> {
-    Peer::from_wire(reader.bin()?).ok_or(Malformed)
+pub(super) fn read_peer(reader: &mut Reader<'_>) -> Result<PeerAddr, Malformed> {
+    PeerAddr::from_wire(reader.bin()?).ok_or(Malformed)
 }
 
 fn read_zone(reader: &mut Reader<'_>) -> Result<Zone, Malformed> {
     Zone::new(reader.str()?).ok_or(Malformed)
 }
 
-fn put_owner(out: &mut Vec<u8>, owner: Peer, generation: u64, base: u64) {
+fn put_owner(out: &mut Vec<u8>, owner: PeerAddr, generation: u64, base: u64) {
     out.put_bin(&owner.to_wire());
     out.put_int(generation.wrapping_sub(base).cast_signed());
 }
 
-fn read_owner(reader: &mut Reader<'_>, base: u64) -> Result<(Peer, u64), Malformed> {
+fn read_owner(reader: &mut Reader<'_>, base: u64) -> Result<(PeerAddr, u64), Malformed> {
     let owner = read_peer(reader)?;
     let generation = base.wrapping_add(reader.int()?.cast_unsigned());
     Ok((owner, generation))

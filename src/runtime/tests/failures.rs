@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::Core;
 use crate::runtime::Shared;
 use crate::runtime::transport::{Transport, UdpTransport};
@@ -17,9 +17,14 @@ use crate::test_support::skip;
 fn shared() -> Arc<Shared> {
     let config = Config::default();
     let transport = UdpTransport::bind(config.bind).unwrap();
-    let node =
-        Core::new(config, Peer::from(transport.local_addr()), Instant::ZERO, 1_700_000_000_000, 1)
-            .unwrap();
+    let node = Core::new(
+        config,
+        PeerAddr::from(transport.local_addr()),
+        Instant::ZERO,
+        1_700_000_000_000,
+        1,
+    )
+    .unwrap();
     Shared::new(node, Arc::new(transport), None)
 }
 

@@ -1,13 +1,16 @@
-//! The transport of datagrams: UDP, or another implementation of [`Transport`].
+//! The transport of datagrams: UDP, a [`MemoryNetwork`] for tests, or your own
+//! implementation of [`Transport`].
 //!
 //! A node sends datagrams of up to [`Config::max_datagram`](crate::config::Config::max_datagram)
 //! bytes. They may be lost, duplicated or reordered.
 
+mod memory;
 mod udp;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+pub use memory::MemoryNetwork;
 pub use udp::UdpTransport;
 
 /// Sends and receives datagrams. [`Builder::transport`](crate::node::builder::Builder::transport)

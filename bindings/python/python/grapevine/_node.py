@@ -252,7 +252,7 @@ class Node:
     def leave(self, timeout: float = 5) -> None:
         """Answers the calls under way, and leaves the cluster: others do not report a failure.
 
-        Fails with "timed_out" if too few members have confirmed; the node has stopped anyway.
+        Fails with "leave_unconfirmed" if too few members have confirmed; the node has stopped anyway.
         An attached node only withdraws its own offers, and is closed. The agent stays a member.
         """
         if isinstance(self._member, _native.Member):
@@ -284,7 +284,7 @@ class Node:
         try:
             self.leave()
         except Error as error:
-            if error.code not in ("stopped", "closed", "forked", "timed_out"):
+            if error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
         finally:
             self.close()

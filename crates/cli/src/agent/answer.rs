@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use grapevine::{Error, EventFilter, Name, Node, Peer, PeerInfo, Watch};
-use grapevine_embed::value_from_json;
+use grapevine::{
+    Error, EventFilter, Member, MemberFilter, Name, Node, PeerAddr, SetOptions, Watch,
+};
+use grapevine_embed::{member_filter, value_from_json};
 use grapevine_service::{self as service, ActError, ServiceInfo, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -234,12 +236,12 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "reply" => return fields_of(name, fields).map(Asked::Reply),
         "watch" => {
             let Find { prefix } = fields_of(name, fields)?;
-            node.check()?;
+            node.ensure_running()?;
             return Ok(Asked::Watch(node.watch(&prefix)));
         }
         "subscribe" => {
             let Subscribe { prefix } = fields_of(name, fields)?;
-            node.check()?;
+            node.ensure_running()?;
             let filter = EventFilter::all();
             return Ok(Asked::Events(match prefix {
                 Some(prefix) => filter.key_prefix(prefix),
@@ -298,7 +300,7 @@ impl Query {
 
     fn while_joining(&self, node: &Node) -> WhileJoining {
         let is_own =
-            |name: &Option<Name>| whose(node, name.clone()).is_ok_and(|peer| peer == node.peer());
+            |name: &Option<Name>| whose(node, name.clone()).is_ok_and(|peer| peer == node.addr());
         match self {
             Query::Get(Get { peer, .. })
             | Query::Keys(Whose { peer })
@@ -356,13 +358,15 @@ impl Members {
 
 fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
     let (value, ttl) = (value_from_json(value.get())?, ttl_ms.map(Duration::from_millis));
-    Ok(Reply::Version { version: node.set_value(&key, value, ttl)? })
+    Ok(Reply::Version { version: node.set_with(&key, value, SetOptions::new().ttl(ttl))? })
 }
 
 fn update(node: &Node, Update { set, delete }: Update) -> Result<Reply, Problem> {
     let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
-    node.update(delete.iter().map(|key| (&**key, None)).chain(values))?;
+    node.update(grapevine::Update::from_iter(
+        delete.iter().map(|key| (&**key, None)).chain(values),
+    ))?;
     Ok(Reply::Done {})
 }
 
@@ -372,8 +376,8 @@ fn wait_time(timeout_ms: Option<u64>) -> Duration {
 
 fn join(Join { seeds, timeout_ms }: Join) -> Asked {
     Asked::Wait(Box::new(move |agent| {
-        agent.node.join_seeds(seeds, wait_time(timeout_ms))?;
-        Ok(Reply::Joined { alive: agent.node.live_peers().len() + 1 })
+        agent.node.join(seeds, wait_time(timeout_ms))?;
+        Ok(Reply::Joined { alive: agent.node.members(&MemberFilter::alive()).len() })
     }))
 }
 
@@ -381,7 +385,7 @@ fn ping(Ping { peer, timeout_ms }: Ping) -> Asked {
     let timeout = timeout_ms.map_or(PING_WAIT, Duration::from_millis).min(MAX_WAIT);
     Asked::Wait(Box::new(move |agent| {
         // A member that is known already can be pinged, which may show why a join is stuck.
-        if agent.node.peer_info(&peer).is_none() {
+        if agent.node.member(&peer).is_none() {
             agent.wait_for_join(timeout)?;
         }
         let round_trip = agent.node.ping(peer, timeout)?;
@@ -400,13 +404,13 @@ fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
 
 fn members(node: &Node, Members { having, states, keys }: Members) -> Reply {
     let is_listed =
-        |info: &PeerInfo| states.is_empty() || states.iter().any(|it| it == info.state.as_str());
-    let members = node.members_having(&having).into_iter().filter(is_listed);
+        |info: &Member| states.is_empty() || states.iter().any(|it| it == info.state.as_str());
+    let members = node.members(&member_filter(&having)).into_iter().filter(is_listed);
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &keys)).collect() }
 }
 
 fn services(agent: &Agent) -> Reply {
-    let own = Some(agent.node.peer());
+    let own = Some(agent.node.addr());
     let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
     Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
 }
@@ -414,16 +418,16 @@ fn services(agent: &Agent) -> Reply {
 fn owners(node: &Node, Owners { key, count, having, spread }: &Owners) -> Reply {
     let count = count.unwrap_or(1);
     let owners = if *spread {
-        node.spread_owners_having(key, count, having)
+        node.spread_owners(key, count, &member_filter(having))
     } else {
-        node.owners_having(key, count, having)
+        node.owners(key, count, &member_filter(having))
     };
-    let members = owners.into_iter().filter_map(|peer| node.peer_info(peer));
+    let members = owners.into_iter().filter_map(|peer| node.member(peer));
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &[])).collect() }
 }
 
 fn delete(node: &Node, Delete { key }: Delete) -> Result<Reply, Problem> {
-    let version = node.delete(&key)?.ok_or_else(|| not_found(node.peer(), &key))?;
+    let version = node.delete(&key)?.ok_or_else(|| not_found(node.addr(), &key))?;
     Ok(Reply::Version { version })
 }
 
@@ -433,11 +437,11 @@ fn get(node: &Node, Get { key, peer }: Get) -> Result<Reply, Problem> {
 }
 
 /// Returns the peer with this name or address, or this node if there is none.
-fn whose(node: &Node, name: Option<Name>) -> Result<Peer, Problem> {
-    let Some(name) = name else { return Ok(node.peer()) };
-    Ok(node.peer_info(&name).ok_or(Error::UnknownPeer(name))?.peer)
+fn whose(node: &Node, name: Option<Name>) -> Result<PeerAddr, Problem> {
+    let Some(name) = name else { return Ok(node.addr()) };
+    Ok(node.member(&name).ok_or(Error::UnknownPeer(name))?.peer)
 }
 
-fn not_found(peer: Peer, key: &str) -> Problem {
+fn not_found(peer: PeerAddr, key: &str) -> Problem {
     Problem::new("not_found", format!("{peer} has no key `{key}`"))
 }

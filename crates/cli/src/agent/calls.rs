@@ -147,7 +147,7 @@ impl Act {
         let options = &self.options;
         let is_sharded = options.shard.is_some() || self.message.contains_key("shard$");
         let is_for_peer = options.to.as_ref().is_some_and(|name| {
-            agent.node.peer_info(name).is_none_or(|info| info.peer != agent.node.peer())
+            agent.node.member(name).is_none_or(|info| info.peer != agent.node.addr())
         });
         let is_for_all = self.kind == CallKind::TellAll;
         let selects_providers = is_for_all || options.prior || is_sharded || is_for_peer;

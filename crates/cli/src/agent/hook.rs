@@ -61,10 +61,7 @@ impl Hook {
         let kinds =
             EventKind::ALL.iter().copied().filter(|kind| self.names.contains(&kind.as_str()));
         let of_services = SERVICE_EVENTS.iter().any(|name| self.names.contains(name));
-        Events::new(
-            node.subscribe_to(EventFilter::all().kinds(kinds)),
-            of_services.then_some(service),
-        )
+        Events::new(node.subscribe(EventFilter::all().kinds(kinds)), of_services.then_some(service))
     }
 
     /// Runs the command for these events, on `jobs` threads. Events wait in the subscription, which

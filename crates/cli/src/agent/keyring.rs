@@ -73,7 +73,7 @@ impl Keys {
     /// Reads the key file at once, if there is one. If it is invalid, the node keeps its keys.
     pub fn reload(&self, node: &Node) {
         let Some(watch) = &self.file else { return };
-        match (watch.reload(), node.keyring()) {
+        match (watch.reload(), node.security().keyring()) {
             (Ok(()), Some(keyring)) => log_keys(watch.file(), &keyring),
             (Ok(()), None) => {
                 log::info!("{} is unchanged; the node has no keys", watch.file().path().display())
@@ -96,19 +96,19 @@ impl Keys {
     fn change(&self, node: &Node, change: Change, is_forced: bool) -> Result<Reply, Problem> {
         let change = |keyring: &mut Option<Keyring>| {
             change(keyring)?;
-            if is_forced { Ok(()) } else { node.check_keyring(keyring.as_ref()) }
+            if is_forced { Ok(()) } else { node.security().check_keyring(keyring.as_ref()) }
         };
         match &self.file {
             Some(watch) => watch.change(change)?,
             None => {
                 let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-                let mut keyring = node.keyring();
+                let mut keyring = node.security().keyring();
                 change(&mut keyring)?;
-                node.set_keyring(keyring)?;
+                node.security().set_keyring(keyring)?;
             }
         }
         // Removing all keys does not change the key file.
-        let saved = self.file.is_some() && node.keyring().is_some();
+        let saved = self.file.is_some() && node.security().keyring().is_some();
         Ok(Reply::keyring(node, self.file(), Some(saved)))
     }
 }

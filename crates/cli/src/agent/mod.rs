@@ -137,8 +137,8 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
             .inspect_err(|()| node.stop())
             .ok()?;
         let hook_events = hook.as_ref().map(|hook| hook.subscribe(node, &service));
-        let events = Events::new(node.subscribe(), Some(&service));
-        let stopped = node.subscribe_to(EventFilter::all().kinds([]));
+        let events = Events::new(node.subscribe(EventFilter::all()), Some(&service));
+        let stopped = node.subscribe(EventFilter::all().kinds([]));
         Some((http, service, keys, events, hook_events, stopped))
     };
     let started = Builder::from(config).start_with(prepare);
@@ -323,7 +323,7 @@ impl Agent {
         let addrs = addrs.filter_map(|(name, addr)| Some((name, addr?.to_string())));
         let control = self.control.iter().map(|path| ("control", path.display().to_string()));
         let (peer, generation, cluster) =
-            (self.node.peer(), self.node.generation(), self.node.cluster());
+            (self.node.addr(), self.node.generation(), self.node.cluster());
         EventLine::Ready(Ready {
             peer,
             name: self.node.name(),
@@ -354,7 +354,8 @@ impl Agent {
     fn finish_calls(&self) {
         let is_called =
             self.listens().iter().any(Option::is_some) && !self.service.patterns().is_empty();
-        if is_called && self.node.check().is_ok() && !self.service.drain(self.finish_time) {
+        if is_called && self.node.ensure_running().is_ok() && !self.service.drain(self.finish_time)
+        {
             self.kill_commands();
         }
     }
@@ -399,7 +400,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     drop(control);
     match agent.node.leave(agent.leave_time) {
         Ok(()) | Err(Error::Stopped) => Ok(()),
-        Err(error @ Error::TimedOut(_)) => {
+        Err(error @ Error::LeaveUnconfirmed(_)) => {
             log::warn!("{error}: --leave-time");
             Ok(())
         }

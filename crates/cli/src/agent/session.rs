@@ -160,7 +160,7 @@ impl Session {
                 // Subscribe before the earlier subscription ends. A few events may then be written
                 // twice, but none is lost.
                 let events = Events::new(
-                    self.agent.node.subscribe_with_state(filter),
+                    self.agent.node.subscribe(filter.with_current_state()),
                     Some(&self.agent.service),
                 );
                 self.stop_following();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use crossbeam_channel::never;
-use grapevine::{Event, EventKind, Name};
+use grapevine::{Event, EventFilter, EventKind, Name};
 use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -45,8 +45,10 @@ impl History {
     /// Records the events of a service and its node, until the node stops.
     pub(super) fn record(service: &Service) -> std::io::Result<Arc<Mutex<History>>> {
         let history = Arc::new(Mutex::new(History::default()));
-        let (events, recording) =
-            (Events::new(service.node().subscribe(), Some(service)), history.clone());
+        let (events, recording) = (
+            Events::new(service.node().subscribe(EventFilter::all()), Some(service)),
+            history.clone(),
+        );
         spawn("history", move || {
             while let Some(event) = events.next(&never()) {
                 if let Some(text) = details(&event) {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::{Health, Name, Peer, PeerEntry, PeerInfo, Value};
+use grapevine::{Entry, Health, Member, MemberFilter, Name, PeerAddr, Value};
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -82,7 +82,7 @@ pub(super) struct Pages {
 
 #[derive(Serialize)]
 struct State<'a> {
-    peer: Peer,
+    peer: PeerAddr,
     cluster: String,
     health: Health,
     members: &'a RawValue,
@@ -92,10 +92,10 @@ struct State<'a> {
 }
 
 #[derive(Serialize)]
-struct Member {
+struct MemberDetails {
     #[serde(flatten)]
-    info: PeerInfo,
-    entries: Vec<PeerEntry>,
+    info: Member,
+    entries: Vec<Entry>,
     actions: Vec<Pattern>,
 }
 
@@ -152,7 +152,8 @@ impl Pages {
                 });
                 line
             };
-            let lines: Vec<MemberLine> = node.members().into_iter().map(line).collect();
+            let lines: Vec<MemberLine> =
+                node.members(&MemberFilter::all()).into_iter().map(line).collect();
             serde_json::to_string(&lines).unwrap_or_default()
         });
         let (events, last) = self.history.lock().after(after);
@@ -160,7 +161,7 @@ impl Pages {
         let health = node.health();
         match serde_json::from_str(&members) {
             Ok(members) => {
-                Response::json(&State { peer: node.peer(), cluster, health, members, events, last })
+                Response::json(&State { peer: node.addr(), cluster, health, members, events, last })
             }
             Err(error) => Response::error("500 Internal Server Error", &error.to_string()),
         }
@@ -168,8 +169,8 @@ impl Pages {
 
     fn member(&self, name: Name) -> Response {
         let node = self.service.node();
-        let joined = node.join(Duration::ZERO);
-        let Some(info) = node.peer_info(name) else {
+        let joined = node.wait_joined(Duration::ZERO);
+        let Some(info) = node.member(name) else {
             if let Err(error) = joined {
                 return Response::error("503 Service Unavailable", &error.to_string());
             }
@@ -184,7 +185,7 @@ impl Pages {
         let services =
             self.service.services().into_iter().filter(|service| service.peer == Some(peer));
         let actions = services.flat_map(|service| service.patterns).collect();
-        Response::json(&Member { info, entries: entries.collect(), actions })
+        Response::json(&MemberDetails { info, entries: entries.collect(), actions })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pre-shared keys in the line protocol. Only their ids are shown.
 
-use grapevine::{KeyUsage, Node};
+use grapevine::{KeyUsage, MemberFilter, Node};
 use serde::Serialize;
 
 use super::Reply;
@@ -35,8 +35,8 @@ pub struct KeyringLine {
 
 impl Reply {
     pub fn keyring(node: &Node, key_file: Option<String>, saved: Option<bool>) -> Reply {
-        let mut usage = node.key_usage();
-        let own = node.secret_keys().into_iter().map(|key| SecretKeyLine {
+        let mut usage = node.security().key_usage();
+        let own = node.security().secret_keys().into_iter().map(|key| SecretKeyLine {
             key_id: key.id.to_string(),
             encrypts: key.is_primary,
             decrypted: key.decrypted,
@@ -49,8 +49,8 @@ impl Reply {
             decrypted: 0,
             usage,
         });
-        let (missing, alive) = (missing.collect(), node.live_peers().len() + 1);
-        let encryption = node.keyring().map(|keyring| keyring.encryption().as_str());
+        let (missing, alive) = (missing.collect(), node.members(&MemberFilter::alive()).len());
+        let encryption = node.security().keyring().map(|keyring| keyring.encryption().as_str());
         Reply::Keyring(KeyringLine { keyring, missing, alive, encryption, key_file, saved })
     }
 }

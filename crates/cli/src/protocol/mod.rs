@@ -6,7 +6,7 @@ pub mod services;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use grapevine::{Error, Event, Health, Key, Name, Node, Peer, PeerEntry, PeerInfo, Value};
+use grapevine::{Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, Value};
 use grapevine_service::{IncomingCall, ServiceEvent};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -50,7 +50,7 @@ impl Problem {
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let option = match error {
-            Error::TimedOut(_) => ": --leave-time",
+            Error::LeaveUnconfirmed(_) => ": --leave-time",
             Error::CutOff(_) => ", or use --force",
             _ => "",
         };
@@ -66,15 +66,15 @@ pub enum Reply {
     Version {
         version: u64,
     },
-    Entry(PeerEntry),
+    Entry(Entry),
     Keys {
         keys: Vec<Key>,
     },
     Entries {
-        entries: BTreeMap<Key, PeerEntry>,
+        entries: BTreeMap<Key, Entry>,
     },
     Found {
-        found: Vec<PeerEntry>,
+        found: Vec<Entry>,
     },
     Members {
         members: Vec<MemberLine>,
@@ -121,13 +121,13 @@ pub enum Reply {
 #[derive(Debug, Serialize)]
 pub struct MemberLine {
     #[serde(flatten)]
-    info: PeerInfo,
+    info: Member,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub values: BTreeMap<String, Value>,
 }
 
 impl MemberLine {
-    pub fn new(node: &Node, info: PeerInfo, keys: &[String]) -> MemberLine {
+    pub fn new(node: &Node, info: Member, keys: &[String]) -> MemberLine {
         let value = |key: &String| Some((key.clone(), node.get(info.peer, key)?));
         MemberLine { values: keys.iter().filter_map(value).collect(), info }
     }
@@ -188,7 +188,7 @@ pub enum EventLine {
 /// The first event of an agent, with its sockets.
 #[derive(Debug, Serialize)]
 pub struct Ready {
-    pub peer: Peer,
+    pub peer: PeerAddr,
     pub name: Name,
     pub generation: u64,
     pub cluster: String,
@@ -211,7 +211,7 @@ impl EventLine {
         }
     }
 
-    pub fn peer(&self) -> Option<Peer> {
+    pub fn peer(&self) -> Option<PeerAddr> {
         match self {
             EventLine::Node(event) => event.peer(),
             EventLine::Service(

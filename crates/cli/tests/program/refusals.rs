@@ -146,7 +146,7 @@ fn leave_without_confirmation_times_out() {
     assert_eq!(other.done(json!({"do": "get", "key": "a"}))["value"], 1);
     let reply = leaving.reply();
     assert_eq!(reply["id"], "bye");
-    let error = refusal("timed_out", &reply);
+    let error = refusal("leave_unconfirmed", &reply);
     assert!(error.contains("too few peers confirmed within 5s"), "{error}");
     // The agent has ended nevertheless.
     assert_eq!(second.stdio.event(json!({"event": "stopped"})), json!({"event": "stopped"}));

@@ -25,7 +25,7 @@ static TASKS: AtomicUsize = AtomicUsize::new(0);
 /// use std::time::Duration;
 ///
 /// let node = grapevine::Node::builder().start()?;
-/// let joining = Task::start(move || node.join(Duration::from_secs(10)))?;
+/// let joining = Task::start(move || node.wait_joined(Duration::from_secs(10)))?;
 /// // Usually an event loop waits for the descriptor of `joining` first.
 /// joining.recv_timeout(Duration::MAX)??;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -229,11 +229,11 @@ impl Attempt<'_> {
         tried: &Tried,
         excluded: &[String],
     ) -> Option<Place> {
-        let peer = match name.as_peer() {
+        let peer = match name.as_addr() {
             Some(peer) => peer,
-            None => self.shared.node.peer_info(name.clone())?.peer,
+            None => self.shared.node.member(name.clone())?.peer,
         };
-        if peer == self.shared.node.peer() {
+        if peer == self.shared.node.addr() {
             let (own, action) = self.own_action(fields)?;
             return tried.local_place(own, action);
         }

@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use fastrand::Rng;
 use grapevine::support::{Published, Subscribers};
-use grapevine::{Name, Node, Peer, PeerInfo, PeerState, Subscription, Value};
+use grapevine::{Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value};
 use serde::{Deserialize, Serialize};
 
 use crate::client::connection::{Common, Retired};
-use crate::client::provider::{Member, Provider};
+use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::message::Message;
@@ -45,7 +45,7 @@ pub(crate) struct Advertisement {
 pub struct ServiceInfo {
     /// The node. `None` for a service outside of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer: Option<Peer>,
+    pub peer: Option<PeerAddr>,
     /// The name of the node. `None` for a service outside of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
@@ -117,7 +117,7 @@ struct State {
 enum Source {
     /// The address of a service outside of the cluster.
     Client(String),
-    Node(Peer),
+    Node(PeerAddr),
 }
 
 struct Known {
@@ -223,7 +223,11 @@ impl Directory {
 
     /// Reads the actions of all nodes.
     pub(crate) fn refresh_all(&self, node: &Node) {
-        let mut peers: Vec<Peer> = node.peers().iter().map(|info| info.peer).collect();
+        let mut peers: Vec<PeerAddr> = node
+            .members(&MemberFilter::all().without_self())
+            .iter()
+            .map(|info| info.peer)
+            .collect();
         // Include the nodes that are no longer members: `refresh` removes their actions.
         for source in self.state.lock().known.keys() {
             if let Source::Node(peer) = source {
@@ -236,13 +240,13 @@ impl Directory {
     }
 
     /// Reads the actions that a node publishes now.
-    pub(crate) fn refresh(&self, node: &Node, peer: Peer) {
+    pub(crate) fn refresh(&self, node: &Node, peer: PeerAddr) {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
         let live = node
-            .peer_info(peer)
-            .filter(|info| info.state == PeerState::Alive && !info.duplicate && !info.is_self)
+            .member(peer)
+            .filter(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self)
             .map(|info| (info.generation, is_in_own_zone(node, &info)));
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
@@ -263,7 +267,7 @@ impl Directory {
         };
         let name = entry.name;
         let value = entry.value;
-        let member = Member { name: name.clone(), is_near };
+        let member = Location { name: name.clone(), is_near };
         if let Some(known) = state.known.get_mut(&source)
             && known.value.as_ref() == Some(&value)
             && known.provider.runs_on(&member)
@@ -278,7 +282,11 @@ impl Directory {
         let (addr, patterns) = match read(peer, &value) {
             Ok(published) => published,
             Err(problem) => {
-                self.common.counters.refuse("bad_advertisement", Some(peer.addr()), &problem);
+                self.common.counters.refuse(
+                    "bad_advertisement",
+                    Some(peer.socket_addr()),
+                    &problem,
+                );
                 self.withdraw(state, &source, Retired::Withdrawn);
                 return;
             }
@@ -357,7 +365,7 @@ impl Directory {
     }
 
     /// Returns the provider of the node `peer`, if that node has an action for a message.
-    pub(crate) fn at(&self, peer: Peer, message: &impl Compared) -> Option<Arc<Provider>> {
+    pub(crate) fn at(&self, peer: PeerAddr, message: &impl Compared) -> Option<Arc<Provider>> {
         let state = self.state.lock();
         let known = state.known.get(&Source::Node(peer))?;
         let has_action = known.info.patterns.iter().any(|pattern| pattern.matches_fields(message));
@@ -446,8 +454,8 @@ impl Directory {
     }
 }
 
-fn is_in_own_zone(node: &Node, member: &PeerInfo) -> bool {
-    member.zone.is_some() && node.peer_info(node.peer()).is_some_and(|me| me.zone == member.zone)
+fn is_in_own_zone(node: &Node, member: &Member) -> bool {
+    member.zone.is_some() && node.member(node.addr()).is_some_and(|me| me.zone == member.zone)
 }
 
 /// Draws two random indexes below `len`. They differ unless `len` is 1.
@@ -461,12 +469,12 @@ fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
 }
 
 /// Decodes and validates the actions that a node publishes.
-fn read(peer: Peer, value: &Value) -> Result<(String, Vec<Pattern>), String> {
+fn read(peer: PeerAddr, value: &Value) -> Result<(String, Vec<Pattern>), String> {
     let published: Advertisement = value.decode().map_err(|error| error.to_string())?;
     let mut addr: SocketAddr =
         published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
     if addr.ip().is_unspecified() {
-        addr.set_ip(peer.addr().ip());
+        addr.set_ip(peer.socket_addr().ip());
     }
     if addr.port() == 0 {
         return Err("the port is 0".to_owned());

@@ -51,7 +51,7 @@ pub(crate) struct Provider {
 }
 
 /// The member that a provider runs on.
-pub(crate) struct Member {
+pub(crate) struct Location {
     pub(crate) name: Name,
     pub(crate) is_near: bool,
 }
@@ -83,7 +83,7 @@ struct Health {
 }
 
 impl Provider {
-    pub(crate) fn new(addr: &str, member: Option<&Member>, common: &Arc<Common>) -> Provider {
+    pub(crate) fn new(addr: &str, member: Option<&Location>, common: &Arc<Common>) -> Provider {
         Provider {
             addr: addr.to_owned(),
             name: member.map_or_else(|| addr.into(), |member| member.name.clone()),
@@ -107,7 +107,7 @@ impl Provider {
     }
 
     /// Whether the member still has the name and the zone that this provider was created for.
-    pub(crate) fn runs_on(&self, member: &Member) -> bool {
+    pub(crate) fn runs_on(&self, member: &Location) -> bool {
         self.name == member.name && self.is_near == member.is_near
     }
 

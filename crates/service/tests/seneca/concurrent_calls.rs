@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::{TIMEOUT, TestService, settings, versions, wait_until};
+use crate::service::{TIMEOUT, TestService, settings, versions, wait_until};
 
 #[test]
 fn two_hundred_calls_are_in_flight_at_once() {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::node::{Client, Server};
 use crate::relay::Relay;
-use crate::{TestService, settings, versions, wait_until};
+use crate::service::{TestService, settings, versions, wait_until};
 
 const ADD: &str = "role:api,cmd:add,left:2,right:3";
 

@@ -4,7 +4,7 @@ use grapevine_service::Failure;
 use serde_json::{Value, json};
 
 use crate::node::{Client, Server};
-use crate::{TestService, settings, versions};
+use crate::service::{TestService, settings, versions};
 
 #[test]
 fn a_message_is_an_object_a_text_or_both() {

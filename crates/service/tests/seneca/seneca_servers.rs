@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::line_rules;
 use crate::node::{Server, VERSIONS};
 use crate::relay::Relay;
-use crate::{TIMEOUT, settings, versions, wait_until};
+use crate::service::{TIMEOUT, settings, versions, wait_until};
 
 /// A real server, our service that calls it, and the relay between them.
 struct Pair {

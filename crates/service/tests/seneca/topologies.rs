@@ -4,7 +4,7 @@ use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 
 use crate::node::{Client, Server};
-use crate::{TIMEOUT, TestService, settings, versions, wait_until};
+use crate::service::{TIMEOUT, TestService, settings, versions, wait_until};
 
 /// The two roles in the README of seneca-gossip: a client with the pin role:api, and a service,
 /// here one of three. The service runs calls from outside of the cluster itself, and never passes
@@ -15,7 +15,7 @@ fn a_client_of_one_service_in_a_cluster_of_three() {
         return;
     }
     let first = TestService::start_as(settings().pin("role:api"));
-    let seed = first.service.node().peer().to_string();
+    let seed = first.service.node().addr().to_string();
     let others = ["second", "third"].map(|_| {
         TestService::start_as(
             settings().pin("role:api").gossip(grapevine::Node::builder().seed(&seed)),

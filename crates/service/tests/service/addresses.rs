@@ -23,7 +23,7 @@ fn service_publishes_the_new_address() {
     change_address(&node, "127.0.0.2:9000".parse().unwrap());
     let expected = format!("127.0.0.2:{}", service.local_addr().unwrap().port());
     let is_published = |node: &Node| {
-        let entry = node.entry(node.peer(), "grapevine/service").unwrap();
+        let entry = node.entry(node.addr(), "grapevine/service").unwrap();
         entry.decode::<serde_json::Value>().unwrap()["addr"] == expected
     };
     assert!(node.wait_until(secs(10), is_published));

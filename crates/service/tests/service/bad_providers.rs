@@ -299,7 +299,7 @@ fn a_malformed_advertisement_is_counted_and_offers_nothing() {
     let events = caller.subscribe();
     let mut limits = Limits::default();
     limits.value_bytes = 1 << 20;
-    let seeds = vec![caller.node().peer().to_string()];
+    let seeds = vec![caller.node().addr().to_string()];
     let mut config = Config::default();
     config.interval = ms(50);
     config.seeds = seeds;

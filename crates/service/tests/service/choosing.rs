@@ -40,12 +40,12 @@ fn call_goes_to_the_selected_member() {
     finds_offers(&caller, "cmd:render", 3);
     finds(&caller, "cmd:render,size:large");
     for (service, name) in [(&caller, "own"), (&one, "one"), (&two, "two")] {
-        let call = || caller.call("cmd:render,size:small").to(service.node().peer());
+        let call = || caller.call("cmd:render,size:small").to(service.node().addr());
         assert!((0..5).all(|_| by(&call().send::<Value>().unwrap()) == name));
     }
-    let large = caller.call("cmd:render,size:large").to(one.node().peer());
+    let large = caller.call("cmd:render,size:large").to(one.node().addr());
     assert_eq!(by(&large.send::<Value>().unwrap()), "one", "although `two` has a better pattern");
-    let unknown = caller.call("cmd:print").to(one.node().peer()).send::<Value>();
+    let unknown = caller.call("cmd:print").to(one.node().addr()).send::<Value>();
     assert!(matches!(unknown, Err(ActError::NotFound { .. })), "{unknown:?}");
 }
 

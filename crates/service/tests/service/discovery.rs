@@ -4,7 +4,7 @@
 use std::net::{TcpListener, UdpSocket};
 use std::time::Instant;
 
-use grapevine::{Builder, Error, PeerState, Subscription};
+use grapevine::{Builder, Error, MemberFilter, MemberState, Subscription};
 use grapevine_service::{ActError, Pattern, Service, ServiceEvent, ServiceInfo};
 use serde_json::Value;
 
@@ -42,7 +42,7 @@ fn every_change_is_reported_in_order() {
     assert_eq!(next(&events), event("offered", "b:1"));
     echo(&provider, "a:*", "a");
     assert_eq!(next(&events), event("changed", "a:* b:1"));
-    let peer = Some(provider.node().peer());
+    let peer = Some(provider.node().addr());
     let patterns: Vec<Pattern> = ["a:*", "b:1"].map(|pattern| pattern.parse().unwrap()).into();
     let listed = |service: &Service| -> Vec<(Option<_>, String, Vec<Pattern>)> {
         service
@@ -72,7 +72,7 @@ fn every_change_is_reported_in_order() {
     // Closing a service withdraws its actions. The node keeps running.
     provider.close();
     assert_eq!(next(&events), event("withdrawn", "c:1"));
-    assert!(provider.node().check().is_ok() && provider.services().is_empty());
+    assert!(provider.node().ensure_running().is_ok() && provider.services().is_empty());
     caller.close();
     assert_eq!(events.recv_timeout(LONG).ok(), Some(ServiceEvent::Stopped));
     assert_eq!(events.recv_timeout(LONG).ok(), None);
@@ -112,7 +112,7 @@ fn leaving_withdraws_the_actions_of_a_node() {
 fn calls_avoid_a_failed_provider() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let start = || server().gossip(alert().seed(seed.clone())).start().unwrap();
     let (lasting, failing) = (start(), start());
     echo(&lasting, "a:1", "lasting");
@@ -135,17 +135,17 @@ fn calls_avoid_a_failed_provider() {
 fn new_members_do_not_find_failed_providers() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let start = || server().gossip(alert().seed(seed.clone())).start().unwrap();
     let (lasting, failing) = (start(), start());
     echo(&lasting, "a:1", "lasting");
     echo(&failing, "a:1,b:2", "failing");
     finds_offers(&caller, "a:1,b:2", 1);
     finds_offers(&lasting, "a:1,b:2", 1);
-    let failed_peer = failing.node().peer();
+    let failed_peer = failing.node().addr();
     failing.node().stop();
     let failed = |service: &Service| {
-        service.node().peer_info(failed_peer).is_some_and(|info| info.state == PeerState::Failed)
+        service.node().member(failed_peer).is_some_and(|info| info.state == MemberState::Failed)
     };
     until("the failure is detected", || failed(&caller) && failed(&lasting));
     let late = start();
@@ -155,7 +155,7 @@ fn new_members_do_not_find_failed_providers() {
         "{:#?}",
         late.services()
     );
-    assert_eq!(late.node().peer_info(failed_peer), None);
+    assert_eq!(late.node().member(failed_peer), None);
     assert_eq!(by(&late.act::<Value>("a:1,b:2").unwrap()), "lasting");
 }
 
@@ -167,7 +167,7 @@ fn a_service_that_cannot_listen_never_joins() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap();
     for _ in 0..5 {
-        let gossip = calm().bind("127.0.0.1:0").seed(seed.node().peer());
+        let gossip = calm().bind("127.0.0.1:0").seed(seed.node().addr());
         let refused = Service::builder().listen(addr).gossip(gossip).start();
         assert!(
             matches!(&refused, Err(Error::Bind { addr: named, .. }) if *named == addr),
@@ -176,8 +176,15 @@ fn a_service_that_cannot_listen_never_joins() {
     }
     // After this member has joined, traces of the others would be visible.
     let last = join(&seed, Service::builder());
-    until("the last one is alive", || seed.node().live_peers().contains(&last.node().peer()));
-    assert_eq!(seed.node().peers().len(), 1, "{:?}", seed.node().peers());
+    until("the last one is alive", || {
+        seed.node().members(&MemberFilter::alive()).iter().any(|it| it.peer == last.node().addr())
+    });
+    assert_eq!(
+        seed.node().members(&MemberFilter::all().without_self()).len(),
+        1,
+        "{:?}",
+        seed.node().members(&MemberFilter::all().without_self())
+    );
 }
 
 /// A process is killed and starts again with its old gossip address: with other patterns, without
@@ -186,7 +193,7 @@ fn a_service_that_cannot_listen_never_joins() {
 fn a_restarted_service_replaces_its_old_patterns() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let events = caller.subscribe();
     let start = |gossip: Builder| server().gossip(gossip.seed(seed.clone())).start();
     let mut provider = start(alert()).unwrap();
@@ -243,7 +250,7 @@ fn a_restarted_service_replaces_its_old_patterns() {
     });
     // Until now, the old member may have been listed with this address.
     let is_known =
-        |info: &ServiceInfo| info.addr == before && info.peer == Some(provider.node().peer());
+        |info: &ServiceInfo| info.addr == before && info.peer == Some(provider.node().addr());
     until("it is known", || caller.services().len() == 1 && caller.services().iter().all(is_known));
     // Each change was reported once: an offer was withdrawn or changed before the next one.
     caller.close();
@@ -282,7 +289,7 @@ fn a_wildcard_is_advertised_as_the_address_of_the_node() {
     let caller = first(Service::builder());
     let provider = Service::builder()
         .listen("0.0.0.0:0")
-        .gossip(calm().bind("127.0.0.1:0").seed(caller.node().peer()))
+        .gossip(calm().bind("127.0.0.1:0").seed(caller.node().addr()))
         .start()
         .unwrap();
     echo(&provider, "a:1", "it");
@@ -312,7 +319,7 @@ fn members_keep_working_after_their_seeds_failed() {
     let _others = with_others();
     let seeds = [(); 2].map(|()| server().gossip(alert()).start().unwrap());
     let join = || {
-        let addrs = seeds.iter().map(|seed| seed.node().peer().to_string());
+        let addrs = seeds.iter().map(|seed| seed.node().addr().to_string());
         server().gossip(alert().seeds(addrs)).start().unwrap()
     };
     let (caller, provider) = (join(), join());
@@ -327,7 +334,7 @@ fn members_keep_working_after_their_seeds_failed() {
     assert_eq!(by(&caller.act::<Value>("c:1").unwrap()), "c:1");
     echo(&provider, "d:1", "d");
     finds(&caller, "d:1");
-    assert!(caller.node().check().is_ok());
+    assert!(caller.node().ensure_running().is_ok());
 }
 
 #[test]
@@ -337,7 +344,7 @@ fn services_find_each_other_over_ipv6() {
     }
     let _others = with_others();
     let caller = Service::builder().gossip(calm().bind("[::1]:0")).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     // A wildcard stands for the address of the node.
     for listen in ["[::1]:0", "[::]:0"] {
         let provider = Service::builder()

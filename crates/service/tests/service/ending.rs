@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use grapevine::Error;
+use grapevine::{Error, EventFilter};
 use grapevine_service::{ActError, Service, ServiceConfig};
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -80,7 +80,10 @@ fn a_dropped_service_releases_its_threads_and_descriptors() {
             provider.close();
             caller.close();
         }
-        let nodes = [caller.node().subscribe(), provider.node().subscribe()];
+        let nodes = [
+            caller.node().subscribe(EventFilter::all()),
+            provider.node().subscribe(EventFilter::all()),
+        ];
         drop((caller, provider));
         assert!(begun.elapsed() < secs(20), "{:?}", begun.elapsed());
         gate.open();
@@ -142,7 +145,7 @@ fn a_closed_service_neither_makes_nor_accepts_calls() {
     assert!(matches!(caller.remove("here:1"), Err(Error::Stopped)));
     assert!(matches!(caller.client("127.0.0.1:1", "c:1"), Err(Error::Stopped)));
     assert!(caller.wait_for("a:1", LONG).is_err() && caller.services().is_empty());
-    assert!(caller.node().check().is_ok(), "the node keeps running");
+    assert!(caller.node().ensure_running().is_ok(), "the node keeps running");
     let mut client = Client::of(&provider);
     let addr = provider.local_addr().unwrap();
     provider.close();
@@ -380,11 +383,11 @@ fn closing_races_with_added_actions() {
                 (0..).take_while(|n| service.remove(json!({"n": n % 50})).is_ok()).count()
             });
             until("actions are advertised", || {
-                node.get(node.peer(), "grapevine/service").is_some()
+                node.get(node.addr(), "grapevine/service").is_some()
             });
             service.close();
         });
-        assert!(node.get(node.peer(), "grapevine/service").is_none());
+        assert!(node.get(node.addr(), "grapevine/service").is_none());
     }
 }
 
@@ -401,10 +404,10 @@ fn a_node_has_one_service_that_listens() {
     service.close();
     let next = Service::builder().node(&node).listen("127.0.0.1:0").start().unwrap();
     echo(&next, "a:1", "next");
-    let advertisement = node.entry(node.peer(), "grapevine/service");
+    let advertisement = node.entry(node.addr(), "grapevine/service");
     // It must not withdraw the actions of its successor.
     service.drain(ms(100));
-    assert_eq!(node.entry(node.peer(), "grapevine/service"), advertisement);
+    assert_eq!(node.entry(node.addr(), "grapevine/service"), advertisement);
     drop((caller, next));
 }
 
@@ -456,7 +459,7 @@ fn a_handler_may_close_its_own_service() {
         "its results are not sent: {lost:?}"
     );
     finds_offers(&caller, "close:1", 0);
-    let node = provider.node().subscribe();
+    let node = provider.node().subscribe(EventFilter::all());
     drop(provider);
     assert!(matches!(node.iter().last(), Some(grapevine::Event::Stopped { panicked: None, .. })));
 }
@@ -547,7 +550,7 @@ fn repeatable_calls_are_answered_while_the_provider_drains() {
         let drained = scope.spawn(|| draining.drain(LONG));
         until("the caller knows that the actions are withdrawn", || {
             let services = caller.services();
-            services.iter().all(|service| service.peer != Some(draining.node().peer()))
+            services.iter().all(|service| service.peer != Some(draining.node().addr()))
         });
         assert!(!call.is_finished());
         gate.open();

@@ -58,7 +58,7 @@ fn service_events_deliver_every_offer_and_their_end() {
     for trigger in [EDGE, LEVEL] {
         let provider = Service::builder().listen("127.0.0.1:0").start().unwrap();
         let observer = Service::builder().start().unwrap();
-        observer.node().join_seeds([provider.node().peer()], LONG).unwrap();
+        observer.node().join([provider.node().addr()], LONG).unwrap();
         let events = observer.subscribe().pollable().unwrap();
         let event_loop = EventLoop::new(&events, trigger);
         let mut reader = Rng::with_seed(0);

@@ -63,7 +63,7 @@ fn cluster(keyring: Option<Keyring>) -> Vec<Service> {
         None => without_keys(),
     };
     let caller = Service::builder().gossip(node()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let mut services = vec![caller];
     for _ in 0..2 {
         let provider =
@@ -86,9 +86,11 @@ fn encryption_comes_and_goes_without_a_lost_call() {
     let (accept, send, require) =
         (set(Encryption::Accept), set(Encryption::Send), set(Encryption::Require));
     let begin = |node: &Node| {
-        node.set_keyring(Some(Keyring::new(key(7)).with_encryption(Encryption::Accept))).unwrap();
+        node.security()
+            .set_keyring(Some(Keyring::new(key(7)).with_encryption(Encryption::Accept)))
+            .unwrap();
     };
-    let end = |node: &Node| node.set_keyring(None).unwrap();
+    let end = |node: &Node| node.security().set_keyring(None).unwrap();
     // With calls between the steps, and without a pause.
     for between in [40, 0] {
         let services = cluster(None);
@@ -133,7 +135,7 @@ fn keys_with_the_same_id_on_the_wire_work_together() {
         .start()
         .unwrap();
     echo(&provider, "a:1", "it");
-    let seed = provider.node().peer().to_string();
+    let seed = provider.node().addr().to_string();
     let mut ring = Keyring::new(key(other));
     ring.add(key(one)).unwrap();
     let caller =
@@ -191,7 +193,7 @@ fn an_idle_caller_closes_its_connection_after_a_key_change() {
     let relay = Relay::start();
     let keyring = || Keyring::new(key(1));
     let caller = Service::builder().gossip(without_keys().keyring(keyring())).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let provider = Service::builder().listen("127.0.0.1:0").advertise(relay.addr());
     let provider = provider.gossip(without_keys().keyring(keyring()).seed(seed)).start().unwrap();
     relay.lead_to(provider.local_addr().unwrap());

@@ -26,7 +26,7 @@ fn keyed() -> Builder {
 /// Returns a caller, and a provider that it reaches through a relay. Both have such nodes.
 fn by_way_of(relay: &Relay, node: impl Fn() -> Builder) -> (Service, Service) {
     let caller = Service::builder().gossip(node()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let provider = Service::builder()
         .listen("127.0.0.1:0")
         .advertise(relay.addr())
@@ -155,7 +155,7 @@ fn callers_with_another_key_or_cluster_name_get_no_answer() {
         let relay = Relay::start();
         relay.lead_to(victim.local_addr().unwrap());
         let caller = Service::builder().gossip(one).start().unwrap();
-        let seed = caller.node().peer().to_string();
+        let seed = caller.node().addr().to_string();
         let liar = Service::builder()
             .listen("127.0.0.1:0")
             .advertise(relay.addr())
@@ -202,7 +202,7 @@ fn the_encryption_setting_decides_whether_plain_calls_are_accepted() {
         }
         // Encrypted calls are accepted with every setting. Callers encrypt unless they are set to
         // `Accept`.
-        let seed = service.node().peer().to_string();
+        let seed = service.node().addr().to_string();
         let sends = with_key(7, encryption.max(Encryption::Send));
         let caller = Service::builder().gossip(sends.seed(seed)).start().unwrap();
         finds(&caller, "a:1");
@@ -234,7 +234,7 @@ fn a_plain_address_accepts_calls_without_a_key() {
         "the pins apply to plain calls, too"
     );
     assert_eq!(service.stats().connections, 1);
-    let caller = Service::builder().gossip(keyed().seed(service.node().peer())).start().unwrap();
+    let caller = Service::builder().gossip(keyed().seed(service.node().addr())).start().unwrap();
     finds(&caller, "a:1");
     assert_eq!(caller.services()[0].addr, service.local_addr().unwrap().to_string());
     // It accepts only plain calls.
@@ -272,7 +272,7 @@ fn outside_services_are_called_in_plain() {
 fn an_advertised_address_that_is_no_member_is_passed_over() {
     let _others = with_others();
     let caller = Service::builder().gossip(keyed()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let join = |settings: grapevine_service::ServiceBuilder| {
         settings.listen("127.0.0.1:0").gossip(keyed().seed(&*seed)).start().unwrap()
     };

@@ -31,7 +31,7 @@ fn keyed() -> Builder {
 /// Returns a caller, and a provider that it reaches through a relay.
 fn by_way_of(relay: &Relay, settings: ServiceBuilder) -> (Service, Service) {
     let caller = Service::builder().gossip(keyed()).start().unwrap();
-    let seed = caller.node().peer().to_string();
+    let seed = caller.node().addr().to_string();
     let provider = settings
         .listen("127.0.0.1:0")
         .advertise(relay.addr())
@@ -176,7 +176,7 @@ fn bad_frames_end_their_connection() {
         finds(&caller, "a:1");
         // Another caller reaches the same provider directly.
         let other = Service::builder().gossip(keyed()).start().unwrap();
-        let seed = other.node().peer().to_string();
+        let seed = other.node().addr().to_string();
         let same =
             Service::builder().listen("127.0.0.1:0").advertise(provider.local_addr().unwrap());
         let same = same.gossip(keyed().seed(seed)).start().unwrap();
@@ -301,7 +301,7 @@ fn incomplete_handshakes_do_not_block_members() {
     until("the limit is reached", || provider.stats().connections == 8);
     assert_eq!(relay.recorded().len(), 1, "the caller keeps its first connection");
     // A new caller can connect, too.
-    let seed = provider.node().peer().to_string();
+    let seed = provider.node().addr().to_string();
     let newcomer = Service::builder().gossip(keyed().seed(seed)).start().unwrap();
     finds(&newcomer, "a:1");
     assert_eq!(by(&newcomer.act::<Value>("a:1").unwrap()), "it");
@@ -319,7 +319,7 @@ fn new_connections_have_time_for_a_handshake() {
         .start()
         .unwrap();
     echo(&provider, "a:1", "it");
-    let (addr, seed) = (provider.local_addr().unwrap(), provider.node().peer().to_string());
+    let (addr, seed) = (provider.local_addr().unwrap(), provider.node().addr().to_string());
     // All callers share one node, but have their own connections.
     let node = keyed().seed(seed).start().unwrap();
     let member = |_| {

@@ -282,7 +282,7 @@ fn moving_does_not_extend_the_time_out_of_a_call() {
 fn when_a_node_fails_its_calls_move() {
     let _others = with_others();
     let caller = Service::builder().gossip(alert()).start().unwrap();
-    let start = || server().gossip(alert().seed(caller.node().peer())).start().unwrap();
+    let start = || server().gossip(alert().seed(caller.node().addr())).start().unwrap();
     let (failing, lasting) = (start(), start());
     let gate = Gate::named(&failing, "a:1", "failing");
     finds_offers(&caller, "a:1", 1);

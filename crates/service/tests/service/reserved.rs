@@ -1,6 +1,6 @@
 //! Keys that are reserved for the library. Programs cannot set them.
 
-use grapevine::{Error, Node, Value};
+use grapevine::{Error, Node, SetOptions, Value};
 use grapevine_service::ActError;
 use serde_json::json;
 
@@ -25,13 +25,13 @@ fn no_method_writes_a_reserved_key() {
     let node = Node::builder().start().unwrap();
     for key in ["grapevine/service", "grapevine/", "grapevine/anything"] {
         is_reserved(node.set(key, &1));
-        is_reserved(node.set_with_ttl(key, &1, secs(5)));
-        is_reserved(node.set_value(key, Value::encode(&1).unwrap(), None));
-        is_reserved(node.try_set(key, &1));
+        is_reserved(node.set_with(key, &1, SetOptions::new().ttl(secs(5))));
+        is_reserved(node.set(key, Value::encode(&1).unwrap()));
+        is_reserved(node.set_with(key, &1, SetOptions::new().unless_overloaded()));
         is_reserved(node.delete(key));
         is_reserved(Node::builder().initial(key, &1).start());
     }
-    assert!(node.entries(node.peer()).is_empty());
+    assert!(node.entries(node.addr()).is_empty());
     let error = node.set("grapevine/x", &1).unwrap_err().to_string();
     assert!(error.contains("\"grapevine/x\"") && error.contains("\"grapevine/\""), "{error}");
     // Only the prefix itself is reserved.
@@ -56,12 +56,12 @@ fn keys_of_a_program_advertise_no_actions() {
     provider.node().set("last", &1).unwrap();
     echo(&provider, "role:api", "api");
     finds(&caller, "role:api");
-    until("all of it came", || caller.node().get(provider.node().peer(), "last").is_some());
+    until("all of it came", || caller.node().get(provider.node().addr(), "last").is_some());
     assert!(matches!(caller.act::<serde_json::Value>("role:pay"), Err(ActError::NotFound { .. })));
     assert_eq!(caller.services().len(), 1);
     // The advertisement can be read.
     let key = format!("{RESERVED_PREFIX}service");
-    let advertisement = caller.node().get(provider.node().peer(), &key).unwrap().to_string();
+    let advertisement = caller.node().get(provider.node().addr(), &key).unwrap().to_string();
     assert!(
         advertisement.contains("role:api")
             && advertisement.contains(&provider.local_addr().unwrap().to_string()),

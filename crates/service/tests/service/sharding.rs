@@ -46,7 +46,7 @@ fn a_key_has_the_same_provider_from_every_caller() {
             service,
             "a:1",
             if own {
-                2 + usize::from(service.node().peer_info(service.node().peer()).is_some())
+                2 + usize::from(service.node().member(service.node().addr()).is_some())
             } else {
                 3
             },
@@ -82,7 +82,7 @@ fn pins_do_not_change_the_provider_of_a_key() {
             provider
                 .services()
                 .iter()
-                .filter(|info| info.peer != Some(provider.node().peer()))
+                .filter(|info| info.peer != Some(provider.node().addr()))
                 .count()
         };
         crate::harness::until("it finds the others", || others() == 2);

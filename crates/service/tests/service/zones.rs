@@ -12,7 +12,7 @@ fn caller(settings: ServiceBuilder) -> Service {
 }
 
 fn join_in(zone: &str, caller: &Service, settings: ServiceBuilder) -> Service {
-    settings.gossip(calm().zone(zone).seed(caller.node().peer())).start().unwrap()
+    settings.gossip(calm().zone(zone).seed(caller.node().addr())).start().unwrap()
 }
 
 /// A provider of `cmd:who` that answers with its name. The first letter is its zone.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use grapevine::internals::{Core, Engine, Entry, Instant};
-use grapevine::{Key, Peer, PeerState, Value};
+use grapevine::{Key, MemberState, PeerAddr, Value};
 
 use crate::checker::Checker;
 
@@ -82,9 +82,9 @@ fn ttls_agree(engine: &Engine, held: Option<Duration>, written: Option<Duration>
 
 /// Returns the first difference between the live peers of a node and the other members.
 fn wrong_peer(node: &Core, others: &[Running<'_>]) -> Option<String> {
-    let alive = node.peers().filter(|(_, state)| *state == PeerState::Alive);
-    let alive: BTreeSet<Peer> = alive.map(|(peer, _)| peer).collect();
-    let others: BTreeSet<Peer> = others.iter().map(|(_, other)| other.me()).collect();
+    let alive = node.peers().filter(|(_, state)| *state == MemberState::Alive);
+    let alive: BTreeSet<PeerAddr> = alive.map(|(peer, _)| peer).collect();
+    let others: BTreeSet<PeerAddr> = others.iter().map(|(_, other)| other.me()).collect();
     let peer = alive.symmetric_difference(&others).next()?;
     let (at, is_alive) = (node.me(), others.contains(peer));
     Some(format!(

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine::internals::{Cause, Content, Entry, Instant, Progress, Status};
-use grapevine::{Event, Key, Peer};
+use grapevine::{Event, Key, PeerAddr};
 
 use crate::checker::view::View;
 use crate::checker::{Broken, Delays, Rule, ensure};
 
 #[derive(Default)]
 pub(super) struct History {
-    runs: BTreeMap<(Peer, u64), Run>,
+    runs: BTreeMap<(PeerAddr, u64), Run>,
     /// The process at each address, with its generation.
-    current: BTreeMap<Peer, (u64, u64)>,
+    current: BTreeMap<PeerAddr, (u64, u64)>,
     /// The tolerance for TTLs that began before the faults ended.
     pub(super) tolerance_before_calm: Duration,
 }
@@ -43,7 +43,7 @@ pub(super) struct Write {
 }
 
 impl History {
-    pub(super) fn run(&self, owner: Peer, generation: u64) -> Option<&Run> {
+    pub(super) fn run(&self, owner: PeerAddr, generation: u64) -> Option<&Run> {
         self.runs.get(&(owner, generation))
     }
 

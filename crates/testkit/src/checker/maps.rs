@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine::internals::{Cause, Content, Entry, Instant, Progress};
-use grapevine::{Event, Key, Peer, PeerState, Value};
+use grapevine::{Event, Key, MemberState, PeerAddr, Value};
 
 use crate::checker::history::{Run, Write, find};
 use crate::checker::view::{Held, View};
@@ -13,7 +13,7 @@ use crate::checker::{Broken, Rule, Truth, ensure};
 /// The maps that one process has shown so far, by their owners.
 #[derive(Default)]
 pub(super) struct MapLog {
-    copies: BTreeMap<Peer, Copy>,
+    copies: BTreeMap<PeerAddr, Copy>,
 }
 
 /// The map of one owner, as the process has shown it.
@@ -48,7 +48,7 @@ impl MapLog {
         for event in &view.events {
             self.event(view, truth, event)?;
         }
-        let members = view.members.iter().filter(|seen| seen.state != PeerState::Forgotten);
+        let members = view.members.iter().filter(|seen| seen.state != MemberState::Forgotten);
         let copies = members.map(|seen| (seen.peer, &seen.held)).chain([(view.me, &view.own)]);
         for (peer, held) in copies {
             let copy = self.copies.entry(peer).or_default();
@@ -165,7 +165,7 @@ impl MapLog {
 }
 
 impl Copy {
-    fn never_decreases(&mut self, peer: Peer, held: &Held) -> Result<(), Broken> {
+    fn never_decreases(&mut self, peer: PeerAddr, held: &Held) -> Result<(), Broken> {
         let now = held.progress;
         let before = std::mem::replace(&mut self.progress, now);
         // The map is fetched again for the skipped entries.
@@ -181,7 +181,7 @@ impl Copy {
     }
 
     /// Checks that the values are those that the events reported.
-    fn matches_the_events(&self, peer: Peer, entries: &[(Key, Entry)]) -> Result<(), Broken> {
+    fn matches_the_events(&self, peer: PeerAddr, entries: &[(Key, Entry)]) -> Result<(), Broken> {
         let values = entries.iter().filter_map(|(key, entry)| match &entry.content {
             Content::Value(value) => Some((key, value)),
             _ => None,
@@ -201,7 +201,7 @@ impl Copy {
         &mut self,
         view: &View,
         truth: &Truth,
-        (peer, run): (Peer, &Run),
+        (peer, run): (PeerAddr, &Run),
         transit: Duration,
         entries: impl Iterator<Item = &'a (Key, Entry)>,
     ) -> Result<(), Broken> {
@@ -227,7 +227,7 @@ impl Copy {
 fn is_the_owners(
     view: &View,
     truth: &Truth,
-    (peer, run): (Peer, &Run),
+    (peer, run): (PeerAddr, &Run),
     held: &Held,
     entries: &[(Key, Entry)],
 ) -> Result<(), Broken> {
@@ -273,7 +273,7 @@ fn is_the_owners(
 }
 
 impl Truth {
-    pub(super) fn run(&self, owner: Peer, generation: u64) -> Result<&Run, Broken> {
+    pub(super) fn run(&self, owner: PeerAddr, generation: u64) -> Result<&Run, Broken> {
         self.history.run(owner, generation).ok_or_else(|| {
             (Rule::OnlyTheOwnerWrites, format!("{owner} never had generation {generation}"))
         })

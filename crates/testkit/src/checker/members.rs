@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine::internals::{Instant, Status};
-use grapevine::{Event, Peer, PeerState};
+use grapevine::{Event, MemberState, PeerAddr};
 
 use crate::checker::view::{Seen, View};
 use crate::checker::{Broken, Rule, Truth, ensure};
@@ -16,7 +16,7 @@ const MIN_SILENCE_INTERVALS: f64 = 1.3;
 /// The states of peers that one process has reported so far.
 #[derive(Default)]
 pub(super) struct MemberLog {
-    peers: BTreeMap<Peer, Known>,
+    peers: BTreeMap<PeerAddr, Known>,
     /// The last step, on the clock of the process.
     last: Option<Instant>,
     /// The total time without pauses.
@@ -29,7 +29,7 @@ struct Known {
     generation: u64,
     status: Status,
     /// `None` when it is forgotten.
-    state: Option<PeerState>,
+    state: Option<MemberState>,
     /// The value of [`MemberLog::awake`] at the last heartbeat.
     heard: Duration,
     highest_alive: u64,
@@ -93,11 +93,11 @@ impl MemberLog {
         &mut self,
         view: &View,
         event: &Event,
-        peer: Peer,
+        peer: PeerAddr,
         generation: u64,
         truth: &Truth,
     ) -> Result<(), Broken> {
-        use PeerState::{Alive, Failed, Joining, Left};
+        use MemberState::{Alive, Failed, Joining, Left};
         ensure(peer != view.me, Rule::NoNodeIsItsOwnPeer, || {
             format!("it reported itself: {event:?}")
         })?;
@@ -108,7 +108,7 @@ impl MemberLog {
         // Another member has taken the address, so the events end the name of an earlier run.
         let is_replaced = generation <= known.generation
             && matches!(event, Event::PeerFailed { phi: None, .. } | Event::PeerForgotten { .. });
-        let (from, to): (&[Option<PeerState>], Option<PeerState>) = match event {
+        let (from, to): (&[Option<MemberState>], Option<MemberState>) = match event {
             Event::PeerAlive { .. } if known.is_restarting => (&[Some(Alive)], Some(Alive)),
             Event::PeerAlive { .. } => (&[Some(Joining), Some(Failed), Some(Left)], Some(Alive)),
             // The node may have missed that a false report of leaving was refuted.
@@ -157,7 +157,7 @@ impl MemberLog {
     fn new_peer(
         &mut self,
         view: &View,
-        peer: Peer,
+        peer: PeerAddr,
         generation: u64,
         truth: &Truth,
     ) -> Result<(), Broken> {
@@ -170,8 +170,8 @@ impl MemberLog {
         let highest_alive = before.map_or(0, |before| before.highest_alive);
         let same_run = before.filter(|before| before.generation == generation);
         let heard = same_run.map_or(self.awake, |before| before.heard);
-        let is_restarting = before.is_some_and(|before| before.state == Some(PeerState::Alive));
-        let state = Some(if is_restarting { PeerState::Alive } else { PeerState::Joining });
+        let is_restarting = before.is_some_and(|before| before.state == Some(MemberState::Alive));
+        let state = Some(if is_restarting { MemberState::Alive } else { MemberState::Joining });
         self.peers
             .insert(peer, Known { generation, status, state, heard, highest_alive, is_restarting });
         let Some(before) = before else { return Ok(()) };
@@ -182,7 +182,7 @@ impl MemberLog {
             || format!("generation {generation} of {peer} is new after {before:?}"),
         )?;
         // A peer that failed before its map arrived is joining again when it returns.
-        let is_listed = matches!(before.state, Some(PeerState::Joining | PeerState::Alive));
+        let is_listed = matches!(before.state, Some(MemberState::Joining | MemberState::Alive));
         ensure(!is_same_run || !is_listed, Rule::EventsMatchTheState, || {
             format!("{peer} with generation {generation} was reported as new twice")
         })?;
@@ -203,7 +203,7 @@ impl MemberLog {
             (Rule::EventsMatchTheState, format!("it lists {peer} as {state} without an event"))
         })?;
         let generation = held.progress.generation;
-        let listed = (state != PeerState::Forgotten).then_some(state);
+        let listed = (state != MemberState::Forgotten).then_some(state);
         if listed.is_none() && generation > known.generation {
             // A forgotten peer has restarted and ended again, which is not reported.
             *known = Known { generation, status, ..*known };

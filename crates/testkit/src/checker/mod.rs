@@ -16,7 +16,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::Peer;
+use grapevine::PeerAddr;
 use grapevine::internals::{Cause, Engine, Instant, Monitor, Step, Violation};
 use strum::{IntoStaticStr, VariantArray};
 
@@ -192,7 +192,7 @@ const HOPS: u32 = 8;
 #[derive(Default)]
 struct Checker {
     truth: Truth,
-    processes: BTreeMap<Peer, Process>,
+    processes: BTreeMap<PeerAddr, Process>,
     /// All views so far. Tests change them, and check them again.
     #[cfg(test)]
     views: Vec<View>,
@@ -224,7 +224,7 @@ struct Delays {
 struct Process {
     run: u64,
     /// The address that it advertises.
-    me: Option<Peer>,
+    me: Option<PeerAddr>,
     steps: u64,
     /// The number of deltas that arrived too early, and their longest time in transit. A later
     /// datagram applies them.
@@ -315,7 +315,7 @@ impl Checker {
 
 impl Process {
     /// Returns the present process at an address.
-    fn at(processes: &mut BTreeMap<Peer, Process>, at: Peer, run: u64) -> &mut Process {
+    fn at(processes: &mut BTreeMap<PeerAddr, Process>, at: PeerAddr, run: u64) -> &mut Process {
         let process = processes.entry(at).or_default();
         if process.run != run {
             *process = Process { run, ..Process::default() };

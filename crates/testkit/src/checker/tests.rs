@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use grapevine::internals::{Content, Engine, Entry, Intruder, Outbox, Status};
-use grapevine::{Config, Event, EventKind, Key, PeerState, Value};
+use grapevine::{Config, Event, EventKind, Key, MemberState, Value};
 
 use super::view::Seen;
 use super::*;
@@ -42,7 +42,7 @@ static VALID: LazyLock<Vec<View>> = LazyLock::new(|| {
 
 /// Makes up an event about a member. Only the library can construct events, so this changes one
 /// from the valid run.
-fn forged_event(kind: EventKind, about: Peer, its_generation: u64) -> Event {
+fn forged_event(kind: EventKind, about: PeerAddr, its_generation: u64) -> Event {
     let mut events = VALID.iter().flat_map(|view| &view.events);
     let mut event = events.find(|event| event.kind() == kind).unwrap().clone();
     let (Event::NewPeer { peer, generation, .. }
@@ -89,7 +89,10 @@ fn breaks(rule: Rule, what: &str, mut change: impl FnMut(&mut View) -> Option<()
 }
 
 /// Finds an entry in a copy of a peer's map. Returns it with the peer, its generation and the key.
-fn copied(view: &mut View, fits: impl Fn(&Entry) -> bool) -> Option<(Peer, u64, Key, &mut Entry)> {
+fn copied(
+    view: &mut View,
+    fits: impl Fn(&Entry) -> bool,
+) -> Option<(PeerAddr, u64, Key, &mut Entry)> {
     view.members.iter_mut().find_map(|seen| {
         let (peer, generation) = (seen.peer, seen.held.progress.generation);
         let entries = seen.held.entries.as_mut()?;
@@ -103,7 +106,7 @@ fn is_value(entry: &Entry) -> bool {
 }
 
 /// Finds a peer in this state. Returns it with its address and generation.
-fn peer_in(view: &mut View, state: PeerState) -> Option<(Peer, u64, &mut Seen)> {
+fn peer_in(view: &mut View, state: MemberState) -> Option<(PeerAddr, u64, &mut Seen)> {
     let seen = view.members.iter_mut().find(|seen| seen.state == state)?;
     Some((seen.peer, seen.held.progress.generation, seen))
 }
@@ -148,8 +151,8 @@ fn forged_state_is_detected() {
         Some(())
     });
     breaks(Rule::OnlyTheOwnerWrites, "a false report of leaving", |view| {
-        let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
-        seen.state = PeerState::Left;
+        let (peer, generation, seen) = peer_in(view, MemberState::Alive)?;
+        seen.state = MemberState::Left;
         view.events.push(forged_event(EventKind::PeerLeft, peer, generation));
         Some(())
     });
@@ -293,7 +296,7 @@ fn decreasing_progress_is_detected() {
         Some(())
     });
     // The next view of a node that has seen the failure.
-    let mut failed: Option<(Peer, Seen)> = None;
+    let mut failed: Option<(PeerAddr, Seen)> = None;
     breaks(Rule::ProgressNeverDecreases, "a status", |view| {
         let at = view.at;
         if let Some((_, seen)) = failed.as_ref().filter(|(observer, _)| *observer == at) {
@@ -301,12 +304,12 @@ fn decreasing_progress_is_detected() {
             view.members.push(Seen { status: Status::ALIVE, ..seen.clone() });
             return Some(());
         }
-        let (.., seen) = peer_in(view, PeerState::Failed)?;
+        let (.., seen) = peer_in(view, MemberState::Failed)?;
         failed.get_or_insert((at, seen.clone()));
         None
     });
     breaks(Rule::OldRunsDoNotReturn, "an older generation", |view| {
-        let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
+        let (peer, generation, seen) = peer_in(view, MemberState::Alive)?;
         seen.held.progress.generation -= 1;
         view.events.push(forged_event(EventKind::NewPeer, peer, generation - 1));
         Some(())
@@ -321,8 +324,8 @@ fn unfounded_failure_is_detected() {
         Some(())
     });
     breaks(Rule::PausesCauseNoFailures, "a peer that was alive a moment ago", |view| {
-        let (peer, generation, seen) = peer_in(view, PeerState::Alive)?;
-        seen.state = PeerState::Failed;
+        let (peer, generation, seen) = peer_in(view, MemberState::Alive)?;
+        seen.state = MemberState::Failed;
         view.events.push(forged_event(EventKind::PeerFailed, peer, generation));
         Some(())
     });

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use grapevine::internals::{Cause, Entry, Instant, Map, Member, OwnMap, Progress, Status, Step};
-use grapevine::{Event, Key, Limits, Peer, PeerState};
+use grapevine::{Event, Key, Limits, MemberState, PeerAddr};
 
 /// A copy of the state of a node after a step.
 #[derive(Clone, Debug)]
 pub(super) struct View {
-    pub(super) at: Peer,
+    pub(super) at: PeerAddr,
     pub(super) now: Instant,
     pub(super) run: u64,
     /// The time on the node's own clock.
@@ -16,7 +16,7 @@ pub(super) struct View {
     pub(super) cause: Cause,
     /// The time in transit of the datagram that caused the step.
     pub(super) transit: Duration,
-    pub(super) me: Peer,
+    pub(super) me: PeerAddr,
     pub(super) status: Status,
     /// Whether the node has left.
     pub(super) left: bool,
@@ -30,7 +30,7 @@ pub(super) struct View {
     /// The number of peers that are not forgotten.
     pub(super) listed: usize,
     /// Peers whose records the node has dropped.
-    pub(super) gone: Vec<Peer>,
+    pub(super) gone: Vec<PeerAddr>,
     pub(super) events: Vec<Event>,
     pub(super) largest_datagram: usize,
     pub(super) max_datagram: usize,
@@ -41,8 +41,8 @@ pub(super) struct View {
 /// A peer, as the node sees it.
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
-    pub(super) peer: Peer,
-    pub(super) state: PeerState,
+    pub(super) peer: PeerAddr,
+    pub(super) state: MemberState,
     pub(super) status: Status,
     /// The time since its last heartbeat, if the node has learned of a new one in this step.
     pub(super) silence: Option<Duration>,
@@ -70,13 +70,13 @@ pub(super) struct Held {
 pub(super) struct Outlines {
     own: Option<Outline>,
     /// The peers in the order of their addresses, with the time since their last heartbeats.
-    members: Vec<(Peer, Option<Duration>, Outline)>,
+    members: Vec<(PeerAddr, Option<Duration>, Outline)>,
 }
 
 /// The values that reveal a change of a map or its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Outline {
-    state: PeerState,
+    state: MemberState,
     status: Status,
     progress: Progress,
     keys: usize,
@@ -90,7 +90,7 @@ struct Outline {
 }
 
 impl Outline {
-    fn of(state: PeerState, status: Status, progress: Progress, map: &Map) -> Outline {
+    fn of(state: MemberState, status: Status, progress: Progress, map: &Map) -> Outline {
         Outline {
             state,
             status,
@@ -106,7 +106,7 @@ impl Outline {
     }
 
     fn of_own(own: &OwnMap) -> Outline {
-        Outline::of(PeerState::Alive, Status::ALIVE, own.progress(), own.map())
+        Outline::of(MemberState::Alive, Status::ALIVE, own.progress(), own.map())
     }
 
     fn of_member(member: &Member) -> Outline {
@@ -154,7 +154,7 @@ impl View {
             }
             let before = before.next_if(|(other, ..)| *other == peer);
             let is_duplicate = known.is_duplicate(peer);
-            let state = if is_duplicate { PeerState::Joining } else { member.listed_state() };
+            let state = if is_duplicate { MemberState::Joining } else { member.listed_state() };
             let status = member.status();
             let outline = Outline { is_duplicate, ..Outline::of_member(member) };
             let silence = node.last_heartbeat(local, peer);
@@ -169,7 +169,7 @@ impl View {
                 let silence = silence.filter(|_| is_heard);
                 members.push(Seen { peer, state, status, silence, held });
             }
-            listed += usize::from(state != PeerState::Forgotten);
+            listed += usize::from(state != MemberState::Forgotten);
             outlines.members.push((peer, silence, outline));
         }
         gone.extend(before.map(|(other, ..)| other));

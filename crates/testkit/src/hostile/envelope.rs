@@ -9,7 +9,7 @@ use grapevine::internals::{
     generation_hash,
 };
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 
 use super::{START_MS, peer};
 use crate::keyed::ENCRYPTION_STEPS;
@@ -96,7 +96,7 @@ fn encrypted_bytes(body: &[u8]) {
         assert!(again.len() <= body.len() + 4, "a decoded message is encoded in its shortest form");
     }
     let (mut node, mut out) = (node(), Output::new());
-    node.handle_datagram(Instant::ZERO, peer(3).addr(), &datagram, &mut out);
+    node.handle_datagram(Instant::ZERO, peer(3).socket_addr(), &datagram, &mut out);
     assert!(out.datagrams().next().is_none(), "plain datagrams are not shown");
     out.seal(fill).expect("a nonce");
     for (_, sent) in out.datagrams() {
@@ -154,7 +154,7 @@ fn real() -> Vec<u8> {
     sealed
 }
 
-fn me() -> Peer {
+fn me() -> PeerAddr {
     peer(2)
 }
 
@@ -171,7 +171,7 @@ fn fill(nonce: &mut [u8; 24]) -> Result<(), ()> {
 /// Checks that a node that requires encryption drops a datagram without a reply.
 fn refused(datagram: &[u8]) {
     let (mut node, mut out) = (node(), Output::new());
-    let from: SocketAddr = peer(3).addr();
+    let from: SocketAddr = peer(3).socket_addr();
     node.handle_datagram(Instant::ZERO, from, datagram, &mut out);
     out.seal(fill).expect("a nonce");
     let stats = node.stats();

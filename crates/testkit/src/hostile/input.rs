@@ -66,10 +66,10 @@ impl Arrival {
     fn from(&self, datagram: &[u8]) -> SocketAddr {
         match self.from {
             Source::Sender => {
-                Message::decode(datagram).map_or(peer(4), |(header, _)| header.sender).addr()
+                Message::decode(datagram).map_or(peer(4), |(header, _)| header.sender).socket_addr()
             }
-            Source::First => peer(1).addr(),
-            Source::Third => peer(3).addr(),
+            Source::First => peer(1).socket_addr(),
+            Source::Third => peer(3).socket_addr(),
             Source::Stranger => SocketAddr::from(([192, 0, 2, 1], 9)),
         }
     }
@@ -205,6 +205,6 @@ fn part(from: SocketAddr, datagram: &[u8], ticks: u16, sets: bool) -> Vec<u8> {
     part.extend_from_slice(&ticks.to_le_bytes());
     part.extend_from_slice(&datagram[MARK.len()..datagram.len() - 4]);
     let claimed = Message::decode(datagram).expect("a datagram of a node").0.sender;
-    assert_eq!(claimed.addr(), from, "a node's datagrams come from its address");
+    assert_eq!(claimed.socket_addr(), from, "a node's datagrams come from its address");
     part
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use grapevine::internals::{Content, Core, Entry, Instant, Member, Message, Output, Span, Status};
-use grapevine::{Config, EventKind, Key, Peer, PeerState};
+use grapevine::{Config, EventKind, Key, MemberState, PeerAddr};
 
 /// The largest step of a generation. Claims up to 2^43 ms ahead are accepted, and a node takes a
 /// slightly higher generation than the claimed one.
@@ -18,7 +18,7 @@ pub struct Before {
     held: usize,
     /// Generation, status and version of each copy. Forgotten peers are left out, because a
     /// datagram may remove such a peer and introduce it again.
-    copies: BTreeMap<Peer, (u64, Status, u64)>,
+    copies: BTreeMap<PeerAddr, (u64, Status, u64)>,
     is_member: bool,
     /// Whether a member with this address was validated earlier.
     is_validated: bool,
@@ -28,7 +28,7 @@ pub struct Before {
 
 impl Before {
     pub fn of(node: &Core, now: Instant, from: SocketAddr, len: usize) -> Before {
-        let member = node.members().get(Peer::from(from));
+        let member = node.members().get(PeerAddr::from(from));
         Before {
             entries: own_entries(node),
             progress: own_progress(node),
@@ -36,7 +36,7 @@ impl Before {
             copies: node
                 .members()
                 .iter()
-                .filter(|(_, member)| member.state() != PeerState::Forgotten)
+                .filter(|(_, member)| member.state() != MemberState::Forgotten)
                 .map(|(peer, member)| (peer, numbers(member)))
                 .collect(),
             is_member: member.is_some(),
@@ -48,7 +48,7 @@ impl Before {
 
     /// The bytes that the datagram caused to its source address. Rumors to a member do not count.
     fn drawn(&self, node: &Core, out: &Output) -> usize {
-        let is_member = self.is_member || node.members().get(Peer::from(self.from)).is_some();
+        let is_member = self.is_member || node.members().get(PeerAddr::from(self.from)).is_some();
         let sent = out.datagrams().filter(|(to, _)| *to == self.from).map(|(_, bytes)| bytes);
         sent.filter(|bytes| !is_member || is_an_answer(bytes)).map(<[u8]>::len).sum()
     }
@@ -106,7 +106,7 @@ pub fn of_a_datagram(node: &Core, now: Instant, before: &Before, datagram: &[u8]
 
 /// Generations and statuses never decrease, and no copy skips a gap.
 fn of_progress(
-    peer: Peer,
+    peer: PeerAddr,
     before: Option<(u64, Status, u64)>,
     (generation, status, max_version): (u64, Status, u64),
     datagram: &[u8],
@@ -133,7 +133,7 @@ fn of_progress(
 }
 
 /// The version that a copy at version `held` reaches by this datagram.
-fn reached(datagram: &[u8], owner: Peer, generation: u64, held: u64) -> u64 {
+fn reached(datagram: &[u8], owner: PeerAddr, generation: u64, held: u64) -> u64 {
     // Version 1 is the start of a run, and has no entry.
     let held = held.max(1);
     let Ok((header, message)) = Message::decode(datagram) else { return held };
@@ -191,14 +191,16 @@ pub fn of_the_state(node: &Core, now: Instant) {
     let members = node.members();
     let mut bytes = 0;
     for (peer, member) in members.iter() {
-        assert!(is_reachable(peer.addr()), "{peer}");
+        assert!(is_reachable(peer.socket_addr()), "{peer}");
         of_a_copy(node, peer, member);
         bytes += member.map().bytes();
         let phi = node.peer(now, peer).and_then(|info| info.phi).unwrap_or_default();
         assert!(phi.is_finite() && phi >= 0.0, "phi is {phi}");
     }
     assert_eq!(members.copied_bytes(), bytes);
-    for state in [PeerState::Alive, PeerState::Failed, PeerState::Left, PeerState::Forgotten] {
+    for state in
+        [MemberState::Alive, MemberState::Failed, MemberState::Left, MemberState::Forgotten]
+    {
         let mut listed = members.in_state(state).to_vec();
         listed.sort_unstable();
         let found =
@@ -208,7 +210,7 @@ pub fn of_the_state(node: &Core, now: Instant) {
     assert_eq!(members.fingerprint(), members.sum(Span::ALL), "the fingerprint is out of step");
 }
 
-fn of_a_copy(node: &Core, owner: Peer, member: &Member) {
+fn of_a_copy(node: &Core, owner: PeerAddr, member: &Member) {
     let limits = &node.config().limits;
     let map = member.map();
     let progress = member.progress();

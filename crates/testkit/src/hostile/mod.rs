@@ -13,12 +13,12 @@ pub mod values;
 
 use std::net::SocketAddr;
 
-use grapevine::Peer;
+use grapevine::PeerAddr;
 
 /// The wall clock at the start of each node, in milliseconds since 1970.
 pub const START_MS: u64 = 1_720_000_000_000;
 
 /// The node with this last byte in its address.
-pub fn peer(at: u8) -> Peer {
-    Peer::from(SocketAddr::from(([10, 0, 0, at], 9_000)))
+pub fn peer(at: u8) -> PeerAddr {
+    PeerAddr::from(SocketAddr::from(([10, 0, 0, at], 9_000)))
 }

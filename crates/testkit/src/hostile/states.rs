@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::internals::{Faults, Instant, Intruder, Outbox};
-use grapevine::{Config, Limits, Peer, Value};
+use grapevine::{Config, Limits, PeerAddr, Value};
 
 use super::peer;
 use super::structure::{Collection, Structure};
@@ -127,8 +127,8 @@ impl Intruder for Wire {
 struct Stage {
     net: Net,
     config: Config,
-    me: Peer,
-    others: Vec<Peer>,
+    me: PeerAddr,
+    others: Vec<PeerAddr>,
     acts: Acts,
 }
 
@@ -147,7 +147,7 @@ impl Stage {
         });
         let (mut net, me) = start(&config);
         let acts = Acts::default();
-        net.intrude(peer(200).addr(), Wire(me.addr(), acts.clone()));
+        net.intrude(peer(200).socket_addr(), Wire(me.socket_addr(), acts.clone()));
         *net.faults() = Faults { delay: DELAY..DELAY, ..Faults::NONE };
         let mut stage = Stage { net, config, me, others: Vec::new(), acts };
         if state != State::Fresh {
@@ -157,7 +157,7 @@ impl Stage {
     }
 
     /// Starts another node, in place of an earlier one at this address.
-    fn start(&mut self, at: u8) -> Peer {
+    fn start(&mut self, at: u8) -> PeerAddr {
         let zone = (at == 3).then(|| "eu-west-1a".to_owned());
         start_at(
             &mut self.net,
@@ -166,18 +166,18 @@ impl Stage {
         )
     }
 
-    fn act(&mut self, at: Peer, act: Act) {
+    fn act(&mut self, at: PeerAddr, act: Act) {
         act.perform(&mut self.net, at);
         if at == self.me {
             self.acts.lock().push((self.net.now(), act));
         }
     }
 
-    fn set(&mut self, at: Peer, key: &str, value: Value) {
+    fn set(&mut self, at: PeerAddr, key: &str, value: Value) {
         self.act(at, Act::Set(key.to_owned(), value, None));
     }
 
-    fn set_with_ttl(&mut self, at: Peer, key: &str, value: u8, ttl: Duration) {
+    fn set_with_ttl(&mut self, at: PeerAddr, key: &str, value: u8, ttl: Duration) {
         self.act(at, Act::Set(key.to_owned(), encoded(&value), Some(ttl)));
     }
 

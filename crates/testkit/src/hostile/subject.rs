@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine::internals::{Engine, Instant};
-use grapevine::{Config, Peer, Value};
+use grapevine::{Config, PeerAddr, Value};
 
 use super::invariants::Before;
 use super::{invariants, peer};
@@ -36,7 +36,7 @@ impl Act {
     }
 
     /// Passes the input to a node.
-    pub fn perform(&self, net: &mut Net, at: Peer) {
+    pub fn perform(&self, net: &mut Net, at: PeerAddr) {
         match self {
             Act::Datagram(from, bytes) => drop(Engine::inject(net, at, *from, bytes)),
             Act::Set(key, value, ttl) => {
@@ -64,14 +64,14 @@ pub struct Script {
 
 /// Starts the node of a script. It must be the first one of its network, because its random draws
 /// depend on its number.
-pub fn start(config: &Config) -> (Net, Peer) {
+pub fn start(config: &Config) -> (Net, PeerAddr) {
     let mut net = Net::new(1);
     let me = start_at(&mut net, 2, config);
     (net, me)
 }
 
 /// Starts a node at the address with this last byte. The seed is node 1.
-pub fn start_at(net: &mut Net, at: u8, config: &Config) -> Peer {
+pub fn start_at(net: &mut Net, at: u8, config: &Config) -> PeerAddr {
     let config = with!(Config { seeds: vec![peer(1).to_string()], ..config.clone() });
     // The first generation is `START_MS`, as in the recorded datagrams of the corpus.
     net.start_at(peer(at), config, -1_000)
@@ -79,7 +79,7 @@ pub fn start_at(net: &mut Net, at: u8, config: &Config) -> Peer {
 
 pub struct Subject {
     pub net: Net,
-    me: Peer,
+    me: PeerAddr,
     generation: u64,
 }
 

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use grapevine::internals::Instant;
-use grapevine::{Event, Node, Peer, PeerEntry, PeerState, Value};
+use grapevine::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
@@ -70,7 +70,7 @@ impl Run<'_> {
         let entries = tables.events.differs_from(node, &found);
         let watched = tables.watch.differs_from(&found);
         let miscounted = tables.incidents.differ_from(&node.stats());
-        let owners = node.owners("any key", usize::MAX);
+        let owners = node.owners("any key", usize::MAX, &MemberFilter::alive());
         let lost = tables.events.alive().iter().find(|(name, peer)| {
             let has_role = found.iter().any(|it| it.name == **name && &*it.key == "role");
             !has_role || !owners.contains(peer)
@@ -137,7 +137,7 @@ impl Run<'_> {
         }
     }
 
-    fn process_of(&self, peer: Peer, generation: u64) -> Option<usize> {
+    fn process_of(&self, peer: PeerAddr, generation: u64) -> Option<usize> {
         let current = self.running_at(peer);
         let current = current.filter(|id| self.processes[*id].node.generation() == generation);
         current.or(self.generations.get(&(peer, generation)).copied())
@@ -235,14 +235,14 @@ impl Run<'_> {
             let clone = &self.processes[clone];
             let original = &self.processes[original];
             // A node that meets both at once may hear from the clone first.
-            let known_for = reader.node.peer_info(original.peer).map(|info| info.since);
+            let known_for = reader.node.member(original.peer).map(|info| info.since);
             let enough = (self.now() - clone.started).min(self.intervals(5));
             let has_just_met = reader.peer != original.peer && known_for < Some(enough);
             if reader.ready.is_none() || !reader.lists_as_alive(original) || has_just_met {
                 continue;
             }
-            let selected = reader.node.peer_info(&original.name).map(|info| info.peer);
-            let owners = reader.node.owners("any key", usize::MAX);
+            let selected = reader.node.member(&original.name).map(|info| info.peer);
+            let owners = reader.node.owners("any key", usize::MAX, &MemberFilter::alive());
             let has_kept_it = selected == Some(original.peer) && !owners.contains(&clone.peer);
             let problem = format!("{} selects {selected:?}; the owners are {owners:?}", clone.name);
             self.check(Rule::FirstKeepsTheName, id, (!has_kept_it).then_some(problem));
@@ -294,7 +294,7 @@ impl Run<'_> {
             return;
         }
         self.note(format_args!("sees that process {id} is ready"));
-        let problem = process.node.join(Duration::ZERO).err().map(|error| error.to_string());
+        let problem = process.node.wait_joined(Duration::ZERO).err().map(|error| error.to_string());
         self.count(Operation::Join);
         self.check(Rule::NodesStayReady, id, problem);
         self.check_who_starts_the_cluster(id);
@@ -315,10 +315,12 @@ impl Run<'_> {
 
     fn check_who_starts_the_cluster(&mut self, id: usize) {
         let process = &self.processes[id];
-        if process.seeds.is_empty() || !process.node.peers().is_empty() {
+        if process.seeds.is_empty()
+            || !process.node.members(&MemberFilter::all().without_self()).is_empty()
+        {
             return;
         }
-        let may_be_own_address = |seed: &String| match seed.parse::<Peer>() {
+        let may_be_own_address = |seed: &String| match seed.parse::<PeerAddr>() {
             Ok(peer) => peer == process.peer,
             Err(_) => self.published.contains(&process.peer),
         };
@@ -364,7 +366,7 @@ impl Run<'_> {
                     && it.ended > Some(since)
                     && survivors
                         .iter()
-                        .all(|other| self.processes[*other].node.peer_info(it.peer).is_some())
+                        .all(|other| self.processes[*other].node.member(it.peer).is_some())
             });
         let is_excuse = |fault: &Fault| match fault {
             Fault::Pause(member) => *member != process.member || !is_back,
@@ -412,7 +414,7 @@ impl Run<'_> {
                     && self.has_seed(process, self.processes[other].peer, now)
             });
             if has_way_in && is_steady {
-                let problem = process.node.join(Duration::ZERO).err();
+                let problem = process.node.wait_joined(Duration::ZERO).err();
                 self.check(Rule::JoinsEnd, id, problem.map(|error| error.to_string()));
             } else if !has_way_in && process.started < since {
                 self.schedule(Duration::ZERO, Action::JoinByHand(process.member));
@@ -468,7 +470,7 @@ impl Run<'_> {
             let is_still_true = owner.is_running() && has_entry(&owner.node, &fact.entry);
             is_still_true && !(reader.lists_as_alive(owner) && has_entry(&reader.node, &fact.entry))
         })?;
-        let PeerEntry { peer, key, .. } = &missing.entry;
+        let Entry { peer, key, .. } = &missing.entry;
         let state = reader.state_of(&self.processes[missing.owner]);
         Some(format!("it lacks {key:?} of {peer}, which it lists as {state:?}"))
     }
@@ -496,18 +498,18 @@ impl Run<'_> {
         self.count(Operation::CheckKeyring);
         let new = keyring(step);
         let process = &self.processes[id];
-        if process.node.check_keyring(new.as_ref()).is_err() {
+        if process.node.security().check_keyring(new.as_ref()).is_err() {
             return;
         }
         let cut_off = self.running().into_iter().find(|other| {
             let is_listed = matches!(
                 process.state_of(&self.processes[*other]),
-                Some(PeerState::Alive | PeerState::Joining)
+                Some(MemberState::Alive | MemberState::Joining)
             );
             // A node that is still joining is about to need the members that it doesn't list yet.
             let is_needed = !process.node.health().is_ready()
                 && process.expected.iter().any(|fact| fact.owner == *other);
-            let theirs = self.processes[*other].node.keyring();
+            let theirs = self.processes[*other].node.security().keyring();
             *other != id
                 && (is_listed || is_needed)
                 && !understand_each_other(new.as_ref(), theirs.as_ref())
@@ -554,16 +556,16 @@ impl Run<'_> {
 }
 
 /// Whether a node has this very version of an entry, or any version if a loop overwrites it.
-fn has_entry(node: &Node, entry: &PeerEntry) -> bool {
+fn has_entry(node: &Node, entry: &Entry) -> bool {
     let held = node.entry(entry.peer, &entry.key);
-    let is_same = |held: PeerEntry| held.version == entry.version && held.value == entry.value;
+    let is_same = |held: Entry| held.version == entry.version && held.value == entry.value;
     held.is_some_and(|held| entry.key.starts_with(write_loop::PREFIX) || is_same(held))
 }
 
 /// Describes a member of whose last update a node has only a part.
 fn torn_update(node: &Node) -> Option<String> {
     let found = node.find("group/");
-    let is_torn = |entries: &&[PeerEntry]| {
+    let is_torn = |entries: &&[Entry]| {
         entries.len() != GROUP.len() || entries.iter().any(|entry| entry.value != entries[0].value)
     };
     let torn = found.chunk_by(|one, other| one.peer == other.peer).find(is_torn)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::{Draws, Purpose};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Config, DEFAULT_PORT, DetectorConfig, Limits, Peer};
+use grapevine::{Config, DEFAULT_PORT, DetectorConfig, Limits, PeerAddr};
 use strum::VariantArray;
 
 use crate::torture::plan::{Plan, pick};
@@ -128,9 +128,9 @@ impl Deployment {
 }
 
 /// The address with this number. Each member starts at the address with its own number.
-pub(super) fn address(number: usize) -> Peer {
+pub(super) fn address(number: usize) -> PeerAddr {
     let [.., high, low] = number.to_be_bytes();
-    Peer::from(SocketAddr::from(([10, 0, high, low], DEFAULT_PORT)))
+    PeerAddr::from(SocketAddr::from(([10, 0, high, low], DEFAULT_PORT)))
 }
 
 /// Draws the settings that may differ between the members of a cluster.

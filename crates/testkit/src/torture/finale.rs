@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use grapevine::PeerState;
 use grapevine::internals::{REPLAY_AFTER, Violation, with_core};
+use grapevine::{MemberFilter, MemberState};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::plan::{Exit, Fault, FaultKind};
@@ -62,7 +62,7 @@ impl Run<'_> {
         let agrees = self.agrees_within(self.intervals(self.torture.settle_within))?;
         let Some(first) = self.running().first().copied() else { return Ok(false) };
         let id = self.first_not_ready().unwrap_or(first);
-        let not_joined = self.processes[id].node.join(Duration::ZERO).err();
+        let not_joined = self.processes[id].node.wait_joined(Duration::ZERO).err();
         self.check(Rule::JoinsEnd, id, not_joined.map(|error| error.to_string()));
         let disagreement = self.engine().disagreement();
         self.check(Rule::Agreement, id, disagreement);
@@ -145,7 +145,12 @@ impl Run<'_> {
     /// Checks what each application sees once everything has settled.
     fn check_views(&mut self) {
         let owners = |Process { node, .. }: &Process| {
-            ["a", "b", "c"].map(|key| [node.owners(key, 3), node.spread_owners(key, 3)])
+            ["a", "b", "c"].map(|key| {
+                [
+                    node.owners(key, 3, &MemberFilter::alive()),
+                    node.spread_owners(key, 3, &MemberFilter::alive()),
+                ]
+            })
         };
         let running = self.running();
         let expected = owners(&self.processes[running[0]]);
@@ -159,9 +164,9 @@ impl Run<'_> {
             let found = owners(&self.processes[id]);
             let problem = (found != expected).then(|| format!("{found:?}, not {expected:?}"));
             self.check(Rule::OwnersAgree, id, problem);
-            let members = self.processes[id].node.members();
+            let members = self.processes[id].node.members(&MemberFilter::all());
             let (alive, others): (Vec<_>, Vec<_>) =
-                members.iter().partition(|info| info.state == PeerState::Alive);
+                members.iter().partition(|info| info.state == MemberState::Alive);
             let leftover = others.iter().find(|old| alive.iter().any(|new| new.name == old.name));
             let problem = leftover.map(|it| format!("{} at {} is {}", it.name, it.peer, it.state));
             self.check(Rule::NamesReplaceOldEntries, id, problem);
@@ -196,13 +201,15 @@ impl Run<'_> {
 
 /// Whether one process is in touch with another, or will keep contacting it for a long time.
 fn keeps_looking_for(from: &Process, to: &Process) -> bool {
-    let Some(info) = from.node.peer_info(to.peer) else { return false };
+    let Some(info) = from.node.member(to.peer) else { return false };
     let is_same_run = info.generation == to.node.generation();
-    let is_same_member = info.name.as_peer().is_none() && info.name == to.name;
+    let is_same_member = info.name.as_addr().is_none() && info.name == to.name;
     let grace = with_core(&from.node, |core, _| core.config().grace);
     match info.state {
-        PeerState::Alive | PeerState::Joining => is_same_run,
-        PeerState::Failed => (is_same_run || is_same_member) && grace > Duration::from_secs(1_000),
+        MemberState::Alive | MemberState::Joining => is_same_run,
+        MemberState::Failed => {
+            (is_same_run || is_same_member) && grace > Duration::from_secs(1_000)
+        }
         _ => false,
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{Cause, DnsFaults, Draws, Faults, Instant, Purpose, Scope, Violation};
-use grapevine::{Builder, Config, EventFilter, Peer};
+use grapevine::{Builder, Config, EventFilter, PeerAddr};
 
 use crate::checker::{Checks, Rule};
 use crate::liar::Liar;
@@ -34,7 +34,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Launch {
     pub(super) member: usize,
     pub(super) role: Role,
-    pub(super) peer: Peer,
+    pub(super) peer: PeerAddr,
     pub(super) name: String,
     pub(super) seeds: Vec<String>,
     pub(super) wall_ms: i64,
@@ -173,7 +173,7 @@ impl Run<'_> {
             // The operator knows that the step is safe, and forces it if the check disagrees.
             self.check_key_step(id, lowest + 1);
             self.count(Operation::SetKeyring);
-            let _ = self.processes[id].node.set_keyring(keyring(lowest + 1));
+            let _ = self.processes[id].node.security().set_keyring(keyring(lowest + 1));
         }
         self.members[member].key_step = lowest + 1;
         true
@@ -194,7 +194,7 @@ impl Run<'_> {
 
     /// Undoes [`Run::hold_down`], and schedules the starts.
     fn bring_back(&mut self, members: &[usize], comeback: Comeback, rng: &mut Rng) {
-        let addresses: Vec<Peer> = members.iter().map(|it| self.members[*it].address).collect();
+        let addresses: Vec<PeerAddr> = members.iter().map(|it| self.members[*it].address).collect();
         let spread = Duration::from_millis(pick(rng, [1, 1, 1_000, 10_000]));
         for (place, &member) in members.iter().enumerate() {
             match comeback {
@@ -215,7 +215,7 @@ impl Run<'_> {
         }
     }
 
-    fn new_address(&mut self) -> Peer {
+    fn new_address(&mut self) -> PeerAddr {
         self.addresses += 1;
         address(self.addresses - 1)
     }
@@ -276,7 +276,7 @@ impl Run<'_> {
     }
 
     fn start_liar(&mut self) {
-        let peers: Vec<Peer> = self.members.iter().map(|member| member.address).collect();
+        let peers: Vec<PeerAddr> = self.members.iter().map(|member| member.address).collect();
         let addr = SocketAddr::from(LIAR);
         let liar = Liar::new(self.torture.plan.seed, addr, &self.config_of(0), &peers);
         let mut engine = self.engine();
@@ -308,7 +308,7 @@ impl Run<'_> {
         let blob_bytes =
             [0, 3_000, 0, 40_000, 0][(self.torture.plan.seed as usize / 7 + member) % 5];
         let mut builder = Builder::from(config)
-            .bind(peer.addr())
+            .bind(peer.socket_addr())
             .seeds(&seeds)
             .initial("id", &id)
             .initial("role", "web")
@@ -356,7 +356,7 @@ impl Run<'_> {
             match *fault {
                 Fault::Drift(it, ppm) if it == member => drift = ppm,
                 Fault::StalledSubscriber(it) if it == member => {
-                    self.stalled.push(node.subscribe_to(EventFilter::all()));
+                    self.stalled.push(node.subscribe(EventFilter::all()));
                 }
                 _ => {}
             }
@@ -385,7 +385,7 @@ impl Run<'_> {
     }
 
     /// The addresses in the file that the next process of a member will read.
-    fn remembered_by(&self, member: usize, role: Role) -> Vec<Peer> {
+    fn remembered_by(&self, member: usize, role: Role) -> Vec<PeerAddr> {
         let engine = self.engine();
         let text = engine.file(Path::new(&format!("peers of {member}")));
         let words =
@@ -436,14 +436,14 @@ impl Run<'_> {
 
     fn finish_boot(&mut self, member: usize) {
         if let Some(id) = self.members[member].process
-            && self.processes[id].node.peer() != self.processes[id].peer
+            && self.processes[id].node.addr() != self.processes[id].peer
         {
             self.change_address(id, self.processes[id].peer);
         }
     }
 
     /// Does what the threads of a real node do when the addresses of its host change.
-    fn change_address(&mut self, id: usize, new: Peer) -> bool {
+    fn change_address(&mut self, id: usize, new: PeerAddr) -> bool {
         let real = self.processes[id].peer;
         let has_changed = self.engine().call(real, Cause::Call, |core, now, out| {
             core.change_address(now, new, out);
@@ -491,7 +491,7 @@ impl Run<'_> {
         let began = self.now();
         let facts = self.facts_spread_around(target, id);
         let seed = self.processes[target].peer;
-        if self.processes[id].node.join_seeds([seed], JOIN_TIMEOUT).is_ok() {
+        if self.processes[id].node.join([seed], JOIN_TIMEOUT).is_ok() {
             self.check_join(id, began, &facts);
         }
     }
@@ -504,9 +504,9 @@ impl Run<'_> {
         let first = if self.is_seed_retired { 0..0 } else { 0..1 };
         let mut published = Vec::new();
         for (hostname, members) in [(FIRST, first), (ALL, 0..self.members.len())] {
-            let peers: Vec<Peer> =
+            let peers: Vec<PeerAddr> =
                 members.filter(is_listed).map(|member| self.members[member].address).collect();
-            self.sim.set_hostname(hostname, peers.iter().map(|peer| peer.addr().ip()));
+            self.sim.set_hostname(hostname, peers.iter().map(|peer| peer.socket_addr().ip()));
             published.extend(peers);
         }
         self.published.extend(published);
@@ -518,13 +518,13 @@ impl Run<'_> {
 
     /// Sets up the active faults of the network and DNS from scratch, because they follow members
     /// from one address to the next. `starting` is a member with an address that is about to run.
-    fn apply_network_faults_with(&self, starting: Option<(usize, Peer)>) {
+    fn apply_network_faults_with(&self, starting: Option<(usize, PeerAddr)>) {
         let running = self.processes.iter().filter(|process| process.is_running());
-        let places: Vec<(usize, Peer)> =
+        let places: Vec<(usize, PeerAddr)> =
             running.map(|process| (process.member, process.peer)).chain(starting).collect();
         let split = |members: &[usize]| {
             let (inside, outside) = places.iter().partition(|(it, _)| members.contains(it));
-            [inside, outside].map(|side: Vec<(usize, Peer)>| -> Vec<Peer> {
+            [inside, outside].map(|side: Vec<(usize, PeerAddr)>| -> Vec<PeerAddr> {
                 side.into_iter().map(|(_, peer)| peer).collect()
             })
         };
@@ -554,7 +554,7 @@ impl Run<'_> {
                     let [senders, _] = split(&[*from]);
                     let [receivers, _] = split(&[*to]);
                     for sender in senders {
-                        let link = |to: &Peer| (Scope::Link(sender, *to), faults.clone());
+                        let link = |to: &PeerAddr| (Scope::Link(sender, *to), faults.clone());
                         scoped.extend(receivers.iter().map(link));
                     }
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation};
 use grapevine::sim::Sim;
-use grapevine::{Name, Node, Peer, PeerEntry, PeerState, Subscription};
+use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
@@ -24,11 +24,11 @@ pub(super) struct Run<'a> {
     /// Every process that was ever started. Its index is its id.
     pub(super) processes: Vec<Process>,
     /// The process behind each generation at an address.
-    pub(super) generations: BTreeMap<(Peer, u64), usize>,
+    pub(super) generations: BTreeMap<(PeerAddr, u64), usize>,
     /// The number of addresses that were handed out.
     pub(super) addresses: usize,
     /// Every address that a hostname has had.
-    pub(super) published: BTreeSet<Peer>,
+    pub(super) published: BTreeSet<PeerAddr>,
     pub(super) is_seed_retired: bool,
     pub(super) agenda: BTreeSet<(Instant, Action)>,
     /// The faults that have begun, by their index in the plan, each with the time at which it
@@ -50,7 +50,7 @@ pub(super) struct Run<'a> {
 pub(super) struct Member {
     pub(super) name: String,
     /// The address of its current or last process.
-    pub(super) address: Peer,
+    pub(super) address: PeerAddr,
     pub(super) process: Option<usize>,
     /// The number of faults that keep it from starting.
     pub(super) holds: usize,
@@ -66,11 +66,11 @@ pub(super) struct Process {
     pub(super) member: usize,
     pub(super) role: Role,
     pub(super) node: Node,
-    pub(super) peer: Peer,
+    pub(super) peer: PeerAddr,
     pub(super) name: Name,
     pub(super) seeds: Vec<String>,
     /// The peers that it remembers from an earlier process.
-    pub(super) remembered: Vec<Peer>,
+    pub(super) remembered: Vec<PeerAddr>,
     pub(super) started: Instant,
     pub(super) ready: Option<Instant>,
     pub(super) ended: Option<Instant>,
@@ -96,7 +96,7 @@ pub(super) enum Role {
 /// An entry of a process.
 pub(super) struct Fact {
     pub(super) owner: usize,
-    pub(super) entry: PeerEntry,
+    pub(super) entry: Entry,
 }
 
 /// The tables of an application. It reads the slow ones so rarely that their queues overflow.
@@ -145,13 +145,13 @@ impl Process {
     }
 
     /// The state in which this process lists the current generation of another one.
-    pub(super) fn state_of(&self, other: &Process) -> Option<PeerState> {
-        let info = self.node.peer_info(other.peer)?;
+    pub(super) fn state_of(&self, other: &Process) -> Option<MemberState> {
+        let info = self.node.member(other.peer)?;
         (info.generation == other.node.generation()).then_some(info.state)
     }
 
     pub(super) fn lists_as_alive(&self, other: &Process) -> bool {
-        self.state_of(other) == Some(PeerState::Alive)
+        self.state_of(other) == Some(MemberState::Alive)
     }
 }
 
@@ -322,7 +322,7 @@ impl<'a> Run<'a> {
         (0..self.processes.len()).filter(is_ours).collect()
     }
 
-    pub(super) fn running_at(&self, peer: Peer) -> Option<usize> {
+    pub(super) fn running_at(&self, peer: PeerAddr) -> Option<usize> {
         self.processes.iter().rposition(|process| process.peer == peer && process.is_running())
     }
 
@@ -342,9 +342,9 @@ impl<'a> Run<'a> {
     }
 
     /// Whether the seeds of one process stood for the address of another at a given time.
-    pub(super) fn has_seed(&self, from: &Process, to: Peer, time: Instant) -> bool {
+    pub(super) fn has_seed(&self, from: &Process, to: PeerAddr, time: Instant) -> bool {
         let engine = self.engine();
-        from.seeds.iter().any(|seed| engine.addresses_of(time, seed).contains(&to.addr()))
+        from.seeds.iter().any(|seed| engine.addresses_of(time, seed).contains(&to.socket_addr()))
     }
 
     pub(super) fn count(&mut self, operation: Operation) {

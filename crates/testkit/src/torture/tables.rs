@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine::{
-    Change, Event, EventFilter, Key, Name, Node, Peer, PeerEntry, PeerState, Stats, Subscription,
-    Value, Watch,
+    Change, Entry, Event, EventFilter, Key, MemberFilter, MemberState, Name, Node, PeerAddr, Stats,
+    Subscription, Value, Watch,
 };
 
 /// Entries by the name of their member and their key.
@@ -12,7 +12,7 @@ type Entries = BTreeMap<(Name, Key), Row>;
 
 #[derive(Clone, Debug, PartialEq)]
 struct Row {
-    peer: Peer,
+    peer: PeerAddr,
     value: Value,
     has_ttl: bool,
 }
@@ -22,21 +22,21 @@ pub(super) struct EventTable {
     events: Subscription,
     /// Whether the subscription repeats the state by itself. Otherwise the application reads it.
     has_state: bool,
-    alive: BTreeMap<Name, Peer>,
+    alive: BTreeMap<Name, PeerAddr>,
     entries: Entries,
 }
 
 impl EventTable {
     /// Follows a node through [`Node::subscribe`].
     pub(super) fn plain(node: &Node) -> EventTable {
-        let mut table = EventTable::new(node.subscribe(), false);
+        let mut table = EventTable::new(node.subscribe(EventFilter::all()), false);
         table.read_state(node);
         table
     }
 
     /// Follows a node through [`Node::subscribe_with_state`].
     pub(super) fn with_state(node: &Node) -> EventTable {
-        EventTable::new(node.subscribe_with_state(EventFilter::all()), true)
+        EventTable::new(node.subscribe(EventFilter::all().with_current_state()), true)
     }
 
     fn new(events: Subscription, has_state: bool) -> EventTable {
@@ -44,7 +44,7 @@ impl EventTable {
     }
 
     /// The names that were reported alive, and not reported gone since.
-    pub(super) fn alive(&self) -> &BTreeMap<Name, Peer> {
+    pub(super) fn alive(&self) -> &BTreeMap<Name, PeerAddr> {
         &self.alive
     }
 
@@ -86,7 +86,7 @@ impl EventTable {
 
     fn read_state(&mut self, node: &Node) {
         self.alive = live_names(node);
-        for info in node.members() {
+        for info in node.members(&MemberFilter::all()) {
             self.entries.extend(node.entries(&info.name).iter().map(row));
         }
     }
@@ -98,7 +98,7 @@ impl EventTable {
     }
 
     /// Describes how the entries of live members differ from those that were found, if they do.
-    pub(super) fn differs_from(&self, node: &Node, found: &[PeerEntry]) -> Option<String> {
+    pub(super) fn differs_from(&self, node: &Node, found: &[Entry]) -> Option<String> {
         let own_name = node.name();
         let mut live = self.entries.clone();
         live.retain(|(name, _), _| self.alive.contains_key(name) || *name == own_name);
@@ -110,7 +110,7 @@ impl EventTable {
 pub(super) struct WatchTable {
     watch: Watch,
     by_name: Entries,
-    by_address: BTreeSet<(Peer, Key)>,
+    by_address: BTreeSet<(PeerAddr, Key)>,
 }
 
 impl WatchTable {
@@ -120,7 +120,7 @@ impl WatchTable {
 
     /// Applies the changes that are waiting, and then describes how the table differs from the
     /// entries that were found. A change that doesn't fit the table counts as a difference too.
-    pub(super) fn differs_from(&mut self, found: &[PeerEntry]) -> Option<String> {
+    pub(super) fn differs_from(&mut self, found: &[Entry]) -> Option<String> {
         let mut misfit = None;
         // A watch that has overflowed may pause once before it has caught up.
         for _ in 0..2 {
@@ -187,18 +187,18 @@ impl Incidents {
 }
 
 /// The names of the live peers, each with the address of its holder.
-fn live_names(node: &Node) -> BTreeMap<Name, Peer> {
-    let mut peers = node.members();
-    peers.retain(|info| info.state == PeerState::Alive && !info.duplicate && !info.is_self);
+fn live_names(node: &Node) -> BTreeMap<Name, PeerAddr> {
+    let mut peers = node.members(&MemberFilter::all());
+    peers.retain(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self);
     peers.into_iter().map(|info| (info.name, info.peer)).collect()
 }
 
-fn row(entry: &PeerEntry) -> ((Name, Key), Row) {
+fn row(entry: &Entry) -> ((Name, Key), Row) {
     let row = Row { peer: entry.peer, value: entry.value.clone(), has_ttl: entry.ttl.is_some() };
     ((entry.name.clone(), entry.key.clone()), row)
 }
 
-fn difference(table: &Entries, found: &[PeerEntry]) -> Option<String> {
+fn difference(table: &Entries, found: &[Entry]) -> Option<String> {
     let mut unmatched: BTreeSet<&(Name, Key)> = table.keys().collect();
     for entry in found {
         let (id, row) = row(entry);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{Node, PeerState, Value};
+use grapevine::{MemberFilter, MemberState, Node, SetOptions, Update, Value};
 
 use crate::torture::coverage::Operation;
 use crate::torture::plan::{log_uniform, pick};
@@ -37,7 +37,7 @@ impl Run<'_> {
         let node = &self.processes[id].node;
         let lease = "x".repeat(100 + member % 2 * 1_000);
         let _ = node.set("time", &self.now().as_micros());
-        let _ = node.set_with_ttl("lease", &lease, Duration::from_secs(3));
+        let _ = node.set_with("lease", &lease, SetOptions::new().ttl(Duration::from_secs(3)));
     }
 }
 
@@ -51,7 +51,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
             Operation::Set
         }
         7 => {
-            let _ = node.try_set(key, &rng.u8(0..4));
+            let _ = node.set_with(key, &rng.u8(0..4), SetOptions::new().unless_overloaded());
             Operation::TrySet
         }
         8..10 => {
@@ -60,7 +60,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
         }
         10..14 => {
             let ttl = log_uniform(rng, Duration::from_millis(50), Duration::from_secs(50));
-            let _ = node.set_with_ttl(key, &rng.u16(..), ttl);
+            let _ = node.set_with(key, &rng.u16(..), SetOptions::new().ttl(ttl));
             Operation::SetWithTtl
         }
         14..17 => {
@@ -70,7 +70,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
         17..22 => {
             let text = format!("{}{}", rng.u32(..), "x".repeat(rng.usize(..230)));
             let value = Value::encode(&text).ok().filter(|_| rng.u8(..5) > 0);
-            let _ = node.update(GROUP.map(|key| (key, value.clone())));
+            let _ = node.update(Update::from_iter(GROUP.map(|key| (key, value.clone()))));
             Operation::Update
         }
         22 => {
@@ -80,8 +80,8 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
             Operation::SetMany
         }
         _ => {
-            let mut failed = node.peers();
-            failed.retain(|info| info.state == PeerState::Failed);
+            let mut failed = node.members(&MemberFilter::all().without_self());
+            failed.retain(|info| info.state == MemberState::Failed);
             let Some(info) = rng.choice(failed) else { return Operation::Members };
             let _ = node.forget(info.peer);
             Operation::Forget

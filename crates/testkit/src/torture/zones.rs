@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::with_core;
-use grapevine::{Node, Peer};
+use grapevine::{MemberFilter, Node, PeerAddr};
 use strum::VariantArray;
 
 use crate::checker::Rule;
@@ -68,7 +68,7 @@ impl Run<'_> {
     pub(super) fn check_zone(&mut self, id: usize, other: usize) {
         let reader = &self.processes[id];
         let other = &self.processes[other];
-        let Some(info) = reader.node.peer_info(other.peer) else { return };
+        let Some(info) = reader.node.member(other.peer) else { return };
         if info.generation == other.node.generation() {
             let real = with_core(&other.node, |core, _| core.config().zone.clone());
             let problem = (info.zone != real)
@@ -81,8 +81,8 @@ impl Run<'_> {
     pub(super) fn check_spread_owners(&mut self, id: usize) {
         self.count(Operation::SpreadOwners);
         let node = &self.processes[id].node;
-        let all = node.owners("any key", usize::MAX);
-        let spread = node.spread_owners("any key", 3);
+        let all = node.owners("any key", usize::MAX, &MemberFilter::alive());
+        let spread = node.spread_owners("any key", 3, &MemberFilter::alive());
         let is_spread = spread.len() == all.len().min(3)
             && spread.first() == all.first()
             && count_zones(node, &spread) == count_zones(node, &all).min(3);
@@ -130,7 +130,7 @@ impl Run<'_> {
     }
 }
 
-fn count_zones(node: &Node, members: &[Peer]) -> usize {
-    let zones = members.iter().filter_map(|peer| node.peer_info(*peer)).map(|info| info.zone);
+fn count_zones(node: &Node, members: &[PeerAddr]) -> usize {
+    let zones = members.iter().filter_map(|peer| node.member(*peer)).map(|info| info.zone);
     zones.collect::<BTreeSet<_>>().len()
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{Engine, Faults, Instant, Scope};
-use grapevine::{Config, Event, Peer, PeerState, Value};
+use grapevine::{Config, Event, MemberState, PeerAddr, Value};
 
 use crate::checker::Checks;
 use reader::Reader;
@@ -50,7 +50,7 @@ pub struct Tally {
     /// `PeerFailed` at a healthy member, about a healthy one that it can reach.
     pub wrong: u64,
     /// The members that these were about.
-    pub victims: BTreeSet<Peer>,
+    pub victims: BTreeSet<PeerAddr>,
     /// The longest time until such a report was taken back.
     pub longest: f64,
     /// `Isolated` at healthy members.
@@ -67,17 +67,17 @@ pub struct World {
     pub sim: Engine,
     pub rng: Rng,
     /// The first one is the seed of all.
-    pub nodes: Vec<Peer>,
-    pub sick: BTreeSet<Peer>,
+    pub nodes: Vec<PeerAddr>,
+    pub sick: BTreeSet<PeerAddr>,
     /// The members on the far side of a cut.
-    pub far: BTreeSet<Peer>,
+    pub far: BTreeSet<PeerAddr>,
     pub tally: Tally,
     /// The first fault that a reader saw.
     pub misread: Option<String>,
     pub config: Config,
-    readers: BTreeMap<Peer, Reader>,
-    paused: BTreeSet<Peer>,
-    wrong_since: BTreeMap<(Peer, Peer), Instant>,
+    readers: BTreeMap<PeerAddr, Reader>,
+    paused: BTreeSet<PeerAddr>,
+    wrong_since: BTreeMap<(PeerAddr, PeerAddr), Instant>,
     rules: u64,
 }
 
@@ -117,7 +117,7 @@ impl World {
     }
 
     /// Starts a member. Its port is random, so that each seed has another ring.
-    pub fn add(&mut self) -> Peer {
+    pub fn add(&mut self) -> PeerAddr {
         let [high, low] = (self.nodes.len() as u16).to_be_bytes();
         let addr = SocketAddr::from(([10, 0, high, low], self.rng.u16(1024..)));
         if self.nodes.is_empty() {
@@ -129,31 +129,31 @@ impl World {
     }
 
     /// Checks what programs on these members read.
-    pub fn follow(&mut self, peers: &[Peer]) {
+    pub fn follow(&mut self, peers: &[PeerAddr]) {
         self.readers.extend(peers.iter().map(|peer| (*peer, Reader::default())));
     }
 
     /// All members but the last `count`, and those.
-    pub fn split(&self, count: usize) -> (Vec<Peer>, Vec<Peer>) {
+    pub fn split(&self, count: usize) -> (Vec<PeerAddr>, Vec<PeerAddr>) {
         let (first, last) = self.nodes.split_at(self.nodes.len() - count);
         (first.to_vec(), last.to_vec())
     }
 
     /// The same; the last ones count as sick.
-    pub fn sicken(&mut self, count: usize) -> (Vec<Peer>, Vec<Peer>) {
+    pub fn sicken(&mut self, count: usize) -> (Vec<PeerAddr>, Vec<PeerAddr>) {
         let (healthy, sick) = self.split(count);
         self.sick.extend(&sick);
         (healthy, sick)
     }
 
-    pub fn impair(&mut self, from: &[Peer], to: &[Peer], faults: &Faults) {
+    pub fn impair(&mut self, from: &[PeerAddr], to: &[PeerAddr], faults: &Faults) {
         for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))) {
             self.rules += 1;
             self.sim.faults_in(self.rules, Scope::Link(from, to), faults.clone());
         }
     }
 
-    pub fn pause(&mut self, peers: &[Peer], seconds: f64) {
+    pub fn pause(&mut self, peers: &[PeerAddr], seconds: f64) {
         self.paused.extend(peers);
         peers.iter().for_each(|peer| self.sim.pause(*peer));
         self.run(seconds);
@@ -161,7 +161,7 @@ impl World {
         self.paused.clear();
     }
 
-    pub fn restart(&mut self, peer: Peer, clock_error_ms: i64) {
+    pub fn restart(&mut self, peer: PeerAddr, clock_error_ms: i64) {
         self.sim.restart_with_clock(peer, clock_error_ms).unwrap();
         self.sim.take_events(peer);
         self.readers.entry(peer).and_modify(|reader| *reader = Reader::default());
@@ -175,7 +175,7 @@ impl World {
         }
     }
 
-    fn read(&mut self, at: Peer) {
+    fn read(&mut self, at: PeerAddr) {
         if self.paused.contains(&at) {
             return;
         }
@@ -231,10 +231,10 @@ impl World {
     }
 
     /// The seconds until none of `at` lists one of `gone` as alive.
-    pub fn all_know(&mut self, at: &[Peer], gone: &[Peer]) -> Option<f64> {
+    pub fn all_know(&mut self, at: &[PeerAddr], gone: &[PeerAddr]) -> Option<f64> {
         let gone: BTreeSet<_> = gone.iter().collect();
         self.until(120.0, |sim| {
-            at.iter().flat_map(|at| sim.listed(*at, PeerState::Alive)).all(|p| !gone.contains(&p))
+            at.iter().flat_map(|at| sim.listed(*at, MemberState::Alive)).all(|p| !gone.contains(&p))
         })
     }
 

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine::internals::{Instant, Snapshot};
-use grapevine::{Event, Key, Peer, PeerState, Value};
+use grapevine::{Event, Key, MemberState, PeerAddr, Value};
 
 #[derive(Default)]
 pub struct Reader {
     /// The result of `find` at the last check. `None` before the first one.
-    found: Option<BTreeMap<(Peer, Key), Value>>,
+    found: Option<BTreeMap<(PeerAddr, Key), Value>>,
     /// The latest generation and version of each key, and whether that was deleted or has expired.
-    latest: BTreeMap<(Peer, Key), (u64, u64, bool)>,
+    latest: BTreeMap<(PeerAddr, Key), (u64, u64, bool)>,
 }
 
 impl Reader {
@@ -38,7 +38,7 @@ impl Reader {
                 problem = Some(format!("{key} of {peer} went back from {old:?} to {new:?}"));
             }
         }
-        let alive = view.peers.into_values().filter(|peer| peer.info.state == PeerState::Alive);
+        let alive = view.peers.into_values().filter(|peer| peer.info.state == MemberState::Alive);
         let found: BTreeMap<_, _> = alive
             .flat_map(|peer| peer.entries)
             .filter(|entry| entry.version > 0)

@@ -9,8 +9,8 @@ use std::{io, iter};
 use grapevine::keyring::{Keyring, SecretKey};
 use grapevine::transport::{Transport, UdpTransport};
 use grapevine::{
-    Builder, Config, Event, EventFilter, EventKind, Limits, Node, Peer, PeerState, Subscription,
-    Value,
+    Builder, Config, Event, EventFilter, EventKind, Limits, MemberFilter, MemberState, Node,
+    PeerAddr, Subscription, Value,
 };
 
 use crate::scenarios::{Cluster, Content};
@@ -28,14 +28,14 @@ pub struct GrapevineCluster {
     keyring: Option<Keyring>,
     nodes: Vec<Member>,
     /// The runs that were stopped on purpose.
-    stopped: HashSet<(Peer, u64)>,
+    stopped: HashSet<(PeerAddr, u64)>,
     false_failures: u64,
     /// The new values that each node receives.
     updates: Vec<Subscription>,
     /// The nodes that have not yet received the last value.
     waiting: Vec<usize>,
     /// The owner and the version of the last value.
-    last_value: Option<(Peer, u64)>,
+    last_value: Option<(PeerAddr, u64)>,
 }
 
 struct Member {
@@ -66,7 +66,7 @@ impl GrapevineCluster {
         let initial = content.iter().map(|(key, value)| Ok((key.clone(), Value::encode(value)?)));
         let mut config = Config::default();
         config.bind = bind;
-        config.seeds = seed.into_iter().map(|seed| seed.node.peer().to_string()).collect();
+        config.seeds = seed.into_iter().map(|seed| seed.node.addr().to_string()).collect();
         config.interval = self.interval;
         config.batch_period = self.batch_period;
         config.limits = {
@@ -82,21 +82,21 @@ impl GrapevineCluster {
             builder = builder.transport(Arc::new(Lossy { udp, loss: self.loss }));
         }
         let node = builder.start()?;
-        let failures = node.subscribe_to(EventFilter::all().kinds([EventKind::PeerFailed]));
+        let failures = node.subscribe(EventFilter::all().kinds([EventKind::PeerFailed]));
         self.nodes.push(Member { node, failures });
         Ok(())
     }
 }
 
 impl Cluster for GrapevineCluster {
-    type Run = Peer;
+    type Run = PeerAddr;
 
     fn start(&mut self, content: Content) -> Outcome<()> {
         self.start_at((Ipv4Addr::LOCALHOST, 0).into(), content)
     }
 
-    fn stop(&mut self, node: usize) -> Outcome<Peer> {
-        let peer = self.nodes[node].node.peer();
+    fn stop(&mut self, node: usize) -> Outcome<PeerAddr> {
+        let peer = self.nodes[node].node.addr();
         self.stopped.insert((peer, self.nodes[node].node.generation()));
         self.nodes[node].node.stop();
         // Count the failures that the node reported before it stopped.
@@ -105,17 +105,17 @@ impl Cluster for GrapevineCluster {
         Ok(peer)
     }
 
-    fn restart(&mut self, stopped: Peer, content: Content) -> Outcome<()> {
+    fn restart(&mut self, stopped: PeerAddr, content: Content) -> Outcome<()> {
         self.start_at(stopped.addr(), content)
     }
 
     fn sees_all(&self, node: usize) -> bool {
-        self.nodes[node].node.live_peers().len() + 1 == self.nodes.len()
+        self.nodes[node].node.members(&MemberFilter::alive()).len() == self.nodes.len()
     }
 
-    fn anyone_lists(&self, run: &Peer) -> bool {
+    fn anyone_lists(&self, run: &PeerAddr) -> bool {
         self.nodes.iter().any(|member| {
-            member.node.peer_info(*run).is_some_and(|info| info.state == PeerState::Alive)
+            member.node.member(*run).is_some_and(|info| info.state == MemberState::Alive)
         })
     }
 
@@ -124,18 +124,18 @@ impl Cluster for GrapevineCluster {
     }
 
     fn read(&self, node: usize, owner: usize, key: &str) -> Option<String> {
-        self.nodes[node].node.get(self.nodes[owner].node.peer(), key)?.decode().ok()
+        self.nodes[node].node.get(self.nodes[owner].node.addr(), key)?.decode().ok()
     }
 
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()> {
         if self.updates.is_empty() {
             let updates = EventFilter::all().kinds([EventKind::Update]);
-            let subscribe = |member: &Member| member.node.subscribe_to(updates.clone());
+            let subscribe = |member: &Member| member.node.subscribe(updates.clone());
             self.updates = self.nodes.iter().map(subscribe).collect();
         }
         self.waiting = (0..self.nodes.len()).collect();
         let writer = &self.nodes[node].node;
-        self.last_value = Some((writer.peer(), writer.set(key, value)?));
+        self.last_value = Some((writer.addr(), writer.set(key, value)?));
         Ok(())
     }
 
@@ -152,8 +152,8 @@ impl Cluster for GrapevineCluster {
     }
 
     fn has_keys_of_first(&self, node: usize, keys: usize) -> bool {
-        let first = self.nodes[0].node.peer();
-        self.nodes[node].node.peer_info(first).is_some_and(|info| info.keys >= keys)
+        let first = self.nodes[0].node.addr();
+        self.nodes[node].node.member(first).is_some_and(|info| info.keys >= keys)
     }
 
     /// Missed events count as false failures.

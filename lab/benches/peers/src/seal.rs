@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use grapevine::internals::{HEAD_BYTES, Header, Message, Rumor, SEALED_ENVELOPE_BYTES, Seal};
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 use serde_json::{Value, json};
 
 use crate::Outcome;
@@ -47,7 +47,7 @@ fn full(seal: &Seal) -> Vec<u8> {
     let header = Header {
         key_id: seal.key_id(),
         cluster: "",
-        sender: Peer::from(SocketAddr::from(([127, 0, 0, 1], 9_000))),
+        sender: PeerAddr::from(SocketAddr::from(([127, 0, 0, 1], 9_000))),
         generation: 1_760_000_000_000,
         receiver: 1,
         echo: None,

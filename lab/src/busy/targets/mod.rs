@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use grapevine::internals::{Engine, Faults};
-use grapevine::{Config, Event, Peer, PeerState};
+use grapevine::{Config, Event, MemberState, PeerAddr};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -88,10 +88,10 @@ pub fn run(wanted: &[&str]) -> ExitCode {
 }
 
 /// Starts a cluster, and waits until all members are alive everywhere.
-fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Engine, Vec<Peer>)> {
+fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Engine, Vec<PeerAddr>)> {
     let mut sim = Engine::new(seed);
     let nodes = sim.cluster(size, config)?;
-    while nodes.iter().any(|at| sim.listed(*at, PeerState::Alive).len() + 1 < size) {
+    while nodes.iter().any(|at| sim.listed(*at, MemberState::Alive).len() + 1 < size) {
         sim.run_for(Duration::from_millis(100))?;
         if sim.now().as_micros() > 300_000_000 {
             return Err("the members do not find each other within 5 minutes".into());
@@ -157,7 +157,7 @@ fn bad_crashes() -> Outcome<Vec<Figure>> {
 }
 
 /// The seconds until all others report each of these crashes, the shortest first.
-fn crash_one_by_one(sim: &mut Engine, nodes: &[Peer], crashes: usize) -> Outcome<Vec<f64>> {
+fn crash_one_by_one(sim: &mut Engine, nodes: &[PeerAddr], crashes: usize) -> Outcome<Vec<f64>> {
     let mut times = Vec::new();
     let victims = nodes.iter().enumerate().skip(1).step_by(nodes.len() / crashes).take(crashes);
     for (index, victim) in victims {
@@ -169,7 +169,7 @@ fn crash_one_by_one(sim: &mut Engine, nodes: &[Peer], crashes: usize) -> Outcome
 }
 
 /// Crashes these members, and returns the seconds until all others have reported all of them.
-fn time_to_detect(sim: &mut Engine, victims: &[Peer]) -> Outcome<f64> {
+fn time_to_detect(sim: &mut Engine, victims: &[PeerAddr]) -> Outcome<f64> {
     for at in sim.running() {
         sim.take_events(at);
     }
@@ -261,7 +261,7 @@ fn value() -> Outcome<Vec<Figure>> {
             waiting.retain(|at| *at != owner);
             while !waiting.is_empty() {
                 sim.run_for(Duration::from_millis(1))?;
-                let has = |at: &Peer| {
+                let has = |at: &PeerAddr| {
                     sim.node(*at)?.map(owner)?.get("k").map(|entry| entry.version == version)
                 };
                 waiting.retain(|at| has(at) != Some(true));
@@ -339,7 +339,7 @@ fn path() -> Outcome<Vec<Figure>> {
         sim.faults().largest = Some(mtu - 48);
         let nodes = sim.cluster(3, Config::default())?;
         let start = sim.now();
-        while nodes.iter().any(|at| sim.listed(*at, PeerState::Alive).len() < 2) {
+        while nodes.iter().any(|at| sim.listed(*at, MemberState::Alive).len() < 2) {
             sim.run_for(Duration::from_millis(10))?;
         }
         let joined = (sim.now() - start).as_secs_f64();

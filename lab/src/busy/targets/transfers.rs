@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults, Scope};
-use grapevine::{Config, Peer, Value};
+use grapevine::{Config, PeerAddr, Value};
 use grapevine_lab::Regions;
 use grapevine_testkit::checker::Checks;
 
@@ -37,7 +37,7 @@ struct Join {
 struct World {
     sim: Engine,
     regions: Regions,
-    members: Vec<(Peer, usize)>,
+    members: Vec<(PeerAddr, usize)>,
     has_zones: bool,
 }
 
@@ -68,7 +68,7 @@ impl World {
         Ok(world)
     }
 
-    fn start(&mut self, site: usize) -> Outcome<Peer> {
+    fn start(&mut self, site: usize) -> Outcome<PeerAddr> {
         let mut config = Config::default();
         config.zone = self.has_zones.then(|| self.regions.name(site).to_owned());
         let seed = self.members.first().map(|(seed, _)| *seed);
@@ -83,7 +83,7 @@ impl World {
         let ready = self.sim.run_until(PATIENCE, |sim| sim.is_ready(new))?;
         let node = self.sim.node(new).ok_or("no node")?;
         let total = node.stats().bytes_received as f64;
-        let share = |peer: Peer| {
+        let share = |peer: PeerAddr| {
             let bytes = node.members().get(peer).map_or(0, |member| member.contact.bytes_received);
             100.0 * bytes as f64 / total
         };
@@ -156,14 +156,14 @@ pub fn regions() -> Outcome<Vec<Figure>> {
 
 /// Overwrites 1,000 values of 200 bytes in turn.
 struct Writer {
-    peer: Peer,
+    peer: PeerAddr,
     writes: usize,
 }
 
 impl Writer {
     const KEYS: usize = 1_000;
 
-    fn start(sim: &mut Engine, peer: Peer) -> Outcome<Writer> {
+    fn start(sim: &mut Engine, peer: PeerAddr) -> Outcome<Writer> {
         let mut writer = Writer { peer, writes: 0 };
         writer.step(sim, Writer::KEYS * 100)?;
         Ok(writer)

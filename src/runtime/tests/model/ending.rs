@@ -29,7 +29,7 @@ fn start_returns_with_three_threads_and_drop_with_none() {
     explore_at_any_pace(|pace| {
         let (node, events, socket) = alone();
         assert_eq!(node_threads(), THREE);
-        node.check().unwrap();
+        node.ensure_running().unwrap();
         drop(node);
         assert_eq!(node_threads(), [""; 0]);
         assert_eq!(until_the_end(&events), [Event::Stopped { panicked: None }]);
@@ -63,7 +63,7 @@ fn node_ends_once_if_several_threads_end_it() {
             spawn(move || {
                 stopper.stop();
                 assert_eq!(node_threads(), [""; 0], "`stop` waits for the threads");
-                assert!(matches!(stopper.check(), Err(Error::Stopped)));
+                assert!(matches!(stopper.ensure_running(), Err(Error::Stopped)));
                 assert!(matches!(stopper.set("late", &1), Err(Error::Stopped)));
             }),
             spawn(move || match leaver.leave(secs(1)) {
@@ -73,7 +73,7 @@ fn node_ends_once_if_several_threads_end_it() {
             spawn(move || {
                 assert!(
                     !waiter
-                        .wait_until(Duration::MAX, |node| node.get(node.peer(), "never").is_some())
+                        .wait_until(Duration::MAX, |node| node.get(node.addr(), "never").is_some())
                 )
             }),
             spawn(move || match setter.set("key", &1) {
@@ -121,7 +121,7 @@ fn subscription_during_a_stop_ends() {
     explore_at_any_pace(|_| {
         let (node, events, _socket) = alone();
         let (late, stopper) = (node.clone(), node.clone());
-        let late = spawn(move || late.subscribe().iter().collect::<Vec<_>>());
+        let late = spawn(move || late.subscribe(EventFilter::all()).iter().collect::<Vec<_>>());
         let setter = node.clone();
         let setter = spawn(move || drop(setter.set("key", &1)));
         stopper.stop();
@@ -138,7 +138,7 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
     for names in [&THREE[..1], &THREE[1..2], &THREE[2..], &THREE] {
         explore_at_any_pace(move |pace| {
             let (node, other, socket) = pair();
-            let events = node.subscribe_to(EventFilter::all().kinds([]));
+            let events = node.subscribe(EventFilter::all().kinds([]));
             let waiter = node.clone();
             let waiter = spawn(move || waiter.wait_until(Duration::MAX, |_| false));
             socket.panics.lock().unwrap().extend(names);
@@ -157,7 +157,9 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             assert!(names.contains(&reported));
             let ended_at = elapsed();
             assert_eq!(events.recv(), None);
-            assert!(matches!(node.check(), Err(Error::ThreadPanicked(name)) if name == reported));
+            assert!(
+                matches!(node.ensure_running(), Err(Error::ThreadPanicked(name)) if name == reported)
+            );
             assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked(_))));
             assert!(matches!(node.leave(secs(1)), Err(Error::ThreadPanicked(_))));
             assert!(!waiter.join().unwrap());
@@ -177,7 +179,7 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
 fn node_can_be_stopped_from_its_own_threads() {
     explore_at_any_pace(|pace| {
         let (node, other, socket) = pair();
-        let (stopper, events) = (node.clone(), node.subscribe_to(EventFilter::all().kinds([])));
+        let (stopper, events) = (node.clone(), node.subscribe(EventFilter::all().kinds([])));
         *socket.when_sending.lock().unwrap() = Some(Box::new(move || stopper.stop()));
         let second = node.clone();
         let second = spawn(move || {
@@ -199,7 +201,7 @@ fn node_can_be_stopped_from_its_own_threads() {
 fn leaving_node_is_reported_as_left() {
     explore_at_any_pace(|pace| {
         let (node, other, _socket) = pair();
-        let left = other.subscribe_to(EventFilter::all().kinds([EventKind::PeerLeft]));
+        let left = other.subscribe(EventFilter::all().kinds([EventKind::PeerLeft]));
         let leaver = node.clone();
         let second = node.clone();
         let leaver = spawn(move || leaver.leave(secs(5)));
@@ -215,7 +217,7 @@ fn leaving_node_is_reported_as_left() {
         assert_eq!(node_threads(), THREE, "those of the other node");
         assert!(
             pace == Pace::Hasty
-                || matches!(left.recv(), Some(Event::PeerLeft { peer, .. }) if peer == node.peer())
+                || matches!(left.recv(), Some(Event::PeerLeft { peer, .. }) if peer == node.addr())
         );
     });
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::event::{Event, EventFilter};
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::tests::model::ending::until_the_end;
 use crate::runtime::tests::model::net::alone;
@@ -68,7 +68,7 @@ fn subscriptions_come_and_go_while_events_are_published() {
         let others = [1, 2].map(|_| {
             let node = node.clone();
             spawn(move || {
-                let events = node.subscribe();
+                let events = node.subscribe(EventFilter::all());
                 let first = events.try_recv().ok();
                 assert!(node.stats().own_keys <= 2);
                 assert!(matches!(first, None | Some(Event::Update { .. })), "{first:?}");
@@ -87,7 +87,10 @@ fn subscriptions_come_and_go_while_events_are_published() {
 }
 
 fn event(generation: u64) -> Event {
-    Event::NewPeer { peer: Peer::from(std::net::SocketAddr::from(([127, 0, 0, 1], 1))), generation }
+    Event::NewPeer {
+        peer: PeerAddr::from(std::net::SocketAddr::from(([127, 0, 0, 1], 1))),
+        generation,
+    }
 }
 
 /// `Stopped` comes after the waiting event, although the queue is full.

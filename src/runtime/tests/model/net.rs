@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::config::{Config, Limits};
 use crate::error::Error;
 use crate::event::{EventFilter, EventKind};
+use crate::node::MemberFilter;
 use crate::node::Node;
 use crate::runtime::subscription::Subscription;
 use crate::runtime::tests::model::secs;
@@ -153,7 +154,7 @@ pub(super) fn start_with(socket: &Arc<Socket>, config: Config) -> Result<Node, E
 pub(super) fn alone() -> (Node, Subscription, Arc<Socket>) {
     let socket = Net::default().bind(1);
     let kinds = [EventKind::Update, EventKind::Delete, EventKind::Expire];
-    let subscribe = |node: &Node| node.subscribe_to(EventFilter::all().kinds(kinds));
+    let subscribe = |node: &Node| node.subscribe(EventFilter::all().kinds(kinds));
     let (node, events) = Node::start(settings(), socket.clone(), subscribe).unwrap();
     (node, events, socket)
 }
@@ -163,8 +164,8 @@ pub(super) fn pair() -> (Node, Node, Arc<Socket>) {
     let net = Net::default();
     let (socket, other) = (net.bind(1), net.bind(2));
     let other = start_with(&other, settings()).unwrap();
-    let seeds = vec![other.peer().to_string()];
+    let seeds = vec![other.addr().to_string()];
     let node = start_with(&socket, Config { seeds, ..settings() }).unwrap();
-    assert!(node.wait_until(Duration::MAX, |node| node.live_peers() == [other.peer()]));
+    assert!(node.wait_until(Duration::MAX, |node| node.members(&MemberFilter::alive()).len() == 2));
     (node, other, socket)
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::member::Peer;
+use crate::member::PeerAddr;
 use crate::protocol::Core;
 use crate::runtime::shared::Alarm;
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::tests::model::ending::until_the_end;
 use crate::runtime::tests::model::net::{Net, Socket, settings};
 use crate::runtime::tests::model::{exhaust, explore, ms, secs};
-use crate::runtime::{Shared, drain, receive, run_at_deadlines};
+use crate::runtime::{Shared, drain, receive, sleep_until_due};
 use crate::sync::model::thread::{sleep, spawn};
 use crate::sync::model::{AtomicU64, Mutex, Ordering, elapsed};
 use crate::sync::wall_clock;
@@ -22,7 +22,7 @@ use crate::sync::wall_clock;
 fn shared() -> (Arc<Shared>, Arc<Socket>) {
     let socket = Net::default().bind(1);
     let addr = SocketAddr::from(([127, 0, 0, 1], 1));
-    let node = Core::new(settings(), Peer::from(addr), Instant::ZERO, wall_clock(), 1).unwrap();
+    let node = Core::new(settings(), PeerAddr::from(addr), Instant::ZERO, wall_clock(), 1).unwrap();
     let shared = Shared::new(node, socket.clone(), None);
     shared.start_clock();
     (shared, socket)
@@ -60,16 +60,11 @@ fn work_is_done_at_its_deadline() {
         let worker = shared.clone();
         let worker = spawn(move || {
             let mut done = 0;
-            run_at_deadlines(
-                &worker,
-                &worker.gossip,
-                |_| Instant::ZERO + *due.lock(),
-                |_, now, _| {
-                    assert_eq!(now, Instant::ZERO + secs(3));
-                    *due.lock() = secs(600);
-                    done += 1;
-                },
-            );
+            while sleep_until_due(&worker, &worker.gossip, |_| Instant::ZERO + *due.lock()) {
+                assert_eq!(worker.now(), Instant::ZERO + secs(3));
+                *due.lock() = secs(600);
+                done += 1;
+            }
             assert_eq!(done, 1);
         });
         for mover in movers {

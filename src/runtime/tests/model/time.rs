@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::event::Event;
 use crate::node::Node;
+use crate::node::SetOptions;
 use crate::runtime::tests::model::net::{alone, pair};
 use crate::runtime::tests::model::{Pace, explore, explore_at_any_pace, ms, secs};
 use crate::sync::model::elapsed;
@@ -21,7 +22,7 @@ fn waiting_ends_with_the_condition() {
         let waiters = [Duration::MAX, secs(600)].map(|timeout| {
             let waiter = node.clone();
             spawn(move || {
-                let seen = waiter.wait_until(timeout, |node| node.get(node.peer(), "a").is_some());
+                let seen = waiter.wait_until(timeout, |node| node.get(node.addr(), "a").is_some());
                 match pace {
                     Pace::Patient => {
                         assert!(seen && elapsed() == ms(500), "{seen} at {:?}", elapsed())
@@ -51,7 +52,7 @@ fn wait_ends_at_its_timeout() {
         assert!(!node.wait_until(ms(500), |_| false));
         assert_eq!(elapsed(), ms(500));
         setter.join().unwrap();
-        assert!(node.wait_until(Duration::ZERO, |node| node.get(node.peer(), "a").is_some()));
+        assert!(node.wait_until(Duration::ZERO, |node| node.get(node.addr(), "a").is_some()));
     });
 }
 
@@ -96,7 +97,7 @@ fn ttl_ends_on_time() {
         let began = elapsed();
         let setters = [(ms(30), "a"), (ms(20), "b")].map(|(ttl, key)| {
             let node = node.clone();
-            spawn(move || node.set_with_ttl(key, &1, ttl).unwrap())
+            spawn(move || node.set_with(key, &1, SetOptions::new().ttl(ttl)).unwrap())
         });
         let mut ended = Vec::new();
         while ended.len() < 2 {
@@ -122,7 +123,7 @@ fn change_arrives_before_the_next_interval() {
             spawn(move || node.set(key, &1).unwrap())
         });
         let both =
-            |other: &Node| ["a", "b"].iter().all(|key| other.get(node.peer(), key).is_some());
+            |other: &Node| ["a", "b"].iter().all(|key| other.get(node.addr(), key).is_some());
         assert!(other.wait_until(secs(600), both));
         // The second change may wait for the next batch.
         assert!(elapsed() - began <= ms(200), "it took {:?}", elapsed() - began);

@@ -105,7 +105,11 @@ fn library_prints_no_keys() {
     let mut shown = vec![format!("{key:?} {key} {keyring:#?} {builder:#?} {config:#?} {file:?}")];
     let node = builder.start().unwrap();
     let watch = file.watch(&node, std::time::Duration::from_secs(1)).unwrap();
-    shown.push(format!("{node:?} {watch:?} {:?} {:?}", node.keyring(), node.secret_keys()));
+    shown.push(format!(
+        "{node:?} {watch:?} {:?} {:?}",
+        node.security().keyring(),
+        node.security().secret_keys()
+    ));
     let text = key.to_base64();
     let damaged = format!("{}!", &text[..43]);
     let errors = [

@@ -34,7 +34,7 @@ pub(crate) struct Initiator {
 
 impl Keys {
     pub(crate) fn of(node: &Node) -> Keys {
-        Keys { watch: node.keyring_reader(), cluster: node.cluster().into() }
+        Keys { watch: node.security().keyring_reader(), cluster: node.cluster().into() }
     }
 
     /// Returns the version of the keys. It rises with each change.

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Builder, DetectorConfig, Node, PeerState};
+use grapevine::{Builder, DetectorConfig, MemberFilter, MemberState, Node};
 use grapevine_service::{Service, ServiceBuilder, ServiceInfo, ServiceStats};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde_json::{Value, json};
@@ -43,9 +43,9 @@ pub fn key(byte: u8) -> SecretKey {
 
 /// Changes the keyring of a node that has one.
 pub fn change_keyring(node: &Node, change: impl FnOnce(&mut Keyring)) {
-    let mut keyring = node.keyring().unwrap();
+    let mut keyring = node.security().keyring().unwrap();
     change(&mut keyring);
-    node.set_keyring(Some(keyring)).unwrap();
+    node.security().set_keyring(Some(keyring)).unwrap();
 }
 
 pub fn set_encryption(node: &Node, encryption: Encryption) {
@@ -105,7 +105,7 @@ pub fn first(settings: ServiceBuilder) -> Service {
 
 /// Starts a service that joins the cluster through `seed`.
 pub fn join(seed: &Service, settings: ServiceBuilder) -> Service {
-    settings.gossip(calm().seed(seed.node().peer())).start().unwrap()
+    settings.gossip(calm().seed(seed.node().addr())).start().unwrap()
 }
 
 /// Starts a service that only calls, and another one that accepts calls.
@@ -126,7 +126,7 @@ pub fn finds_offers(caller: &Service, pattern: &str, number: usize) {
     let pattern = pattern.parse().unwrap();
     let is_alive = |info: &ServiceInfo| {
         info.peer.is_none_or(|peer| {
-            caller.node().peer_info(peer).is_some_and(|info| info.state == PeerState::Alive)
+            caller.node().member(peer).is_some_and(|info| info.state == MemberState::Alive)
         })
     };
     let offers = || -> Vec<bool> {
@@ -143,7 +143,7 @@ pub fn finds_offers(caller: &Service, pattern: &str, number: usize) {
             Instant::now() < deadline,
             "not {number} live providers of {pattern:?}: {:#?} {:#?}",
             caller.services(),
-            caller.node().peers()
+            caller.node().members(&MemberFilter::all().without_self())
         );
         thread::sleep(ms(2));
     }

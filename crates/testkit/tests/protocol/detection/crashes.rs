@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use grapevine::PeerState;
+use grapevine::MemberState;
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
 
@@ -132,7 +132,7 @@ fn crash_among_loops(mut w: World, count: usize, period: f64, crashes: usize) ->
         w.sim.crash(*peer);
         let steps = (1..(60.0 / step) as u32).find(|_| {
             churn(&mut w);
-            stable.iter().all(|at| w.sim.state(*at, *peer) != Some(PeerState::Alive))
+            stable.iter().all(|at| w.sim.state(*at, *peer) != Some(MemberState::Alive))
         });
         times.push(steps.map_or(f64::INFINITY, |steps| f64::from(steps) * step));
         w.restart(*peer, 0);

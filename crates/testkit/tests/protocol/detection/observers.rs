@@ -1,10 +1,10 @@
 //! Tests of failure detection with whole nodes.
 
 use grapevine::internals::Faults;
-use grapevine::{Config, DetectorConfig, Event, Peer, PeerState};
+use grapevine::{Config, DetectorConfig, Event, MemberState, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
-fn failures(net: &Net, nodes: &[Peer]) -> usize {
+fn failures(net: &Net, nodes: &[PeerAddr]) -> usize {
     nodes
         .iter()
         .map(|node| net.count(*node, |event| matches!(event, Event::PeerFailed { .. })))
@@ -32,7 +32,7 @@ fn minority_detects_that_it_is_cut_off() {
     let nodes = net.cluster(60, config());
     net.run_for(secs(10));
     net.cut(&nodes[..3], &nodes[3..]);
-    let alive = |net: &Net, at: &Peer| net.listed(*at, PeerState::Alive).len();
+    let alive = |net: &Net, at: &PeerAddr| net.listed(*at, MemberState::Alive).len();
     let took =
         net.run_until(secs(60), |net| nodes[3..].iter().all(|at| alive(net, at) == 56)).unwrap();
     assert!(took < secs(5), "{took:?}");
@@ -70,7 +70,7 @@ fn deaf_member_fails_and_notices_it() {
     net.take_events(deaf);
     net.cut_one_way(others, &[deaf]);
     net.run_for(secs(10));
-    assert!(others.iter().all(|at| net.state(*at, deaf) == Some(PeerState::Failed)));
+    assert!(others.iter().all(|at| net.state(*at, deaf) == Some(MemberState::Failed)));
     let events = net.take_events(deaf);
     assert_eq!(events.iter().filter(|event| **event == Event::Isolated).count(), 1, "{events:?}");
     let mut losses =
@@ -78,7 +78,7 @@ fn deaf_member_fails_and_notices_it() {
     assert_eq!(losses.next(), Some(&Event::Isolated), "a program must know it first");
     let is_accusation = |event: &Event| matches!(event, Event::PeerFailed { phi: Some(_), .. });
     assert!(!events.iter().any(is_accusation), "{events:?}");
-    assert_eq!(net.listed(deaf, PeerState::Failed).len(), 4);
+    assert_eq!(net.listed(deaf, MemberState::Failed).len(), 4);
     let took = net.settle();
     assert!(took < secs(5), "{took:?}");
     assert!(!net.take_events(deaf).contains(&Event::Isolated));
@@ -124,7 +124,8 @@ fn halves_that_meet_again_cause_no_false_failure() {
             false => net.cut(left, right),
         }
         net.run_for(secs(30));
-        let failed = right.iter().map(|at| net.listed(*at, PeerState::Failed).len()).sum::<usize>();
+        let failed =
+            right.iter().map(|at| net.listed(*at, MemberState::Failed).len()).sum::<usize>();
         assert_eq!(failed, left.len() * right.len());
         for half in [left, right] {
             let is_wrong = |event: &Event| matches!(event, Event::PeerFailed { peer, .. } if half.contains(peer));
@@ -159,7 +160,7 @@ fn isolated_members_that_return_cause_no_false_failure() {
         net.cut(cut_off, others);
         net.cut(&cut_off[..1], &cut_off[1..]);
         net.run_for(secs(8));
-        assert!(cut_off.iter().all(|at| net.listed(*at, PeerState::Failed).len() == 11));
+        assert!(cut_off.iter().all(|at| net.listed(*at, MemberState::Failed).len() == 11));
         nodes.iter().for_each(|node| drop(net.take_events(*node)));
         net.settle();
         net.run_for(secs(5));
@@ -174,12 +175,12 @@ fn several_broken_links_of_a_observer_cause_no_false_failure() {
         let mut net = Net::new(seed);
         let nodes = net.cluster(12, config());
         net.run_for(secs(10));
-        let watches = |net: &Net, at: Peer, peer: Peer| {
+        let watches = |net: &Net, at: PeerAddr, peer: PeerAddr| {
             net.node(at).last_heartbeat(net.local(at), peer).is_some()
         };
         let observer = nodes[1..].iter().copied().find(|at| watches(&net, *at, nodes[0])).unwrap();
         let others = nodes[1..].iter().copied();
-        let unreachable: Vec<Peer> = others
+        let unreachable: Vec<PeerAddr> = others
             .filter(|at| *at != observer && watches(&net, *at, nodes[0]))
             .chain([nodes[0]])
             .collect();
@@ -198,16 +199,16 @@ fn remembered_peers_change_neither_traffic_nor_detection() {
     let nodes = net.cluster(6, config());
     net.run_for(secs(5));
     for _ in 0..sized(8, 40) {
-        let passing: Vec<Peer> = (0..25).map(|_| net.join(config(), &nodes[..1])).collect();
+        let passing: Vec<PeerAddr> = (0..25).map(|_| net.join(config(), &nodes[..1])).collect();
         net.run_for(secs(1));
         passing.iter().for_each(|peer| net.leave(*peer));
         net.run_for(ms(200));
         passing.iter().for_each(|peer| net.crash(*peer));
     }
     net.run_for(secs(10));
-    assert_eq!(net.listed(nodes[0], PeerState::Left).len(), sized(200, 1_000));
+    assert_eq!(net.listed(nodes[0], MemberState::Left).len(), sized(200, 1_000));
     assert!(
-        nodes.iter().all(|node| net.listed(*node, PeerState::Alive).len() == 5),
+        nodes.iter().all(|node| net.listed(*node, MemberState::Alive).len() == 5),
         "none of them stays alive"
     );
     let sent = |net: &Net| net.node(nodes[1]).stats().bytes_sent;
@@ -215,8 +216,9 @@ fn remembered_peers_change_neither_traffic_nor_detection() {
     net.run_for(secs(10));
     assert!(sent(&net) - before < 4_000, "{}", sent(&net) - before);
     net.crash(nodes[5]);
-    let is_known =
-        |net: &Net| nodes[..5].iter().all(|at| net.state(*at, nodes[5]) == Some(PeerState::Failed));
+    let is_known = |net: &Net| {
+        nodes[..5].iter().all(|at| net.state(*at, nodes[5]) == Some(MemberState::Failed))
+    };
     assert!(net.run_until(secs(10), is_known).is_some_and(|took| took < secs(3)));
 }
 
@@ -232,7 +234,7 @@ fn isolated_member_that_forgets_its_peers_removes_nobody() {
     net.cut(&nodes[..1], &nodes[1..]);
     net.run_for(secs(8));
     for peer in &nodes[1..] {
-        assert_eq!(net.state(nodes[0], *peer), Some(PeerState::Failed));
+        assert_eq!(net.state(nodes[0], *peer), Some(MemberState::Failed));
         net.forget(nodes[0], *peer).unwrap();
     }
     nodes.iter().for_each(|node| drop(net.take_events(*node)));
@@ -251,15 +253,19 @@ fn short_lived_members_do_not_stay_alive() {
         let mut net = Net::new(70);
         let lasting = net.cluster(size, config());
         for batch in 0..sized(6, 20) {
-            let passing: Vec<Peer> = (0..25).map(|_| net.join(config(), &lasting)).collect();
+            let passing: Vec<PeerAddr> = (0..25).map(|_| net.join(config(), &lasting)).collect();
             net.run_for(ms([5, 30, 300][batch % 3]));
             passing.iter().step_by(2).for_each(|peer| net.leave(*peer));
             passing.iter().for_each(|peer| net.crash(*peer));
         }
-        assert!(net.listed(lasting[0], PeerState::Alive).len() > 25);
+        assert!(net.listed(lasting[0], MemberState::Alive).len() > 25);
         net.run_for(secs(45));
         for at in &lasting {
-            assert_eq!(net.listed(*at, PeerState::Alive).len(), size - 1, "{size} lasting members");
+            assert_eq!(
+                net.listed(*at, MemberState::Alive).len(),
+                size - 1,
+                "{size} lasting members"
+            );
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Members that are slow or have a bad network. They must cause no wrong failures.
 
-use grapevine::PeerState;
+use grapevine::MemberState;
 use grapevine::internals::{Faults, Scope};
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, secs};
@@ -183,7 +183,7 @@ fn stalling(mut w: World, stop: f64, go: f64) -> Verdict {
         w.run(go);
         gone.iter().filter(|_| round == 1).for_each(|peer| w.sim.crash(*peer));
     }
-    let alive = w.sim.listed(slow[0], PeerState::Alive);
+    let alive = w.sim.listed(slow[0], MemberState::Alive);
     let listed = gone.iter().filter(|peer| alive.contains(peer)).count();
     w.verdict(listed == 0, format!("lists {listed} of 5 crashed members as alive after 2 min"))
 }

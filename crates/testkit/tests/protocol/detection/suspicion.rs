@@ -1,11 +1,11 @@
 //! Tests of the time between a report and a failure, of isolation, and of members that were away.
 
 use grapevine::internals::{Message, Record};
-use grapevine::{Config, DetectorConfig, Event, EventKind, Peer, PeerState};
+use grapevine::{Config, DetectorConfig, Event, EventKind, MemberState, PeerAddr};
 use grapevine_testkit::forge::Forger;
 use grapevine_testkit::{Net, config, ms, secs, with};
 
-fn settled(size: usize, config: Config) -> (Net, Vec<Peer>) {
+fn settled(size: usize, config: Config) -> (Net, Vec<PeerAddr>) {
     let mut net = Net::new(32);
     let nodes = net.cluster(size, config);
     net.run_for(secs(30));
@@ -13,13 +13,13 @@ fn settled(size: usize, config: Config) -> (Net, Vec<Peer>) {
     (net, nodes)
 }
 
-fn is_suspected(net: &Net, at: Peer, peer: Peer) -> bool {
+fn is_suspected(net: &Net, at: PeerAddr, peer: PeerAddr) -> bool {
     net.node(at).peer(net.local(at), peer).unwrap().suspected
 }
 
-fn report(net: &mut Net, at: Peer, suspect: Peer) {
+fn report(net: &mut Net, at: PeerAddr, suspect: PeerAddr) {
     let own = net.node(suspect).members().own_record();
-    let record = Record { status: own.status.with(PeerState::Failed), ..own };
+    let record = Record { status: own.status.with(MemberState::Failed), ..own };
     net.inject(at, Forger::new().addr(), &Forger::new().rumor(&[record]));
 }
 
@@ -44,7 +44,8 @@ fn few_members_ask_a_suspect() {
     assert!(net.agrees());
     let mut sent = net.tapped();
     sent.retain(|(_, to, bytes)| {
-        *to == nodes[7].addr() && matches!(Message::decode(bytes), Ok((_, Message::Records(_))))
+        *to == nodes[7].socket_addr()
+            && matches!(Message::decode(bytes), Ok((_, Message::Records(_))))
     });
     assert!((30..100).contains(&sent.len()), "{} datagrams", sent.len());
 }
@@ -55,7 +56,8 @@ fn few_members_ask_a_suspect() {
 fn member_without_neighbours_asks_the_suspect_itself() {
     let (mut net, nodes) = settled(120, config());
     for (at, suspect) in nodes.iter().zip(&nodes[100..110]) {
-        let others: Vec<Peer> = nodes.iter().copied().filter(|other| other != suspect).collect();
+        let others: Vec<PeerAddr> =
+            nodes.iter().copied().filter(|other| other != suspect).collect();
         net.cut(&[*at], &others);
         report(&mut net, *at, *suspect);
         net.run_for(ms(600));
@@ -92,7 +94,7 @@ fn isolated_node_keeps_its_view_for_the_configured_time() {
     assert_eq!(net.take_events(nodes[0]), [Event::Isolated, Event::Reconnected]);
     net.isolate(nodes[0]);
     net.run_for(secs(23));
-    assert_eq!(net.listed(nodes[0], PeerState::Failed), nodes[1..]);
+    assert_eq!(net.listed(nodes[0], MemberState::Failed), nodes[1..]);
 }
 
 #[test]
@@ -100,9 +102,9 @@ fn single_peer_has_time_to_answer_the_last_probe() {
     let (mut net, nodes) = settled(2, config());
     net.crash(nodes[1]);
     assert!(net.run_until(secs(5), |net| net.node(nodes[0]).stats().isolated).is_some());
-    assert_eq!(net.listed(nodes[0], PeerState::Failed), []);
+    assert_eq!(net.listed(nodes[0], MemberState::Failed), []);
     net.run_for(ms(200));
-    assert_eq!(net.listed(nodes[0], PeerState::Failed), [nodes[1]]);
+    assert_eq!(net.listed(nodes[0], MemberState::Failed), [nodes[1]]);
 }
 
 /// The node is told of dropped datagrams before each of its decisions.
@@ -129,7 +131,7 @@ fn leave_and_forget_reach_members_that_were_away() {
         let (away, others, crashed, leaving) = (&nodes[1..=count], &nodes[4..], nodes[8], nodes[9]);
         net.crash(crashed);
         net.run_for(secs(200));
-        let rest: Vec<Peer> = nodes.iter().copied().filter(|at| !away.contains(at)).collect();
+        let rest: Vec<PeerAddr> = nodes.iter().copied().filter(|at| !away.contains(at)).collect();
         net.cut(away, &rest);
         net.run_for(time / 2);
         net.forget(others[0], crashed).unwrap();
@@ -140,7 +142,7 @@ fn leave_and_forget_reach_members_that_were_away() {
         net.run_for(secs(12));
         for at in away {
             let states = (net.state(*at, crashed), net.state(*at, leaving));
-            assert_eq!(states, (None, Some(PeerState::Left)), "{count} for {time:?}");
+            assert_eq!(states, (None, Some(MemberState::Left)), "{count} for {time:?}");
         }
     }
 }

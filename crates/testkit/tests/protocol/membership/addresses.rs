@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine::internals::{Engine, START_MS};
-use grapevine::{Config, Error, Event, Node, Peer, PeerState, Refusal};
+use grapevine::{Config, Error, Event, MemberState, Node, PeerAddr, Refusal};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, peer, record};
@@ -15,13 +15,13 @@ use grapevine_testkit::{Net, config, secs, with};
 fn two_nodes_with_one_address_are_reported() -> TestResult {
     let (mut sim, nodes) = settled_cluster(9, 4)?;
     sim.expect_lies();
-    let advertise = Some(nodes[1].addr());
+    let advertise = Some(nodes[1].socket_addr());
     let elsewhere = SocketAddr::from(([10, 1, 0, 1], 9_000));
     let seeds = vec![nodes[0].to_string()];
     let twin =
         sim.start_at(elsewhere, with!(Config { advertise, seeds, ..Config::default() }), 0)?;
     sim.run_for(secs(90))?;
-    let is_reported = |at: Peer| {
+    let is_reported = |at: PeerAddr| {
         sim.events(at).iter().any(|(_, event)| matches!(event, Event::AddressConflict { .. }))
     };
     assert!(is_reported(nodes[1]) || is_reported(twin));
@@ -46,10 +46,10 @@ fn two_nodes_with_one_address_and_generation_are_reported() -> TestResult {
             sim.start_at(twin, config.clone(), 0)?;
         }
         sim.run_for(secs(5))?;
-        sim.set(Peer::from(twins[0]), "name", "first")?;
+        sim.set(PeerAddr::from(twins[0]), "name", "first")?;
         sim.run_for(secs(20))?;
         let is_reported = |at| {
-            sim.events(Peer::from(at))
+            sim.events(PeerAddr::from(at))
                 .iter()
                 .any(|(_, event)| matches!(event, Event::AddressConflict { .. }))
         };
@@ -64,12 +64,12 @@ fn two_nodes_with_one_address_and_generation_are_reported() -> TestResult {
 fn name_of_a_seed_is_no_peer() {
     let mut net = Net::new(72);
     let first = net.start(config());
-    let absent = peer("10.5.5.5:5").addr();
-    net.name("localhost:9000", &[absent, first.addr()]);
+    let absent = peer("10.5.5.5:5").socket_addr();
+    net.name("localhost:9000", &[absent, first.socket_addr()]);
     let seeds = vec!["localhost:9000".to_owned()];
     let second = net.start(with!(Config { seeds: seeds.clone(), ..config() }));
     assert!(
-        net.run_until(secs(20), |net| net.listed(second, PeerState::Alive) == [first]).is_some()
+        net.run_until(secs(20), |net| net.listed(second, MemberState::Alive) == [first]).is_some()
     );
     assert_eq!(net.node(second).peers().count(), 1);
     // The name is resolved again at each attempt, so the node finds the new addresses.
@@ -77,8 +77,9 @@ fn name_of_a_seed_is_no_peer() {
     net.settle();
     net.cut(&[first], &[second, third]);
     let fourth = net.start(config());
-    net.name("localhost:9000", &[third.addr(), fourth.addr()]);
-    let found = net.run_until(secs(60), |net| net.state(second, fourth) == Some(PeerState::Alive));
+    net.name("localhost:9000", &[third.socket_addr(), fourth.socket_addr()]);
+    let found =
+        net.run_until(secs(60), |net| net.state(second, fourth) == Some(MemberState::Alive));
     assert!(found.is_some());
     assert_eq!(net.node(third).peers().filter(|(peer, _)| *peer == third).count(), 0);
 }
@@ -106,7 +107,7 @@ fn a_wildcard_address_is_no_peer() {
 fn node_may_be_its_own_seed() {
     let mut net = Net::new(74);
     let first = net.start(config());
-    net.name("me.example:9000", &[peer("10.0.0.1:9000").addr()]);
+    net.name("me.example:9000", &[peer("10.0.0.1:9000").socket_addr()]);
     let seeds = vec!["me.example:9000".to_owned(), "10.0.0.1:9000".to_owned(), first.to_string()];
     let me = net.start(with!(Config { seeds, ..config() }));
     assert_eq!(me, peer("10.0.0.1:9000"));

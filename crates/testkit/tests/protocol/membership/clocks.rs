@@ -1,7 +1,7 @@
 //! Members whose wall clock is wrong.
 
 use grapevine::internals::START_MS;
-use grapevine::{Config, PeerState};
+use grapevine::{Config, MemberState};
 use grapevine_testkit::forge::peer;
 use grapevine_testkit::{Net, config, secs, with};
 
@@ -18,7 +18,7 @@ fn node_with_a_wrong_clock_can_join() {
         let address = peer("10.0.1.2:9000");
         let late = net.start_at(address, with!(Config { seeds, ..config() }), years * YEAR_MS);
         let all_alive =
-            |net: &Net| peers.iter().all(|at| net.state(*at, late) == Some(PeerState::Alive));
+            |net: &Net| peers.iter().all(|at| net.state(*at, late) == Some(MemberState::Alive));
         assert!(net.run_until(secs(1), all_alive).is_some(), "{years} years");
         // Restart with a correct clock, and with one that is off in the other direction.
         for clock in [0, -years * YEAR_MS] {

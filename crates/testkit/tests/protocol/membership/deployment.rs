@@ -3,8 +3,12 @@
 use std::collections::BTreeSet;
 
 use grapevine::sim::{Faults, Sim};
-use grapevine::{Builder, Error, Event, EventKind, Health, Node, Peer, PeerState, Value};
+use grapevine::{
+    Builder, Error, Event, EventFilter, EventKind, Health, MemberFilter, MemberState, Node,
+    PeerAddr, Update, Value,
+};
 use grapevine_testkit::nodes::MINUTE;
+use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::{ms, sized};
 
 /// Runs a scenario with several seeds, on a network with this loss and a delay of 5 to 25 ms.
@@ -22,7 +26,7 @@ fn cluster(sim: &Sim, prefix: &str, size: usize, with: impl Fn(Builder) -> Build
     let mut nodes: Vec<Node> = Vec::new();
     for n in 0..size {
         let builder = Node::builder().name(format!("{prefix}-{n}"));
-        nodes.push(sim.start(with(builder.seeds(nodes.first().map(Node::peer)))).unwrap());
+        nodes.push(sim.start(with(builder.seeds(nodes.first().map(Node::addr)))).unwrap());
     }
     settle(sim, &nodes);
     nodes
@@ -30,14 +34,15 @@ fn cluster(sim: &Sim, prefix: &str, size: usize, with: impl Fn(Builder) -> Build
 
 #[track_caller]
 fn settle(sim: &Sim, nodes: &[Node]) {
-    let knows_all = |node: &Node| node.live_peers().len() == nodes.len() - 1;
+    let knows_all =
+        |node: &Node| node.members(&MemberFilter::alive().without_self()).len() == nodes.len() - 1;
     assert!(
         sim.run_until(MINUTE, || nodes.iter().all(|it| knows_all(it) && it.health().is_ready()))
     );
 }
 
-fn at(peer: Peer) -> Builder {
-    Node::builder().bind(peer.addr())
+fn at(peer: PeerAddr) -> Builder {
+    Node::builder().bind(peer.socket_addr())
 }
 
 fn count(events: &grapevine::Subscription, kind: EventKind) -> usize {
@@ -50,21 +55,26 @@ fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
         each_seed(0.02, |sim| {
             let mut nodes = cluster(sim, "web", 6, |builder| builder);
             let owners = |node: &Node| -> Vec<_> {
-                let owner = |key: u8| node.peer_info(node.owners([key], 1)[0]).unwrap().name;
+                let owner = |key: u8| {
+                    node.member(node.owners([key], 1, &MemberFilter::alive())[0]).unwrap().name
+                };
                 (0..100).map(owner).collect()
             };
-            let (before, old) = (owners(&nodes[0]), nodes.pop().unwrap().peer());
+            let (before, old) = (owners(&nodes[0]), nodes.pop().unwrap().addr());
             sim.run_for(pause);
-            let builder = Node::builder().name("web-5").initial("new", &1).seed(nodes[1].peer());
+            let builder = Node::builder().name("web-5").initial("new", &1).seed(nodes[1].addr());
             let new = sim.start(builder).unwrap();
-            let events = new.subscribe();
+            let events = new.subscribe(EventFilter::all());
             assert!(nodes[0].wait_until(MINUTE, |node| node.get("web-5", "new").is_some()));
             assert_eq!(owners(&nodes[0]), before);
-            let distinct: BTreeSet<Peer> = nodes[0].owners("key", 10).into_iter().collect();
+            let distinct: BTreeSet<PeerAddr> =
+                nodes[0].owners("key", 10, &MemberFilter::alive()).into_iter().collect();
             assert!(distinct.len() == 6 && !distinct.contains(&old));
             sim.run_for(ms(10_000));
             nodes.push(new);
-            assert!(nodes.iter().all(|node| node.members().len() == 6 && owners(node) == before));
+            assert!(nodes.iter().all(
+                |node| node.members(&MemberFilter::all()).len() == 6 && owners(node) == before
+            ));
             assert_eq!(count(&events, EventKind::NameConflict), 0);
         });
     }
@@ -75,11 +85,15 @@ fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
 fn two_live_members_with_one_name_are_told_and_stay() {
     each_seed(0.02, |sim| {
         let mut nodes = cluster(sim, "web", 20, |builder| builder);
-        nodes.push(sim.start(Node::builder().name("web-7").seed(nodes[0].peer())).unwrap());
-        let events = [7, 20, 3].map(|n| nodes[n].subscribe());
+        nodes.push(sim.start(Node::builder().name("web-7").seed(nodes[0].addr())).unwrap());
+        let events = [7, 20, 3].map(|n| nodes[n].subscribe(EventFilter::all()));
         sim.run_for(ms(30_000));
         assert_eq!(events.map(|events| count(&events, EventKind::NameConflict)), [1, 1, 0]);
-        assert!(nodes.iter().all(|node| node.live_peers().len() == 20));
+        assert!(
+            nodes
+                .iter()
+                .all(|node| node.members(&MemberFilter::alive().without_self()).len() == 20)
+        );
     });
 }
 
@@ -87,13 +101,13 @@ fn two_live_members_with_one_name_are_told_and_stay() {
 fn name_ends_with_the_node_that_had_it() {
     let sim = Sim::new(1);
     let mut nodes = cluster(&sim, "web", 2, |builder| builder);
-    let peer = nodes.pop().unwrap().peer();
+    let peer = nodes.pop().unwrap().addr();
     for name in [Some("db"), None] {
         let builder = name.into_iter().fold(at(peer), Builder::name);
-        let node = sim.start(builder.seed(nodes[0].peer())).unwrap();
+        let node = sim.start(builder.seed(nodes[0].addr())).unwrap();
         sim.run_for(ms(1_000));
-        assert_eq!(nodes[0].peer_info(peer).unwrap().name, node.name());
-        assert!(nodes[0].peer_info("web-1").is_none());
+        assert_eq!(nodes[0].member(peer).unwrap().name, node.name());
+        assert!(nodes[0].member("web-1").is_none());
     }
 }
 
@@ -103,17 +117,25 @@ fn owners_are_the_same_in_all_releases() {
     const ANNA: [usize; 5] = [3, 0, 4, 1, 2];
     let sim = Sim::new(1);
     let nodes = cluster(&sim, "web", 5, |builder| builder);
-    let numbers = |peers: Vec<Peer>| -> Vec<usize> {
-        peers.iter().flat_map(|peer| nodes.iter().position(|node| node.peer() == *peer)).collect()
+    let numbers = |peers: Vec<PeerAddr>| -> Vec<usize> {
+        peers.iter().flat_map(|peer| nodes.iter().position(|node| node.addr() == *peer)).collect()
     };
-    assert!(nodes.iter().all(|node| numbers(node.owners("anna", 9)) == ANNA));
+    assert!(
+        nodes.iter().all(|node| numbers(node.owners("anna", 9, &MemberFilter::alive())) == ANNA)
+    );
     let [_, second, _, fourth, last] = ANNA;
     for (n, role) in [(second, "db"), (fourth, "db"), (last, "web")] {
         nodes[n].set("role", role).unwrap();
     }
     sim.run_for(ms(1_000));
-    assert_eq!(numbers(nodes[0].owners_having("anna", 9, &["role=db"])), [second, fourth]);
-    assert_eq!(numbers(nodes[0].owners_having("anna", 3, &["role"])), [second, fourth, last]);
+    assert_eq!(
+        numbers(nodes[0].owners("anna", 9, &MemberFilter::alive().with_text("role", "db"))),
+        [second, fourth]
+    );
+    assert_eq!(
+        numbers(nodes[0].owners("anna", 3, &MemberFilter::alive().with_key("role"))),
+        [second, fourth, last]
+    );
 }
 
 #[test]
@@ -124,9 +146,9 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
         let mut nodes = cluster(sim, "web", 12, |builder| builder.initial("large", &large));
         (0..500).for_each(|n| _ = nodes[3].set(&format!("key/{n}"), &n).unwrap());
         sim.run_for(ms(5_000));
-        let node = sim.start(Node::builder().seeds([nodes[0].peer(), nodes[11].peer()])).unwrap();
+        let node = sim.start(Node::builder().seeds([nodes[0].addr(), nodes[11].addr()])).unwrap();
         let mut round = 0;
-        while node.join(ms(20)).is_err() {
+        while node.wait_joined(ms(20)).is_err() {
             round += 1;
             assert!(round < 1_000 && node.health() == Health::Joining);
             nodes[1].set(&format!("new/{round}"), &large[..3_000]).unwrap();
@@ -144,8 +166,8 @@ fn join_waits_for_the_whole_list_of_members() {
         let mut nodes = cluster(sim, "web", 10, |builder| builder.initial("role", "web"));
         sim.set_faults(Faults { loss: 0.3, delay: ms(5)..ms(25), ..Faults::NONE });
         for _ in 0..10 {
-            let node = sim.start(Node::builder().seed(nodes[0].peer())).unwrap();
-            node.join(MINUTE).unwrap();
+            let node = sim.start(Node::builder().seed(nodes[0].addr())).unwrap();
+            node.wait_joined(MINUTE).unwrap();
             assert_eq!(node.find("role").len(), 10);
             nodes.push(node);
         }
@@ -157,12 +179,12 @@ fn join_waits_for_the_whole_list_of_members() {
 fn join_waits_for_entries_that_are_on_their_way() {
     each_seed(0.0, |sim| {
         let nodes = cluster(sim, "web", 2, |builder| builder);
-        sim.cut(&[nodes[0].peer()], &[nodes[1].peer()]);
+        sim.cut(&[nodes[0].addr()], &[nodes[1].addr()]);
         (0..5_000).for_each(|n| _ = nodes[0].set(&format!("key/{n}"), &[n; 50][..]).unwrap());
         sim.run_for(ms(500));
         sim.heal();
         assert!(nodes[1].wait_until(MINUTE, |node| node.get("web-0", "key/100").is_some()));
-        nodes[1].join_seeds([nodes[0].peer()], MINUTE).unwrap();
+        nodes[1].join([nodes[0].addr()], MINUTE).unwrap();
         assert_eq!(nodes[1].find("key/").len(), 5_000);
     });
 }
@@ -175,11 +197,11 @@ fn join_does_not_wait_for_members_that_came_later() {
         let with =
             |keys| (0..keys).fold(Node::builder(), |it, n| it.initial(format!("{n}"), &large));
         let seed = sim.start(with(50)).unwrap();
-        let node = sim.start(Node::builder().seed(seed.peer())).unwrap();
-        assert!(node.join(ms(400)).is_err());
-        let later = sim.start(with(70).seed(node.peer())).unwrap();
-        node.join(MINUTE).unwrap();
-        assert_eq!(node.peer_info(later.peer()).unwrap().state, PeerState::Joining);
+        let node = sim.start(Node::builder().seed(seed.addr())).unwrap();
+        assert!(node.wait_joined(ms(400)).is_err());
+        let later = sim.start(with(70).seed(node.addr())).unwrap();
+        node.wait_joined(MINUTE).unwrap();
+        assert_eq!(node.member(later.addr()).unwrap().state, MemberState::Joining);
     });
 }
 
@@ -187,13 +209,13 @@ fn join_does_not_wait_for_members_that_came_later() {
 fn newcomers_do_not_take_each_other_for_the_cluster() {
     each_seed(0.0, |sim| {
         let old = sim.start(Node::builder().initial("role", "old")).unwrap();
-        let new: [Peer; 2] = ["10.1.0.1:9000", "10.1.0.2:9000"].map(|it| it.parse().unwrap());
-        sim.cut(&[old.peer()], &new);
-        let new = new.map(|peer| sim.start(at(peer).seeds(new).seed(old.peer())).unwrap());
-        assert!(new[0].join(ms(1_400)).is_err() && new[0].live_peers() == [new[1].peer()]);
+        let new: [PeerAddr; 2] = ["10.1.0.1:9000", "10.1.0.2:9000"].map(|it| it.parse().unwrap());
+        sim.cut(&[old.addr()], &new);
+        let new = new.map(|peer| sim.start(at(peer).seeds(new).seed(old.addr())).unwrap());
+        assert!(new[0].wait_joined(ms(1_400)).is_err() && live_peers(&new[0]) == [new[1].addr()]);
         sim.heal();
-        new[0].join(MINUTE).unwrap();
-        assert!(new[0].get(old.peer(), "role").is_some());
+        new[0].wait_joined(MINUTE).unwrap();
+        assert!(new[0].get(old.addr(), "role").is_some());
     });
 }
 
@@ -204,8 +226,8 @@ fn members_with_one_list_of_seeds_start_a_cluster() {
             let all = [1, 2, 3].map(|n| format!("10.1.0.{n}"));
             let start = |ip| sim.start(Node::builder().bind(format!("{ip}:9000")).seeds(&all));
             let nodes: Vec<Node> = all[..running].iter().map(|ip| start(ip).unwrap()).collect();
-            nodes.iter().for_each(|node| node.join(ms(6_000)).unwrap());
-            assert!(nodes.iter().all(|node| node.members().len() == running));
+            nodes.iter().for_each(|node| node.wait_joined(ms(6_000)).unwrap());
+            assert!(nodes.iter().all(|node| node.members(&MemberFilter::all()).len() == running));
         });
     }
 }
@@ -216,9 +238,9 @@ fn join_of_a_running_node_merges_two_clusters() {
     each_seed(0.05, |sim| {
         let [one, other] =
             ["a", "b"].map(|name| cluster(sim, name, 40, |builder| builder.initial("role", name)));
-        one[7].join_seeds([other[9].peer()], MINUTE).unwrap();
+        one[7].join([other[9].addr()], MINUTE).unwrap();
         assert_eq!(one[7].find("role").len(), 80);
-        one[7].join_seeds([one[8].peer()], MINUTE).unwrap();
+        one[7].join([one[8].addr()], MINUTE).unwrap();
     });
 }
 
@@ -227,10 +249,10 @@ fn error_of_a_join_says_what_happened_at_each_seed() {
     let sim = Sim::new(1);
     let other = sim.start(Node::builder().cluster("test")).unwrap();
     let node = sim.start(Node::builder()).unwrap();
-    let seeds = [other.peer().to_string(), "10.9.9.9".into(), "nowhere".into(), "127.0.0.1".into()];
+    let seeds = [other.addr().to_string(), "10.9.9.9".into(), "nowhere".into(), "127.0.0.1".into()];
     // The other cluster logs this only once a minute, but has to answer each time.
     for _ in 0..2 {
-        let error = node.join_seeds(&seeds, ms(500)).unwrap_err().to_string();
+        let error = node.join(&seeds, ms(500)).unwrap_err().to_string();
         for part in [
             "seed 10.0.0.0:9000 belongs to the cluster \"test\"",
             "seed 10.9.9.9:9000 does not answer",
@@ -240,7 +262,7 @@ fn error_of_a_join_says_what_happened_at_each_seed() {
             assert!(error.contains(part), "{error}");
         }
     }
-    assert!(matches!(node.join_seeds(["a:b"], MINUTE), Err(Error::Config { .. })));
+    assert!(matches!(node.join(["a:b"], MINUTE), Err(Error::Config { .. })));
 }
 
 #[test]
@@ -248,11 +270,11 @@ fn error_of_a_join_says_what_happened_at_each_seed() {
 fn initial_keys_can_be_read_when_a_peer_is_alive() {
     each_seed(0.1, |sim| {
         let nodes = cluster(sim, "base", 8, |builder| builder);
-        let (events, mut newcomers) = (nodes[5].subscribe(), Vec::new());
+        let (events, mut newcomers) = (nodes[5].subscribe(EventFilter::all()), Vec::new());
         // The last ten are restarts.
         for n in 0..20 {
             let builder = Node::builder().bind(format!("10.1.0.{}:9000", n % 10));
-            let builder = builder.name(format!("web-{}", n % 10)).seed(nodes[0].peer());
+            let builder = builder.name(format!("web-{}", n % 10)).seed(nodes[0].addr());
             newcomers.drain(..usize::from(n >= 10));
             let large = format!("{n}{}", "x".repeat(5_000));
             let builder = builder.initial("large", &large).initial("role", &n);
@@ -277,24 +299,27 @@ fn no_member_sees_a_part_of_an_update() {
         let value = |n: u64| Value::encode(&format!("{n:0>200}")).ok();
         for round in 0..200_u64 {
             // Other writes move the end of a datagram to any place.
-            (0..round % 9)
-                .for_each(|n| _ = owner.set_value(&format!("{n}"), value(round).unwrap(), None));
+            (0..round % 9).for_each(|n| _ = owner.set(&format!("{n}"), value(round).unwrap()));
             // One key often stays the same, and one is deleted at times.
             let changes =
                 |n: u64| [value(n), value(n / 4), value(n).filter(|_| !n.is_multiple_of(3))];
-            owner.update(["a", "b", "c"].into_iter().zip(changes(round))).unwrap();
+            owner
+                .update(Update::from_iter(["a", "b", "c"].into_iter().zip(changes(round))))
+                .unwrap();
             sim.run_until(ms(60), || {
                 for node in &nodes {
-                    let read = ["a", "b", "c"].map(|key| node.get(owner.peer(), key));
+                    let read = ["a", "b", "c"].map(|key| node.get(owner.addr(), key));
                     let n = read[0].as_ref().map(|a| a.as_str().unwrap().parse().unwrap());
                     assert!(read == n.map_or([None, None, None], changes), "{n:?}");
-                    seen.insert((node.peer(), n));
+                    seen.insert((node.addr(), n));
                 }
                 false
             });
         }
         assert!(seen.len() > 300, "{}", seen.len());
-        let error = owner.update(["a", "b", "c", "d"].map(|key| (key, value(7)))).unwrap_err();
+        let error = owner
+            .update(Update::from_iter(["a", "b", "c", "d"].map(|key| (key, value(7)))))
+            .unwrap_err();
         assert!(matches!(error, Error::UpdateTooLarge { len: 860, limit: 800 }), "{error}");
     });
 }
@@ -306,16 +331,16 @@ fn clusters_stay_apart_when_an_address_is_reused() {
     for (pause, delay) in [(0, 0), (10_000, 0), (0, 1_200)] {
         each_seed(0.02, |sim| {
             let [mut one, mut other] = ["a", "b"].map(|name| cluster(sim, name, 5, |it| it));
-            let reused = one.pop().unwrap().peer();
+            let reused = one.pop().unwrap().addr();
             sim.run_for(ms(pause));
-            sim.cut(&[reused], &[other[0].peer()]);
-            other.push(sim.start(at(reused).seed(other[0].peer())).unwrap());
+            sim.cut(&[reused], &[other[0].addr()]);
+            other.push(sim.start(at(reused).seed(other[0].addr())).unwrap());
             sim.run_for(ms(delay));
             sim.heal();
             sim.run_for(MINUTE);
             settle(sim, &one);
             settle(sim, &other);
-            one[1].join_seeds([reused], MINUTE).unwrap();
+            one[1].join([reused], MINUTE).unwrap();
             settle(sim, &[one, other].concat());
         });
     }
@@ -326,7 +351,7 @@ fn restarted_member_is_found_without_a_live_seed() {
     for seeds in [&[][..], &["10.9.9.9"]] {
         each_seed(0.02, |sim| {
             let mut nodes = cluster(sim, "web", 5, |builder| builder);
-            let peer = nodes.pop().unwrap().peer();
+            let peer = nodes.pop().unwrap().addr();
             nodes.push(sim.start(at(peer).seeds(seeds)).unwrap());
             settle(sim, &nodes);
         });
@@ -337,12 +362,12 @@ fn restarted_member_is_found_without_a_live_seed() {
 fn last_member_stays_ready_and_shows_its_isolation() {
     let sim = Sim::new(1);
     let mut nodes = cluster(&sim, "web", 3, |builder| builder);
-    let crashed = nodes.pop().unwrap().peer();
+    let crashed = nodes.pop().unwrap().addr();
     sim.run_for(ms(5_000));
     nodes.remove(0).leave(MINUTE).unwrap();
     let last = &nodes[0];
     assert!(!sim.run_until(MINUTE, || !last.health().is_ready()));
-    assert_eq!(last.peer_info(crashed).unwrap().state, PeerState::Failed);
+    assert_eq!(last.member(crashed).unwrap().state, MemberState::Failed);
     assert_eq!(last.health(), Health::Isolated);
     assert!(last.metrics().contains("grapevine_isolated 1\n"));
 }

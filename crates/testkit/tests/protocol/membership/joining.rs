@@ -2,7 +2,8 @@
 
 use grapevine::keyring::{Keyring, SecretKey};
 use grapevine::sim::{DnsFaults, Faults, Sim};
-use grapevine::{Health, Limits, Node};
+use grapevine::{Health, Limits, MemberFilter, Node};
+use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::nodes::*;
 use grapevine_testkit::{ms, secs};
 
@@ -28,8 +29,8 @@ fn restarted_seed_is_ready_only_with_its_cluster() {
                 sim.run_for(secs(if size > 3 { away.min(100) } else { away }));
                 publish(sim, "first", [number]);
                 nodes[0] = sim.start(at(number).seed("first")).unwrap();
-                nodes[0].join(secs(8)).unwrap();
-                assert_eq!(nodes[0].live_peers().len() + 1, nodes.len());
+                nodes[0].wait_joined(secs(8)).unwrap();
+                assert_eq!(nodes[0].members(&MemberFilter::alive()).len(), nodes.len());
             });
         }
     }
@@ -46,7 +47,7 @@ fn restart_seed(sim: &Sim, others: &[u8], before: impl Fn(), after: impl Fn()) {
     before();
     nodes[0] = sim.start(node(0)).unwrap();
     after();
-    nodes[0].join(MINUTE).unwrap();
+    nodes[0].wait_joined(MINUTE).unwrap();
     assert_eq!(listed(&nodes[0]), ["m0 alive", "m1 alive", "m2 alive"]);
 }
 
@@ -89,7 +90,7 @@ fn restarted_seed_keeps_waiting_once_a_contact_has_got_through() {
         nodes[0] = sim.start(member("m0", 0)).unwrap();
         sim.run_for(secs(10));
         sim.heal();
-        nodes[0].join(MINUTE).unwrap();
+        nodes[0].wait_joined(MINUTE).unwrap();
         assert_eq!(listed(&nodes[0]), ["m0 alive", "m1 alive"]);
     });
 }
@@ -101,9 +102,9 @@ fn seed_is_slow_to_start_a_cluster_beside_one_that_refuses_it() {
         let _running = sim.start(node(0)).unwrap();
         sim.run_for(secs(10));
         let mistaken = sim.start(node(1).cluster("typo")).unwrap();
-        let error = mistaken.join(secs(20)).unwrap_err().to_string();
+        let error = mistaken.wait_joined(secs(20)).unwrap_err().to_string();
         assert!(error.contains("belongs to the cluster"), "{error}");
-        mistaken.join(secs(20)).unwrap();
+        mistaken.wait_joined(secs(20)).unwrap();
     });
 }
 
@@ -126,8 +127,8 @@ fn restarted_seed_waits_long_enough_for_a_long_interval() {
         sim.run_for(secs(300));
         nodes[0].leave(MINUTE).unwrap();
         nodes[0] = sim.start(node(0)).unwrap();
-        nodes[0].join(MINUTE).unwrap();
-        assert_eq!(nodes[0].live_peers(), [nodes[1].peer()]);
+        nodes[0].wait_joined(MINUTE).unwrap();
+        assert_eq!(live_peers(&nodes[0]), [nodes[1].addr()]);
     });
 }
 
@@ -141,7 +142,7 @@ fn node_that_waited_for_the_seed_does_not_start_a_cluster_with_it() {
         let waiting = sim.start(member("waiting", 5)).unwrap();
         sim.run_for(secs(20));
         nodes[0] = sim.start(member("m0", 0)).unwrap();
-        waiting.join(MINUTE).unwrap();
+        waiting.wait_joined(MINUTE).unwrap();
         assert_eq!(listed(&waiting), ["m0 alive", "m1 alive", "waiting alive"]);
     });
 }
@@ -164,8 +165,8 @@ fn seed_does_not_start_a_cluster_while_its_lookup_is_under_way() {
         publish(sim, "other", [0]);
         sim.set_dns_faults(DnsFaults { delay: secs(10), ..DnsFaults::NONE });
         let new = sim.start(at(1).seed(addr(1)).seed("other")).unwrap();
-        new.join(MINUTE).unwrap();
-        assert_eq!(new.live_peers(), [old.peer()]);
+        new.wait_joined(MINUTE).unwrap();
+        assert_eq!(live_peers(&new), [old.addr()]);
     });
 }
 
@@ -175,7 +176,7 @@ fn node_joins_when_dns_comes_up() {
         publish(sim, "all", 0..2);
         sim.set_dns_faults(DnsFaults { failure: 1.0, ..DnsFaults::NONE });
         let nodes = [0, 1].map(|number| sim.start(at(number).seed("all")).unwrap());
-        let error = nodes[0].join(MINUTE).unwrap_err().to_string();
+        let error = nodes[0].wait_joined(MINUTE).unwrap_err().to_string();
         assert!(error.contains("seed all:9000 does not resolve"), "{error}");
         sim.heal();
         assert!(sim.run_until(secs(6), || is_whole(&nodes)));
@@ -191,11 +192,11 @@ fn member_without_seeds_finds_two_members_that_restart_together() {
             publish(sim, "all", 0..2);
             let pair = start_all(sim, 2, node);
             let third = sim.start(at(2)).unwrap();
-            third.join_seeds([addr(0)], MINUTE).unwrap();
+            third.join([addr(0)], MINUTE).unwrap();
             sim.run_for(secs(10));
             drop(pair);
             sim.run_for(secs(20));
-            sim.cut(&[third.peer()], &[addr(0).into(), addr(1).into()]);
+            sim.cut(&[third.addr()], &[addr(0).into(), addr(1).into()]);
             let mut nodes = start_all(sim, 2, node);
             sim.heal();
             nodes.push(third);
@@ -227,8 +228,8 @@ fn remembered_peers_stand_in_for_a_seed_that_is_gone() {
         sim.run_for(secs(10));
         nodes[0].stop();
         nodes[0] = sim.start(node(1)).unwrap();
-        nodes[0].join(secs(10)).unwrap();
-        assert_eq!(nodes[0].live_peers().len(), 2);
+        nodes[0].wait_joined(secs(10)).unwrap();
+        assert_eq!(nodes[0].members(&MemberFilter::alive().without_self()).len(), 2);
     });
 }
 
@@ -240,14 +241,14 @@ fn node_without_seeds_waits_for_its_remembered_peers() {
         nodes[0].leave(MINUTE).unwrap();
         let again = sim.start(first()).unwrap();
         assert_eq!(again.health(), Health::Joining);
-        again.join(MINUTE).unwrap();
-        assert_eq!(again.live_peers(), [nodes[1].peer()]);
+        again.wait_joined(MINUTE).unwrap();
+        assert_eq!(live_peers(&again), [nodes[1].addr()]);
 
         drop((nodes, again));
         let alone = sim.start(first()).unwrap();
-        let error = alone.join(secs(1)).unwrap_err().to_string();
+        let error = alone.wait_joined(secs(1)).unwrap_err().to_string();
         assert!(error.contains("no remembered peer has answered"), "{error}");
-        alone.join(secs(3)).unwrap();
+        alone.wait_joined(secs(3)).unwrap();
     });
 }
 
@@ -276,14 +277,14 @@ fn join_after_a_partition_returns_with_entries_and_large_values() {
     for loss in [0.0, 0.3] {
         each_seed(|sim| {
             let nodes = cluster(sim, 2);
-            sim.isolate(nodes[1].peer());
+            sim.isolate(nodes[1].addr());
             sim.run_for(secs(20));
             for n in 0..20 {
                 nodes[0].set(&format!("large/{n}"), &"x".repeat(30_000)).unwrap();
             }
             sim.heal();
             sim.set_faults(Faults { loss, ..round_trip(ms(80)) });
-            nodes[1].join_seeds([addr(0)], MINUTE * 5).unwrap();
+            nodes[1].join([addr(0)], MINUTE * 5).unwrap();
             assert_eq!(nodes[1].find("large/").len(), 20);
         });
     }
@@ -297,7 +298,7 @@ fn node_that_cannot_hold_the_state_is_not_ready() {
     let mut limits = Limits::default();
     limits.value_bytes = 100;
     let small = sim.start(member("small", 5).limits(limits)).unwrap();
-    let error = small.join(MINUTE).unwrap_err().to_string();
+    let error = small.wait_joined(MINUTE).unwrap_err().to_string();
     assert!(error.contains("the keys of 10.0.0.2:9000 exceed the `limits`"), "{error}");
 }
 
@@ -322,9 +323,9 @@ fn key_step_is_refused_while_someone_is_joining() {
         late = late.initial(format!("large/{n}"), &"x".repeat(60_000));
     }
     let late = sim.start(late).unwrap();
-    late.join(MINUTE).unwrap();
-    assert!(nodes[0].check_keyring(Some(&keyring(&[2, 1]))).is_err());
+    late.wait_joined(MINUTE).unwrap();
+    assert!(nodes[0].security().check_keyring(Some(&keyring(&[2, 1]))).is_err());
 
     let lost = sim.start(Node::builder().seed("nowhere").keyring(keyring(&[1]))).unwrap();
-    assert!(lost.check_keyring(Some(&keyring(&[2]))).is_err());
+    assert!(lost.security().check_keyring(Some(&keyring(&[2]))).is_err());
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine::internals::{Engine, Message};
-use grapevine::{Event, Peer, PeerState, Value};
+use grapevine::{Event, MemberState, PeerAddr, Value};
 use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::{Net, config, ms, secs};
 
@@ -38,7 +38,7 @@ fn isolated_node_tells_all_peers_that_it_leaves() {
     assert!(net.node(nodes[0]).is_leave_confirmed(), "it does not wait");
     net.crash(nodes[0]);
     net.run_for(secs(5));
-    assert!(nodes[1..].iter().all(|at| net.state(*at, nodes[0]) == Some(PeerState::Left)));
+    assert!(nodes[1..].iter().all(|at| net.state(*at, nodes[0]) == Some(MemberState::Left)));
 }
 
 /// A node may leave before it knows any member.
@@ -53,7 +53,7 @@ fn node_that_leaves_while_joining_is_listed_as_left() {
     net.leave(passing);
     assert!(net.run_until(secs(5), |net| net.node(passing).is_leave_confirmed()).is_some());
     net.crash(passing);
-    assert_eq!(net.state(seed, passing), Some(PeerState::Left));
+    assert_eq!(net.state(seed, passing), Some(MemberState::Left));
 }
 
 #[test]
@@ -70,24 +70,26 @@ fn ack_of_an_older_rumor_does_not_confirm_the_leave() {
         .find(|datagram| matches!(Message::decode(datagram), Ok((_, Message::Rumor(_)))));
     let answers = match grapevine_testkit::keyed::is_keyed() {
         true => Vec::new(),
-        false => {
-            net.hand_as_it_is(nodes[1], nodes[0].addr(), rumor.expect("a change is sent at once"))
-        }
+        false => net.hand_as_it_is(
+            nodes[1],
+            nodes[0].socket_addr(),
+            rumor.expect("a change is sent at once"),
+        ),
     };
     net.cut(&[nodes[0]], &[nodes[1]]);
     net.leave(nodes[0]);
     for (_, answer) in answers {
-        net.hand_as_it_is(nodes[0], nodes[1].addr(), &answer);
+        net.hand_as_it_is(nodes[0], nodes[1].socket_addr(), &answer);
     }
     assert!(!net.node(nodes[0]).is_leave_confirmed());
     net.heal();
     assert!(net.run_until(secs(5), |net| net.node(nodes[0]).is_leave_confirmed()).is_some());
-    assert_eq!(net.state(nodes[1], nodes[0]), Some(PeerState::Left));
+    assert_eq!(net.state(nodes[1], nodes[0]), Some(MemberState::Left));
 }
 
 /// Lets nodes leave, `pause` apart. Each stops as soon as it may. Returns those that still wait for
 /// confirmations a second after the last one has left.
-fn leave_all(sim: &mut Engine, nodes: &[Peer], pause: Duration) -> TestResult<Vec<Peer>> {
+fn leave_all(sim: &mut Engine, nodes: &[PeerAddr], pause: Duration) -> TestResult<Vec<PeerAddr>> {
     let mut running = nodes.to_vec();
     let mut stop_confirmed = |sim: &mut Engine| {
         running.retain(|node| {
@@ -130,7 +132,7 @@ fn nodes_that_leave_together_inform_the_few_that_stay() -> TestResult {
         let (staying, leaving) = nodes.split_at(stay);
         assert_eq!(leave_all(&mut sim, leaving, Duration::from_micros(micros))?, []);
         for node in staying {
-            let left = sim.node(*node).unwrap().members().in_state(PeerState::Left).len();
+            let left = sim.node(*node).unwrap().members().in_state(MemberState::Left).len();
             assert_eq!(left, leaving.len(), "{stay} stay, the others leave {micros} µs apart");
         }
     }

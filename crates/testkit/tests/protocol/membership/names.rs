@@ -1,16 +1,18 @@
 //! The story that events and watches tell about each name.
 
 use grapevine::sim::Sim;
-use grapevine::{Change, Event, EventFilter, EventKind, Node, PeerState, Watch};
+use grapevine::{Change, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, Watch};
 use grapevine_testkit::nodes::*;
 use grapevine_testkit::{ms, secs};
 
 /// The waiting changes, as `added NAME ADDRESS` and so on.
 fn changes(watch: &Watch) -> Vec<String> {
     let describe = |change| match change {
-        Change::Added(entry) => format!("added {} {}", entry.name, entry.peer.addr().ip()),
+        Change::Added(entry) => format!("added {} {}", entry.name, entry.peer.socket_addr().ip()),
         Change::Updated(entry) => format!("updated {}", entry.name),
-        Change::Removed(entry) => format!("removed {} {}", entry.name, entry.peer.addr().ip()),
+        Change::Removed(entry) => {
+            format!("removed {} {}", entry.name, entry.peer.socket_addr().ip())
+        }
     };
     std::iter::from_fn(|| watch.try_recv().ok()).map(describe).collect()
 }
@@ -27,7 +29,7 @@ fn name_is_reported_gone_when_another_member_takes_its_address() {
     for pause in [ms(0), ms(500), secs(10)] {
         each_seed(|sim| {
             let mut nodes = cluster(sim, 3);
-            let events = nodes[0].subscribe();
+            let events = nodes[0].subscribe(EventFilter::all());
             let watch = watch(&nodes[0]);
             nodes.pop();
             sim.run_for(pause);
@@ -43,7 +45,7 @@ fn name_is_reported_gone_when_another_member_takes_its_address() {
 fn name_is_reported_gone_when_a_member_without_a_name_takes_its_address() {
     each_seed(|sim| {
         let mut nodes = cluster(sim, 3);
-        let events = nodes[0].subscribe();
+        let events = nodes[0].subscribe(EventFilter::all());
         nodes.pop();
         let _other = sim.start(at(2).seed(addr(0))).unwrap();
         sim.run_for(secs(10));
@@ -58,7 +60,7 @@ fn name_that_moves_is_reported_gone_before_it_is_reported_alive_again() {
         for pause in [ms(0), secs(10)] {
             each_seed(|sim| {
                 let mut nodes = cluster(sim, size);
-                let events = nodes[0].subscribe();
+                let events = nodes[0].subscribe(EventFilter::all());
                 let watch = watch(&nodes[0]);
                 nodes.remove(1).stop();
                 sim.run_for(pause);
@@ -69,7 +71,11 @@ fn name_that_moves_is_reported_gone_before_it_is_reported_alive_again() {
                     ["peer_failed m1", "peer_forgotten m1", "peer_alive m1"]
                 );
                 assert_eq!(changes(&watch), ["removed m1 10.0.0.2", "added m1 10.0.0.10"]);
-                assert!(nodes.iter().all(|node| node.members().len() == nodes.len()));
+                assert!(
+                    nodes
+                        .iter()
+                        .all(|node| node.members(&MemberFilter::all()).len() == nodes.len())
+                );
             });
         }
     }
@@ -83,10 +89,13 @@ fn member_that_restarts_at_once_keeps_its_entries_and_shards() {
         nodes[2].set("role/extra", &1).unwrap();
         sim.run_for(secs(1));
         let watch = watch(&nodes[0]);
-        let owners = nodes[0].owners("key", 3);
+        let owners = nodes[0].owners("key", 3, &MemberFilter::alive());
         nodes[2].stop();
         nodes[2] = sim.start(member("m2", 2).initial("large", &"x".repeat(50_000))).unwrap();
-        let has_gap = || nodes[0].owners("key", 3) != owners || nodes[0].find("role").len() < 3;
+        let has_gap = || {
+            nodes[0].owners("key", 3, &MemberFilter::alive()) != owners
+                || nodes[0].find("role").len() < 3
+        };
         assert!(!sim.run_until(secs(10), has_gap));
         assert_eq!(changes(&watch), ["removed m2 10.0.0.3"], "only the key that it no longer has");
         assert_eq!(nodes[0].stats().restarts, 1);
@@ -97,16 +106,19 @@ fn member_that_restarts_at_once_keeps_its_entries_and_shards() {
 fn clone_takes_nothing_from_the_original_until_that_is_gone() {
     each_seed(|sim| {
         let mut nodes = cluster(sim, 3);
-        let events = nodes[0].subscribe();
+        let events = nodes[0].subscribe(EventFilter::all());
         let watch = watch(&nodes[0]);
-        let owners = nodes[0].owners("key", 9);
+        let owners = nodes[0].owners("key", 9, &MemberFilter::alive());
         nodes.push(sim.start(member("m1", 9)).unwrap());
-        assert!(!sim.run_until(secs(20), || nodes[0].owners("key", 9) != owners));
+        assert!(
+            !sim.run_until(secs(20), || nodes[0].owners("key", 9, &MemberFilter::alive())
+                != owners)
+        );
         for node in &nodes {
-            assert_eq!(node.owners("key", 9), owners);
-            assert_eq!(node.peer_info("m1").unwrap().peer, nodes[1].peer());
-            let clone = node.peer_info(nodes[3].peer()).unwrap();
-            assert!(clone.duplicate && clone.state == PeerState::Alive);
+            assert_eq!(node.owners("key", 9, &MemberFilter::alive()), owners);
+            assert_eq!(node.member("m1").unwrap().peer, nodes[1].addr());
+            let clone = node.member(nodes[3].addr()).unwrap();
+            assert!(clone.duplicate && clone.state == MemberState::Alive);
         }
         assert!(story(&events).is_empty() && changes(&watch).is_empty());
         assert_eq!([1, 3, 0].map(|index| nodes[index].stats().name_conflicts), [1, 1, 0]);
@@ -127,8 +139,8 @@ fn node_that_meets_a_clone_and_its_original_together_picks_the_original() {
         let _clone = sim.start(member("m1", 9)).unwrap();
         let late = sim.start(at(5)).unwrap();
         sim.run_for(secs(20));
-        late.join_seeds([addr(0)], MINUTE).unwrap();
-        assert_eq!(late.peer_info("m1").unwrap().peer, nodes[1].peer());
+        late.join([addr(0)], MINUTE).unwrap();
+        assert_eq!(late.member("m1").unwrap().peer, nodes[1].addr());
     });
 }
 
@@ -140,10 +152,10 @@ fn member_that_moves_after_a_crash_does_not_see_its_own_entries_deleted() {
         sim.run_for(secs(1));
         first.stop();
         let moved = sim.start(member("web", 9)).unwrap();
-        let events = moved.subscribe();
+        let events = moved.subscribe(EventFilter::all());
         sim.run_for(secs(20));
         let own = std::iter::from_fn(|| events.try_recv().ok());
-        let own = own.filter(|event| event.peer() == Some(moved.peer()));
+        let own = own.filter(|event| event.peer() == Some(moved.addr()));
         let kinds: Vec<EventKind> = own.map(|event| event.kind()).collect();
         assert_eq!(kinds, [EventKind::PeerForgotten, EventKind::Update]);
     });
@@ -156,9 +168,9 @@ fn duplicate_that_is_gone_too_does_not_inherit_the_name() {
             let nodes = cluster(sim, 4);
             let clone = sim.start(member("m1", 9)).unwrap();
             sim.run_for(secs(20));
-            let events = nodes[3].subscribe();
+            let events = nodes[3].subscribe(EventFilter::all());
             if is_paused {
-                sim.pause(nodes[3].peer());
+                sim.pause(nodes[3].addr());
             } else {
                 nodes[0].stop();
                 nodes[2].stop();
@@ -166,7 +178,7 @@ fn duplicate_that_is_gone_too_does_not_inherit_the_name() {
             nodes[1].stop();
             clone.stop();
             sim.run_for(MINUTE);
-            sim.resume(nodes[3].peer());
+            sim.resume(nodes[3].addr());
             sim.run_for(MINUTE);
             let mut story = story(&events);
             story.retain(|line| line.ends_with("m1"));
@@ -181,13 +193,13 @@ fn duplicate_that_is_gone_does_not_inherit_the_name_when_the_address_of_the_hold
         let mut nodes = cluster(sim, 4);
         let clone = sim.start(member("m1", 9)).unwrap();
         sim.run_for(secs(20));
-        let events = nodes[3].subscribe();
-        sim.pause(nodes[3].peer());
+        let events = nodes[3].subscribe(EventFilter::all());
+        sim.pause(nodes[3].addr());
         clone.stop();
         nodes[1].stop();
         nodes[1] = sim.start(member("other", 1)).unwrap();
         sim.run_for(MINUTE);
-        sim.resume(nodes[3].peer());
+        sim.resume(nodes[3].addr());
         sim.run_for(MINUTE);
         let story = story(&events);
         assert!(!story.contains(&"peer_alive m1".to_owned()), "{story:?}");
@@ -198,12 +210,12 @@ fn duplicate_that_is_gone_does_not_inherit_the_name_when_the_address_of_the_hold
 fn member_that_wakes_up_does_not_vouch_for_a_heartbeat_from_before() {
     each_seed(|sim| {
         let nodes = cluster(sim, 3);
-        sim.pause(nodes[1].peer());
+        sim.pause(nodes[1].addr());
         sim.run_for(secs(3));
         nodes[2].stop();
         sim.run_for(secs(40));
-        let events = nodes[0].subscribe();
-        sim.resume(nodes[1].peer());
+        let events = nodes[0].subscribe(EventFilter::all());
+        sim.resume(nodes[1].addr());
         sim.run_for(MINUTE);
         assert_eq!(story(&events), ["peer_alive m1"]);
     });
@@ -214,11 +226,11 @@ fn entries_of_a_member_that_returns_follow_even_if_the_filter_hides_its_return()
     each_seed(|sim| {
         let nodes = cluster(sim, 3);
         let kinds = [EventKind::Update, EventKind::PeerFailed];
-        let events = nodes[0].subscribe_with_state(EventFilter::all().kinds(kinds));
+        let events = nodes[0].subscribe(EventFilter::all().kinds(kinds).with_current_state());
         while events.try_recv().is_ok() {}
-        sim.pause(nodes[1].peer());
+        sim.pause(nodes[1].addr());
         sim.run_for(secs(20));
-        sim.resume(nodes[1].peer());
+        sim.resume(nodes[1].addr());
         sim.run_for(secs(20));
         let kinds: Vec<_> = std::iter::from_fn(|| Some(events.try_recv().ok()?.kind())).collect();
         assert_eq!(kinds, [EventKind::PeerFailed, EventKind::Update]);
@@ -229,8 +241,8 @@ fn entries_of_a_member_that_returns_follow_even_if_the_filter_hides_its_return()
 fn member_that_was_away_hears_of_nobody_without_a_name() {
     each_seed(|sim| {
         let nodes = cluster(sim, 4);
-        let events = nodes[3].subscribe();
-        sim.pause(nodes[3].peer());
+        let events = nodes[3].subscribe(EventFilter::all());
+        sim.pause(nodes[3].addr());
         sim.run_for(secs(4));
         nodes[2].stop();
         let again = sim.start(member("m2", 2)).unwrap();
@@ -251,15 +263,15 @@ fn member_that_was_away_hears_of_nobody_without_a_name() {
 /// what these and `m0` report after `m1` has woken up.
 fn wake_up(sim: &Sim, seed: u8) -> Vec<String> {
     let mut nodes = cluster(sim, 5);
-    sim.pause(nodes[1].peer());
+    sim.pause(nodes[1].addr());
     let everyone: Vec<_> = (0..20).map(|number| addr(number).into()).collect();
-    sim.cut(&[nodes[1].peer()], &everyone);
+    sim.cut(&[nodes[1].addr()], &everyone);
     nodes.truncate(2);
     sim.run_for(MINUTE);
     let newcomer = |number| at(number).name(format!("new{number}")).seed(addr(seed));
     nodes.extend([10, 11].map(|number| sim.start(newcomer(number)).unwrap()));
     sim.run_for(MINUTE);
-    let events = [0, 2, 3].map(|index| nodes[index].subscribe());
+    let events = [0, 2, 3].map(|index| nodes[index].subscribe(EventFilter::all()));
     sim.heal();
     sim.run_for(MINUTE);
     assert!(is_whole(&nodes));
@@ -283,10 +295,10 @@ fn member_that_wakes_up_brings_nobody_back_to_life() {
 fn newcomer_gets_to_know_a_member_that_it_reaches_only_through_others() {
     each_seed(|sim| {
         let nodes = cluster(sim, 6);
-        sim.cut(&[addr(9).into()], &[nodes[3].peer()]);
+        sim.cut(&[addr(9).into()], &[nodes[3].addr()]);
         let new = sim.start(member("new", 9)).unwrap();
-        let events = new.subscribe();
-        new.join(secs(3)).unwrap();
+        let events = new.subscribe(EventFilter::all());
+        new.wait_joined(secs(3)).unwrap();
         assert_eq!(new.find("role").len(), 7);
         let mut all = std::iter::from_fn(|| events.recv_timeout(secs(20)).ok());
         assert!(!all.any(|event| matches!(event, Event::PeerFailed { .. })));
@@ -299,7 +311,7 @@ fn metrics_show_which_member_flaps_and_which_crash_loops() {
     let sim = Sim::new(1);
     let mut nodes = cluster(&sim, 5);
     for round in 0..4 {
-        sim.isolate(nodes[3].peer());
+        sim.isolate(nodes[3].addr());
         sim.run_for(secs(12));
         sim.heal();
         // It returns at a new address each time.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grapevine::sim::Sim;
-use grapevine::{Node, Peer};
+use grapevine::{MemberFilter, Node, PeerAddr};
 use grapevine_testkit::nodes::{member, start_all};
 use grapevine_testkit::secs;
 
@@ -19,8 +19,8 @@ fn in_zones(sim: &Sim, zones: &str) -> Vec<Node> {
 }
 
 /// The number of different zones among these members.
-fn zones_of(node: &Node, members: &[Peer]) -> usize {
-    let zones = members.iter().map(|peer| node.peer_info(*peer).unwrap().zone);
+fn zones_of(node: &Node, members: &[PeerAddr]) -> usize {
+    let zones = members.iter().map(|peer| node.member(*peer).unwrap().zone);
     zones.collect::<BTreeSet<_>>().len()
 }
 
@@ -34,14 +34,17 @@ fn spread_owners_are_in_as_many_zones_as_possible() {
         let sim = Sim::new(1);
         let nodes = in_zones(&sim, zones);
         let node = &nodes[0];
-        assert!(keys().any(|key| zones_of(node, &node.owners(key, 3)) == 1), "{zones}");
+        assert!(
+            keys().any(|key| zones_of(node, &node.owners(key, 3, &MemberFilter::alive())) == 1),
+            "{zones}"
+        );
         for key in keys() {
-            let spread = node.spread_owners(&key, 3);
+            let spread = node.spread_owners(&key, 3, &MemberFilter::alive());
             assert_eq!(spread.len(), 3);
             assert_eq!(zones_of(node, &spread), expected, "{zones}");
-            assert_eq!(spread[..1], node.owners(&key, 1));
-            assert_eq!(spread, nodes[4].spread_owners(&key, 3));
-            assert_eq!(spread, node.spread_owners(&key, usize::MAX)[..3]);
+            assert_eq!(spread[..1], node.owners(&key, 1, &MemberFilter::alive()));
+            assert_eq!(spread, nodes[4].spread_owners(&key, 3, &MemberFilter::alive()));
+            assert_eq!(spread, node.spread_owners(&key, usize::MAX, &MemberFilter::alive())[..3]);
         }
     }
 }
@@ -49,7 +52,8 @@ fn spread_owners_are_in_as_many_zones_as_possible() {
 #[test]
 fn spread_owners_are_the_usual_ones_without_zones() {
     let nodes = in_zones(&Sim::new(1), "-----");
-    assert!(keys().all(|key| nodes[0].spread_owners(&key, 9) == nodes[0].owners(&key, 9)));
+    assert!(keys().all(|key| nodes[0].spread_owners(&key, 9, &MemberFilter::alive())
+        == nodes[0].owners(&key, 9, &MemberFilter::alive())));
 }
 
 #[test]
@@ -59,7 +63,14 @@ fn member_that_restarts_in_another_zone_is_listed_there() {
     nodes[1].stop();
     let moved = sim.start(member("m1", 1).zone("c").initial("cache", &true)).unwrap();
     sim.run_for(secs(5));
-    assert_eq!(nodes[0].peer_info("m1").unwrap().zone.as_deref(), Some("c"));
-    assert!(keys().all(|key| nodes[0].spread_owners(key, 3).contains(&moved.peer())));
-    assert_eq!(nodes[0].spread_owners_having("key", 3, &["cache"]), [moved.peer()]);
+    assert_eq!(nodes[0].member("m1").unwrap().zone.as_deref(), Some("c"));
+    assert!(
+        keys().all(|key| nodes[0]
+            .spread_owners(key, 3, &MemberFilter::alive())
+            .contains(&moved.addr()))
+    );
+    assert_eq!(
+        nodes[0].spread_owners("key", 3, &MemberFilter::alive().with_key("cache")),
+        [moved.addr()]
+    );
 }

@@ -3,16 +3,21 @@
 use std::time::Duration;
 
 use grapevine::internals::START_MS;
-use grapevine::{Config, Event, Peer, PeerState};
+use grapevine::{Config, Event, MemberState, PeerAddr};
 use grapevine_testkit::forge::{Forger, delta, peer, record};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
-fn failures(net: &Net, at: Peer) -> usize {
+fn failures(net: &Net, at: PeerAddr) -> usize {
     net.count(at, |event| matches!(event, Event::PeerFailed { .. }))
 }
 
 /// Runs until all other running nodes see `peer` in this state.
-fn until_all_see(net: &mut Net, peer: Peer, state: PeerState, limit: Duration) -> Option<Duration> {
+fn until_all_see(
+    net: &mut Net,
+    peer: PeerAddr,
+    state: MemberState,
+    limit: Duration,
+) -> Option<Duration> {
     net.run_until(limit, |net| {
         net.running().iter().filter(|at| **at != peer).all(|at| net.state(*at, peer) == Some(state))
     })
@@ -142,11 +147,11 @@ fn newcomer_neither_lists_failed_peers_as_alive_nor_reports_them() {
         net.crash(*failed);
     }
     net.run_for(secs(30));
-    assert_eq!(net.listed(peers[0], PeerState::Failed).len(), 20);
+    assert_eq!(net.listed(peers[0], MemberState::Failed).len(), 20);
     let newcomer = net.join(config, &[peers[0]]);
     let mut most_alive = 0;
     net.run_until(secs(60), |net| {
-        most_alive = most_alive.max(net.listed(newcomer, PeerState::Alive).len());
+        most_alive = most_alive.max(net.listed(newcomer, MemberState::Alive).len());
         false
     });
     assert_eq!((most_alive, failures(&net, newcomer)), (1, 0));
@@ -177,8 +182,11 @@ fn unreachable_seeds_are_tried_again() {
     net.settle();
     net.tap();
     net.run_for(secs(900));
-    let tries =
-        net.tapped().iter().filter(|(from, to, _)| (*from, *to) == (me, absent.addr())).count();
+    let tries = net
+        .tapped()
+        .iter()
+        .filter(|(from, to, _)| (*from, *to) == (me, absent.socket_addr()))
+        .count();
     // Four of the ten members would look for it in each interval, if all had it as a seed.
     assert!((300..450).contains(&tries), "{tries} tries in 900 intervals");
 }
@@ -217,7 +225,7 @@ fn detection_is_as_quick_after_an_outage_as_before() {
             net.run_for(secs(20));
         }
         net.crash(peers[4]);
-        until_all_see(&mut net, peers[4], PeerState::Failed, secs(600)).unwrap()
+        until_all_see(&mut net, peers[4], MemberState::Failed, secs(600)).unwrap()
     };
     let normal = detection(Duration::ZERO);
     assert!(normal < secs(10), "{normal:?}");
@@ -239,7 +247,7 @@ fn restarted_node_causes_no_false_failure() {
         net.take_events(at);
         net.restart(at);
         net.run_for(secs(20));
-        assert_eq!((failures(&net, at), net.listed(at, PeerState::Alive).len()), (0, 49));
+        assert_eq!((failures(&net, at), net.listed(at, MemberState::Alive).len()), (0, 49));
     }
 }
 
@@ -321,6 +329,6 @@ fn restarts_leave_nothing_behind() {
     // The node still answers others.
     let friend = net.join(config(), &[me]);
     assert!(
-        net.run_until(secs(20), |net| net.state(friend, me) == Some(PeerState::Alive)).is_some()
+        net.run_until(secs(20), |net| net.state(friend, me) == Some(MemberState::Alive)).is_some()
     );
 }

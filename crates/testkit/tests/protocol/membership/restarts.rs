@@ -1,13 +1,13 @@
 //! Tests of members that leave or fail, and return.
 
 use grapevine::internals::Engine;
-use grapevine::{Config, Event, Peer, Value};
+use grapevine::{Config, Event, PeerAddr, Value};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, record};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
-fn have(net: &Net, nodes: &[Peer], owner: Peer, key: &str) -> usize {
+fn have(net: &Net, nodes: &[PeerAddr], owner: PeerAddr, key: &str) -> usize {
     nodes.iter().filter(|at| **at != owner && net.get(**at, owner, key).is_some()).count()
 }
 
@@ -34,8 +34,8 @@ fn last_large_values_of_a_member_delay_nobody() {
     net.crash(ending);
     net.run_for(secs(10));
     let missing =
-        |at: &&Peer| net.node(**at).map(ending).is_some_and(|copy| !copy.has_all_values());
-    let others: Vec<Peer> = nodes.iter().copied().filter(|at| *at != ending).collect();
+        |at: &&PeerAddr| net.node(**at).map(ending).is_some_and(|copy| !copy.has_all_values());
+    let others: Vec<PeerAddr> = nodes.iter().copied().filter(|at| *at != ending).collect();
     assert!(others.iter().any(|at| missing(&at)), "the values were lost with their owner");
     net.set(living, "large", &"y".repeat(3_000));
     let arrived = net.run_until(secs(60), |net| have(net, &others, living, "large") == 8);
@@ -53,7 +53,7 @@ fn map_spreads_at_once_after_a_quick_restart() {
         net.run_for(ms(700));
         net.restart(*node);
         let generation = net.node(*node).generation();
-        let has_map = |net: &Net, at: &Peer| {
+        let has_map = |net: &Net, at: &PeerAddr| {
             let record = net.node(*at).members().record(*node);
             record.is_some_and(|record| {
                 (record.progress.generation, record.progress.max_version) == (generation, 4)
@@ -126,7 +126,7 @@ fn peer_that_is_not_alive_is_contacted_with_a_token() {
     net.crash(nodes[0]);
     net.run_for(secs(5));
     net.tap();
-    net.act(nodes[1], |node, now, out| node.join(now, nodes[0].addr(), out)).unwrap();
+    net.act(nodes[1], |node, now, out| node.join(now, nodes[0].socket_addr(), out)).unwrap();
     let (_, _, datagram) = net.tapped().remove(0);
     let opened = grapevine_testkit::keyed::opened(&datagram, "grapevine");
     assert!(grapevine::internals::Message::decode(&opened).unwrap().0.token.is_some());

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine::internals::{Core, Engine, Instant, Output, START_MS};
-use grapevine::{Config, Peer, PeerState, Refusal};
+use grapevine::{Config, MemberState, PeerAddr, Refusal};
 use grapevine_testkit::{Net, config, ms, secs, with};
 use log::Level;
 
@@ -64,7 +64,7 @@ fn halves_meet_through_their_seed_however_many_peers_have_failed() {
         net.cut(&nodes[..2], &nodes[2..4]);
         net.run_for(secs(100));
         net.heal();
-        let has_met = |net: &Net| net.state(nodes[3], nodes[0]) == Some(PeerState::Alive);
+        let has_met = |net: &Net| net.state(nodes[3], nodes[0]) == Some(MemberState::Alive);
         assert!(!has_met(&net) && net.run_until(secs(2), has_met).is_some());
         net.run_for(secs(10));
     }
@@ -79,7 +79,7 @@ fn seeded(name: &str) -> Config {
 fn every_address_of_a_name_gets_its_turn() {
     let mut net = Net::new(15);
     let subnet = |net: u8| (1..=24).map(move |n| SocketAddr::from(([10, 1, net, n], 9_000)));
-    let halves = [5, 6].map(|net| subnet(net).map(Peer::from).collect::<Vec<_>>());
+    let halves = [5, 6].map(|net| subnet(net).map(PeerAddr::from).collect::<Vec<_>>());
     net.name("members:9000", &(1..=6).flat_map(subnet).collect::<Vec<_>>());
     net.cut(&halves[0], &halves[1]);
     halves.iter().flatten().for_each(|peer| _ = net.start_at(*peer, seeded("members"), 0));
@@ -92,8 +92,8 @@ fn every_address_of_a_name_gets_its_turn() {
 #[test]
 fn settled_cluster_asks_for_its_seeds_rarely() {
     let mut net = Net::new(16);
-    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
-    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let nodes: Vec<PeerAddr> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(PeerAddr::socket_addr).collect::<Vec<_>>());
     let interval = config().interval;
     net.run_for(interval * 120);
     let before = net.statistics().lookups;
@@ -105,20 +105,20 @@ fn settled_cluster_asks_for_its_seeds_rarely() {
 #[test]
 fn former_address_of_a_seed_is_not_contacted_as_one() {
     let mut net = Net::new(17);
-    let nodes: Vec<Peer> = (0..3).map(|_| net.start(seeded("members"))).collect();
-    net.name("members:9000", &nodes.iter().map(Peer::addr).collect::<Vec<_>>());
+    let nodes: Vec<PeerAddr> = (0..3).map(|_| net.start(seeded("members"))).collect();
+    net.name("members:9000", &nodes.iter().map(PeerAddr::socket_addr).collect::<Vec<_>>());
     let other = net.start(config());
     net.run_for(secs(200));
-    net.name("members:9000", &[nodes[0].addr(), nodes[1].addr()]);
+    net.name("members:9000", &[nodes[0].socket_addr(), nodes[1].socket_addr()]);
     net.crash(nodes[2]);
     net.start_at(nodes[2], seeded(&other.to_string()), 0);
     net.run_for(secs(200));
-    assert_eq!(net.listed(nodes[0], PeerState::Alive), [nodes[1]]);
+    assert_eq!(net.listed(nodes[0], MemberState::Alive), [nodes[1]]);
 }
 
 /// Runs a node whose seed is down. For the first `count` of its contacts, whoever is at the seed's
 /// address sends them straight back.
-fn reflect(net: &mut Net, seed: &str, count: usize) -> Peer {
+fn reflect(net: &mut Net, seed: &str, count: usize) -> PeerAddr {
     net.tap();
     let node = net.start(seeded(seed));
     let mut reflected = 0;
@@ -153,7 +153,7 @@ fn address_that_always_leads_back_makes_a_node_its_own_seed_but_not_for_good() {
     let node = reflect(&mut net, "10.0.0.9:9000", 10);
     assert!(net.is_ready(node));
     let other = net.start_at("10.0.0.9:9000".parse().unwrap(), config(), 0);
-    let has_met = |net: &Net| net.state(node, other) == Some(PeerState::Alive);
+    let has_met = |net: &Net| net.state(node, other) == Some(MemberState::Alive);
     assert!(net.run_until(secs(100), has_met).is_some());
 }
 
@@ -181,7 +181,7 @@ fn clone_whose_clock_is_behind_does_not_take_the_name() {
         if !has_seed {
             net.begin_join(clone, &[reader.to_string()]).unwrap();
         }
-        let holder = |net: &Net, at: Peer| net.node(at).members().select(&"web".into());
+        let holder = |net: &Net, at: PeerAddr| net.node(at).members().select(&"web".into());
         let is_taken =
             |net: &Net| [reader, original].iter().any(|at| holder(net, *at) != Some(original));
         assert_eq!(net.run_until(secs(30), is_taken), None, "{has_seed} {is_slow}");
@@ -213,14 +213,15 @@ fn an_address_may_be_contacted_at_any_time() {
     net.run_for(secs(30));
     assert_eq!(net.state(second, first), None);
     // No node has any of these addresses.
-    for addr in [second.addr(), "10.9.9.9:9".parse().unwrap(), "0.0.0.0:9".parse().unwrap()] {
+    for addr in [second.socket_addr(), "10.9.9.9:9".parse().unwrap(), "0.0.0.0:9".parse().unwrap()]
+    {
         net.act(second, |node, now, out| node.join(now, addr, out)).unwrap();
     }
-    net.act(second, |node, now, out| node.join(now, first.addr(), out)).unwrap();
+    net.act(second, |node, now, out| node.join(now, first.socket_addr(), out)).unwrap();
     net.run_for(secs(3));
-    assert_eq!([net.state(second, first), net.state(first, second)], [Some(PeerState::Alive); 2]);
+    assert_eq!([net.state(second, first), net.state(first, second)], [Some(MemberState::Alive); 2]);
     net.leave(second);
-    let result = net.act(second, |node, now, out| node.join(now, first.addr(), out));
+    let result = net.act(second, |node, now, out| node.join(now, first.socket_addr(), out));
     assert!(result.is_err(), "{result:?}");
 }
 
@@ -230,9 +231,9 @@ fn one_live_member_among_a_thousand_remembered_addresses_is_enough() {
     let mut net = Net::new(2);
     let (first, late) = (net.start(config()), net.start(config()));
     let gone = (1..1_000).map(|port| SocketAddr::from(([10, 9, 9, 9], port)));
-    for addr in std::iter::once(first.addr()).chain(gone) {
+    for addr in std::iter::once(first.socket_addr()).chain(gone) {
         net.act(late, |node, now, out| node.join(now, addr, out)).unwrap();
     }
     net.run_for(secs(3));
-    assert_eq!(net.state(late, first), Some(PeerState::Alive));
+    assert_eq!(net.state(late, first), Some(MemberState::Alive));
 }

@@ -7,7 +7,7 @@ use grapevine::internals::{
     Core, Delta, DeltaMessage, Instant, Message, Output, Progress, Record, START_MS,
     generation_hash,
 };
-use grapevine::{Config, Peer, Refusal};
+use grapevine::{Config, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, peer, whole};
 use grapevine_testkit::{forge, ms, with};
 
@@ -93,7 +93,7 @@ impl Holder {
     }
 }
 
-fn owner() -> Peer {
+fn owner() -> PeerAddr {
     peer("10.0.0.4:9000")
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine::internals::{Core, Engine, Message, Output, Record, START_MS, Status};
-use grapevine::{Config, Error, EventFilter, Limits, Peer, PeerState, Refusal, Value};
+use grapevine::{Config, Error, EventFilter, Limits, MemberState, PeerAddr, Refusal, Value};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::engine::TestResult;
 use grapevine_testkit::forge::{Forger, peer, record};
@@ -44,7 +44,7 @@ fn forgetting_a_peer_makes_room_for_another() {
     }
     let newcomer = net.join(full, &nodes[..1]);
     let seen = net.run_until(secs(60), |net| {
-        nodes[..2].iter().all(|n| net.state(*n, newcomer) == Some(PeerState::Alive))
+        nodes[..2].iter().all(|n| net.state(*n, newcomer) == Some(MemberState::Alive))
     });
     assert!(seen.is_some());
 }
@@ -108,7 +108,7 @@ fn copies_of_all_maps_are_bounded_together() {
     let held = net.node(reader).members().copied_bytes();
     assert!((40_000..=50_000).contains(&held), "{held}");
     assert!(net.node(reader).stats().refused.get(Refusal::MemoryFull) > 0);
-    assert_eq!(net.listed(reader, PeerState::Alive).len(), 5);
+    assert_eq!(net.listed(reader, MemberState::Alive).len(), 5);
 }
 
 /// Maps of failed peers give way to those of live ones. Entries that were skipped arrive once there
@@ -117,7 +117,7 @@ fn copies_of_all_maps_are_bounded_together() {
 fn skipped_entries_are_fetched_when_there_is_memory() {
     let mut net = Net::new(65);
     let small = with!(Limits { total_bytes: 50_000, ..Limits::default() });
-    let fill = |net: &mut Net, node: Peer, keys: usize| {
+    let fill = |net: &mut Net, node: PeerAddr, keys: usize| {
         (0..keys).for_each(|n| {
             net.set(node, &format!("k{n}"), &"x".repeat(1_000));
         });
@@ -125,7 +125,7 @@ fn skipped_entries_are_fetched_when_there_is_memory() {
     let first = net.start(config());
     let reader = net.join(with!(Config { limits: small, ..config() }), &[first]);
     let mut last = first;
-    let has_all = |net: &Net, node: Peer, keys: usize| {
+    let has_all = |net: &Net, node: PeerAddr, keys: usize| {
         (0..keys).all(|n| net.get(reader, node, &format!("k{n}")).is_some())
     };
     for _ in 0..4 {
@@ -157,7 +157,7 @@ fn full_table_accepts_newcomers() {
     for n in 0..30 {
         let passing = net.join(full.clone(), &nodes[..1]);
         let is_known =
-            |net: &Net| nodes.iter().all(|at| net.state(*at, passing) == Some(PeerState::Alive));
+            |net: &Net| nodes.iter().all(|at| net.state(*at, passing) == Some(MemberState::Alive));
         assert!(net.run_until(secs(1), is_known).is_some(), "newcomer {n}");
         if n % 2 == 0 {
             net.leave(passing);
@@ -168,17 +168,17 @@ fn full_table_accepts_newcomers() {
     }
     // There is nothing left to spread about the peers that were replaced, even if one of them was
     // replaced by the same datagram that brought news about it.
-    let (here, known) = (nodes[0], net.listed(nodes[0], PeerState::Failed)[0]);
-    let status = Status::new(0, PeerState::Failed);
+    let (here, known) = (nodes[0], net.listed(nodes[0], MemberState::Failed)[0]);
+    let status = Status::new(0, MemberState::Failed);
     let news = Record { status, ..record(known, START_MS * 2, 1) };
     let new = record(peer("10.0.3.1:9"), START_MS, 1);
     let forger =
         Forger { sender: nodes[1], generation: net.node(nodes[1]).generation(), ..Forger::new() };
-    net.inject(here, nodes[1].addr(), &forger.rumor(&[news, new]));
+    net.inject(here, nodes[1].socket_addr(), &forger.rumor(&[news, new]));
     net.run_for(secs(5));
     net.tap();
     net.run_for(secs(5));
-    let is_rumor = |(_, _, datagram): &(Peer, SocketAddr, Vec<u8>)| {
+    let is_rumor = |(_, _, datagram): &(PeerAddr, SocketAddr, Vec<u8>)| {
         matches!(Message::decode(datagram), Ok((_, Message::Rumor(_))))
     };
     assert_eq!(net.tapped().iter().filter(|sent| is_rumor(sent)).count(), 0);

@@ -30,14 +30,19 @@ fn start(number: usize, keys: usize) -> Core {
 /// Lets a newcomer join, and passes datagrams between the two nodes until there are no more.
 fn introduce(node: &mut Core, mut newcomer: Core) {
     let mut out = Output::new();
-    newcomer.join(Instant::ZERO, node.me().addr(), &mut out).unwrap();
+    newcomer.join(Instant::ZERO, node.me().socket_addr(), &mut out).unwrap();
     let mut sender = &mut newcomer;
     let mut receiver = node;
     while !out.is_empty() {
         let mut answers = Output::new();
-        let to = receiver.me().addr();
+        let to = receiver.me().socket_addr();
         for (_, datagram) in out.datagrams().filter(|(addr, _)| *addr == to) {
-            receiver.handle_datagram(Instant::ZERO, sender.me().addr(), datagram, &mut answers);
+            receiver.handle_datagram(
+                Instant::ZERO,
+                sender.me().socket_addr(),
+                datagram,
+                &mut answers,
+            );
         }
         out = answers;
         std::mem::swap(&mut sender, &mut receiver);

@@ -3,7 +3,7 @@
 
 use grapevine::internals::{Engine, Faults};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Config, Event, Peer, Refusal};
+use grapevine::{Config, Event, PeerAddr, Refusal};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::keyed::ENCRYPTION_STEPS;
 use grapevine_testkit::{ms, secs, with};
@@ -17,7 +17,7 @@ fn key(byte: u8) -> SecretKey {
 /// A cluster in which a node writes a key about once a second.
 struct Cluster {
     sim: Engine,
-    nodes: Vec<Peer>,
+    nodes: Vec<PeerAddr>,
     written: u64,
 }
 
@@ -191,7 +191,7 @@ fn strangers_cannot_join_and_get_no_reply() {
     sim.settle(secs(30)).unwrap();
     let another =
         with!(Config { cluster: "another".to_owned(), ..config(Some(Keyring::new(key(5)))) });
-    let strangers: Vec<Peer> = [config(None), config(Some(Keyring::new(key(6)))), another]
+    let strangers: Vec<PeerAddr> = [config(None), config(Some(Keyring::new(key(6)))), another]
         .into_iter()
         .map(|config| sim.join(config, &nodes[..1]).unwrap())
         .collect();
@@ -201,7 +201,10 @@ fn strangers_cannot_join_and_get_no_reply() {
     for stranger in &strangers {
         assert!(sim.node(*stranger).unwrap().members().is_empty());
         assert!(sent.iter().filter(|(from, ..)| from == stranger).count() > 20);
-        assert!(!sent.iter().any(|(_, to, _)| *to == stranger.addr()), "they are not answered");
+        assert!(
+            !sent.iter().any(|(_, to, _)| *to == stranger.socket_addr()),
+            "they are not answered"
+        );
     }
     for node in &nodes {
         assert_eq!(sim.node(*node).unwrap().members().len(), 2);

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine::internals::{Delta, Digest, Progress, Record, START_MS, Status, generation_hash};
-use grapevine::{Config, Event, Limits, Peer, PeerState, Refusal};
+use grapevine::{Config, Event, Limits, MemberState, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, delta, entries_of, peer, raw, record, records, rumor_body};
 use grapevine_testkit::keyed::is_keyed;
 use grapevine_testkit::{Net, config, ms, secs, with};
@@ -11,7 +11,7 @@ use grapevine_testkit::{Net, config, ms, secs, with};
 const TWO_53: u64 = 1 << 53;
 
 /// Three nodes that know each other; the second has set `mine`.
-fn three() -> (Net, [Peer; 3]) {
+fn three() -> (Net, [PeerAddr; 3]) {
     let mut net = Net::new(40);
     let peers = net.cluster(3, config());
     net.set(peers[1], "mine", "true");
@@ -22,7 +22,7 @@ fn three() -> (Net, [Peer; 3]) {
 
 /// Checks that forged data does not last: after a few intervals, all copies match the map of the
 /// second node.
-fn heals(mut net: Net, [a, b, c]: [Peer; 3], lie: &str) {
+fn heals(mut net: Net, [a, b, c]: [PeerAddr; 3], lie: &str) {
     net.run_for(secs(2));
     net.set(b, "after", lie);
     net.run_for(secs(15));
@@ -34,7 +34,7 @@ fn heals(mut net: Net, [a, b, c]: [Peer; 3], lie: &str) {
     }
 }
 
-fn own_keys(net: &Net, at: Peer) -> Vec<(String, String)> {
+fn own_keys(net: &Net, at: PeerAddr) -> Vec<(String, String)> {
     let map = net.node(at).map(at).unwrap();
     map.readable("", net.local(at))
         .map(|(key, _, value)| (key.to_string(), value.to_string()))
@@ -202,7 +202,7 @@ fn forged_generations_that_build_on_each_other_are_corrected() {
 
 #[test]
 fn false_report_of_a_failure_is_refuted_within_an_interval() {
-    for state in [PeerState::Failed, PeerState::Left, PeerState::Forgotten] {
+    for state in [MemberState::Failed, MemberState::Left, MemberState::Forgotten] {
         for incarnation in [0, 1, 1_000, Status::MAX_INCARNATION] {
             let (mut net, peers) = three();
             let [a, b, _] = peers;
@@ -212,7 +212,7 @@ fn false_report_of_a_failure_is_refuted_within_an_interval() {
                 let status = Status::new(own.status.incarnation().max(incarnation), state);
                 net.inject(a, forger.addr(), &forger.rumor(&[Record { status, ..own }]));
                 let is_back = |net: &Net| {
-                    peers.iter().all(|at| *at == b || net.state(*at, b) == Some(PeerState::Alive))
+                    peers.iter().all(|at| *at == b || net.state(*at, b) == Some(MemberState::Alive))
                 };
                 let took = net.run_until(secs(10), is_back).expect("it is alive again");
                 assert!(took < secs(1), "{state} at {incarnation}: {took:?}");
@@ -338,7 +338,7 @@ fn many_reports_in_one_datagram_cause_few_datagrams() {
     for (victims, most) in [(1, 1 + 4), (100, 32 + 4 * 4)] {
         let reports = (0..100).flat_map(|n| {
             let victim = peer(&format!("10.1.1.{}:80", 1 + n % victims));
-            [PeerState::Alive, PeerState::Failed].map(|state| Record {
+            [MemberState::Alive, MemberState::Failed].map(|state| Record {
                 status: Status::new(0, state),
                 ..record(victim, START_MS + n, 1)
             })
@@ -348,7 +348,7 @@ fn many_reports_in_one_datagram_cause_few_datagrams() {
         net.inject(b, forger.addr(), &forger.rumor(&reports.collect::<Vec<_>>()));
         net.run_for(ms(150));
         let passed_on = net.tapped().into_iter().filter(|(from, to, bytes)| {
-            *from == b && matches!(records(bytes)[..], [record] if record.peer.addr() == *to)
+            *from == b && matches!(records(bytes)[..], [record] if record.peer.socket_addr() == *to)
         });
         let count = passed_on.count();
         assert!((1..=most).contains(&count), "{count} for {victims}");
@@ -366,7 +366,7 @@ fn no_message_of_another_cluster_is_used() {
     let digest = Digest { owner: b, progress: Progress::default(), until: 0 };
     let messages = [
         forger.rumor_with(
-            &[stranger, Record { status: Status::new(5, PeerState::Failed), ..own }],
+            &[stranger, Record { status: Status::new(5, MemberState::Failed), ..own }],
             &part,
         ),
         forger.compare(1, &[stranger]),
@@ -402,18 +402,18 @@ fn two_clusters_with_different_names_never_merge() {
     let ours = net.cluster(3, config());
     let other = with!(Config { cluster: "other".to_owned(), ..config() });
     let first = net.join(other.clone(), &[ours[1]]);
-    let theirs: Vec<Peer> =
+    let theirs: Vec<PeerAddr> =
         (0..3).map(|n| net.join(other.clone(), &[first, ours[n]])).chain([first]).collect();
     net.run_for(secs(600));
     for (mine, foreign) in [(&ours, &theirs), (&theirs, &ours)] {
         for at in mine {
-            assert_eq!(net.listed(*at, PeerState::Alive).len(), mine.len() - 1);
+            assert_eq!(net.listed(*at, MemberState::Alive).len(), mine.len() - 1);
             assert!(foreign.iter().all(|peer| net.state(*at, *peer).is_none()));
             let warnings = net.count(*at, |event| matches!(event, Event::WrongCluster { .. }));
             assert!(warnings <= 11, "{warnings} warnings in ten minutes");
         }
     }
-    let warned = |peers: &[Peer]| {
+    let warned = |peers: &[PeerAddr]| {
         peers
             .iter()
             .filter(|at| net.count(**at, |event| matches!(event, Event::WrongCluster { .. })) > 0)
@@ -453,7 +453,7 @@ fn no_crafted_delta_panics() {
         }
     }
     net.run_for(secs(5));
-    assert!(net.running().contains(&a) && net.state(c, a) == Some(PeerState::Alive));
+    assert!(net.running().contains(&a) && net.state(c, a) == Some(MemberState::Alive));
 }
 
 #[test]
@@ -463,7 +463,7 @@ fn invented_members_are_bounded_and_make_room() {
     let peers = net.cluster(3, with!(Config { limits, ..config() }));
     net.settle();
     let forger = Forger::new();
-    let name = |n: u32| Peer::from(SocketAddr::from(([172, 16, (n >> 8) as u8, n as u8], 1)));
+    let name = |n: u32| PeerAddr::from(SocketAddr::from(([172, 16, (n >> 8) as u8, n as u8], 1)));
     let large = forger.rumor(&(0..1_500).map(|n| record(name(n), START_MS, 1)).collect::<Vec<_>>());
     net.inject(peers[0], forger.addr(), &large);
     assert!(net.node(peers[0]).members().len() <= 50);
@@ -476,14 +476,14 @@ fn invented_members_are_bounded_and_make_room() {
     net.run_for(secs(10));
     for at in &peers {
         assert_eq!(
-            net.listed(*at, PeerState::Alive).len(),
+            net.listed(*at, MemberState::Alive).len(),
             2,
             "the others were probed, and did not answer"
         );
         assert!(net.node(*at).members().len() <= 50);
     }
     let newcomer = net.join(config(), &[peers[0]]);
-    let seen = |net: &Net| net.state(peers[0], newcomer) == Some(PeerState::Alive);
+    let seen = |net: &Net| net.state(peers[0], newcomer) == Some(MemberState::Alive);
     assert!(net.run_until(secs(5), seen).is_some(), "there is room for a real one");
 }
 
@@ -550,7 +550,7 @@ fn forged_request_ids_do_not_block_real_requests() {
         let receiver = generation_hash(*at, net.node(*at).generation());
         let forger = Forger { receiver, sender: victim, generation, ..Forger::new() };
         for id in (0..40).map(|n| n << 27) {
-            for from in [victim.addr(), "10.9.9.9:9".parse().unwrap()] {
+            for from in [victim.socket_addr(), "10.9.9.9:9".parse().unwrap()] {
                 net.hand_as_it_is(*at, from, &forger.digest(id, 1, &[]));
             }
         }

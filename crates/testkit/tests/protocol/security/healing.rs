@@ -2,7 +2,7 @@
 //! again.
 
 use grapevine::internals::{Engine, Message};
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::hostile::states::Scene;
 use grapevine_testkit::hostile::subject::start_at;
@@ -15,9 +15,10 @@ use proptest::test_runner::TestRunner;
 use crate::cases::cases;
 use crate::security::mutated::{mutate, mutation};
 
-fn cluster() -> (Net, Vec<Peer>) {
+fn cluster() -> (Net, Vec<PeerAddr>) {
     let mut net = Net::new(1);
-    let peers: Vec<Peer> = (1..=4).map(|at| start_at(&mut net, at, &Config::default())).collect();
+    let peers: Vec<PeerAddr> =
+        (1..=4).map(|at| start_at(&mut net, at, &Config::default())).collect();
     net.run_for(secs(2));
     for at in &peers {
         for (n, key) in ["text", "list", "gone", "short"].into_iter().enumerate() {
@@ -39,7 +40,7 @@ fn cluster_agrees_again_after_forged_datagrams() {
         for (which, mutations, at) in lies {
             let datagram = mutate(&recorded, which, &mutations);
             let from = Message::decode(&datagram).map_or(peer(9), |(header, _)| header.sender);
-            net.inject(peers[at], from.addr(), &datagram);
+            net.inject(peers[at], from.socket_addr(), &datagram);
             net.run_for(ms(50));
             peers.iter().for_each(|at| invariants::of_the_state(net.node(*at), net.local(*at)));
         }

@@ -3,9 +3,10 @@
 use std::net::UdpSocket;
 
 use grapevine::internals::{Delta, DeltaMessage, Header, Message, generation_hash};
-use grapevine::{Builder, Event, Node, Refusal};
+use grapevine::{Builder, Event, EventFilter, MemberFilter, Node, Refusal};
 use grapevine_testkit::forge::{Forger, digests, peer, record, whole};
 use grapevine_testkit::keyed::{config, is_keyed, opened, sealed};
+use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::{LONG, ms, until};
 
 fn quick() -> Builder {
@@ -52,8 +53,11 @@ fn junk_is_counted_by_reason_and_changes_nothing() {
         until(reason.as_str(), || node.stats().refused.get(reason) == count);
     }
     assert_eq!(node.stats().refused.total(), 8);
-    assert_eq!((node.peers().len(), node.entries(node.peer()).len()), (0, 1));
-    node.check().unwrap();
+    assert_eq!(
+        (node.members(&MemberFilter::all().without_self()).len(), node.entries(node.addr()).len()),
+        (0, 1)
+    );
+    node.ensure_running().unwrap();
 }
 
 /// A node sends itself an empty datagram to wake its receiver thread. Those of other senders are
@@ -73,9 +77,13 @@ fn empty_datagrams_of_strangers_are_counted() {
 
 #[test]
 fn clusters_with_different_names_stay_apart_and_report_it_once() {
-    let (ours, told_us) = quick().cluster("ours").start_with(Node::subscribe).unwrap();
-    let (theirs, told_them) =
-        quick().cluster("theirs").seed(ours.peer()).start_with(Node::subscribe).unwrap();
+    let (ours, told_us) =
+        quick().cluster("ours").start_with(|node| node.subscribe(EventFilter::all())).unwrap();
+    let (theirs, told_them) = quick()
+        .cluster("theirs")
+        .seed(ours.addr())
+        .start_with(|node| node.subscribe(EventFilter::all()))
+        .unwrap();
     if is_keyed() {
         // With keys there is neither a reply nor an event.
         until("they meet ten times", || {
@@ -98,13 +106,19 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
         };
         assert_eq!((*sender, cluster.as_str()), (addr, name));
     }
-    assert_eq!((ours.peers().len(), theirs.peers().len()), (0, 0));
+    assert_eq!(
+        (
+            ours.members(&MemberFilter::all().without_self()).len(),
+            theirs.members(&MemberFilter::all().without_self()).len()
+        ),
+        (0, 0)
+    );
 }
 
 #[test]
 fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
     let node = quick().start().unwrap();
-    let receiver = generation_hash(node.peer(), node.generation());
+    let receiver = generation_hash(node.addr(), node.generation());
     let sender = peer("127.0.0.1:9");
     let (forger, stranger) =
         (Forger { receiver, sender, ..Forger::new() }, UdpSocket::bind("127.0.0.1:0").unwrap());
@@ -160,7 +174,7 @@ fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
     );
     assert_eq!(entry().unwrap().value.to_string(), "\"old\"");
     // The peer stays alive with its old entries until its new map has arrived.
-    assert_eq!(node.live_peers(), [sender]);
+    assert_eq!(live_peers(&node), [sender]);
     assert_eq!(node.find(""), [entry().unwrap()]);
 
     answer(&later, wanted, "new");

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults};
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, Peer, PeerState};
+use grapevine::{Config, MemberState, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::recorder::Recorder;
 use grapevine_testkit::{ms, secs, sized, with};
 
 /// Recorded datagrams, as (sender, receiver, bytes).
-type Recording = Vec<(Peer, SocketAddr, Vec<u8>)>;
+type Recording = Vec<(PeerAddr, SocketAddr, Vec<u8>)>;
 
 fn configs() -> [Config; 2] {
     let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
@@ -23,7 +23,7 @@ fn configs() -> [Config; 2] {
 
 /// Runs five nodes and records all datagrams: of starts, writes, deletions, a large value, a
 /// farewell, a crash and a restart.
-fn recorded(config: &Config) -> (Engine, Vec<Peer>, Recording) {
+fn recorded(config: &Config) -> (Engine, Vec<PeerAddr>, Recording) {
     let mut sim = Engine::new(11).checked();
     // A constant delay keeps the datagrams in order. One that overtakes the introduction of its
     // sender has no effect at first, so its replay could have one.
@@ -46,7 +46,7 @@ fn recorded(config: &Config) -> (Engine, Vec<Peer>, Recording) {
     sim.run_for(secs(3)).unwrap();
     sim.restart(nodes[2]).unwrap();
     sim.run_for(secs(8)).unwrap();
-    assert_eq!(sim.state(nodes[0], nodes[3]), Some(PeerState::Failed));
+    assert_eq!(sim.state(nodes[0], nodes[3]), Some(MemberState::Failed));
     let recording = sim.tapped();
     assert!(recording.len() > 500, "{}", recording.len());
     // The datagrams in transit arrive.
@@ -55,12 +55,12 @@ fn recorded(config: &Config) -> (Engine, Vec<Peer>, Recording) {
 }
 
 /// Every datagram of a recording in a long run, one in 50 in a quick one.
-fn some(recording: &Recording) -> impl Iterator<Item = &(Peer, SocketAddr, Vec<u8>)> {
+fn some(recording: &Recording) -> impl Iterator<Item = &(PeerAddr, SocketAddr, Vec<u8>)> {
     recording.iter().step_by(sized(50, 1))
 }
 
 /// The state of a node that a datagram could change, without the counters.
-fn state(sim: &Engine, at: Peer) -> String {
+fn state(sim: &Engine, at: PeerAddr) -> String {
     let node = sim.node(at).unwrap();
     let members = node.members().iter().map(|(peer, member)| {
         let contact = &member.contact;
@@ -75,7 +75,7 @@ fn state(sim: &Engine, at: Peer) -> String {
 
 /// Hands a recorded datagram to a node, from this address. Checks that the state stays the same,
 /// and that the reply is small.
-fn changes_nothing(sim: &mut Engine, at: Peer, from: SocketAddr, datagram: &[u8]) {
+fn changes_nothing(sim: &mut Engine, at: PeerAddr, from: SocketAddr, datagram: &[u8]) {
     let (before, events) = (state(sim, at), sim.events(at).len());
     let replies = sim.inject(at, from, datagram).unwrap();
     let after = state(sim, at);
@@ -98,7 +98,7 @@ fn replay_to_any_node_changes_nothing() {
         for at in &nodes[..3] {
             for (from, _, datagram) in some(&recording) {
                 // The receiver may be the original sender.
-                changes_nothing(&mut sim, *at, from.addr(), datagram);
+                changes_nothing(&mut sim, *at, from.socket_addr(), datagram);
             }
         }
         // The same from other addresses.
@@ -107,7 +107,7 @@ fn replay_to_any_node_changes_nothing() {
             changes_nothing(
                 &mut sim,
                 nodes[1],
-                ([192, 0, 2, 7], from.addr().port()).into(),
+                ([192, 0, 2, 7], from.socket_addr().port()).into(),
                 datagram,
             );
         }
@@ -121,17 +121,17 @@ fn replay_to_any_node_changes_nothing() {
 fn replay_after_a_restart_changes_nothing() {
     for config in configs().into_iter().take(sized(1, 2)) {
         let (mut sim, nodes, recording) = recorded(&config);
-        let others: Vec<Peer> = nodes[1..].to_vec();
+        let others: Vec<PeerAddr> = nodes[1..].to_vec();
         sim.cut(&nodes[..1], &others);
         sim.restart(nodes[0]).unwrap();
         for (from, to, datagram) in some(&recording) {
-            changes_nothing(&mut sim, nodes[0], from.addr(), datagram);
+            changes_nothing(&mut sim, nodes[0], from.socket_addr(), datagram);
             changes_nothing(&mut sim, nodes[0], *to, datagram);
         }
         assert!(sim.node(nodes[0]).unwrap().members().is_empty());
         sim.settle(secs(60)).unwrap();
         for (from, _, datagram) in some(&recording) {
-            changes_nothing(&mut sim, nodes[0], from.addr(), datagram);
+            changes_nothing(&mut sim, nodes[0], from.socket_addr(), datagram);
         }
     }
 }
@@ -164,7 +164,7 @@ fn replay_after_hours_changes_nothing() {
             sim.run_for(minutes(20)).unwrap();
             // Each round replays another part of the recording.
             for (from, to, datagram) in some(&recording).skip(round).step_by(11) {
-                changes_nothing(&mut sim, Peer::from(*to), from.addr(), datagram);
+                changes_nothing(&mut sim, PeerAddr::from(*to), from.socket_addr(), datagram);
             }
         }
         assert!(sim.disagreement().is_none(), "{:?}", sim.disagreement());
@@ -178,9 +178,9 @@ fn replay_does_not_bring_back_a_forgotten_peer() {
         sim.forget(nodes[0], nodes[3]).unwrap();
         sim.run_for(secs(2)).unwrap();
         for at in &nodes[..3] {
-            assert!(sim.state(*at, nodes[3]).is_none_or(|state| state == PeerState::Forgotten));
+            assert!(sim.state(*at, nodes[3]).is_none_or(|state| state == MemberState::Forgotten));
             some(&recording).for_each(|(from, _, datagram)| {
-                changes_nothing(&mut sim, *at, from.addr(), datagram)
+                changes_nothing(&mut sim, *at, from.socket_addr(), datagram)
             });
         }
         // After the grace period, the members keep only the record of the forgotten peer.
@@ -188,7 +188,7 @@ fn replay_does_not_bring_back_a_forgotten_peer() {
         for at in &nodes[..3] {
             assert_eq!(sim.state(*at, nodes[3]), None);
             some(&recording).for_each(|(from, _, datagram)| {
-                changes_nothing(&mut sim, *at, from.addr(), datagram)
+                changes_nothing(&mut sim, *at, from.socket_addr(), datagram)
             });
         }
     }
@@ -215,13 +215,13 @@ fn replay_does_not_revive_a_failed_peer() {
         let pause = secs(30) / recording.len() as u32;
         for (from, _, datagram) in &recording {
             for at in [nodes[0], nodes[1], nodes[2], newcomer] {
-                sim.inject(at, from.addr(), datagram).unwrap();
+                sim.inject(at, from.socket_addr(), datagram).unwrap();
             }
             sim.run_for(pause).unwrap();
         }
         for (at, events) in [nodes[0], nodes[2], newcomer].into_iter().zip(events) {
             assert_eq!(
-                sim.state(at, nodes[3]).filter(|state| *state != PeerState::Forgotten),
+                sim.state(at, nodes[3]).filter(|state| *state != MemberState::Forgotten),
                 None,
                 "at {at}"
             );
@@ -253,7 +253,7 @@ fn constant_replays_do_not_disturb_a_cluster() {
             sim.run_for(secs(1)).unwrap();
         }
         assert!(sim.statistics().recorded > sized(200, 2_000), "{:?}", sim.statistics());
-        let failed = |at: &Peer| {
+        let failed = |at: &PeerAddr| {
             sim.events(*at)
                 .iter()
                 .any(|(_, event)| matches!(event, grapevine::Event::PeerFailed { .. }))
@@ -274,7 +274,7 @@ fn replay_does_not_remove_a_peer_that_returned() {
         sim.set(nodes[3], "a", &1).unwrap();
         sim.settle(secs(30)).unwrap();
         let failed = |sim: &Engine| {
-            nodes[..3].iter().all(|at| sim.state(*at, nodes[3]) == Some(PeerState::Failed))
+            nodes[..3].iter().all(|at| sim.state(*at, nodes[3]) == Some(MemberState::Failed))
         };
         sim.isolate(nodes[3]);
         assert!(sim.run_until(secs(60), failed).unwrap().is_some());
@@ -282,15 +282,19 @@ fn replay_does_not_remove_a_peer_that_returned() {
         sim.forget(nodes[1], nodes[3]).unwrap();
         sim.run_for(secs(5)).unwrap();
         let recording = sim.tapped();
-        assert_ne!(sim.state(nodes[0], nodes[3]), Some(PeerState::Failed), "the report has spread");
+        assert_ne!(
+            sim.state(nodes[0], nodes[3]),
+            Some(MemberState::Failed),
+            "the report has spread"
+        );
         sim.settle(secs(60)).unwrap();
         sim.run_for(secs(30)).unwrap();
         sim.isolate(nodes[3]);
         assert!(sim.run_until(secs(60), failed).unwrap().is_some());
         for (from, _, datagram) in &recording {
-            sim.inject(nodes[0], from.addr(), datagram).unwrap();
+            sim.inject(nodes[0], from.socket_addr(), datagram).unwrap();
         }
-        assert_eq!(sim.state(nodes[0], nodes[3]), Some(PeerState::Failed));
+        assert_eq!(sim.state(nodes[0], nodes[3]), Some(MemberState::Failed));
         assert_eq!(sim.get(nodes[0], nodes[3], "a").as_deref(), Some("1"));
     }
 }
@@ -327,8 +331,8 @@ fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
         );
         let mut read = 0;
         for (from, to, datagram) in &recording {
-            sim.inject(reader, from.addr(), datagram).unwrap();
-            read += usize::from(*to == reader.addr());
+            sim.inject(reader, from.socket_addr(), datagram).unwrap();
+            read += usize::from(*to == reader.socket_addr());
             let back = ["small", "large"].map(|key| sim.get(reader, owner, key));
             assert_eq!(back, [None, None], "after a replay from {from}");
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine::internals::{Change, Digest, Instant, OwnMap, Progress, START_MS};
-use grapevine::{Config, Event, Key, Peer, Value};
+use grapevine::{Config, Event, Key, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, delta, digests, entries_of, peer, record, records};
 use grapevine_testkit::{Net, config, ms, secs, with};
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ fn request_from_version_0_returns_all_entries_in_version_order() {
 }
 
 /// Requests the entries of a node after version `max_version`, and returns the answer.
-fn answer_to(net: &mut Net, me: Peer, max_version: u64) -> Vec<(String, u64, String)> {
+fn answer_to(net: &mut Net, me: PeerAddr, max_version: u64) -> Vec<(String, u64, String)> {
     let forger = Forger::new();
     let progress = Progress { generation: net.node(me).generation(), max_version, gc_version: 0 };
     let digest = Digest { owner: me, progress, until: 0 };

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults, Scope};
-use grapevine::{Config, Error, Limits, Peer, Stats, Value};
+use grapevine::{Config, Error, Limits, PeerAddr, Stats, Value};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::{ms, secs, with};
 
 /// A settled cluster on a local network. The invariant checker would take too long here.
-fn cluster(size: usize, config: Config) -> (Engine, Vec<Peer>) {
+fn cluster(size: usize, config: Config) -> (Engine, Vec<PeerAddr>) {
     let mut sim = Engine::new(1);
     let nodes = sim.cluster(size, config).unwrap();
     sim.run_for(secs(5)).unwrap();
@@ -17,7 +17,7 @@ fn cluster(size: usize, config: Config) -> (Engine, Vec<Peer>) {
 }
 
 /// Sets this many keys at once, to values of this size.
-fn fill(sim: &mut Engine, owner: Peer, keys: usize, size: usize) {
+fn fill(sim: &mut Engine, owner: PeerAddr, keys: usize, size: usize) {
     let value = Value::encode(&format!("{:0size$}", sim.now().as_micros())).unwrap();
     let keys: Vec<String> = (0..keys).map(|key| format!("data/{key}")).collect();
     let changes = keys.iter().map(|key| (key.as_str(), Some(value.clone()))).collect();
@@ -28,7 +28,7 @@ fn fill(sim: &mut Engine, owner: Peer, keys: usize, size: usize) {
 /// Returns whether it holds.
 fn write_until(
     sim: &mut Engine,
-    writer: Peer,
+    writer: PeerAddr,
     limit: Duration,
     holds: impl Fn(&Engine) -> bool,
 ) -> bool {
@@ -42,15 +42,15 @@ fn write_until(
     false
 }
 
-fn stats(sim: &Engine, at: Peer) -> Stats {
+fn stats(sim: &Engine, at: PeerAddr) -> Stats {
     sim.node(at).unwrap().stats()
 }
 
-fn keys_of(sim: &Engine, at: Peer, owner: Peer) -> usize {
+fn keys_of(sim: &Engine, at: PeerAddr, owner: PeerAddr) -> usize {
     sim.node(at).unwrap().map(owner).map_or(0, |map| map.iter().count())
 }
 
-fn received_from(sim: &Engine, at: Peer, from: Peer) -> u64 {
+fn received_from(sim: &Engine, at: PeerAddr, from: PeerAddr) -> u64 {
     sim.node(at).unwrap().members().get(from).unwrap().contact.bytes_received
 }
 
@@ -60,11 +60,11 @@ fn overseas() -> Faults {
 }
 
 /// Starts a node whose datagrams all have these faults.
-fn join_behind(sim: &mut Engine, seed: Peer, faults: Faults) -> Peer {
-    let new = Peer::from("10.9.9.9:9000".parse::<std::net::SocketAddr>().unwrap());
+fn join_behind(sim: &mut Engine, seed: PeerAddr, faults: Faults) -> PeerAddr {
+    let new = PeerAddr::from("10.9.9.9:9000".parse::<std::net::SocketAddr>().unwrap());
     sim.faults_in(1, Scope::Node(new), faults);
     let config = with!(Config { seeds: vec![seed.to_string()], ..Config::default() });
-    sim.start_at(new.addr(), config, 0).unwrap()
+    sim.start_at(new.socket_addr(), config, 0).unwrap()
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn write_loop_starves_none_of_its_keys_and_no_other_member() {
 #[ignore = "slow"]
 fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
     let (mut sim, nodes) = cluster(12, Config::default());
-    let age = |sim: &Engine, at: Peer, owner: Peer, key: &str| {
+    let age = |sim: &Engine, at: PeerAddr, owner: PeerAddr, key: &str| {
         let written: u64 = sim.get(at, owner, key).unwrap().trim_matches('"').parse().unwrap();
         Duration::from_micros(sim.now().as_micros() - written)
     };

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults, Message, Scope};
-use grapevine::{Config, Error, Event, Limits, Peer, PeerState, Value};
+use grapevine::{Config, Error, Event, Limits, MemberState, PeerAddr, Value};
 use grapevine_testkit::{ms, secs, with};
 
 /// A settled cluster with this one-way delay. The invariant checker would take too long here.
-fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<Peer>) {
+fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<PeerAddr>) {
     let mut sim = Engine::new(1);
     sim.faults().delay = ms(delay_ms) + ms(1) / 10..ms(delay_ms) + ms(1) / 2;
     let nodes = sim.cluster(size, config).unwrap();
@@ -16,7 +16,7 @@ fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<Peer>) {
 }
 
 /// Each writer sets its key once in a round, to the time in milliseconds with this width.
-fn write(sim: &mut Engine, writers: &[Peer], width: usize, round: Duration, rounds: u32) {
+fn write(sim: &mut Engine, writers: &[PeerAddr], width: usize, round: Duration, rounds: u32) {
     for writer in (0..rounds).flat_map(|_| writers) {
         let value = format!("{:0width$}", sim.now().as_micros() / 1_000);
         sim.set_with_ttl(*writer, "load", &value, secs(5)).unwrap();
@@ -25,9 +25,9 @@ fn write(sim: &mut Engine, writers: &[Peer], width: usize, round: Duration, roun
 }
 
 /// The age of the oldest value of a writer that any reader has.
-fn staleness(sim: &Engine, readers: &[Peer], writers: &[Peer]) -> Duration {
+fn staleness(sim: &Engine, readers: &[PeerAddr], writers: &[PeerAddr]) -> Duration {
     let written =
-        |at: Peer, owner: Peer| sim.get(at, owner, "load")?.trim_matches('"').parse().ok();
+        |at: PeerAddr, owner: PeerAddr| sim.get(at, owner, "load")?.trim_matches('"').parse().ok();
     let all = readers.iter().flat_map(|at| writers.iter().map(|owner| written(*at, *owner)));
     ms(sim.now().as_micros() / 1_000 - all.min().flatten().unwrap_or(0))
 }
@@ -43,13 +43,13 @@ fn traffic(sim: &mut Engine, phase: impl FnOnce(&mut Engine)) -> (usize, usize) 
     ((bytes as f64 / each) as usize, (sent.len() as f64 / each) as usize)
 }
 
-fn is_refused(sim: &mut Engine, at: Peer, key: &str, size: usize) -> bool {
+fn is_refused(sim: &mut Engine, at: PeerAddr, key: &str, size: usize) -> bool {
     let value = Value::encode(&format!("{:0size$}", sim.now().as_micros())).unwrap();
     let result = sim.act(at, |node, now, out| node.try_set(now, key, value, None, out)).unwrap();
     matches!(result, Err(Error::Overloaded { .. }))
 }
 
-fn overloaded(sim: &Engine, nodes: &[Peer]) -> usize {
+fn overloaded(sim: &Engine, nodes: &[PeerAddr]) -> usize {
     let stats = nodes.iter().map(|at| sim.node(*at).unwrap().stats());
     stats.filter(|stats| stats.overloaded && stats.backlog > 0).count()
 }
@@ -94,7 +94,7 @@ fn with_batch_period(millis: u64) -> Config {
     with!(Config { batch_period: Some(ms(millis)), ..Config::default() })
 }
 
-fn retries(sim: &Engine, nodes: &[Peer]) -> u64 {
+fn retries(sim: &Engine, nodes: &[PeerAddr]) -> u64 {
     nodes.iter().map(|at| sim.node(*at).unwrap().stats().retries).sum()
 }
 
@@ -111,7 +111,7 @@ fn long_batch_period_saves_datagrams_and_delays_only_keys() {
 
     let new = sim.join(Config::default(), &nodes[..1]).unwrap();
     sim.run_for(ms(20)).unwrap();
-    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(PeerState::Alive)));
+    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(MemberState::Alive)));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn owners_take_turns_beyond_the_send_budget() {
     // Records wait neither for the budget nor for a batch of maps.
     let new = sim.join(Config::default(), &nodes[..1]).unwrap();
     sim.run_for(ms(20)).unwrap();
-    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(PeerState::Alive)));
+    assert!(nodes.iter().all(|at| sim.state(*at, new) == Some(MemberState::Alive)));
 
     sim.run_for(secs(3)).unwrap();
     assert!(overloaded(&sim, &nodes) == 0 && !is_refused(&mut sim, nodes[0], "k", 8));
@@ -245,9 +245,11 @@ fn try_set_slows_down_to_the_pace_of_the_readers() {
 fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
     // Members also compare with their seeds, so these have none.
     let mut sim = Engine::new(1);
-    let nodes: Vec<Peer> = (0..10).map(|_| sim.start(Config::default()).unwrap()).collect();
+    let nodes: Vec<PeerAddr> = (0..10).map(|_| sim.start(Config::default()).unwrap()).collect();
     for node in &nodes[1..] {
-        sim.act(*node, |node, now, out| node.join(now, nodes[0].addr(), out)).unwrap().unwrap();
+        sim.act(*node, |node, now, out| node.join(now, nodes[0].socket_addr(), out))
+            .unwrap()
+            .unwrap();
     }
     sim.run_for(secs(15)).unwrap();
     sim.faults_in(1, Scope::Node(nodes[0]), Faults { largest: Some(500), ..Faults::NONE });
@@ -269,7 +271,8 @@ fn member_that_reaches_only_one_other_keeps_getting_changes() {
     for bridge in 1..5 {
         let (mut sim, nodes) = cluster(30, 0, Config::default());
         let (leaf, writers) = (&nodes[29..], &nodes[5..15]);
-        let others: Vec<Peer> = nodes.iter().copied().filter(|at| *at != nodes[bridge]).collect();
+        let others: Vec<PeerAddr> =
+            nodes.iter().copied().filter(|at| *at != nodes[bridge]).collect();
         sim.cut(leaf, &others);
         sim.set(leaf[0], "k", &1).unwrap();
         write(&mut sim, writers, 8, ms(500), 10);

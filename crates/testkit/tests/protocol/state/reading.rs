@@ -1,7 +1,7 @@
 //! The values that members read: large ones, those with a TTL, and all among random faults.
 
 use grapevine::internals::{Engine, Faults};
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs, shown};
@@ -46,7 +46,7 @@ fn changing_value(mut w: World, size: usize, period: f64) -> Verdict {
             w.sim.set(owner, "large", &format!("{round:08}{}", "x".repeat(size))).unwrap();
             w.run(period);
             if round % (1.0 / period).ceil() as u32 == 0 {
-                let held = |at: &Peer| w.sim.get(*at, owner, "large")?[1..9].parse().ok();
+                let held = |at: &PeerAddr| w.sim.get(*at, owner, "large")?[1..9].parse().ok();
                 let oldest = w.nodes.iter().map(|at| held(at).unwrap_or(0)).min().unwrap();
                 behind = behind.max(round - oldest);
             }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use grapevine::internals::Faults;
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
 /// Sets a key `count` times, and returns the sorted times until all members have the new value.
-fn times(net: &mut Net, nodes: &[Peer], count: usize) -> Vec<Duration> {
+fn times(net: &mut Net, nodes: &[PeerAddr], count: usize) -> Vec<Duration> {
     let mut times: Vec<Duration> = (0..count)
         .map(|n| {
             net.run_for(ms(500 + 137 * n as u64 % 1_000));
@@ -80,7 +80,7 @@ fn first_key(seed: u64, delay_ms: u64) -> Duration {
 #[test]
 fn newcomers_are_known_at_once() {
     let mut net = Net::new(5);
-    let all_know = |net: &Net, nodes: &[Peer]| {
+    let all_know = |net: &Net, nodes: &[PeerAddr]| {
         nodes.iter().all(|at| net.node(*at).members().alive().len() + 1 == nodes.len())
     };
     let mut nodes = net.cluster(sized(50, 200), config());
@@ -144,7 +144,7 @@ fn rare_changes_are_sent_beside_many_others() {
             }
             net.run_for(ms(10));
         }
-        let is_known = |at: &Peer| net.get(*at, *quiet, "service/web").is_some();
+        let is_known = |at: &PeerAddr| net.get(*at, *quiet, "service/web").is_some();
         assert!(
             busy.iter().all(is_known),
             "{interval:?}: {}",

@@ -1,7 +1,7 @@
 //! Clusters in which all members write.
 
 use grapevine::internals::Engine;
-use grapevine::{Config, Peer};
+use grapevine::{Config, PeerAddr};
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, check, secs};
 
@@ -42,7 +42,7 @@ fn small_writes_of_all_members_cause_little_traffic() {
 }
 
 /// A settled cluster with this delay in each direction.
-fn cluster(seed: u64, delay: f64) -> (Engine, Vec<Peer>) {
+fn cluster(seed: u64, delay: f64) -> (Engine, Vec<PeerAddr>) {
     let mut sim = Engine::new(seed);
     sim.faults().delay = secs(delay + 0.000_1)..secs(delay + 0.000_5);
     let nodes = sim.cluster(MEMBERS, Config::default()).unwrap();
@@ -53,9 +53,9 @@ fn cluster(seed: u64, delay: f64) -> (Engine, Vec<Peer>) {
 /// Each member writes once a second, one after the other.
 fn write_for(
     sim: &mut Engine,
-    nodes: &[Peer],
+    nodes: &[PeerAddr],
     seconds: usize,
-    write: impl Fn(&mut Engine, Peer, usize),
+    write: impl Fn(&mut Engine, PeerAddr, usize),
 ) {
     for second in 0..seconds {
         for node in nodes {

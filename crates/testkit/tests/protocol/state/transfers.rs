@@ -6,7 +6,7 @@ use grapevine::internals::{
     Change, Content, Delta, DeltaEntry, Digest, Engine, Faults, Instant, Packed, Packer, Progress,
     Replica, START_MS, Scope,
 };
-use grapevine::{Config, Event, Key, Limits, Peer, PeerState, Value};
+use grapevine::{Config, Event, Key, Limits, MemberState, PeerAddr, Value};
 use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, delta, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
@@ -18,7 +18,7 @@ fn far(faults: Faults) -> Faults {
 }
 
 /// Two members with copies of each other's maps, on a network with these faults.
-fn pair(faults: Faults) -> (Net, Peer, Peer) {
+fn pair(faults: Faults) -> (Net, PeerAddr, PeerAddr) {
     let mut net = Net::new(11);
     let peers = net.cluster(2, config());
     net.settle();
@@ -29,7 +29,13 @@ fn pair(faults: Faults) -> (Net, Peer, Peer) {
 
 /// Sets a value of this size. Returns the time until `at` has it, and the bytes that the owner sent
 /// meanwhile.
-fn transfer(net: &mut Net, owner: Peer, at: Peer, key: &str, size: usize) -> (Duration, u64) {
+fn transfer(
+    net: &mut Net,
+    owner: PeerAddr,
+    at: PeerAddr,
+    key: &str,
+    size: usize,
+) -> (Duration, u64) {
     let sent = net.node(owner).stats().bytes_sent;
     let value = "x".repeat(size);
     net.set(owner, key, &value);
@@ -214,7 +220,7 @@ fn members_with_different_datagram_sizes_exchange_everything() {
         let max_datagram = *size;
         net.join(with!(Config { max_datagram, rumor_bytes: 1 << 20, ..config() }), &[first])
     });
-    let peers: Vec<Peer> = [first].into_iter().chain(others.collect::<Vec<_>>()).collect();
+    let peers: Vec<PeerAddr> = [first].into_iter().chain(others.collect::<Vec<_>>()).collect();
     for (n, peer) in peers.iter().enumerate() {
         net.set(*peer, "large", &"x".repeat(20_000 + n));
         (0..50).for_each(|key| _ = net.set(*peer, &format!("key{key}"), &"y".repeat(100)));
@@ -233,7 +239,7 @@ fn ttls_run_while_entries_wait_for_earlier_ones() {
     let last = &keys[keys.len() - 1];
     net.run_until(secs(20), |net| net.get(at, owner, last).is_some()).expect("all arrive");
     for key in &keys {
-        let left = |node: Peer| {
+        let left = |node: PeerAddr| {
             let deadline = net
                 .node(node)
                 .map(owner)
@@ -366,7 +372,7 @@ fn stalled_transfer_hides_nothing() {
         net.inject(node, forger.addr(), &forger.heartbeat(beat));
         net.run_for(secs(1));
         let held = net.node(node).members().get(owner).map(|member| member.map().has_stale());
-        assert_eq!((net.state(node, owner), held), (Some(PeerState::Alive), Some(true)));
+        assert_eq!((net.state(node, owner), held), (Some(MemberState::Alive), Some(true)));
         assert_eq!(net.get(node, owner, "large").as_deref(), Some("\"too\""), "after {beat} s");
     }
 }

@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use grapevine::sim::{Faults, Scope, Sim};
-use grapevine::{Builder, Config, Node, Value};
+use grapevine::{Builder, Config, Node, SetOptions, Update, Value};
 use grapevine_testkit::world::{distant, secs};
 
 /// The lengths of the texts in an update: two halves, one value that exceeds a small datagram, and
@@ -44,16 +44,18 @@ fn many_updates_stay_whole_while_a_member_catches_up() {
     let sim = Sim::new(1);
     let owner = join(&sim, 0, config(1_400));
     let reader = join(&sim, 1, config(576));
-    sim.isolate(reader.peer());
+    sim.isolate(reader.addr());
     for n in 0..100 {
         let keys = [format!("u/{n}/a"), format!("u/{n}/b")];
-        owner.update([(&*keys[0], text(n, 7 * n)), (&*keys[1], text(n, 50))]).unwrap();
+        owner
+            .update(Update::from_iter([(&*keys[0], text(n, 7 * n)), (&*keys[1], text(n, 50))]))
+            .unwrap();
     }
     sim.run_for(secs(1.0));
     sim.heal();
     sim.set_faults(Faults { largest: Some(576), ..distant(0.05, 0.2) });
     let has_arrived = sim.run_until(secs(60.0), || {
-        let count = reader.entries(owner.peer()).len();
+        let count = reader.entries(owner.addr()).len();
         assert_eq!(count % 2, 0);
         count == 200
     });
@@ -67,7 +69,7 @@ fn member_with_lower_limits_skips_a_whole_update_and_passes_on_no_part_of_it() {
     strict.limits.value_bytes = 200;
     let [owner, relay, reader] =
         [(0, config(1_400)), (1, strict), (2, config(1_400))].map(|(n, it)| join(&sim, n, it));
-    sim.cut(&[owner.peer()], &[reader.peer()]);
+    sim.cut(&[owner.addr()], &[reader.addr()]);
     write(&owner, 1, &[10, 10, 10]);
     assert!(sim.run_until(secs(10.0), || round_at(&reader, 3) == Some(1)));
 
@@ -88,11 +90,17 @@ fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
     let reader = join(&sim, 1, config(576));
     // The deleted key lies between two values that shrink.
     owner.set("u/00-old", &0).unwrap();
-    owner.update([("u/00", text(1, 320)), ("u/01", text(1, 320))]).unwrap();
+    owner.update(Update::from_iter([("u/00", text(1, 320)), ("u/01", text(1, 320))])).unwrap();
     sim.run_for(secs(1.0));
-    sim.pause(reader.peer());
-    sim.isolate(reader.peer());
-    owner.update([("u/00", text(2, 250)), ("u/00-old", None), ("u/01", text(2, 250))]).unwrap();
+    sim.pause(reader.addr());
+    sim.isolate(reader.addr());
+    owner
+        .update(Update::from_iter([
+            ("u/00", text(2, 250)),
+            ("u/00-old", None),
+            ("u/01", text(2, 250)),
+        ]))
+        .unwrap();
     sim.run_for(secs(30.0));
     sim.heal();
     // Without jitter the deltas arrive in order, so none of them waits for another.
@@ -110,13 +118,13 @@ fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() 
     let sim = Sim::new(1);
     let reader = join(&sim, 0, config(1_400));
     let owner = join(&sim, 1, config(1_400));
-    owner.update([("u/error", text(1, 10)), ("u/state", text(1, 10))]).unwrap();
+    owner.update(Update::from_iter([("u/error", text(1, 10)), ("u/state", text(1, 10))])).unwrap();
     sim.run_for(secs(1.0));
     owner.stop();
 
     sim.set_faults(distant(0.1, 0.0));
     let owner = sim.start(member(1, config(1_400))).unwrap();
-    owner.update([("u/error", None), ("u/state", text(2, 10))]).unwrap();
+    owner.update(Update::from_iter([("u/error", None), ("u/state", text(2, 10))])).unwrap();
     for n in 0..500 {
         owner.set(&format!("later/{n}"), &"x".repeat(500)).unwrap();
     }
@@ -136,10 +144,12 @@ fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builde
         for round in 1..=20 {
             sim.heal();
             sim.set_faults(faults.clone());
-            sim.cut(&[owner.peer()], &[reader.peer()]);
+            sim.cut(&[owner.addr()], &[reader.addr()]);
             limit_paths(&sim, &nodes, sizes);
             // Other entries move the update to different places in a datagram.
-            owner.set_with_ttl("before", &"x".repeat(round * 15), secs(600.0)).unwrap();
+            owner
+                .set_with("before", &"x".repeat(round * 15), SetOptions::new().ttl(secs(600.0)))
+                .unwrap();
             write(owner, round, shape);
             owner.set("after", &round).unwrap();
             let has_arrived = sim.run_until(secs(120.0), || rounds() == [Some(round); 2]);
@@ -151,7 +161,7 @@ fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builde
 /// Drops every datagram that is too large for its sender or for its receiver.
 fn limit_paths(sim: &Sim, nodes: &[Node], sizes: [usize; 3]) {
     for (node, size) in nodes.iter().zip(sizes) {
-        sim.add_faults(Scope::Node(node.peer()), Faults { largest: Some(size), ..Faults::NONE });
+        sim.add_faults(Scope::Node(node.addr()), Faults { largest: Some(size), ..Faults::NONE });
     }
 }
 
@@ -173,7 +183,7 @@ fn member(n: usize, config: Config) -> Builder {
 
 fn join(sim: &Sim, n: usize, config: Config) -> Node {
     let node = sim.start(member(n, config)).unwrap();
-    node.join(secs(10.0)).unwrap();
+    node.wait_joined(secs(10.0)).unwrap();
     node
 }
 
@@ -185,7 +195,7 @@ fn text(round: usize, len: usize) -> Option<Value> {
 fn write(owner: &Node, round: usize, shape: &[usize]) {
     let keys: Vec<String> = (0..shape.len()).map(|n| format!("u/{n:02}")).collect();
     let values = shape.iter().map(|len| text(round, *len));
-    owner.update(keys.iter().map(String::as_str).zip(values)).unwrap();
+    owner.update(Update::from_iter(keys.iter().map(String::as_str).zip(values))).unwrap();
 }
 
 fn round_of(value: &Value) -> usize {
@@ -197,11 +207,11 @@ fn round_of(value: &Value) -> usize {
 fn round_at(node: &Node, keys: usize) -> Option<usize> {
     let rounds: Vec<usize> = node.find("u/").iter().map(|entry| round_of(&entry.value)).collect();
     let first = *rounds.first()?;
-    assert_eq!(rounds, vec![first; keys], "{} sees a part of an update", node.peer());
+    assert_eq!(rounds, vec![first; keys], "{} sees a part of an update", node.addr());
     Some(first)
 }
 
 /// Unlike `find`, this also reads the map of a member that is joining or has failed.
 fn stored_round(reader: &Node, owner: &Node, key: &str) -> Option<usize> {
-    reader.get(owner.peer(), key).as_ref().map(round_of)
+    reader.get(owner.addr(), key).as_ref().map(round_of)
 }

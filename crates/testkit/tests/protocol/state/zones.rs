@@ -1,7 +1,7 @@
 //! Members in several zones or regions. Member n runs at site n modulo the number of sites.
 
 use grapevine::internals::{Faults, Instant};
-use grapevine::{Config, Event, Peer};
+use grapevine::{Config, Event, PeerAddr};
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{World, check, distant, lossy, secs, shown};
 
@@ -41,7 +41,7 @@ fn zoned(seed: u64, size: usize, sites: usize, between: impl Fn(usize, usize) ->
     spread_out(seed, size, sites, &|number| Some(format!("zone-{}", number % sites)), between)
 }
 
-fn number_of(world: &World, peer: Peer) -> usize {
+fn number_of(world: &World, peer: PeerAddr) -> usize {
     world.nodes.iter().position(|node| *node == peer).unwrap()
 }
 
@@ -171,7 +171,7 @@ fn region_that_is_lost_and_returns_causes_no_wrong_failure() {
     check(|seed| {
         let between = |from, to| distant(if from == 3 || to == 3 { 0.33 } else { 0.01 }, 0.01);
         let mut world = zoned(seed, sized(48, 120), 4, between);
-        let (lost, others): (Vec<Peer>, Vec<Peer>) =
+        let (lost, others): (Vec<PeerAddr>, Vec<PeerAddr>) =
             world.nodes.iter().partition(|node| number_of(&world, **node) % 4 == 1);
         world.far.extend(&lost);
         let mut known = None;

@@ -9,20 +9,20 @@ use grapevine::internals::{
     Report, Retry, Rumor, Software, Status, ValueId, WireContent, Zone, put_delta, put_digest,
     put_entry, put_record,
 };
-use grapevine::{Key, Peer, PeerState, Value};
+use grapevine::{Key, MemberState, PeerAddr, Value};
 use grapevine_testkit::ms;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::cases::cases;
 
-fn any_peer() -> impl Strategy<Value = Peer> {
+fn any_peer() -> impl Strategy<Value = PeerAddr> {
     let v4 = (any::<[u8; 4]>(), any::<u16>())
-        .prop_map(|(ip, port)| Peer::from(SocketAddr::from((ip, port))));
+        .prop_map(|(ip, port)| PeerAddr::from(SocketAddr::from((ip, port))));
     let v6 = (any::<[u8; 16]>(), any::<u16>())
-        .prop_map(|(ip, port)| Peer::from(SocketAddr::from((ip, port))));
+        .prop_map(|(ip, port)| PeerAddr::from(SocketAddr::from((ip, port))));
     let near = any::<(u8, u16)>()
-        .prop_map(|(host, port)| Peer::from(SocketAddr::from(([10, 0, 0, host], port))));
+        .prop_map(|(host, port)| PeerAddr::from(SocketAddr::from(([10, 0, 0, host], port))));
     prop_oneof![v4, v6, near]
 }
 
@@ -37,7 +37,8 @@ fn any_progress() -> impl Strategy<Value = Progress> {
 }
 
 fn any_status() -> impl Strategy<Value = Status> {
-    let states = [PeerState::Alive, PeerState::Failed, PeerState::Left, PeerState::Forgotten];
+    let states =
+        [MemberState::Alive, MemberState::Failed, MemberState::Left, MemberState::Forgotten];
     (any::<u32>(), 0..4usize)
         .prop_map(move |(incarnation, state)| Status::new(incarnation, states[state]))
 }

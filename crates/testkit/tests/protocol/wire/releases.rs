@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine::internals::{Header, Message, Seal};
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, Event, Peer, Value};
+use grapevine::{Config, Event, PeerAddr, Value};
 use grapevine_testkit::{Net, ms, secs, with};
 
 use super::vectors::vectors;
@@ -57,14 +57,14 @@ fn every_kind_of_message_keeps_its_meaning() {
 #[test]
 fn newcomer_follows_the_life_of_a_released_member() {
     for datagrams in recorded("life") {
-        let old: Peer = datagrams[0].0.parse().unwrap();
+        let old: PeerAddr = datagrams[0].0.parse().unwrap();
         let mut net = Net::new(2);
         let new = net.start_at("10.9.9.9:9000".parse().unwrap(), seeded(old), 0);
         for (_, datagram) in &datagrams {
             // Tokens and the ids of requests are those of another run.
             let ((header, message), mut open) = (Message::decode(datagram).unwrap(), Vec::new());
             message.encode(&Header { receiver: 0, echo: None, ..header }, &mut open);
-            net.inject(new, old.addr(), &open);
+            net.inject(new, old.socket_addr(), &open);
             net.run_for(ms(1));
         }
         let seen = net.take_events(new).into_iter().filter_map(|event| match event {
@@ -92,7 +92,7 @@ fn newcomer_follows_the_life_of_a_released_member() {
     }
 }
 
-fn seeded(seed: Peer) -> Config {
+fn seeded(seed: PeerAddr) -> Config {
     with!(Config { seeds: vec![seed.to_string()], ..Config::default() })
 }
 

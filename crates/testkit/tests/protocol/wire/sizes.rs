@@ -3,7 +3,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 
 use grapevine::internals::{Digest, Progress, Record, START_MS};
-use grapevine::{Config, Peer, Value};
+use grapevine::{Config, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, record};
 use grapevine_testkit::{Net, config, secs, with};
 use proptest::collection::vec;
@@ -27,10 +27,10 @@ proptest! {
         let mut net = Net::new(seed);
         net.tap();
         let addr = |n: u16| match ipv6 {
-            true => Peer::from(SocketAddr::from((
+            true => PeerAddr::from(SocketAddr::from((
                 Ipv6Addr::new(0xfd00, 1, 2, 3, 4, 5, 6, n), 9_000,
             ))),
-            false => Peer::from(SocketAddr::from(([10, 3, 0, n as u8], 9_000))),
+            false => PeerAddr::from(SocketAddr::from(([10, 3, 0, n as u8], 9_000))),
         };
         let config = with!(Config { max_datagram, cluster, seeds: vec![addr(0).to_string()], ..config() });
         for n in 0..nodes {

@@ -12,13 +12,13 @@ use grapevine::internals::{
     put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum,
 };
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Peer, PeerState, Refusal, Value};
+use grapevine::{MemberState, PeerAddr, Refusal, Value};
 use grapevine_testkit::keyed::ENCRYPTION_STEPS;
 
 const GENERATION: u64 = 1_760_000_000_000;
 const SOFTWARE: Software = Software { version: [1, 2, 3], protocols: [1, 1] };
 
-fn peer(text: &str) -> Peer {
+fn peer(text: &str) -> PeerAddr {
     text.parse().unwrap()
 }
 
@@ -54,7 +54,7 @@ fn own_record() -> Record {
 
 fn other_record() -> Record {
     let progress = Progress { generation: GENERATION - 5000, max_version: 300, gc_version: 12 };
-    let (status, software) = (Status::new(2, PeerState::Alive), SOFTWARE);
+    let (status, software) = (Status::new(2, MemberState::Alive), SOFTWARE);
     Record { peer: peer("[2001:db8::1]:9001"), status, software, progress, sum: None, zone: None }
 }
 

@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use grapevine::{EventFilter, EventKind, Node};
+use grapevine::{EventFilter, EventKind, MemberFilter, Node};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -29,10 +29,10 @@ fn main() -> ExitCode {
 /// Prints the number of live nodes, including this one, whenever it changes.
 fn report(node: &Node) {
     let changes = [EventKind::PeerAlive, EventKind::PeerFailed, EventKind::PeerLeft];
-    let events = node.subscribe_to(EventFilter::all().kinds(changes));
+    let events = node.subscribe(EventFilter::all().kinds(changes));
     let mut last = 0;
     loop {
-        let count = node.live_peers().len() + 1;
+        let count = node.members(&MemberFilter::alive()).len();
         if count != last {
             println!("alive: {count}");
             last = count;

@@ -1,0 +1,115 @@
+//! Selects members by their state, zone and entries.
+
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::Core;
+use crate::value::{IntoValue, Value};
+
+/// Selects members for [`Node::members`](crate::node::Node::members) and
+/// [`Node::owners`](crate::node::Node::owners). A member has to meet all conditions.
+///
+/// ```
+/// use grapevine::{MemberFilter, Node};
+///
+/// let node = Node::builder().initial("role", "web").initial("port", &80).start()?;
+/// let web_servers = MemberFilter::alive().with_value("role", "web").with_key("port");
+/// assert_eq!(node.members(&web_servers).len(), 1);
+/// assert_eq!(node.members(&web_servers.without_self()).len(), 0);
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct MemberFilter {
+    conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug)]
+enum Condition {
+    State(MemberState),
+    IsPeer,
+    Zone(String),
+    HasKey(String),
+    /// `value` is `None` if it could not be encoded, in which case no member can have it.
+    HasValue {
+        key: String,
+        value: Option<Value>,
+    },
+    HasText {
+        key: String,
+        text: String,
+    },
+}
+
+impl MemberFilter {
+    /// Selects the members that are alive, including this node.
+    pub fn alive() -> Self {
+        Self::in_state(MemberState::Alive)
+    }
+
+    /// Selects all members, whatever their state, including this node.
+    pub fn all() -> Self {
+        MemberFilter { conditions: Vec::new() }
+    }
+
+    /// Selects the members in this state.
+    pub fn in_state(state: MemberState) -> Self {
+        Self::all().and(Condition::State(state))
+    }
+
+    /// Leaves out this node, so that only its peers remain.
+    pub fn without_self(self) -> Self {
+        self.and(Condition::IsPeer)
+    }
+
+    /// Keeps only the members in this [zone](crate::config::Config::zone).
+    pub fn in_zone(self, zone: impl Into<String>) -> Self {
+        self.and(Condition::Zone(zone.into()))
+    }
+
+    /// Keeps only the members that have this key, with any value.
+    pub fn with_key(self, key: impl Into<String>) -> Self {
+        self.and(Condition::HasKey(key.into()))
+    }
+
+    /// Keeps only the members whose key has this value.
+    ///
+    /// The encoded values are compared. So `80_u16` equals `80_i64`, but not `80.0` or `"80"`, and
+    /// the order of the fields in a map matters.
+    pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
+        self.and(Condition::HasValue { key: key.into(), value: value.into_value().ok() })
+    }
+
+    /// Keeps only the members whose key has a value that reads like this: either a string with this
+    /// text, or any value with this compact JSON.
+    ///
+    /// Use it for filters that people type, where `80` should match both `80` and `"80"`.
+    pub fn with_text(self, key: impl Into<String>, text: impl Into<String>) -> Self {
+        self.and(Condition::HasText { key: key.into(), text: text.into() })
+    }
+
+    fn and(mut self, condition: Condition) -> Self {
+        self.conditions.push(condition);
+        self
+    }
+
+    pub(super) fn selects(&self, core: &Core, now: Instant, peer: PeerAddr) -> bool {
+        self.conditions.iter().all(|condition| condition.holds(core, now, peer))
+    }
+}
+
+impl Condition {
+    fn holds(&self, core: &Core, now: Instant, peer: PeerAddr) -> bool {
+        let read = |key: &str| core.map(peer)?.get(key)?.readable(now);
+        match self {
+            Condition::State(state) => core.listed_state(peer) == Some(*state),
+            Condition::IsPeer => peer != core.me(),
+            Condition::Zone(wanted) => {
+                core.members().zone(peer).is_some_and(|zone| zone.as_str() == wanted)
+            }
+            Condition::HasKey(key) => read(key).is_some(),
+            Condition::HasValue { key, value } => value.is_some() && read(key) == value.as_ref(),
+            Condition::HasText { key, text } => read(key)
+                .is_some_and(|value| value.as_str() == Some(text) || value.to_string() == *text),
+        }
+    }
+}
