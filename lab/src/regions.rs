@@ -89,7 +89,7 @@ impl Regions {
         }
         let one_way = self.round_trips[from][to] / 2;
         let delay = local.delay.start + one_way..local.delay.end + one_way.mul_f64(1.0 + JITTER);
-        Faults { delay, loss: self.loss, ..local }
+        local.with_delay(delay).with_loss(self.loss)
     }
 
     /// Sets up this network in a simulation. [`Engine::place`] then puts addresses at the sites.

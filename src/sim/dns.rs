@@ -13,6 +13,7 @@ const MAX_STALENESS: Duration = Duration::from_secs(3_600);
 
 /// The faults of DNS. The default is [`DnsFaults::NONE`].
 #[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
 pub struct DnsFaults {
     /// How long each lookup takes, whether it succeeds or fails.
     pub delay: Duration,
@@ -33,6 +34,34 @@ impl DnsFaults {
         staleness: Duration::ZERO,
         max_addresses: None,
     };
+
+    /// Sets [`delay`](Self::delay).
+    #[must_use]
+    pub const fn with_delay(mut self, delay: Duration) -> Self {
+        self.delay = delay;
+        self
+    }
+
+    /// Sets [`failure`](Self::failure).
+    #[must_use]
+    pub const fn with_failure(mut self, failure: f64) -> Self {
+        self.failure = failure;
+        self
+    }
+
+    /// Sets [`staleness`](Self::staleness).
+    #[must_use]
+    pub const fn with_staleness(mut self, staleness: Duration) -> Self {
+        self.staleness = staleness;
+        self
+    }
+
+    /// Sets [`max_addresses`](Self::max_addresses).
+    #[must_use]
+    pub const fn with_max_addresses(mut self, max_addresses: usize) -> Self {
+        self.max_addresses = Some(max_addresses);
+        self
+    }
 }
 
 #[derive(Default)]

@@ -15,9 +15,18 @@ const MAX_BACKLOG: Duration = Duration::from_secs(1);
 /// The time after which a replayed datagram arrives again.
 pub const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(90);
 
-/// The faults of a network. Probabilities are from 0 to 1, for each datagram. Default
-/// [`Faults::NONE`].
+/// The faults of a network. Probabilities are from 0 to 1, for each datagram.
+///
+/// Start from [`Faults::NONE`], which is the default:
+/// ```
+/// use grapevine::sim::{Faults, Sim};
+/// use std::time::Duration;
+///
+/// let delay = Duration::from_millis(40)..Duration::from_millis(50);
+/// Sim::new(1).set_faults(Faults::NONE.with_loss(0.1).with_delay(delay));
+/// ```
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Faults {
     /// The probability that a datagram is lost.
     pub loss: f64,
@@ -57,6 +66,76 @@ impl Faults {
         largest: None,
         bytes_per_second: None,
     };
+
+    /// Sets [`loss`](Self::loss).
+    #[must_use]
+    pub const fn with_loss(mut self, loss: f64) -> Self {
+        self.loss = loss;
+        self
+    }
+
+    /// Sets [`duplication`](Self::duplication).
+    #[must_use]
+    pub const fn with_duplication(mut self, duplication: f64) -> Self {
+        self.duplication = duplication;
+        self
+    }
+
+    /// Sets [`delay`](Self::delay).
+    #[must_use]
+    pub const fn with_delay(mut self, delay: Range<Duration>) -> Self {
+        self.delay = delay;
+        self
+    }
+
+    /// Sets [`reordering`](Self::reordering).
+    #[must_use]
+    pub const fn with_reordering(mut self, reordering: f64) -> Self {
+        self.reordering = reordering;
+        self
+    }
+
+    /// Sets [`reordering_delay`](Self::reordering_delay).
+    #[must_use]
+    pub const fn with_reordering_delay(mut self, reordering_delay: Duration) -> Self {
+        self.reordering_delay = reordering_delay;
+        self
+    }
+
+    /// Sets [`corruption`](Self::corruption).
+    #[must_use]
+    pub const fn with_corruption(mut self, corruption: f64) -> Self {
+        self.corruption = corruption;
+        self
+    }
+
+    /// Sets [`truncation`](Self::truncation).
+    #[must_use]
+    pub const fn with_truncation(mut self, truncation: f64) -> Self {
+        self.truncation = truncation;
+        self
+    }
+
+    /// Sets [`replay`](Self::replay).
+    #[must_use]
+    pub const fn with_replay(mut self, replay: f64) -> Self {
+        self.replay = replay;
+        self
+    }
+
+    /// Sets [`largest`](Self::largest).
+    #[must_use]
+    pub const fn with_largest(mut self, largest: usize) -> Self {
+        self.largest = Some(largest);
+        self
+    }
+
+    /// Sets [`bytes_per_second`](Self::bytes_per_second).
+    #[must_use]
+    pub const fn with_bytes_per_second(mut self, bytes_per_second: u64) -> Self {
+        self.bytes_per_second = Some(bytes_per_second);
+        self
+    }
 
     /// Combines two sets of faults: the larger probabilities and delays, the lower limits.
     fn and(&self, other: &Faults) -> Faults {

@@ -59,7 +59,7 @@ pub fn live_peers(node: &Node) -> Vec<PeerAddr> {
 
 /// A network with this round trip.
 pub fn round_trip(time: Duration) -> Faults {
-    Faults { delay: time / 2..time / 2 + ms(1), ..Faults::NONE }
+    Faults::NONE.with_delay(time / 2..time / 2 + ms(1))
 }
 
 /// The members that a node lists, as `NAME STATE`, in alphabetical order.

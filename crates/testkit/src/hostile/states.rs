@@ -148,7 +148,7 @@ impl Stage {
         let (mut net, me) = start(&config);
         let acts = Acts::default();
         net.intrude(peer(200).socket_addr(), Wire(me.socket_addr(), acts.clone()));
-        *net.faults() = Faults { delay: DELAY..DELAY, ..Faults::NONE };
+        *net.faults() = Faults::NONE.with_delay(DELAY..DELAY);
         let mut stage = Stage { net, config, me, others: Vec::new(), acts };
         if state != State::Fresh {
             stage.others = [1, 3, 4].map(|at| stage.start(at)).to_vec();

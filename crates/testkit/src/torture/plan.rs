@@ -450,38 +450,38 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
     let millis = Duration::from_millis;
     let none = Faults::NONE;
     let faults = match kind {
-        FaultKind::Loss => Faults { loss: rng.f64() * 0.5, ..none },
-        FaultKind::Duplication => Faults { duplication: rng.f64() * 0.5, ..none },
+        FaultKind::Loss => none.with_loss(rng.f64() * 0.5),
+        FaultKind::Duplication => none.with_duplication(rng.f64() * 0.5),
         FaultKind::Delay => {
             let slowest = log_uniform(rng, millis(1), millis(2_000));
-            Faults { delay: slowest / 4..slowest, ..none }
+            none.with_delay(slowest / 4..slowest)
         }
-        FaultKind::Reordering => Faults { reordering: rng.f64() * 0.5, ..none },
-        FaultKind::Corruption => Faults { corruption: rng.f64() * 0.3, ..none },
-        FaultKind::Truncation => Faults { truncation: rng.f64() * 0.3, ..none },
-        FaultKind::Replay => Faults { replay: rng.f64() * 0.2, ..none },
+        FaultKind::Reordering => none.with_reordering(rng.f64() * 0.5),
+        FaultKind::Corruption => none.with_corruption(rng.f64() * 0.3),
+        FaultKind::Truncation => none.with_truncation(rng.f64() * 0.3),
+        FaultKind::Replay => none.with_replay(rng.f64() * 0.2),
         FaultKind::SlowLink => {
             let rate = 500.0 * libm::pow(200.0, rng.f64());
-            Faults { bytes_per_second: Some(rate as u64), ..none }
+            none.with_bytes_per_second(rate as u64)
         }
         FaultKind::Cut => return Fault::Cut(some_of(nodes, 1..=nodes / 2, rng)),
         FaultKind::OneWayCut => return Fault::CutOneWay(some_of(nodes, 1..=nodes / 2, rng)),
         FaultKind::SlowDns => {
             let delay = log_uniform(rng, millis(10), millis(10_000));
-            return Fault::Dns(DnsFaults { delay, ..DnsFaults::NONE });
+            return Fault::Dns(DnsFaults::NONE.with_delay(delay));
         }
         FaultKind::DnsDown => {
             let delay = pick(rng, [Duration::ZERO, millis(10_000)]);
             let failure = pick(rng, [0.5, 1.0, 1.0]);
-            return Fault::Dns(DnsFaults { delay, failure, ..DnsFaults::NONE });
+            return Fault::Dns(DnsFaults::NONE.with_delay(delay).with_failure(failure));
         }
         FaultKind::StaleDns => {
             let staleness = log_uniform(rng, millis(1_000), millis(60_000));
-            return Fault::Dns(DnsFaults { staleness, ..DnsFaults::NONE });
+            return Fault::Dns(DnsFaults::NONE.with_staleness(staleness));
         }
         FaultKind::DnsSubset => {
-            let max_addresses = Some(rng.usize(1..=nodes.div_ceil(2)));
-            return Fault::Dns(DnsFaults { max_addresses, ..DnsFaults::NONE });
+            let max_addresses = rng.usize(1..=nodes.div_ceil(2));
+            return Fault::Dns(DnsFaults::NONE.with_max_addresses(max_addresses));
         }
         FaultKind::Crash => return Fault::Stop(vec![member], Exit::Crash, Comeback::Same),
         FaultKind::Leave => return Fault::Stop(vec![member], Exit::Leave, Comeback::Same),
@@ -538,7 +538,7 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
         }
         FaultKind::Distance => {
             let one_way = log_uniform(rng, millis(1), millis(150));
-            return Fault::BetweenSites(Faults { delay: one_way..one_way.mul_f64(1.1), ..none });
+            return Fault::BetweenSites(none.with_delay(one_way..one_way.mul_f64(1.1)));
         }
         FaultKind::SiteCutOff => return Fault::Cut(at_site_of(member, nodes)),
         FaultKind::SiteDown => {
@@ -562,8 +562,9 @@ fn restart_on_slow_link(
 ) -> [Planned; 2] {
     let kind = FaultKind::SlowJoin;
     let delay = Duration::from_millis(rng.u64(1..60));
-    let bytes_per_second = Some(rng.u64(SLOW_JOIN_RATES));
-    let link = Faults { bytes_per_second, delay: delay..delay.mul_f64(1.1), ..Faults::NONE };
+    let bytes_per_second = rng.u64(SLOW_JOIN_RATES);
+    let link =
+        Faults::NONE.with_bytes_per_second(bytes_per_second).with_delay(delay..delay.mul_f64(1.1));
     let step = (until - from) / 25;
     let restart = Fault::Stop(vec![member], Exit::Leave, Comeback::Same);
     [

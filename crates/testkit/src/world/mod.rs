@@ -33,12 +33,12 @@ pub fn secs(seconds: f64) -> Duration {
 }
 
 pub fn lossy(loss: f64) -> Faults {
-    Faults { loss, ..Faults::NONE }
+    Faults::NONE.with_loss(loss)
 }
 
 /// A network with this mean round trip; each way varies by a quarter.
 pub fn distant(round_trip: f64, loss: f64) -> Faults {
-    Faults { loss, delay: secs(round_trip * 0.375)..secs(round_trip * 0.625), ..Faults::NONE }
+    Faults::NONE.with_loss(loss).with_delay(secs(round_trip * 0.375)..secs(round_trip * 0.625))
 }
 
 pub fn shown(time: Option<f64>) -> String {

@@ -240,7 +240,7 @@ fn set() -> Outcome<Vec<Figure>> {
 fn network(delay: Duration, loss: f64) -> Faults {
     let delay =
         if delay.is_zero() { Faults::NONE.delay } else { delay..delay + Duration::from_millis(1) };
-    Faults { delay, loss, ..Faults::NONE }
+    Faults::NONE.with_delay(delay).with_loss(loss)
 }
 
 /// The time until all members have a new value of 60 kB.
@@ -284,11 +284,8 @@ fn value() -> Outcome<Vec<Figure>> {
 fn stream() -> Outcome<Vec<Figure>> {
     let (mut sim, nodes) = cluster(5, 2, Config::default())?;
     let delay = Duration::from_millis(50);
-    *sim.faults() = Faults {
-        reordering: 0.1,
-        reordering_delay: Duration::from_millis(2),
-        ..network(delay, 0.0)
-    };
+    *sim.faults() =
+        network(delay, 0.0).with_reordering(0.1).with_reordering_delay(Duration::from_millis(2));
     sim.run_for(Duration::from_secs(5))?;
     sim.take_events(nodes[1]);
     for round in 0..80 {

@@ -111,9 +111,9 @@ impl World {
 pub fn far() -> Outcome<Vec<Figure>> {
     let mut world = World::new(Regions::around_the_world(2), &[0; 10], false, State::SmallKeys)?;
     let one_way = Duration::from_millis(43);
-    let in_order = Faults { delay: one_way..one_way, loss: 0.01, ..Faults::NONE };
-    let jitter = Faults { delay: one_way..one_way + Duration::from_millis(4), ..in_order.clone() };
-    let stragglers = Faults { reordering: 0.1, reordering_delay: one_way, ..jitter.clone() };
+    let in_order = Faults::NONE.with_delay(one_way..one_way).with_loss(0.01);
+    let jitter = in_order.clone().with_delay(one_way..one_way + Duration::from_millis(4));
+    let stragglers = jitter.clone().with_reordering(0.1).with_reordering_delay(one_way);
     let mut figures = Vec::new();
     for (name, faults) in
         [("in order", in_order), ("reordered", jitter), ("a tenth up to 43 ms late", stragglers)]
@@ -205,7 +205,7 @@ pub fn slow_link() -> Outcome<Vec<Figure>> {
     sim.run_for(Duration::from_secs(1))?;
     let new = sim.join(Config::default(), &nodes[..1])?;
     let link = network(Duration::from_millis(50), 0.0);
-    sim.faults_in(1, Scope::Node(new), Faults { bytes_per_second: Some(125_000), ..link });
+    sim.faults_in(1, Scope::Node(new), link.with_bytes_per_second(125_000));
     let has_quiet_maps = |sim: &Engine| {
         [nodes[0], nodes[2]].iter().all(|owner| sim.get(new, *owner, "service/web").is_some())
     };

@@ -18,7 +18,7 @@ fn lost_datagrams_cause_no_false_failure() {
         let mut net = Net::new(500);
         let nodes = net.cluster(sized(20, 50), config());
         net.run_for(secs(5));
-        *net.faults() = Faults { loss, ..Faults::NONE };
+        *net.faults() = Faults::NONE.with_loss(loss);
         net.run_for(secs(sized(300, 3_000)));
         assert_eq!(failures(&net, &nodes), 0, "{loss}");
     }

@@ -10,7 +10,7 @@ fn ping_measures_the_round_trip_to_that_member() {
     let sim = Sim::new(1);
     let nodes = cluster(&sim, 3);
     sim.add_faults(Scope::Node(nodes[2].addr()), round_trip(ms(80)));
-    sim.set_faults(Faults { duplication: 0.5, ..Faults::NONE });
+    sim.set_faults(Faults::NONE.with_duplication(0.5));
     for _ in 0..20 {
         assert!((ms(80)..ms(82)).contains(&nodes[0].ping("m2", secs(1)).unwrap()));
         assert!(nodes[0].ping(nodes[1].addr(), secs(1)).unwrap() < ms(1));

@@ -60,7 +60,7 @@ fn stays_slow(seed: u64, size: usize, round_trip: f64) -> Verdict {
     let usual = lan(seed, size).traffic(|w| w.run(100.0));
     let delay = secs(round_trip / 2.0);
     // Without jitter no heartbeat is late, so all additional traffic is measurement.
-    let mut w = on(seed, size, Faults { delay: delay..delay, ..Faults::NONE });
+    let mut w = on(seed, size, Faults::NONE.with_delay(delay..delay));
     keep_writing(&mut w, 20, 0.5);
     w.run(30.0);
     let share = w.traffic(|w| w.run(200.0)) / usual;

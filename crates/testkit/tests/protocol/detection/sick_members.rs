@@ -64,7 +64,7 @@ fn member_with_80_percent_loss_convicts_no_others() {
 #[ignore = "slow"]
 fn member_that_receives_3_s_late_convicts_no_others() {
     check(|seed| {
-        let late = Faults { delay: secs(3.0)..secs(3.1), ..Faults::NONE };
+        let late = Faults::NONE.with_delay(secs(3.0)..secs(3.1));
         spells(lan(seed, 20), Way::In, late, sized(4, 20))
     });
 }
@@ -160,7 +160,7 @@ fn blocked(mut w: World, count: usize, stop: f64, go: f64, rounds: usize) -> Ver
     for _ in 0..rounds {
         for step in (1..=64).rev() {
             let left = stop * f64::from(step) / 64.0;
-            let held = Faults { delay: secs(left)..secs(left + 0.001), ..Faults::NONE };
+            let held = Faults::NONE.with_delay(secs(left)..secs(left + 0.001));
             for (rule, peer) in (0..).zip(&sick) {
                 w.sim.faults_in(rule, Scope::Node(*peer), held.clone());
             }

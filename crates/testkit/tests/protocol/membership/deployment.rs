@@ -16,7 +16,7 @@ fn each_seed(loss: f64, scenario: impl Fn(&Sim)) {
     for seed in 1..=sized(4, 100) {
         println!("seed {seed}");
         let sim = Sim::new(seed);
-        sim.set_faults(Faults { loss, delay: ms(5)..ms(25), ..Faults::NONE });
+        sim.set_faults(Faults::NONE.with_loss(loss).with_delay(ms(5)..ms(25)));
         scenario(&sim);
     }
 }
@@ -164,7 +164,7 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
 fn join_waits_for_the_whole_list_of_members() {
     each_seed(0.0, |sim| {
         let mut nodes = cluster(sim, "web", 10, |builder| builder.initial("role", "web"));
-        sim.set_faults(Faults { loss: 0.3, delay: ms(5)..ms(25), ..Faults::NONE });
+        sim.set_faults(Faults::NONE.with_loss(0.3).with_delay(ms(5)..ms(25)));
         for _ in 0..10 {
             let node = sim.start(Node::builder().seed(nodes[0].addr())).unwrap();
             node.wait_joined(MINUTE).unwrap();

@@ -55,7 +55,7 @@ fn restart_seed(sim: &Sim, others: &[u8], before: impl Fn(), after: impl Fn()) {
 fn restarted_seed_is_found_while_the_lookups_of_the_others_hang() {
     each_seed(|sim| {
         let outage = || {
-            sim.set_dns_faults(DnsFaults { delay: secs(10), failure: 1.0, ..DnsFaults::NONE });
+            sim.set_dns_faults(DnsFaults::NONE.with_delay(secs(10)).with_failure(1.0));
             sim.run_for(ms(1_100));
             sim.set_dns_faults(DnsFaults::NONE);
         };
@@ -152,7 +152,7 @@ fn cluster_starts_although_dns_returns_a_few_addresses_at_a_time() {
     for most in [1, 3] {
         each_seed(|sim| {
             publish(sim, "all", 0..10);
-            sim.set_dns_faults(DnsFaults { max_addresses: Some(most), ..DnsFaults::NONE });
+            sim.set_dns_faults(DnsFaults::NONE.with_max_addresses(most));
             start_all(sim, 10, |number| at(number).seed("all"));
         });
     }
@@ -163,7 +163,7 @@ fn seed_does_not_start_a_cluster_while_its_lookup_is_under_way() {
     each_seed(|sim| {
         let old = sim.start(at(0)).unwrap();
         publish(sim, "other", [0]);
-        sim.set_dns_faults(DnsFaults { delay: secs(10), ..DnsFaults::NONE });
+        sim.set_dns_faults(DnsFaults::NONE.with_delay(secs(10)));
         let new = sim.start(at(1).seed(addr(1)).seed("other")).unwrap();
         new.wait_joined(MINUTE).unwrap();
         assert_eq!(live_peers(&new), [old.addr()]);
@@ -174,7 +174,7 @@ fn seed_does_not_start_a_cluster_while_its_lookup_is_under_way() {
 fn node_joins_when_dns_comes_up() {
     each_seed(|sim| {
         publish(sim, "all", 0..2);
-        sim.set_dns_faults(DnsFaults { failure: 1.0, ..DnsFaults::NONE });
+        sim.set_dns_faults(DnsFaults::NONE.with_failure(1.0));
         let nodes = [0, 1].map(|number| sim.start(at(number).seed("all")).unwrap());
         let error = nodes[0].wait_joined(MINUTE).unwrap_err().to_string();
         assert!(error.contains("seed all:9000 does not resolve"), "{error}");
@@ -283,7 +283,7 @@ fn join_after_a_partition_returns_with_entries_and_large_values() {
                 nodes[0].set(&format!("large/{n}"), &"x".repeat(30_000)).unwrap();
             }
             sim.heal();
-            sim.set_faults(Faults { loss, ..round_trip(ms(80)) });
+            sim.set_faults(round_trip(ms(80)).with_loss(loss));
             nodes[1].join([addr(0)], MINUTE * 5).unwrap();
             assert_eq!(nodes[1].find("large/").len(), 20);
         });

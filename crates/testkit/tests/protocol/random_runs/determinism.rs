@@ -47,7 +47,7 @@ fn loss_does_not_depend_on_other_faults() {
         let mut sim = Engine::new(3);
         let nodes = sim.cluster(2, Config::default()).unwrap();
         sim.run_for(Duration::from_secs(3)).unwrap();
-        *sim.faults() = Faults { loss: 0.3, ..faults };
+        *sim.faults() = faults.with_loss(0.3);
         sim.cut_one_way(&nodes[1..], &nodes[..1]);
         // The first node receives nothing and keeps trying, so its datagrams are the same in each
         // run.
@@ -56,7 +56,7 @@ fn loss_does_not_depend_on_other_faults() {
     };
     let alone = lost(Faults::NONE);
     assert!(alone > 3, "{alone}");
-    assert_eq!(lost(Faults { duplication: 0.5, corruption: 0.0, ..Faults::NONE }), alone);
+    assert_eq!(lost(Faults::NONE.with_duplication(0.5).with_corruption(0.0)), alone);
 }
 
 /// Busy nodes get no time to agree, so the run fails with hardly any fault.

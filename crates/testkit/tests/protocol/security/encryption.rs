@@ -27,7 +27,7 @@ impl Cluster {
         let config = with!(Config { keyring, ..Config::default() });
         let nodes = sim.cluster(NODES, config).unwrap();
         sim.settle(secs(30)).unwrap();
-        *sim.faults() = Faults { delay: ms(1)..ms(40), ..Faults::NONE };
+        *sim.faults() = Faults::NONE.with_delay(ms(1)..ms(40));
         Cluster { sim, nodes, written: 0 }
     }
 

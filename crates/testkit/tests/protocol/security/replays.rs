@@ -28,7 +28,7 @@ fn recorded(config: &Config) -> (Engine, Vec<PeerAddr>, Recording) {
     // A constant delay keeps the datagrams in order. One that overtakes the introduction of its
     // sender has no effect at first, so its replay could have one.
     let delay = Duration::from_micros(300);
-    *sim.faults() = Faults { delay: delay..delay, ..Faults::NONE };
+    *sim.faults() = Faults::NONE.with_delay(delay..delay);
     sim.tap();
     let nodes = sim.cluster(5, config.clone()).unwrap();
     sim.run_for(secs(5)).unwrap();
@@ -144,7 +144,7 @@ fn replay_after_hours_changes_nothing() {
         let config = with!(Config { interval: secs(2), ..config });
         let mut sim = Engine::new(16).checked();
         let delay = Duration::from_micros(300);
-        *sim.faults() = Faults { delay: delay..delay, ..Faults::NONE };
+        *sim.faults() = Faults::NONE.with_delay(delay..delay);
         let mut nodes = vec![sim.start(config.clone()).unwrap()];
         for _ in 0..2 {
             // The nodes change their tokens at different times.

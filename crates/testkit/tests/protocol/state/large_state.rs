@@ -56,7 +56,7 @@ fn received_from(sim: &Engine, at: PeerAddr, from: PeerAddr) -> u64 {
 
 /// A round trip of 86 ms, on which datagrams overtake each other.
 fn overseas() -> Faults {
-    Faults { delay: ms(43)..ms(47), ..Faults::NONE }
+    Faults::NONE.with_delay(ms(43)..ms(47))
 }
 
 /// Starts a node whose datagrams all have these faults.
@@ -74,7 +74,7 @@ fn loss_and_reordering_cost_a_distant_newcomer_little() {
         fill(&mut sim, *node, 1_000, 750);
     }
     sim.settle(secs(5)).unwrap();
-    let faults = Faults { loss: 0.01, reordering: 0.1, reordering_delay: ms(40), ..overseas() };
+    let faults = overseas().with_loss(0.01).with_reordering(0.1).with_reordering_delay(ms(40));
     let new = join_behind(&mut sim, nodes[0], faults);
     assert!(sim.run_until(secs(5), |sim| sim.is_ready(new)).unwrap().is_some());
     let Stats { bytes_received, overloaded, .. } = stats(&sim, new);
@@ -156,7 +156,7 @@ fn newcomer_on_a_slow_link_gets_the_quiet_maps_first_and_then_all_keys_of_a_writ
         }
         let writer = nodes[0];
         write_until(&mut sim, writer, secs(1), |_| false);
-        let link = Faults { bytes_per_second: Some(125_000), ..overseas() };
+        let link = overseas().with_bytes_per_second(125_000);
         let new = join_behind(&mut sim, nodes[seed], link);
         let has_quiet_maps =
             |sim: &Engine| nodes.iter().all(|node| sim.get(new, *node, "service").is_some());

@@ -214,11 +214,7 @@ fn transfer_finishes_although_its_value_is_overwritten() {
 fn try_set_accepts_all_that_the_cluster_passes_on() {
     let (mut sim, nodes) = cluster(10, 0, Config::default());
     // Neither a slow member nor a crashed one holds up a writer.
-    sim.faults_in(
-        1,
-        Scope::Node(nodes[8]),
-        Faults { bytes_per_second: Some(5_000), ..Faults::NONE },
-    );
+    sim.faults_in(1, Scope::Node(nodes[8]), Faults::NONE.with_bytes_per_second(5_000));
     sim.crash(nodes[9]);
     for n in 0..4_000 {
         assert!(!is_refused(&mut sim, nodes[n % 8], &format!("k{n}"), 8), "write {n}");
@@ -252,7 +248,7 @@ fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
             .unwrap();
     }
     sim.run_for(secs(15)).unwrap();
-    sim.faults_in(1, Scope::Node(nodes[0]), Faults { largest: Some(500), ..Faults::NONE });
+    sim.faults_in(1, Scope::Node(nodes[0]), Faults::NONE.with_largest(500));
     sim.set(nodes[0], "once", &"x".repeat(600)).unwrap();
     write(&mut sim, &nodes[1..], 8, ms(200), 60);
     sim.calm();

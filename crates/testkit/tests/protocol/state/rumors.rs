@@ -50,7 +50,7 @@ fn missed_rumor_is_repaired_within_three_intervals() {
     let mut net = Net::new(3);
     let nodes = net.cluster(30, config());
     net.run_for(secs(5));
-    *net.faults() = Faults { loss: 0.3, ..Faults::NONE };
+    *net.faults() = Faults::NONE.with_loss(0.3);
     let times = times(&mut net, &nodes, sized(10, 100));
     assert!(times[times.len() / 2] < ms(300) && times[times.len() - 1] < secs(3), "{times:?}");
 }

@@ -14,7 +14,7 @@ use grapevine_testkit::{Net, config, ms, secs, with};
 const DELAY: Duration = ms(50);
 
 fn far(faults: Faults) -> Faults {
-    Faults { delay: DELAY..DELAY + ms(1), ..faults }
+    faults.with_delay(DELAY..DELAY + ms(1))
 }
 
 /// Two members with copies of each other's maps, on a network with these faults.
@@ -48,7 +48,7 @@ fn transfer(
 
 #[test]
 fn only_lost_datagrams_are_sent_again() {
-    let (mut net, owner, at) = pair(far(Faults { loss: 0.1, ..Faults::NONE }));
+    let (mut net, owner, at) = pair(far(Faults::NONE.with_loss(0.1)));
     // The first transfer measures the round trip.
     transfer(&mut net, owner, at, "first", 60_000);
     net.run_for(secs(1));
@@ -63,7 +63,7 @@ fn only_lost_datagrams_are_sent_again() {
 
 #[test]
 fn reordered_datagrams_are_not_sent_again() {
-    let faults = Faults { reordering: 0.3, reordering_delay: ms(2), ..Faults::NONE };
+    let faults = Faults::NONE.with_reordering(0.3).with_reordering_delay(ms(2));
     let (mut net, owner, at) = pair(far(faults));
     transfer(&mut net, owner, at, "first", 60_000);
     // Before the round trip was known, a request may have been repeated too early.
@@ -76,7 +76,7 @@ fn reordered_datagrams_are_not_sent_again() {
 /// A link of 40 kB/s carries a value of 60 kB in more than a second.
 #[test]
 fn small_keys_do_not_wait_for_a_large_value() {
-    let (mut net, owner, at) = pair(far(Faults { bytes_per_second: Some(40_000), ..Faults::NONE }));
+    let (mut net, owner, at) = pair(far(Faults::NONE.with_bytes_per_second(40_000)));
     transfer(&mut net, owner, at, "before", 60_000);
     net.set(owner, "large", &"x".repeat(60_000));
     net.run_for(ms(300));
@@ -123,7 +123,7 @@ fn values_of_a_slow_member_do_not_block_those_of_others() {
     let mut net = Net::new(12);
     let nodes = net.cluster(3, config());
     net.run_for(secs(5));
-    let slow = Faults { bytes_per_second: Some(40_000), ..Faults::NONE };
+    let slow = Faults::NONE.with_bytes_per_second(40_000);
     net.faults_in(1, Scope::Node(nodes[0]), slow);
     (0..30).for_each(|n| {
         net.set(nodes[0], &format!("k{n}"), &"x".repeat(60_000));
@@ -144,7 +144,7 @@ fn large_value_of_an_owner_out_of_reach_comes_from_others() {
     let (owner, at) = (nodes[0], nodes[2]);
     net.cut(&[owner], &[at]);
     net.run_for(secs(5));
-    let slow = Faults { bytes_per_second: Some(40_000), ..Faults::NONE };
+    let slow = Faults::NONE.with_bytes_per_second(40_000);
     net.faults_in(1, Scope::Node(owner), slow);
     net.set(owner, "large", &"x".repeat(60_000));
     net.run_for(ms(20));
@@ -187,7 +187,7 @@ fn last_of_several_quick_changes_of_a_large_value_arrives_at_once() {
 /// The old value stays readable until the new one has arrived.
 #[test]
 fn large_value_replaces_the_old_one_at_once() {
-    let (mut net, owner, at) = pair(far(Faults { loss: 0.3, ..Faults::NONE }));
+    let (mut net, owner, at) = pair(far(Faults::NONE.with_loss(0.3)));
     transfer(&mut net, owner, at, "key", 20_000);
     net.take_events(at);
     net.set(owner, "key", &"y".repeat(20_000));
@@ -202,7 +202,7 @@ fn large_value_replaces_the_old_one_at_once() {
 #[ignore = "slow"]
 fn long_transfer_passes_a_path_with_a_small_mtu() {
     for mtu in [1_200, 1_240] {
-        let (mut net, owner, at) = pair(Faults { largest: Some(mtu - 48), ..Faults::NONE });
+        let (mut net, owner, at) = pair(Faults::NONE.with_largest(mtu - 48));
         transfer(&mut net, owner, at, "short", 60_000);
         assert_eq!(net.statistics().lost, 0);
         (0..2_000).for_each(|n| _ = net.set(owner, &format!("key{n}"), &"x".repeat(100)));
@@ -231,7 +231,7 @@ fn members_with_different_datagram_sizes_exchange_everything() {
 /// A delta that overtakes an earlier one has to wait. Its TTLs run meanwhile.
 #[test]
 fn ttls_run_while_entries_wait_for_earlier_ones() {
-    let (mut net, owner, at) = pair(far(Faults { loss: 0.2, ..Faults::NONE }));
+    let (mut net, owner, at) = pair(far(Faults::NONE.with_loss(0.2)));
     let keys: Vec<String> = (0..300).map(|n| format!("key{n}")).collect();
     for key in &keys {
         net.set_with_ttl(owner, key, &"x".repeat(500), secs(30));
@@ -382,7 +382,7 @@ fn stalled_transfer_hides_nothing() {
 fn newcomers_receive_maps_at_once() -> TestResult {
     for nodes in [1, 8] {
         let (mut sim, nodes) = settled_cluster(41, nodes)?;
-        *sim.faults() = Faults { delay: ms(1)..Duration::from_micros(1_001), ..Faults::NONE };
+        *sim.faults() = Faults::NONE.with_delay(ms(1)..Duration::from_micros(1_001));
         for n in 0..20 {
             sim.set(nodes[0], &format!("key{n}"), &"v".repeat(700))?;
         }

@@ -87,7 +87,7 @@ fn ttl_does_not_start_again_at_each_hop() {
     net.cut(&peers[..1], &peers[2..]);
     net.cut(&peers[..2], &peers[3..]);
     net.cut(&peers[..3], &peers[4..]);
-    *net.faults() = Faults { delay: ms(200)..ms(300), ..Faults::NONE };
+    *net.faults() = Faults::NONE.with_delay(ms(200)..ms(300));
     net.cut(&[peers[3]], &[peers[4]]);
     let set = net.now();
     net.set_with_ttl(peers[0], "brief", "x", secs(20));

@@ -19,12 +19,10 @@ fn update_is_whole_with_any_mix_of_datagram_sizes() {
 
 #[test]
 fn update_is_whole_despite_loss_and_reordering() {
-    let faults = Faults {
-        duplication: 0.1,
-        reordering: 0.2,
-        reordering_delay: secs(0.2),
-        ..distant(0.02, 0.2)
-    };
+    let faults = distant(0.02, 0.2)
+        .with_duplication(0.1)
+        .with_reordering(0.2)
+        .with_reordering_delay(secs(0.2));
     for sizes in [[1_400, 576, 1_400], [576, 700, 576]] {
         updates_stay_whole(sizes, &faults, |builder| builder);
     }
@@ -53,7 +51,7 @@ fn many_updates_stay_whole_while_a_member_catches_up() {
     }
     sim.run_for(secs(1.0));
     sim.heal();
-    sim.set_faults(Faults { largest: Some(576), ..distant(0.05, 0.2) });
+    sim.set_faults(distant(0.05, 0.2).with_largest(576));
     let has_arrived = sim.run_until(secs(60.0), || {
         let count = reader.entries(owner.addr()).len();
         assert_eq!(count % 2, 0);
@@ -104,7 +102,7 @@ fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
     sim.run_for(secs(30.0));
     sim.heal();
     // Without jitter the deltas arrive in order, so none of them waits for another.
-    sim.set_faults(Faults { delay: secs(0.05)..secs(0.05), ..Faults::NONE });
+    sim.set_faults(Faults::NONE.with_delay(secs(0.05)..secs(0.05)));
     let has_arrived = sim.run_until(secs(60.0), || {
         let rounds = ["u/00", "u/01"].map(|key| stored_round(&reader, &owner, key));
         assert_eq!(rounds[0], rounds[1]);
@@ -161,7 +159,7 @@ fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builde
 /// Drops every datagram that is too large for its sender or for its receiver.
 fn limit_paths(sim: &Sim, nodes: &[Node], sizes: [usize; 3]) {
     for (node, size) in nodes.iter().zip(sizes) {
-        sim.add_faults(Scope::Node(node.addr()), Faults { largest: Some(size), ..Faults::NONE });
+        sim.add_faults(Scope::Node(node.addr()), Faults::NONE.with_largest(size));
     }
 }
 
