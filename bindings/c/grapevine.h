@@ -165,8 +165,8 @@ int gv_join_seeds(gv_node *node, const char *const *seeds, int timeout);
 /*
  * Leaves the cluster and stops the node: the other members report it as left, not as failed. Calls
  * under way get `timeout` to finish, less a quarter or a second; a negative one stands for a minute.
- * If the program reads no call for a second, those that wait fail over. Fails with "leave_unconfirmed" if too
- * few members have confirmed in time; the node has stopped anyway.
+ * If the program reads no call for a second, those that wait fail over. Fails with
+ * "leave_unconfirmed" if too few members have confirmed in time; the node has stopped anyway.
  */
 int gv_leave(gv_node *node, int timeout);
 

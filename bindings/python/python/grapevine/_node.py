@@ -252,7 +252,8 @@ class Node:
     def leave(self, timeout: float = 5) -> None:
         """Answers the calls under way, and leaves the cluster: others do not report a failure.
 
-        Fails with "leave_unconfirmed" if too few members have confirmed; the node has stopped anyway.
+        Fails with "leave_unconfirmed" if too few members have confirmed; the node has stopped
+        anyway.
         An attached node only withdraws its own offers, and is closed. The agent stays a member.
         """
         if isinstance(self._member, _native.Member):

@@ -224,7 +224,7 @@ fn try_set_accepts_all_that_the_cluster_passes_on() {
 
 /// The writer sends only the ids of its values, so the backlog is at the readers.
 #[test]
-fn try_set_slows_down_to_the_pace_of_the_readers() {
+fn cautious_writer_slows_down_to_the_pace_of_the_readers() {
     let (mut sim, nodes) = cluster(3, 0, Config::default());
     sim.faults().bytes_per_second = Some(100_000);
     for n in 0..400 {
