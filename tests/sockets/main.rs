@@ -15,6 +15,7 @@ mod handles;
 mod health;
 mod harness;
 mod maps;
+mod memory_network;
 mod discovery;
 
 use harness::*;

@@ -66,17 +66,19 @@ impl MemoryNetwork {
         Self::default()
     }
 
-    /// Creates a transport on the next free port of 127.0.0.1.
+    /// Creates a transport on the next free port of 10.0.0.1.
     ///
     /// # Errors
     /// [`io::ErrorKind::AddrInUse`] if all ports are taken.
     pub fn bind_any(&self) -> io::Result<Arc<dyn Transport>> {
-        self.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+        self.bind(SocketAddr::from((Ipv4Addr::new(10, 0, 0, 1), 0)))
     }
 
     /// Creates a transport with any address that you like, for example to restart a node at its old
     /// one. Port 0 stands for the next free port. The address is free again once the transport and
     /// all handles of its node are dropped.
+    ///
+    /// As on a real network, nodes on loopback addresses can only form a cluster with each other.
     ///
     /// # Errors
     /// [`io::ErrorKind::AddrInUse`] if the address is taken, and

@@ -70,6 +70,8 @@ pub enum Rule {
     EventsMatchFind,
     /// A table of entries that is kept from a watch equals `find`, by name and by address.
     WatchMatchesFind,
+    /// `find_key`, `members_with_entries` and filters agree with `find`.
+    SearchesAgree,
     /// A member's name and initial keys can be read when it is reported alive.
     MembersArriveWhole,
     /// Nobody is reported alive long after its process has ended.

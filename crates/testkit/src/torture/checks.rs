@@ -77,6 +77,9 @@ impl Run<'_> {
         });
         let lost =
             lost.map(|it| format!("{it:?} was not reported gone, but has no entries or shards"));
+        let disagreement =
+            search_that_differs(node, &found).map(|search| format!("{search} differs from find"));
+        self.check(Rule::SearchesAgree, id, disagreement);
         self.check(Rule::IncidentsAreCounted, id, miscounted);
         self.check(Rule::RestartsKeepEntries, id, lost);
         self.check(Rule::EventsMatchMembers, id, members);
@@ -560,6 +563,26 @@ fn has_entry(node: &Node, entry: &Entry) -> bool {
     let held = node.entry(entry.peer, &entry.key);
     let is_same = |held: Entry| held.version == entry.version && held.value == entry.value;
     held.is_some_and(|held| entry.key.starts_with(write_loop::PREFIX) || is_same(held))
+}
+
+/// Names a search that disagrees with `found`, the result of `find("")`.
+fn search_that_differs(node: &Node, found: &[Entry]) -> Option<&'static str> {
+    let with_key_a: Vec<Entry> = found.iter().filter(|it| &*it.key == "a").cloned().collect();
+    if node.find_key("a") != with_key_a {
+        return Some("find_key");
+    }
+    let mut members = node.members_with_entries(&MemberFilter::alive(), "");
+    members.retain(|(member, _)| !member.duplicate);
+    members.sort_by_key(|(member, _)| member.peer);
+    if !members.iter().flat_map(|(_, entries)| entries).eq(found) {
+        return Some("members_with_entries");
+    }
+    let value = &with_key_a.first()?.value;
+    let filter = MemberFilter::alive().with_value("a", value.clone());
+    let mut selected = node.owners("any key", usize::MAX, &filter);
+    selected.sort();
+    let expected = with_key_a.iter().filter(|entry| entry.value == *value);
+    (!expected.map(|entry| entry.peer).eq(selected)).then_some("a filter by value")
 }
 
 /// Describes a member of whose last update a node has only a part.

@@ -9,7 +9,7 @@ use crate::torture::coverage::Operation;
 use crate::torture::plan::{log_uniform, pick};
 use crate::torture::run::{Action, Run};
 
-const KEYS: [&str; 8] = ["a", "b", "c", "d", "ключ", "service/web", "service/db", "load"];
+const KEYS: [&str; 8] = ["a", "b", "c", "longest", "ключ", "service/web", "service/db", "load"];
 /// These keys are only ever written together, by `update`, and with the same value.
 pub(super) const GROUP: [&str; 3] = ["group/a", "group/m", "group/z"];
 
@@ -27,7 +27,8 @@ impl Run<'_> {
             // An impatient operator asks whether a step is safe without thinking about it.
             return self.check_key_step(id, self.members[member].key_step + rng.u8(1..=2));
         }
-        let operation = operate(&self.processes[id].node, rng);
+        let key_bytes = self.torture.deployment.config.limits.key_bytes;
+        let operation = operate(&self.processes[id].node, key_bytes, rng);
         self.count(operation);
     }
 
@@ -43,8 +44,12 @@ impl Run<'_> {
 
 /// Mostly writes small values under a few keys. Errors are ignored, because the map may be full
 /// and the network overloaded.
-fn operate(node: &Node, rng: &mut Rng) -> Operation {
-    let key = pick(rng, KEYS);
+fn operate(node: &Node, key_bytes: usize, rng: &mut Rng) -> Operation {
+    let longest = |key: &str| format!("{key:_<key_bytes$}");
+    let key = &match pick(rng, KEYS) {
+        "longest" => longest("small"),
+        other => other.to_owned(),
+    };
     match rng.u8(0..24) {
         0..7 => {
             let _ = node.set(key, &rng.u8(0..4));
@@ -55,7 +60,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
             Operation::TrySet
         }
         8..10 => {
-            let _ = node.set("large", &vec![rng.u8(..); rng.usize(1_000..20_000)]);
+            let _ = node.set(&longest("large"), &vec![rng.u8(..); rng.usize(1_000..20_000)]);
             Operation::Set
         }
         10..14 => {

@@ -6,6 +6,7 @@ mod large_state;
 mod load;
 mod reading;
 mod rumors;
+mod searching;
 mod traffic;
 mod transfers;
 mod ttls;
