@@ -135,6 +135,7 @@
 //! - Hayashibara, Défago, Yared, Katayama: "The φ Accrual Failure Detector", 2004.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 #![warn(missing_docs)]
 // Under shuttle, the functions in `support` take the private threads and locks of the model.
 #![cfg_attr(all(test, shuttle), allow(private_interfaces))]

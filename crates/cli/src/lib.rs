@@ -9,6 +9,7 @@
 // It talks over Unix sockets.
 #![cfg(unix)]
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 // No input may cause a panic. `println` panics if standard output is closed.
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]

@@ -4,6 +4,7 @@
 //! A Rust application needs this crate only to read [`settings`] from a file or a command line.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 #![warn(missing_docs)]
 // No input may cause a panic. `println` panics if standard output is closed.
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]

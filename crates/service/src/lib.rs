@@ -37,6 +37,7 @@
 //! - `encryption` (default): calls are encrypted whenever the node has a keyring.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::needless_for_each))]
 #![warn(missing_docs)]
 // No input may cause a panic. `println` panics if standard output is closed.
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]

@@ -170,10 +170,7 @@ impl Liar {
     fn repeat(&mut self, to: SocketAddr, outbox: &mut Outbox) {
         let Some((from, datagram)) = self.rng.choice(&self.recorded).cloned() else { return };
         let to = if self.rng.bool() { from } else { to };
-        match self.rng.bool() {
-            true => outbox.send_as(from, to, datagram),
-            false => outbox.send(to, datagram),
-        }
+        if self.rng.bool() { outbox.send_as(from, to, datagram) } else { outbox.send(to, datagram) }
     }
 
     /// Sends a random message in the name of another member.
@@ -213,9 +210,10 @@ impl Liar {
             _ => Message::Rumor(Rumor { id: id as u16, records: &records, ..Rumor::default() }),
         };
         let datagram = self.encode_as(run, to, &message);
-        match self.rng.bool() {
-            true => outbox.send_as(other.peer.socket_addr(), to, datagram),
-            false => outbox.send(to, datagram),
+        if self.rng.bool() {
+            outbox.send_as(other.peer.socket_addr(), to, datagram)
+        } else {
+            outbox.send(to, datagram)
         }
     }
 

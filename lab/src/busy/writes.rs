@@ -83,9 +83,12 @@ impl<'a> Run<'a> {
         let value = Value::encode(&format!("{content:0width$}")).unwrap();
         let size = key.len() + value.as_bytes().len() + OWNER_AND_VERSION;
         let ttl = Some(Duration::from_millis(settings.number("ttl", 0))).filter(|t| !t.is_zero());
-        let version = self.net.call(node, |core, now, out| match settings.has("try") {
-            true => core.try_set(now, &key, value, None, out),
-            false => core.set(now, &key, value, ttl.map(|ttl| now + ttl), out),
+        let version = self.net.call(node, |core, now, out| {
+            if settings.has("try") {
+                core.try_set(now, &key, value, None, out)
+            } else {
+                core.set(now, &key, value, ttl.map(|ttl| now + ttl), out)
+            }
         });
         match version {
             Some(Ok(version)) if version == count + 2 => {

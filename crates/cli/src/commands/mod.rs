@@ -200,7 +200,9 @@ fn aligned(rows: &[Vec<Cell>]) -> Vec<String> {
     let mut lines = table::lines(rows);
     // `anstream::stdout` would also remove escapes from the value that `get` prints unchanged.
     if AutoStream::choice(&io::stdout()) == ColorChoice::Never {
-        lines.iter_mut().for_each(|line| *line = strip_str(line).to_string());
+        for line in lines.iter_mut() {
+            *line = strip_str(line).to_string();
+        }
     }
     lines
 }

@@ -58,7 +58,7 @@ fn values_mean_the_same() {
     let (node, agent) = (Node::builder().start().unwrap(), Agent::start(&[]));
     let mut talk = agent.connect();
     for row in rows("values") {
-        node.set("k", &grapevine_embed::value_from_json(&row.json).unwrap()).unwrap();
+        node.set("k", grapevine_embed::value_from_json(&row.json).unwrap()).unwrap();
         talk.send(format!("{{\"do\": \"set\", \"key\": \"k\", \"value\": {}}}\n", row.json));
         assert_eq!(talk.reply()["ok"], true, "{row:?}");
         assert_both_have(&row, &node, &agent);

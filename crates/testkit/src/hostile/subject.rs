@@ -106,9 +106,10 @@ impl Subject {
     /// Hands over a datagram, and checks the effects. `addressed` to this node, if not on first
     /// contact.
     pub fn receive(&mut self, from: SocketAddr, datagram: &[u8], is_first_contact: bool) {
-        let datagram = match is_first_contact {
-            true => datagram.to_vec(),
-            false => self.net.addressed(self.me, from, datagram),
+        let datagram = if is_first_contact {
+            datagram.to_vec()
+        } else {
+            self.net.addressed(self.me, from, datagram)
         };
         // Each call also sends what is due, which would count as an answer to this datagram.
         if self.net.node(self.me).next_gossip() <= self.net.local(self.me) {

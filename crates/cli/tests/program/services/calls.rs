@@ -232,12 +232,13 @@ fn idempotent_call_moves_when_its_provider_crashes() {
         }
         fs::write(folder.path().join("go"), "").unwrap();
         let reply = talk.reply();
-        match idempotent {
-            true => assert_eq!(reply["result"], json!([left])),
-            false => assert!(
+        if idempotent {
+            assert_eq!(reply["result"], json!([left]))
+        } else {
+            assert!(
                 refusal("connection_lost", &reply).contains("the action may have run"),
                 "{reply}"
-            ),
+            )
         }
     }
 }

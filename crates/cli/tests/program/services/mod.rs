@@ -21,9 +21,10 @@ use crate::harness::{Agent, Conversation, LONG, is_keyed, until};
 /// Starts an agent that accepts calls, and answers them with these commands.
 fn serving(commands: &[&str], args: &[&str]) -> Agent {
     let serve = commands.iter().flat_map(|command| ["--serve", command]);
-    let listen: &[&str] = match is_keyed() {
-        true => &["--listen", "127.0.0.1:0", "--listen-plain", "127.0.0.1:0"],
-        false => &["--listen", "127.0.0.1:0"],
+    let listen: &[&str] = if is_keyed() {
+        &["--listen", "127.0.0.1:0", "--listen-plain", "127.0.0.1:0"]
+    } else {
+        &["--listen", "127.0.0.1:0"]
     };
     let args: Vec<&str> = listen.iter().copied().chain(serve).chain(args.iter().copied()).collect();
     Agent::start(&args)

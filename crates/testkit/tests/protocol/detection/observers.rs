@@ -119,9 +119,10 @@ fn halves_that_meet_again_cause_no_false_failure() {
         let nodes = net.cluster(size, config());
         net.run_for(secs(20));
         let (left, right) = nodes.split_at(size / 2);
-        match is_pause {
-            true => left.iter().for_each(|node| net.pause(*node)),
-            false => net.cut(left, right),
+        if is_pause {
+            left.iter().for_each(|node| net.pause(*node))
+        } else {
+            net.cut(left, right)
         }
         net.run_for(secs(30));
         let failed =
@@ -137,9 +138,10 @@ fn halves_that_meet_again_cause_no_false_failure() {
             net.run_for(secs(10));
         }
         nodes.iter().for_each(|node| drop(net.take_events(*node)));
-        match is_pause {
-            true => left.iter().for_each(|node| net.resume(*node)),
-            false => net.heal(),
+        if is_pause {
+            left.iter().for_each(|node| net.resume(*node))
+        } else {
+            net.heal()
         }
         let took = net.settle();
         assert!(took < secs(5), "{size}, pause {is_pause}: {took:?}");

@@ -1,7 +1,7 @@
 //! Finding the cluster: seeds that restart or are gone, unreliable DNS, and remembered peers.
 
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::sim::{DnsFaults, Faults, Sim};
+use grapevine::sim::{DnsFaults, Sim};
 use grapevine::{Health, Limits, MemberFilter, Node};
 use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::nodes::*;

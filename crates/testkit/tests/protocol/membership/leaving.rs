@@ -68,13 +68,14 @@ fn ack_of_an_older_rumor_does_not_confirm_the_leave() {
     let rumor = sent
         .iter()
         .find(|datagram| matches!(Message::decode(datagram), Ok((_, Message::Rumor(_)))));
-    let answers = match grapevine_testkit::keyed::is_keyed() {
-        true => Vec::new(),
-        false => net.hand_as_it_is(
+    let answers = if grapevine_testkit::keyed::is_keyed() {
+        Vec::new()
+    } else {
+        net.hand_as_it_is(
             nodes[1],
             nodes[0].socket_addr(),
             rumor.expect("a change is sent at once"),
-        ),
+        )
     };
     net.cut(&[nodes[0]], &[nodes[1]]);
     net.leave(nodes[0]);

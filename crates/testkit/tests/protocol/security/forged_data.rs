@@ -419,9 +419,10 @@ fn two_clusters_with_different_names_never_merge() {
             .filter(|at| net.count(**at, |event| matches!(event, Event::WrongCluster { .. })) > 0)
             .count()
     };
-    match is_keyed() {
-        false => assert!(warned(&ours) >= 1 && warned(&theirs) >= 3, "both sides notice"),
-        true => assert_eq!((warned(&ours), warned(&theirs)), (0, 0), "strangers learn nothing"),
+    if !is_keyed() {
+        assert!(warned(&ours) >= 1 && warned(&theirs) >= 3, "both sides notice")
+    } else {
+        assert_eq!((warned(&ours), warned(&theirs)), (0, 0), "strangers learn nothing")
     }
 }
 

@@ -33,13 +33,11 @@ fn junk_is_counted_by_reason_and_changes_nothing() {
     send(&grapevine_testkit::forge::raw(&[127, 0, 0, 1, 0, 1], 77, &[]));
     send(&grapevine_testkit::forge::raw(&[127, 0, 0, 1, 0, 1], 1, &[0xc1]));
     send(&foreign.rumor(&[]));
-    let expected = match is_keyed() {
-        // Plain datagrams are refused before they are decoded.
-        true => {
-            [(Refusal::UnknownProtocol, 3), (Refusal::UnknownVersion, 1), (Refusal::Unencrypted, 4)]
-                .to_vec()
-        }
-        false => [
+    let expected = if is_keyed() {
+        [(Refusal::UnknownProtocol, 3), (Refusal::UnknownVersion, 1), (Refusal::Unencrypted, 4)]
+            .to_vec()
+    } else {
+        [
             (Refusal::UnknownProtocol, 3),
             (Refusal::Checksum, 1),
             (Refusal::UnknownVersion, 1),
@@ -47,7 +45,7 @@ fn junk_is_counted_by_reason_and_changes_nothing() {
             (Refusal::Malformed, 1),
             (Refusal::WrongCluster, 1),
         ]
-        .to_vec(),
+        .to_vec()
     };
     for (reason, count) in expected {
         until(reason.as_str(), || node.stats().refused.get(reason) == count);

@@ -26,12 +26,9 @@ proptest! {
     ) {
         let mut net = Net::new(seed);
         net.tap();
-        let addr = |n: u16| match ipv6 {
-            true => PeerAddr::from(SocketAddr::from((
-                Ipv6Addr::new(0xfd00, 1, 2, 3, 4, 5, 6, n), 9_000,
-            ))),
-            false => PeerAddr::from(SocketAddr::from(([10, 3, 0, n as u8], 9_000))),
-        };
+        let addr = |n: u16| if ipv6 { PeerAddr::from(SocketAddr::from((
+            Ipv6Addr::new(0xfd00, 1, 2, 3, 4, 5, 6, n), 9_000,
+        ))) } else { PeerAddr::from(SocketAddr::from(([10, 3, 0, n as u8], 9_000))) };
         let config = with!(Config { max_datagram, cluster, seeds: vec![addr(0).to_string()], ..config() });
         for n in 0..nodes {
             net.start_at(addr(n), config.clone(), 0);
