@@ -26,7 +26,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
     let watch = node.watch("service/web");
-    let (leaving, is_ending) = (node.clone(), Arc::new(AtomicBool::new(false)));
+    let leaving = node.clone();
+    let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;
     }

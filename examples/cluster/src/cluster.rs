@@ -135,7 +135,8 @@ impl Cluster {
         let (sender, results) = mpsc::channel();
         thread::scope(|scope| {
             for member in &self.members {
-                let (sender, check) = (sender.clone(), &check);
+                let sender = sender.clone();
+                let check = &check;
                 scope.spawn(move || {
                     let seen = member.node.wait_until(timeout, |node| check(node).is_ok());
                     let result = if seen { Ok(()) } else { check(&member.node) };

@@ -126,14 +126,17 @@ fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
             .map(Node::stats)
             .fold((0, 0), |sum, stats| (sum.0 + stats.datagrams_sent, sum.1 + stats.bytes_sent))
     };
-    let (start, before, count) = (Instant::now(), sent(), cluster.members.len() as u32);
+    let start = Instant::now();
+    let before = sent();
+    let count = cluster.members.len() as u32;
     for round in 1..=ROUNDS {
         for node in nodes() {
             thread::sleep(Duration::from_millis(200) / count);
             node.set("load", &round.to_string()).map_err(|error| error.to_string())?;
         }
     }
-    let (node_seconds, after) = (start.elapsed().as_secs_f64() * f64::from(count), sent());
+    let node_seconds = start.elapsed().as_secs_f64() * f64::from(count);
+    let after = sent();
     let last = ROUNDS.to_string();
     let has_all = |node: &Node| {
         nodes().try_for_each(|owner| sees_value(node, owner.addr(), "load", Some(&last)))
@@ -152,7 +155,8 @@ fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
 /// Nodes send each other the remaining time, so each has a deadline on its own clock.
 fn set_key_with_ttl(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let Member { name, node: late, .. } = cluster.late();
-    let (peer, deadline) = (late.addr(), Instant::now() + TTL);
+    let peer = late.addr();
+    let deadline = Instant::now() + TTL;
     let set =
         || late.set_with("offer", "today only", SetOptions::new().ttl(deadline - Instant::now()));
     let read = |node: &Node| sees_value(node, peer, "offer", Some("today only"));
@@ -186,7 +190,9 @@ fn restart_with_another_map(cluster: &mut Cluster, screen: &mut Screen) -> Resul
     let others = cluster.members.len() - 1;
     write_first_map(cluster, place, screen)?;
     let Member { name, node, .. } = &cluster.members[place];
-    let (name, peer, old) = (name.clone(), node.addr(), Map::seen_by(node, node.addr()));
+    let name = name.clone();
+    let peer = node.addr();
+    let old = Map::seen_by(node, node.addr());
 
     let start = Instant::now();
     cluster.restart(place, |builder| {

@@ -59,7 +59,9 @@ pub fn check_events(
     killed: PeerAddr,
     screen: &Screen,
 ) -> Result<(), String> {
-    let (mut expiries, mut leaves, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    let mut expiries = Vec::new();
+    let mut leaves = Vec::new();
+    let mut failures = Vec::new();
     cluster.gather_events();
     for (name, event) in &cluster.log {
         match event {
@@ -78,7 +80,8 @@ pub fn check_events(
     once_each("the key expired", &expiries, nodes)?;
     once_each("a node left", &leaves, nodes - 1)?;
     once_each("a node failed", &failures, nodes - 2)?;
-    let (leaves, failures) = (leaves.len(), failures.len());
+    let leaves = leaves.len();
+    let failures = failures.len();
     screen.print(&format!(
         "\neach event was reported once by each node: {nodes} expiries, {leaves} leaves, \
          {failures} failures"
@@ -91,13 +94,17 @@ fn once_each(what: &str, names: &[&String], nodes: usize) -> Result<(), String> 
     if names.len() == nodes && different.len() == nodes {
         return Ok(());
     }
-    let (reports, by) = (names.len(), different.len());
+    let reports = names.len();
+    let by = different.len();
     Err(format!("{what}: reported {reports} times by {by} nodes; expected once by each of {nodes}"))
 }
 
 /// Prints the traffic of the running nodes. Returns an error if they refused datagrams.
 pub fn check_traffic(cluster: &Cluster, screen: &Screen) -> Result<(), String> {
-    let (mut datagrams, mut bytes, mut dropped, mut late) = (0.0, 0.0, 0, 0);
+    let mut datagrams = 0.0;
+    let mut bytes = 0.0;
+    let mut dropped = 0;
+    let mut late = 0;
     for Member { name, node, started, .. } in &cluster.members {
         let stats = node.stats();
         let seconds = started.elapsed().as_secs_f64();
