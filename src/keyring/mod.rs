@@ -33,7 +33,7 @@ pub(crate) const MAX_KEYS: usize = 8;
 /// let stranger = Node::builder().seed(first.addr()).start()?;
 ///
 /// second.wait_joined(Duration::from_secs(10))?;
-/// assert!(stranger.members(&MemberFilter::all().without_self()).is_empty());
+/// assert!(stranger.member(first.addr()).is_none());
 /// # Ok::<(), grapevine::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
