@@ -302,8 +302,8 @@ impl EventFilter {
     ///
     /// The state is an [`Event::PeerAlive`] for each live peer, and an [`Event::Update`] for each
     /// entry that [`Node::find`](crate::node::Node::find) returns. It follows again after
-    /// [`Event::Missed`]. The entries of a peer also follow when it is alive again. An update may
-    /// be reported twice.
+    /// [`Event::Missed`], so clear your table then. The entries of a peer also follow when it is
+    /// alive again. An update may be reported twice.
     #[must_use]
     pub fn with_current_state(mut self) -> Self {
         self.wants_current_state = true;

@@ -8,6 +8,9 @@ use crate::value::{IntoValue, Value};
 /// Selects members for [`Node::members`](crate::node::Node::members) and
 /// [`Node::owners`](crate::node::Node::owners). A member has to meet all conditions.
 ///
+/// During a name conflict, `members` also lists the [duplicate](crate::member::Member::duplicate),
+/// so that you can see it. `owners` never picks one.
+///
 /// ```
 /// use grapevine::{MemberFilter, Node};
 ///
@@ -74,7 +77,7 @@ impl MemberFilter {
     /// Keeps only the members whose key has this value.
     ///
     /// The encoded values are compared. So `80_u16` equals `80_i64`, but not `80.0` or `"80"`, and
-    /// the order of the fields in a map matters.
+    /// the order of the fields in a map matters. Pass a [`Value`] itself, not a reference to it.
     pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
         self.and(Condition::HasValue { key: key.into(), value: value.into_value().ok() })
     }

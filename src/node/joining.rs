@@ -31,8 +31,9 @@ impl Node {
         self.wait_for_join(None, timeout)
     }
 
-    /// Joins the cluster of other seeds than those of the settings, and waits like [`Node::wait_joined`].
-    /// If this node has peers already, the two clusters merge.
+    /// Joins the cluster of these seeds, and waits until this node has its state, for at most
+    /// `timeout`. If this node has peers already, the two clusters merge. One of the seeds has to
+    /// answer, even if this node is among them.
     ///
     /// Seeds are written as for [`Config::seeds`](crate::config::Config::seeds). They are contacted
     /// only until the call returns. Without any, this is [`Node::wait_joined`].

@@ -258,7 +258,7 @@ impl Security<'_> {
     ///
     /// node.security().set_keyring(Some(Keyring::new(SecretKey::generate()?)))?;
     /// assert!(reader.version() > before);
-    /// assert_eq!(reader.keyring(), node.keyring());
+    /// assert_eq!(reader.keyring(), node.security().keyring());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn keyring_reader(&self) -> KeyringReader {

@@ -77,7 +77,8 @@ pub struct Node {
 
 /// A handle that doesn't keep its node running. [`Node::downgrade`] creates one.
 ///
-/// Give it to background threads, which should end with the node rather than keep it alive.
+/// Give it to background threads that shouldn't keep the node alive. While other handles exist, it
+/// can be upgraded even if the node has stopped; [`Node::ensure_running`] tells you that.
 ///
 /// ```
 /// let node = grapevine::Node::builder().start()?;

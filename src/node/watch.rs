@@ -52,6 +52,8 @@ pub struct Watch {
 impl Node {
     /// Reports the entries that [`find`](Node::find) returns now, and then every change of them.
     ///
+    /// `prefix` also matches longer keys, so a table needs both the member and the key.
+    ///
     /// ```
     /// use grapevine::{Change, Node};
     /// use std::collections::BTreeMap;
@@ -59,19 +61,20 @@ impl Node {
     /// let node = Node::builder().start()?;
     /// node.set("service/web", "10.0.0.7:80")?;
     ///
-    /// let watch = node.watch("service/web");
+    /// let watch = node.watch("service/");
     /// let mut addresses = BTreeMap::new();
     /// # node.stop();
     /// for change in watch.iter() {
     ///     match change {
     ///         Change::Added(entry) | Change::Updated(entry) => {
-    ///             addresses.insert(entry.peer, entry.value.decode::<String>()?);
+    ///             let address: String = entry.decode()?;
+    ///             addresses.insert((entry.peer, entry.key), address);
     ///         }
-    ///         Change::Removed(entry) => drop(addresses.remove(&entry.peer)),
+    ///         Change::Removed(entry) => drop(addresses.remove(&(entry.peer, entry.key))),
     ///     }
-    ///     println!("web servers: {addresses:?}");
+    ///     println!("services: {addresses:?}");
     /// }
-    /// # assert_eq!(addresses[&node.addr()], "10.0.0.7:80");
+    /// # assert_eq!(addresses[&(node.addr(), "service/web".into())], "10.0.0.7:80");
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch {

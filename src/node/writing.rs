@@ -13,6 +13,9 @@ impl Node {
     /// The call returns before the other members have the value. Nothing is sent if the key already
     /// has this value.
     ///
+    /// `value` is a reference to anything that implements `Serialize`. To copy a [`Value`], pass it
+    /// without a reference; see [`IntoValue`].
+    ///
     /// ```
     /// let node = grapevine::Node::builder().start()?;
     /// node.set("service/web", "10.0.0.7:80")?;
@@ -86,7 +89,7 @@ impl Node {
     /// Sets and deletes several small keys atomically: no member sees only some of the changes.
     ///
     /// The keys and the encoded values may take up to 800 bytes together, with 12 added for each
-    /// key. If one value changes, all keys get new versions and events.
+    /// key. If one value changes, all keys get new versions and events. None of them keeps a TTL.
     ///
     /// Always write these keys together. If one of them is written alone later, a member that
     /// catches up may see the others first, as with separate writes.

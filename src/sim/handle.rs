@@ -119,7 +119,7 @@ impl Sim {
     /// let second = sim.start(Node::builder().seed("gossip.example"))?;
     /// assert!(second.wait_joined(Duration::from_secs(10)).is_err());
     ///
-    /// sim.set_hostname("gossip.example", [first.addr().addr().ip()]);
+    /// sim.set_hostname("gossip.example", [first.local_addr().ip()]);
     /// second.wait_joined(Duration::from_secs(10))?;
     /// # Ok::<(), grapevine::Error>(())
     /// ```
