@@ -221,7 +221,7 @@ pub struct Limits {
     ///
     /// There may be as many tombstones. Beyond that, the oldest are dropped early.
     pub keys: usize,
-    /// The length of a key in bytes, 1 to 256. Default 256.
+    /// The length of a key in bytes, 32 to 256. Default 256. The library's own keys count too.
     pub key_bytes: usize,
     /// The encoded size of a value in bytes, 1 to 16 MiB. Default 64 KiB.
     pub value_bytes: usize,
@@ -292,7 +292,7 @@ impl Config {
         let limits = &self.limits;
         in_range("limits.peers", limits.peers, 1, 65_536)?;
         in_range("limits.keys", limits.keys, 1, 1 << 20)?;
-        in_range("limits.key_bytes", limits.key_bytes, 1, 256)?;
+        in_range("limits.key_bytes", limits.key_bytes, 32, 256)?;
         in_range("limits.value_bytes", limits.value_bytes, 1, 16 << 20)?;
         in_range("limits.map_bytes", limits.map_bytes, 1 << 10, at_most(4 << 30))?;
         in_range("limits.total_bytes", limits.total_bytes, 1 << 10, at_most(1 << 40))?;

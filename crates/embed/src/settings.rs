@@ -128,7 +128,7 @@ impl Setting {
             "How long an isolated node keeps its peers alive, 0 to 1000 intervals.";
         "limits.peers", node.limits.peers: usize, "The most peers, 1 to 65536.";
         "limits.keys", node.limits.keys: usize, "The most keys of one member, 1 to 1048576.";
-        "limits.key_bytes", node.limits.key_bytes: usize, "The longest key in bytes, 1 to 256.";
+        "limits.key_bytes", node.limits.key_bytes: usize, "The longest key in bytes, 32 to 256.";
         "limits.value_bytes", node.limits.value_bytes: usize,
             "The largest value in bytes, 1 to 16 MiB.";
         "limits.map_bytes", node.limits.map_bytes: usize,
