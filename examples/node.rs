@@ -33,10 +33,11 @@ fn run() -> Result<(), Box<dyn error::Error>> {
                 drop(node.set(key, &json(value)).inspect_err(|error| println!("{error}")))
             }
             ["get"] => print_entries(&node),
-            ["peers"] => node
-                .members(&MemberFilter::all().without_self())
-                .iter()
-                .for_each(|p| println!("{} {}", p.peer, p.state)),
+            ["peers"] => {
+                for member in node.members(&MemberFilter::all().without_self()) {
+                    println!("{} {}", member.peer, member.state);
+                }
+            }
             ["quit"] => break,
             _ => println!("{HELP}"),
         }
@@ -66,9 +67,9 @@ fn json(text: &str) -> serde_json::Value {
 }
 
 fn print_entries(node: &Node) {
-    node.find("")
-        .iter()
-        .for_each(|entry| println!("{} has {} = {}", entry.peer, entry.key, entry.value));
+    for entry in node.find("") {
+        println!("{} has {} = {}", entry.peer, entry.key, entry.value);
+    }
 }
 
 fn print_event(event: Event) {

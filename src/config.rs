@@ -34,8 +34,9 @@ pub struct Config {
     /// The name of this node: 1 to 253 bytes of letters, digits and ASCII punctuation. Default:
     /// none, and its address serves as the name.
     ///
-    /// Each member needs its own; if two claim the same, the first one keeps it. A node that returns with its name at another address replaces
-    /// its failed entry, and [owns](crate::node::Node::owners) the same keys as before.
+    /// Each member needs its own; if two claim the same, the first one keeps it. A node that
+    /// returns with its name at another address replaces its failed entry, and
+    /// [owns](crate::node::Node::owners) the same keys as before.
     pub name: Option<String>,
     /// The availability zone or region that this node runs in, such as `eu-west-1a`: 1 to 32 ASCII
     /// letters, digits and punctuation marks. Default: none.
@@ -69,9 +70,9 @@ pub struct Config {
     /// none, for the first node.
     ///
     /// A host name may stand for many addresses, which are contacted in turn. It is resolved again
-    /// at each attempt to join, and later about once a minute, or once an interval while it leads to
-    /// no live member. All nodes can have the same list: a
-    /// node that finds itself in it starts the cluster if no member answers for three intervals.
+    /// at each attempt to join, and later about once a minute, or once an interval while it leads
+    /// to no live member. All nodes can have the same list: a node that finds itself in it starts
+    /// the cluster if no member answers for three intervals.
     pub seeds: Vec<String>,
     /// A file in which the node keeps up to 64 of its peers from one start to the next. Default:
     /// none.

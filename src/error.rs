@@ -125,8 +125,8 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// [`Node::wait_joined`](crate::node::Node::wait_joined) has timed out. The text says what happened at each
-    /// seed.
+    /// [`Node::wait_joined`](crate::node::Node::wait_joined) has timed out. The text says what
+    /// happened at each seed.
     #[error("cannot join the cluster: {0}")]
     NotJoined(String),
     /// A write with [`unless_overloaded`](crate::node::SetOptions::unless_overloaded) was refused,

@@ -26,9 +26,10 @@ use crate::value::{Key, Value, is_listed};
 )]
 #[non_exhaustive]
 pub enum Event {
-    /// A peer is new or has restarted. Its name is not known yet. An [`Event::Update`] follows for each of its keys, even if the value
-    /// is the same as before a restart, and an [`Event::Delete`] for each key that it no longer
-    /// has. Then [`Event::PeerAlive`] follows, unless the peer fails or leaves first.
+    /// A peer is new or has restarted. Its name is not known yet. An [`Event::Update`] follows for
+    /// each of its keys, even if the value is the same as before a restart, and an
+    /// [`Event::Delete`] for each key that it no longer has. Then [`Event::PeerAlive`] follows,
+    /// unless the peer fails or leaves first.
     ///
     /// If a peer returns with its name before its failure was detected, there is no
     /// [`Event::PeerFailed`], and it counts as alive throughout. If the new process has another
@@ -75,8 +76,9 @@ pub enum Event {
         generation: u64,
     },
     /// A peer and its map were removed, after the grace period, by
-    /// [`Node::forget`](crate::node::Node::forget), or because its name or its address has passed to
-    /// another member. This event also ends an [`Event::NewPeer`] that never showed a sign of life.
+    /// [`Node::forget`](crate::node::Node::forget), or because its name or its address has passed
+    /// to another member. This event also ends an [`Event::NewPeer`] that never showed a sign of
+    /// life.
     ///
     /// `peer` is this node itself if it turns out that another member had its name first. Its
     /// entries are reported again when the name passes to it.
@@ -191,7 +193,8 @@ pub enum Event {
     },
     /// A live peer has the name of this node. Both get this event, at most once a minute, and both
     /// stay members, but the one that had the name first keeps it, and the other one is a
-    /// [duplicate](crate::member::Member::duplicate). Give one of them another [`name`](crate::config::Config::name).
+    /// [duplicate](crate::member::Member::duplicate). Give one of them another
+    /// [`name`](crate::config::Config::name).
     #[non_exhaustive]
     NameConflict {
         /// The peer.

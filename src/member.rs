@@ -305,8 +305,8 @@ pub enum MemberState {
     /// The peer was removed together with its map, so
     /// [`Node::members`](crate::node::Node::members) doesn't list it.
     Forgotten,
-    /// The peer is new or has returned, and this node is waiting for its keys or for a sign of life.
-    /// That usually takes a few round trips.
+    /// The peer is new or has returned, and this node is waiting for its keys or for a sign of
+    /// life. That usually takes a few round trips.
     Joining,
 }
 

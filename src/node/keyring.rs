@@ -156,8 +156,8 @@ impl SecretKey {
     }
 }
 
-/// The encryption keys of a running node, and the steps that rotate them. [`Node::security`] returns
-/// it.
+/// The encryption keys of a running node, and the steps that rotate them. [`Node::security`]
+/// returns it.
 #[derive(Clone, Copy, Debug)]
 pub struct Security<'a> {
     node: &'a Node,

@@ -170,7 +170,8 @@ impl SetOptions {
 
 /// Changes that [`Node::update`] makes atomically. If a key occurs twice, the later change counts.
 ///
-/// You can also collect one from pairs of a key and an optional value, where `None` deletes the key.
+/// You can also collect one from pairs of a key and an optional value, where `None` deletes the
+/// key.
 #[derive(Debug, Default)]
 #[must_use = "pass it to `Node::update`"]
 pub struct Update {

@@ -235,7 +235,8 @@ impl Shared {
         let has_left = core.has_left();
         drop(core);
         if has_left || out.join_has_ended || out.ping_was_answered {
-            // `Node::leave`, `Node::wait_joined` and `Node::ping` wait for changes that are not events.
+            // `Node::leave`, `Node::wait_joined` and `Node::ping` wait for changes that are not
+            // events.
             self.notify();
         }
         self.send_datagrams(out);

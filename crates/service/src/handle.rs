@@ -270,10 +270,11 @@ impl Service {
         }
     }
 
-    /// Waits like [`Node::wait_joined`], and makes sure that the service knows the actions of the members.
+    /// Waits like [`Node::wait_joined`], and makes sure that the service knows the actions of the
+    /// members.
     ///
-    /// The service learns about actions in the background, so a call right after [`Node::wait_joined`] may
-    /// still fail with [`ActError::NotFound`].
+    /// The service learns about actions in the background, so a call right after
+    /// [`Node::wait_joined`] may still fail with [`ActError::NotFound`].
     ///
     /// # Errors
     /// The same as for [`Node::wait_joined`].

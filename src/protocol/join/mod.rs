@@ -1,5 +1,6 @@
-//! Finding the cluster. [`Joiner`] owns every join from its request to its end, and afterwards keeps
-//! looking for seeds and peers that are missing, because they may be the other half of the cluster.
+//! Finding the cluster. [`Joiner`] owns every join from its request to its end, and afterwards
+//! keeps looking for seeds and peers that are missing, because they may be the other half of the
+//! cluster.
 
 mod contacts;
 mod progress;
@@ -457,9 +458,9 @@ impl Joiner {
         true
     }
 
-    /// Asks for the addresses of a hostname. Only a fresh answer is safe, because an old address may
-    /// belong to another cluster by now. If DNS doesn't answer, or names more addresses than get a
-    /// turn, this node also asks for a member that it knew at one of them.
+    /// Asks for the addresses of a hostname. Only a fresh answer is safe, because an old address
+    /// may belong to another cluster by now. If DNS doesn't answer, or names more addresses than
+    /// get a turn, this node also asks for a member that it knew at one of them.
     fn look_up_seed(&mut self, cx: &mut Context, index: usize) {
         let seed = &mut self.initial.seeds[index];
         let was_answered = seed.look_up(&mut cx.out);

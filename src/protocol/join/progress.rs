@@ -175,7 +175,8 @@ impl Join {
     }
 
     pub(super) fn next_attempt(&self) -> Option<Instant> {
-        // Many nodes may start together, so the first quick attempts go on after the join has ended.
+        // Many nodes may start together, so the first quick attempts go on after the join has
+        // ended.
         let has_quick_attempts_left = self.backoff < self.interval && !self.seeds.is_empty();
         if self.is_done() && !has_quick_attempts_left {
             return None;

@@ -44,7 +44,8 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
     let has_restarted = generation > known_generation;
     let is_forgotten = member.state() == MemberState::Forgotten;
     if is_forgotten && has_restarted && !says_alive {
-        // There is nothing to report, but the record keeps an older one from bringing the peer back.
+        // There is nothing to report, but the record keeps an older one from bringing the peer
+        // back.
         let now = cx.now;
         cx.members.change(peer, |member| {
             member.restart(now, record, |_| ());

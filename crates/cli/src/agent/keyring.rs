@@ -156,8 +156,8 @@ impl Request {
         Ok(Request::Change { change, is_forced: force || name == "keyring_add" })
     }
 
-    /// The usage counts and the check of a step cover all members. Other changes can't wait, because
-    /// the agent may need them in order to join.
+    /// The usage counts and the check of a step cover all members. Other changes can't wait,
+    /// because the agent may need them in order to join.
     pub fn while_joining(&self) -> WhileJoining {
         match self {
             Request::Change { is_forced: true, .. } => WhileJoining::AnswerInPart,

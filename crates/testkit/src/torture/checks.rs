@@ -451,7 +451,8 @@ impl Run<'_> {
         facts
     }
 
-    /// The entries without a TTL that a process has of the running processes that it lists as alive.
+    /// The entries without a TTL that a process has of the running processes that it lists as
+    /// alive.
     fn facts_known_to(&self, id: usize) -> Vec<Fact> {
         let reader = &self.processes[id];
         let mut facts = Vec::new();

@@ -113,8 +113,8 @@ impl Run<'_> {
         }
     }
 
-    /// Lets the cluster idle until the detectors have forgotten the faults, and measures the traffic
-    /// of the last 20 intervals.
+    /// Lets the cluster idle until the detectors have forgotten the faults, and measures the
+    /// traffic of the last 20 intervals.
     fn check_idle_cluster(&mut self) -> Result<(), Violation> {
         let interval = self.torture.deployment.config.interval;
         if self.torture.plan.has(FaultKind::Replay) {
