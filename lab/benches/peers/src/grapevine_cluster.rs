@@ -106,7 +106,7 @@ impl Cluster for GrapevineCluster {
     }
 
     fn restart(&mut self, stopped: PeerAddr, content: Content) -> Outcome<()> {
-        self.start_at(stopped.addr(), content)
+        self.start_at(stopped.socket_addr(), content)
     }
 
     fn sees_all(&self, node: usize) -> bool {
