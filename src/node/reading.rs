@@ -11,8 +11,8 @@ use crate::value::Value;
 /// # Reading
 ///
 /// All reads follow one rule. If you name a member, by its [`Name`] or its address, you get what
-/// this node knows about it, even if it has failed or left. If you search for keys, you only get
-/// those of live members. Either way, this node is a member like any other.
+/// this node knows about it, even if it has failed or left. If you search for keys, only live
+/// members count. Either way, this node is a member like any other.
 ///
 /// Each member is read at one moment, but different members may be read at slightly different
 /// moments, so that a large search holds up neither writers nor gossip. The keys of this library,
