@@ -73,7 +73,8 @@ fn a_key_expires_at_its_owner_and_at_the_peers() {
     let second = join(&first);
     all_alive(&[&first, &second]);
     let expired = || EventFilter::all().kinds([EventKind::Expire]);
-    let (here, there) = (first.subscribe(expired()), second.subscribe(expired()));
+    let here = first.subscribe(expired());
+    let there = second.subscribe(expired());
     let set = Instant::now();
     // Long enough to arrive on a busy machine.
     first.set_with("brief", "x", SetOptions::new().ttl(secs(2))).unwrap();

@@ -17,7 +17,7 @@ use crate::system::{descriptor, gv_fd, stay_loaded};
 
 pub type gv_log = Handle<Pollable<Subscription<LogLine>>>;
 
-/// The values are those of the crate `log`.
+/// The values match the `log` crate.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub enum gv_level {

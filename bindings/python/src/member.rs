@@ -57,7 +57,8 @@ impl Member {
     }
 
     fn set(&self, key: &str, value: &str, ttl: Option<u64>) -> Result<()> {
-        let (value, ttl) = (value_from_json(value)?, ttl.map(Duration::from_millis));
+        let value = value_from_json(value)?;
+        let ttl = ttl.map(Duration::from_millis);
         Ok(self.with(|it| it.node().set_with(key, value, SetOptions::new().ttl(ttl)))?.map(drop)?)
     }
 

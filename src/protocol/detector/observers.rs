@@ -114,7 +114,7 @@ struct Reported {
     peer: PeerAddr,
 }
 
-/// Sends heartbeats, and observes those of peers. Silence is measured on the clock that stands
+/// Sends heartbeats, and observes other members. Silence is measured on the clock that stands
 /// still in pauses.
 #[derive(Debug)]
 pub(crate) struct Observers {

@@ -357,7 +357,8 @@ impl Members {
 }
 
 fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
-    let (value, ttl) = (value_from_json(value.get())?, ttl_ms.map(Duration::from_millis));
+    let value = value_from_json(value.get())?;
+    let ttl = ttl_ms.map(Duration::from_millis);
     Ok(Reply::Version { version: node.set_with(&key, value, SetOptions::new().ttl(ttl))? })
 }
 

@@ -49,7 +49,8 @@ impl Reply {
             decrypted: 0,
             usage,
         });
-        let (missing, alive) = (missing.collect(), node.members(&MemberFilter::alive()).len());
+        let missing = missing.collect();
+        let alive = node.members(&MemberFilter::alive()).len();
         let encryption = node.security().keyring().map(|keyring| keyring.encryption().as_str());
         Reply::Keyring(KeyringLine { keyring, missing, alive, encryption, key_file, saved })
     }

@@ -319,7 +319,8 @@ fn new_connections_have_time_for_a_handshake() {
         .start()
         .unwrap();
     echo(&provider, "a:1", "it");
-    let (addr, seed) = (provider.local_addr().unwrap(), provider.node().addr().to_string());
+    let addr = provider.local_addr().unwrap();
+    let seed = provider.node().addr().to_string();
     // All callers share one node, but have their own connections.
     let node = keyed().seed(seed).start().unwrap();
     let member = |_| {

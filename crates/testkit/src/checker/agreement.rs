@@ -33,20 +33,25 @@ fn wrong_map(
     (here, node): Running<'_>,
     (there, owner): Running<'_>,
 ) -> Option<String> {
-    let (at, of) = (node.me(), owner.me());
-    let (member, own) = (node.members().get(of)?, owner.members().own());
-    let (held, written) = (member.progress(), own.progress());
+    let at = node.me();
+    let of = owner.me();
+    let member = node.members().get(of)?;
+    let own = owner.members().own();
+    let held = member.progress();
+    let written = own.progress();
     if held != written {
         return Some(format!("{at} has the map of {of} at {held:?}, not {written:?}"));
     }
     let mut held = member.map().readable("", here);
     let mut written = own.map().readable("", there);
     loop {
-        let (held, written) = (held.next(), written.next());
+        let held = held.next();
+        let written = written.next();
         let is_same = match (held, written) {
             (None, None) => {
                 // Otherwise the two compare their records for ever.
-                let (here, there) = (member.record(of).sum, own.map().sum());
+                let here = member.record(of).sum;
+                let there = own.map().sum();
                 let differs = format!("{at} has the checksum {here:?} of {of}, not {there}");
                 return (here != Some(there)).then_some(differs);
             }
@@ -65,7 +70,8 @@ fn wrong_map(
                 entry
                     .map(|(key, entry, value)| (key.clone(), entry.version, value.as_bytes().len()))
             };
-            let (held, written) = (outline(held), outline(written));
+            let held = outline(held);
+            let written = outline(written);
             return Some(format!(
                 "{at} has (key, version, size) {held:?} of {of}, not {written:?}; its copy: {:?}",
                 member.record(of)

@@ -148,7 +148,7 @@ pub trait Checks {
     /// maps. Returns the time that this took.
     ///
     /// # Errors
-    /// [`Rule::Agreement`] if they do not agree after `within`, and those of [`Engine::run_for`].
+    /// [`Rule::Agreement`] if they disagree after `within`, and any error of [`Engine::run_for`].
     fn settle(&mut self, within: Duration) -> Result<Duration, Violation>;
 }
 

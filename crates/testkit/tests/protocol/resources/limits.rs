@@ -111,7 +111,7 @@ fn copies_of_all_maps_are_bounded_together() {
     assert_eq!(net.listed(reader, MemberState::Alive).len(), 5);
 }
 
-/// Maps of failed peers give way to those of live ones. Entries that were skipped arrive once there
+/// Failed peers make room for the maps of live ones. Entries that were skipped arrive once there
 /// is memory.
 #[test]
 fn skipped_entries_are_fetched_when_there_is_memory() {

@@ -1,6 +1,6 @@
 //! Every version understands the datagrams of all released ones.
 //!
-//! `recorded/` has a file for each release. Never change one. To add that of a new release:
+//! `recorded/` has a file for each release. Never change one. To record a new release:
 //! `cargo test --test protocol -- --ignored record_this_version`.
 
 use std::fmt::Write;
