@@ -148,7 +148,7 @@ pub struct ActArgs {
     #[arg(long, value_name = "KEY")]
     pub shard: Option<String>,
     /// Call the action on this member, given by its name or as ADDRESS:PORT.
-    #[arg(long, value_name = "PEER")]
+    #[arg(long, value_name = "MEMBER")]
     pub to: Option<String>,
 }
 
@@ -201,11 +201,26 @@ pub enum Command {
     #[command(verbatim_doc_comment)]
     Members(MembersArgs),
     /// Join the cluster of these seeds, and wait until the agent has its members and their keys.
+    ///
+    /// If the agent has peers already, the two clusters merge. To wait until the agent has joined
+    /// through its own seeds, use `grapevine wait-joined`.
     Join {
-        /// Any member, as HOST or HOST:PORT [default: the seeds of the agent].
+        /// Any member, as HOST or HOST:PORT.
+        #[arg(value_name = "SEED", required = true)]
         seeds: Vec<String>,
         /// How long to wait, up to 1h.
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10s")]
+        timeout: Duration,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Wait until the agent has joined its cluster, and has the members and their keys.
+    ///
+    /// If it hasn't joined in time, the error says what happened at each seed.
+    WaitJoined {
+        /// How long to wait, up to 1h.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(default_value = "10s")]
         timeout: Duration,
         #[command(flatten)]
         client: ClientArgs,
@@ -216,9 +231,8 @@ pub enum Command {
     Owners {
         /// Any text, such as the name of a job.
         key: String,
-        /// Choose among the members that have these entries, such as role=web.
-        #[arg(value_name = "KEY[=VALUE]")]
-        having: Vec<String>,
+        #[command(flatten)]
+        filter: FilterArgs,
         /// Print this many members, the owner first.
         #[arg(long, short = 'n', value_name = "N", default_value_t = 1)]
         count: usize,
@@ -233,7 +247,7 @@ pub enum Command {
     /// The agent sends a single datagram, on the path that gossip takes.
     Ping {
         /// The member, by its name or as ADDRESS:PORT.
-        peer: String,
+        member: String,
         /// How long to wait for the answer, up to 1h.
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2s")]
         timeout: Duration,
@@ -241,25 +255,29 @@ pub enum Command {
         client: ClientArgs,
     },
     /// Print the value of a key in the agent's own map, or in a peer's.
-    #[command(override_usage = "grapevine get [OPTIONS] [PEER] KEY")]
+    #[command(override_usage = "grapevine get [OPTIONS] [MEMBER] KEY")]
     Get {
         /// The key. To read a peer's map, put its name or ADDRESS:PORT before the key.
-        #[arg(value_names = ["PEER", "KEY"], num_args = 1..=2, required = true)]
+        #[arg(value_names = ["MEMBER", "KEY"], num_args = 1..=2, required = true)]
         what: Vec<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List the entries of live members whose keys start with a prefix.
+    /// List the entries of live members whose keys start with a prefix, or that have one key.
     Find {
         /// The prefix, such as service/ or service/web. An empty one selects all keys.
-        prefix: String,
+        #[arg(required_unless_present = "key", conflicts_with = "key")]
+        prefix: Option<String>,
+        /// List the entries with exactly this key instead.
+        #[arg(long)]
+        key: Option<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
     /// List the keys in the agent's own map, or in a peer's.
     Keys {
-        /// The peer, by its name or as ADDRESS:PORT.
-        peer: Option<String>,
+        /// The member, by its name or as ADDRESS:PORT.
+        member: Option<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -313,8 +331,8 @@ pub enum Command {
     Stats(ClientArgs),
     /// Remove a peer that has failed or left and will not return, with its map.
     Forget {
-        /// The peer, by its name or as ADDRESS:PORT.
-        peer: String,
+        /// The member, by its name or as ADDRESS:PORT.
+        member: String,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -341,11 +359,21 @@ pub enum Command {
     Completions { shell: Shell },
 }
 
+/// The arguments with which `members` and `owners` select members.
+#[derive(Debug, Group)]
+pub struct FilterArgs {
+    /// Select only members that have these entries, such as role=web.
+    #[arg(value_name = "KEY[=VALUE]")]
+    pub entries: Vec<String>,
+    /// Select only members in this zone.
+    #[arg(long)]
+    pub zone: Option<String>,
+}
+
 #[derive(Debug, Group)]
 pub struct MembersArgs {
-    /// List only members that have these entries, such as role=web, and show them.
-    #[arg(value_name = "KEY[=VALUE]")]
-    pub having: Vec<String>,
+    #[command(flatten)]
+    pub filter: FilterArgs,
     /// List only members in these states.
     #[arg(long, value_delimiter = ',', value_parser = STATES)]
     pub state: Vec<String>,

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
-use grapevine::{
-    Error, EventFilter, Member, MemberFilter, Name, Node, PeerAddr, SetOptions, Watch,
-};
-use grapevine_embed::{member_filter, value_from_json};
+use grapevine::{Error, EventFilter, MemberFilter, Name, Node, PeerAddr, SetOptions, Watch};
+use grapevine_embed::{Filter, value_from_json};
 use grapevine_service::{self as service, ActError, ServiceInfo, json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -18,7 +16,7 @@ use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::{Agent, keyring};
 use crate::lines::{Line, MAX_REQUEST_BYTES};
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{Fields, MemberLine, Problem, Reply, STATES, fields_of};
+use crate::protocol::{Fields, MemberLine, Problem, Reply, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,8 +36,7 @@ struct Update {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Members {
-    having: Vec<String>,
-    states: Vec<String>,
+    filter: Filter,
     keys: Vec<String>,
 }
 
@@ -49,7 +46,7 @@ struct Owners {
     key: String,
     count: Option<usize>,
     #[serde(default)]
-    having: Vec<String>,
+    filter: Filter,
     #[serde(default)]
     spread: bool,
 }
@@ -66,6 +63,12 @@ struct Ping {
 struct Join {
     #[serde(default)]
     seeds: Vec<String>,
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WaitJoined {
     timeout_ms: Option<u64>,
 }
 
@@ -94,7 +97,19 @@ struct Get {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Find {
+struct FindFields {
+    prefix: Option<String>,
+    key: Option<String>,
+}
+
+enum Find {
+    Prefix(String),
+    Key(String),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WatchFields {
     prefix: String,
 }
 
@@ -136,10 +151,10 @@ enum Query {
 
 /// The names of all requests.
 const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
-                     services, stats, health, metrics, subscribe, watch, act, tell_all, wait_for, \
-                     serve, withdraw, reply, forget, keyring, keyring_add, keyring_use, \
-                     keyring_remove, keyring_encryption, keyring_off and leave";
-/// The default time-out of `join` and `wait_for`, and the longest one.
+                     wait_joined, services, stats, health, metrics, subscribe, watch, act, \
+                     tell_all, wait_for, serve, withdraw, reply, forget, keyring, keyring_add, \
+                     keyring_use, keyring_remove, keyring_encryption, keyring_off and leave";
+/// The default time-out of `join`, `wait_joined` and `wait_for`, and the longest one.
 const WAIT: Duration = Duration::from_secs(10);
 const MAX_WAIT: Duration = Duration::from_secs(3_600);
 /// The default timeout of `ping`.
@@ -212,7 +227,8 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "get" | "keys" | "state" | "find" | "members" | "owners" | "services" | "forget" => {
             return query(agent, name, fields);
         }
-        "join" => return fields_of(name, fields).map(join),
+        "join" => return fields_of(name, fields).and_then(join),
+        "wait_joined" => return fields_of(name, fields).map(wait_joined),
         "ping" => return fields_of(name, fields).map(ping),
         "wait_for" => return fields_of(name, fields).map(wait_for),
         "withdraw" => return fields_of(name, fields).map(Asked::Withdraw),
@@ -235,7 +251,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "serve" => return fields_of(name, fields).map(Asked::Serve),
         "reply" => return fields_of(name, fields).map(Asked::Reply),
         "watch" => {
-            let Find { prefix } = fields_of(name, fields)?;
+            let WatchFields { prefix } = fields_of(name, fields)?;
             node.ensure_running()?;
             return Ok(Asked::Watch(node.watch(&prefix)));
         }
@@ -289,8 +305,8 @@ impl Query {
             "get" => Query::Get(fields_of(name, fields)?),
             "keys" => Query::Keys(fields_of(name, fields)?),
             "state" => Query::State(fields_of(name, fields)?),
-            "find" => Query::Find(fields_of(name, fields)?),
-            "members" => Query::Members(Members::parse(fields)?),
+            "find" => Query::Find(Find::parse(fields)?),
+            "members" => Query::Members(fields_of(name, fields)?),
             "owners" => Query::Owners(fields_of(name, fields)?),
             "services" => Query::Services(fields_of(name, fields)?),
             "forget" => Query::Forget(fields_of(name, fields)?),
@@ -314,7 +330,7 @@ impl Query {
                 WhileJoining::Answer
             }
             // Operators list the members to find out why an agent doesn't join.
-            Query::Members(members) if members.having.is_empty() => WhileJoining::AnswerInPart,
+            Query::Members(members) if !members.is_search() => WhileJoining::AnswerInPart,
             Query::Keyring(request) => request.while_joining(),
             _ => WhileJoining::Wait,
         }
@@ -332,7 +348,8 @@ impl Query {
                 let entries = node.entries(whose(node, peer)?).into_iter();
                 Reply::Entries { entries: entries.map(|it| (it.key.clone(), it)).collect() }
             }
-            Query::Find(Find { prefix }) => Reply::Found { found: node.find(&prefix) },
+            Query::Find(Find::Prefix(prefix)) => Reply::Found { found: node.find(&prefix) },
+            Query::Find(Find::Key(key)) => Reply::Found { found: node.find_key(&key) },
             Query::Members(request) => members(node, request),
             Query::Owners(request) => owners(node, &request),
             Query::Services(Nothing {}) => services(agent),
@@ -345,14 +362,23 @@ impl Query {
     }
 }
 
-impl Members {
-    fn parse(fields: Fields<'_>) -> Result<Members, Problem> {
-        let members: Members = fields_of("members", fields)?;
-        if !members.states.iter().all(|state| STATES.contains(&&**state)) {
-            let text = format!("the states are {}", STATES.join(", "));
-            return Err(Problem::new("bad_request", text));
+impl Find {
+    fn parse(fields: Fields<'_>) -> Result<Find, Problem> {
+        let FindFields { prefix, key } = fields_of("find", fields)?;
+        match (prefix, key) {
+            (Some(prefix), None) => Ok(Find::Prefix(prefix)),
+            (None, Some(key)) => Ok(Find::Key(key)),
+            _ => Err(Problem::new("bad_request", "find: give either `prefix` or `key`")),
         }
-        Ok(members)
+    }
+}
+
+impl Members {
+    /// Whether the client looks for members with a certain zone or entries, and so would draw the
+    /// wrong conclusion from an incomplete list.
+    fn is_search(&self) -> bool {
+        let Filter { zone, with_keys, with_values, with_text, .. } = &self.filter;
+        zone.is_some() || !with_keys.is_empty() || !with_values.is_empty() || !with_text.is_empty()
     }
 }
 
@@ -375,11 +401,27 @@ fn wait_time(timeout_ms: Option<u64>) -> Duration {
     timeout_ms.map_or(WAIT, Duration::from_millis).min(MAX_WAIT)
 }
 
-fn join(Join { seeds, timeout_ms }: Join) -> Asked {
-    Asked::Wait(Box::new(move |agent| {
+fn join(Join { seeds, timeout_ms }: Join) -> Result<Asked, Problem> {
+    if seeds.is_empty() {
+        let text = "join: `seeds` needs at least one seed; to wait for the agent's own join, send \
+                    `wait_joined`";
+        return Err(Problem::new("bad_request", text));
+    }
+    Ok(Asked::Wait(Box::new(move |agent| {
         agent.node.join(seeds, wait_time(timeout_ms))?;
-        Ok(Reply::Joined { alive: agent.node.members(&MemberFilter::alive()).len() })
+        Ok(joined(&agent.node))
+    })))
+}
+
+fn wait_joined(WaitJoined { timeout_ms }: WaitJoined) -> Asked {
+    Asked::Wait(Box::new(move |agent| {
+        agent.node.wait_joined(wait_time(timeout_ms))?;
+        Ok(joined(&agent.node))
     }))
+}
+
+fn joined(node: &Node) -> Reply {
+    Reply::Joined { alive: node.members(&MemberFilter::alive()).len() }
 }
 
 fn ping(Ping { peer, timeout_ms }: Ping) -> Asked {
@@ -403,10 +445,8 @@ fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
     }))
 }
 
-fn members(node: &Node, Members { having, states, keys }: Members) -> Reply {
-    let is_listed =
-        |info: &Member| states.is_empty() || states.iter().any(|it| it == info.state.as_str());
-    let members = node.members(&member_filter(&having)).into_iter().filter(is_listed);
+fn members(node: &Node, Members { filter, keys }: Members) -> Reply {
+    let members = filter.members(node).into_iter();
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &keys)).collect() }
 }
 
@@ -416,12 +456,13 @@ fn services(agent: &Agent) -> Reply {
     Reply::Services { services: agent.service.services().into_iter().map(line).collect() }
 }
 
-fn owners(node: &Node, Owners { key, count, having, spread }: &Owners) -> Reply {
+fn owners(node: &Node, Owners { key, count, filter, spread }: &Owners) -> Reply {
     let count = count.unwrap_or(1);
+    let filter = filter.to_member_filter();
     let owners = if *spread {
-        node.spread_owners(key, count, &member_filter(having))
+        node.spread_owners(key, count, &filter)
     } else {
-        node.owners(key, count, &member_filter(having))
+        node.owners(key, count, &filter)
     };
     let members = owners.into_iter().filter_map(|peer| node.member(peer));
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &[])).collect() }

@@ -1,5 +1,6 @@
 //! The commands that talk to a running agent.
 
+mod filter;
 mod keyring;
 mod services;
 
@@ -20,29 +21,34 @@ use crate::table::{self, Cell};
 use grapevine_embed::whole_milliseconds;
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
-                             `grapevine join` to wait for it or to see what holds it up";
+                             `grapevine wait-joined` to wait for it or to see what holds it up";
 
 /// Runs a command.
 pub fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Members(args) => members(args),
-        Command::Join { seeds, timeout, client } => join(seeds, timeout, &client),
-        Command::Owners { key, having, count, spread, client } => {
+        Command::Join { seeds, timeout, client } => {
+            wait_for_join(&client, "join", &[("seeds", seeds.into())], timeout)
+        }
+        Command::WaitJoined { timeout, client } => {
+            wait_for_join(&client, "wait_joined", &[], timeout)
+        }
+        Command::Owners { key, filter, count, spread, client } => {
             let fields = [
                 ("key", key.into()),
-                ("having", having.into()),
+                ("filter", filter::to_json(&filter, &[])?),
                 ("count", count.into()),
                 ("spread", spread.into()),
             ];
             show(&client, "owners", &fields, names)
         }
-        Command::Ping { peer, timeout, client } => ping(&peer, timeout, &client),
+        Command::Ping { member, timeout, client } => ping(&member, timeout, &client),
         Command::Update { set, delete, client } => update(&set, delete, &client),
         Command::Get { what, client } => get(&what, &client),
-        Command::Find { prefix, client } => {
-            show(&client, "find", &[("prefix", prefix.into())], found)
+        Command::Find { prefix, key, client } => {
+            show(&client, "find", &[("prefix", prefix.into()), ("key", key.into())], found)
         }
-        Command::Keys { peer, client } => show(&client, "keys", &[("peer", peer.into())], keys),
+        Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
             let mut fields = vec![("key", key.into()), ("value", value_of(&value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
@@ -54,8 +60,8 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Act(args) => services::act(&args),
         Command::TellAll(args) => services::tell_all(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
-        Command::Forget { peer, client } => {
-            show(&client, "forget", &[("peer", peer.into())], nothing)
+        Command::Forget { member, client } => {
+            show(&client, "forget", &[("peer", member.into())], nothing)
         }
         Command::Leave(args) => leave(&args),
         Command::Keygen { output } => keyring::generate(output.as_deref()),
@@ -115,11 +121,18 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
     show(args, "update", &[("set", set), ("delete", delete.into())], nothing)
 }
 
-fn join(seeds: Vec<String>, timeout: Duration, args: &ClientArgs) -> Result<(), Failure> {
+/// Sends `join` or `wait_joined`, and prints the number of live members.
+fn wait_for_join(
+    args: &ClientArgs,
+    name: &str,
+    fields: &[(&str, Value)],
+    timeout: Duration,
+) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     client.allow(timeout)?;
-    let fields = [("seeds", seeds.into()), ("timeout_ms", whole_milliseconds(timeout).into())];
-    print(args, client.exchange("join", &fields)?, refused, |reply| {
+    let mut fields = fields.to_vec();
+    fields.push(("timeout_ms", whole_milliseconds(timeout).into()));
+    print(args, client.exchange(name, &fields)?, refused, |reply| {
         reply.get("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
     })
 }
@@ -213,11 +226,14 @@ fn shown(text: &str) -> String {
 }
 
 /// Lists the members, this node first.
-fn members(MembersArgs { having, state, mut keys, client }: MembersArgs) -> Result<(), Failure> {
-    for key in having.iter().filter_map(|entry| entry.split('=').next()) {
-        keys.extend((!keys.iter().any(|other| other == key)).then(|| key.to_owned()));
+fn members(MembersArgs { filter, state, mut keys, client }: MembersArgs) -> Result<(), Failure> {
+    for entry in &filter.entries {
+        let (key, _) = filter::split(entry)?;
+        if !keys.iter().any(|shown| shown == key) {
+            keys.push(key.to_owned());
+        }
     }
-    let fields = [("having", having.into()), ("states", state.into()), ("keys", keys[..].into())];
+    let fields = [("filter", filter::to_json(&filter, &state)?), ("keys", keys[..].into())];
     show(&client, "members", &fields, |reply| aligned(&member_rows(&listed(reply), &keys)))
 }
 

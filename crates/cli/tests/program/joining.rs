@@ -23,7 +23,9 @@ fn cluster_requests() -> BTreeMap<&'static str, Value> {
         ("get", json!({"do": "get", "peer": "web", "key": "role"})),
         ("keys", json!({"do": "keys", "peer": "web"})),
         ("state", json!({"do": "state", "peer": "web"})),
-        ("members", json!({"do": "members", "having": ["role=web"]})),
+        ("members", json!({"do": "members", "filter": {"with_values": {"role": "web"}}})),
+        ("zone", json!({"do": "members", "filter": {"zone": "eu"}})),
+        ("key", json!({"do": "find", "key": "role"})),
         ("forget", json!({"do": "forget", "peer": "web"})),
         ("keyring", json!({"do": "keyring"})),
         ("step", json!({"do": "keyring_use", "key_id": "0a1b2c3d"})),
@@ -94,6 +96,28 @@ fn requests_about_the_cluster_fail_with_what_happened_at_each_seed() {
 fn find_command_outlasts_the_wait_of_the_agent() {
     let error = lost_agent(&[]).run(&["find", "service/"]).failed();
     assert!(error.contains("cannot join the cluster") && error.contains(NOBODY), "{error}");
+}
+
+#[test]
+fn wait_joined_waits_for_the_seeds_of_the_agent() {
+    let error = lost_agent(&[]).run(&["wait-joined", "--timeout", "20ms"]).failed();
+    assert!(error.contains("cannot join the cluster") && error.contains(NOBODY), "{error}");
+    let seed = Agent::start(&[]);
+    let agent = Agent::join(&seed, &[]);
+    assert_eq!(agent.run(&["wait-joined", "--timeout", "1m"]).done(), "joined: 2 alive\n");
+}
+
+#[test]
+fn join_needs_a_seed() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    for request in [json!({"do": "join"}), json!({"do": "join", "seeds": []})] {
+        let error = talk.ask(request)["error"].take();
+        assert_eq!(error["code"], "bad_request");
+        assert!(error["message"].as_str().unwrap().contains("`wait_joined`"), "{error}");
+    }
+    talk.refused("bad_request", json!({"do": "wait_joined", "seeds": [NOBODY]}));
+    assert_eq!(agent.run(&["join"]).status, Some(2));
 }
 
 #[test]
@@ -177,7 +201,7 @@ fn upgrade_with_a_hostname_as_the_only_seed_never_yields_a_member_that_lacks_the
         agents.pop_front().unwrap().terminate();
         let agent = start(number);
         let mut talk = agent.connect();
-        let joined = talk.ask(json!({"do": "join", "timeout_ms": 60_000}));
+        let joined = talk.ask(json!({"do": "wait_joined", "timeout_ms": 60_000}));
         assert_eq!(joined["alive"], 3, "member {number}: {joined}");
         agents.push_back(agent);
     }

@@ -7,6 +7,7 @@ mod commands;
 mod deployment;
 mod ending;
 mod events;
+mod filters;
 mod front_ends;
 mod harness;
 mod hooks;

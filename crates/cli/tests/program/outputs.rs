@@ -13,8 +13,9 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 19] = [
+const COMMANDS: [&str; 20] = [
     "join",
+    "wait-joined",
     "ping",
     "owners",
     "update",

@@ -16,9 +16,9 @@ fn bad_request_names_the_problem() {
         (
             json!({}),
             "missing field `do`; the requests are set, update, delete, get, find, keys, state, \
-             members, owners, ping, join, services, stats, health, metrics, subscribe, watch, \
-             act, tell_all, wait_for, serve, withdraw, reply, forget, keyring, keyring_add, \
-             keyring_use, keyring_remove, keyring_encryption, keyring_off and leave",
+             members, owners, ping, join, wait_joined, services, stats, health, metrics, \
+             subscribe, watch, act, tell_all, wait_for, serve, withdraw, reply, forget, keyring, \
+             keyring_add, keyring_use, keyring_remove, keyring_encryption, keyring_off and leave",
         ),
         (json!({"do": null}), "`do` is not a string"),
         (json!({"do": ["set"]}), "`do` is not a string"),

@@ -197,7 +197,7 @@ fn cluster_lives_through_replacements_a_crash_and_scaling() {
     life.start(0..=0);
     life.settle();
     (1..30).for_each(|_| drop(life.end(false)));
-    let alive = json!({"do": "members", "states": ["alive"]});
+    let alive = json!({"do": "members", "filter": {"states": ["alive"]}});
     until("one is left", || {
         life.pods[0].agent.connect().done(alive.clone())["members"][1].is_null()
     });
