@@ -85,11 +85,11 @@ class Agent {
     })
   }
 
-  /** Resolves to the current `peer` and `name` of the agent. */
+  /** Resolves to the current `addr` and `name` of the agent. */
   async identity() {
     const { members } = await this.request('members')
     const { peer, name } = members.find((member) => member.self)
-    return { peer, name }
+    return { addr: peer, name }
   }
 
   /**

@@ -14,46 +14,54 @@ declare namespace Gossip {
   function attach(options?: AttachOptions): Promise<Node>
 
   /**
-   * Until the agent has joined, `find`, `owners`, `members` with `having`, `get` of a peer and calls
-   * that need other members wait for up to 10 s, and then reject with `not_joined`.
+   * Until the agent has joined, `find`, `findKey`, `owners`, `members` with a filter on the zone or
+   * on entries, `get` of a peer and calls that need other members wait for up to 10 s, and then
+   * reject with `not_joined`.
    */
   class Node {
     private constructor()
     /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
-    readonly peer: string
+    readonly addr: string
     /** The name of the member, or its address if it has none. */
     readonly name: string
 
-    /** Joins the cluster of these seeds, or of its own, within 10 s. Counts the live members. */
-    join(seeds?: List<string>, timeout?: number): Promise<number>
-    /** Lists this member and its peers. `having` takes `KEY` or `KEY=VALUE`. */
-    members(options?: { having?: string[]; states?: State[]; keys?: string[] }): Promise<Member[]>
+    /**
+     * Waits until this member has joined its cluster, and resolves to the number of live members.
+     * Rejects with `not_joined` after `timeout` (10000).
+     */
+    waitJoined(options?: { timeout?: number }): Promise<number>
+    /** Joins the cluster of these seeds, at least one, and waits as `waitJoined` does. Two clusters merge. */
+    join(seeds: List<string>, options?: { timeout?: number }): Promise<number>
+    /** Lists this member and its peers, with their values for `keys`. */
+    members(options?: MemberFilter & { states?: State[]; keys?: string[] }): Promise<Member[]>
     /** The first `count` (1) live members for any text, its owner first. `spread` takes one of each zone first. */
-    owners(key: string, options?: { count?: number; having?: string[]; spread?: boolean }): Promise<Member[]>
+    owners(key: string, options?: MemberFilter & { count?: number; spread?: boolean }): Promise<Member[]>
     /** The round trip of one datagram to a member. Rejects with `no_answer` after `timeout` (2000). */
-    ping(peer: string, options?: { timeout?: number }): Promise<number>
+    ping(member: string, options?: { timeout?: number }): Promise<number>
 
     /** Sets a key of this member. Resolves to its version. */
     set(key: string, value: unknown, options?: { ttl?: number }): Promise<number>
-    /** A value of this member, or of `peer`. Undefined if the key is not set. */
-    get<T = unknown>(key: string, options?: { peer?: string }): Promise<T | undefined>
+    /** A value of this member, or of `member` (a name or address). Undefined if the key is not set. */
+    get<T = unknown>(key: string, options?: { member?: string }): Promise<T | undefined>
     /** Sets and deletes small keys. No member sees only some of the changes. */
     update(changes: { set?: Record<string, unknown>; delete?: string[] }): Promise<void>
     /** Deletes a key of this member. */
     delete(key: string): Promise<void>
     /** The entries of live members with this key prefix. */
     find<T = unknown>(prefix?: string): Promise<Entry<T>[]>
+    /** The entries of live members with exactly this key, so at most one per member. */
+    findKey<T = unknown>(key: string): Promise<Entry<T>[]>
     /** The entries that `find` returns, and their changes. A slow reader gets the latest value. */
     watch<T = unknown>(prefix?: string): Stream<Change<T>>
     /** The current state, and then events. `missed` reports a gap, also after a reconnection. */
-    events(prefix?: string): Stream<Event>
+    subscribe(prefix?: string): Stream<Event>
 
     /** Calls an action. If both have a key, `pattern` wins, so put input from users in `data`. */
     act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
     /** Sends the message to every member that offers an action for it. Resolves to their number. */
     tellAll(pattern: Pattern, data?: object | null, options?: Omit<ActOptions, 'shard' | 'to'>): Promise<number>
-    /** Resolves to true once an action for the message is offered, or to false after 10 s. */
-    waitFor(message: Pattern, timeout?: number): Promise<boolean>
+    /** Resolves to true once an action for the message is offered, or to false after `timeout` (10000). */
+    waitFor(message: Pattern, options?: { timeout?: number }): Promise<boolean>
     /** Answers matching calls. Other members can call only if the agent has `listen`. */
     serve<M = Record<string, unknown>>(pattern: Pattern, handler: Handler<M>): Promise<void>
 
@@ -89,6 +97,17 @@ declare namespace Gossip {
    * reach the caller. If the handler sets `notRun` on its error, another provider gets the call.
    */
   type Handler<M> = (message: M, call: Call) => object | null | void | Promise<object | null | void>
+
+  /** Selects members. A member has to meet all conditions. */
+  interface MemberFilter {
+    zone?: string
+    /** The member has these keys, with any value. */
+    withKeys?: string[]
+    /** The member has these values. `80` is not `'80'`, and the order of an object's fields matters. */
+    withValues?: Record<string, unknown>
+    /** Leaves out this member, so that only its peers remain. */
+    withoutSelf?: boolean
+  }
 
   interface Call {
     readonly pattern: string
@@ -255,7 +274,7 @@ declare namespace Gossip {
 
   interface SenecaMember {
     /** The gossip address, once `start` has resolved. */
-    readonly peer: string | undefined
+    readonly addr: string | undefined
     start(options?: SenecaOptions, done?: (error: Error | null, member?: SenecaMember) => void): Promise<this>
     close(done?: () => void): Promise<void>
   }

@@ -25,6 +25,7 @@ const SETTLE_MS = 5000
 // Requests wait this long for a restarted agent to join, or half of their time-out.
 const REJOIN_MS = 2000
 const HEALTH_CHECK_MS = 50
+const FILTER_OPTIONS = ['zone', 'withKeys', 'withValues', 'withoutSelf']
 const ACT_OPTIONS = ['timeout', 'idempotent', 'shard', 'to', 'custom', 'prior', 'context']
 const TELL_OPTIONS = ['timeout', 'idempotent', 'custom', 'prior', 'context']
 
@@ -36,7 +37,7 @@ process.on('exit', () => folders.forEach(removeFolder))
 
 class Node {
   /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
-  peer
+  addr
   /** The name of the member, or its address if it has none. */
   name
   #link
@@ -62,7 +63,7 @@ class Node {
       setUp: (agent) => this.#setUp(agent),
       onEvent: (event, agent) => event.event === 'call' && this.#answer(event, agent),
       // Waiting does not help a user who may not use the socket.
-      reconnects: ({ details }) => isAttached && (this.peer !== undefined || details?.cause !== 'EACCES'),
+      reconnects: ({ details }) => isAttached && (this.addr !== undefined || details?.cause !== 'EACCES'),
     })
   }
 
@@ -79,25 +80,38 @@ class Node {
 
   // Members
 
-  async join(seeds = [], timeout = WAIT_MS) {
-    const fields = { seeds: [].concat(seeds), timeout_ms: milliseconds('timeout', timeout) }
-    const { alive } = await this.#request('join', fields)
+  async waitJoined(options = {}) {
+    return this.#waitForJoin('wait_joined', { timeout_ms: waitTime(options) })
+  }
+
+  async join(seeds, options = {}) {
+    const list = [].concat(seeds ?? [])
+    if (list.length === 0 || list.some((seed) => typeof seed !== 'string')) {
+      throw new TypeError("join needs at least one seed, as a string; waitJoined waits for the node's own join")
+    }
+    return this.#waitForJoin('join', { seeds: list, timeout_ms: waitTime(options) })
+  }
+
+  async #waitForJoin(name, fields) {
+    const { alive } = await this.#request(name, fields)
     // The address is final now. If the agent has just ended, the next connection asks for it.
     Object.assign(this, await this.#link.agent?.identity().catch(() => {}))
     return alive
   }
 
   async members(options = {}) {
-    return (await this.#request('members', checkOptions(options, ['having', 'states', 'keys']))).members
+    const { keys } = checkOptions(options, ['states', ...FILTER_OPTIONS, 'keys'])
+    return (await this.#request('members', { filter: filterOf(options), keys })).members
   }
 
   async owners(key, options = {}) {
-    return (await this.#request('owners', { key, ...checkOptions(options, ['count', 'having', 'spread']) })).members
+    const { count, spread } = checkOptions(options, ['count', 'spread', ...FILTER_OPTIONS])
+    return (await this.#request('owners', { key, count, spread, filter: filterOf(options) })).members
   }
 
-  async ping(peer, options = {}) {
+  async ping(member, options = {}) {
     const timeout = milliseconds('timeout', checkOptions(options, ['timeout']).timeout)
-    return (await this.#request('ping', { peer, timeout_ms: timeout })).round_trip_ms
+    return (await this.#request('ping', { peer: member, timeout_ms: timeout })).round_trip_ms
   }
 
   // Keys
@@ -126,12 +140,17 @@ class Node {
   }
 
   async get(key, options = {}) {
-    const { peer } = checkOptions(options, ['peer'])
-    return (await this.#request('get', { key, peer }).catch(unless('not_found')))?.value
+    const { member } = checkOptions(options, ['member'])
+    return (await this.#request('get', { key, peer: member }).catch(unless('not_found')))?.value
   }
 
   async find(prefix = '') {
     return (await this.#request('find', { prefix })).found
+  }
+
+  async findKey(key) {
+    if (typeof key !== 'string') throw new TypeError('the key must be a string')
+    return (await this.#request('find', { key })).found
   }
 
   watch(prefix = '') {
@@ -143,7 +162,7 @@ class Node {
     return this.#stream(prefix, new View(prefix, joined))
   }
 
-  events(prefix = '') {
+  subscribe(prefix = '') {
     return this.#stream(prefix, new EventQueue(prefix, (agent) => untilJoined(agent, Infinity)))
   }
 
@@ -191,8 +210,8 @@ class Node {
     return slots.run(timeLeft(), () => repeat(send, timeLeft, mayRepeat))
   }
 
-  async waitFor(message, timeout = WAIT_MS) {
-    const timeLeft = countdown(milliseconds('timeout', timeout))
+  async waitFor(message, options = {}) {
+    const timeLeft = countdown(waitTime(options))
     const send = () => this.#request('wait_for', () => ({ message, timeout_ms: timeLeft() }))
     return (await repeat(send, timeLeft, isOverloaded)).found
   }
@@ -258,7 +277,7 @@ class Node {
     // An own agent writes all events to its output. A prefix without keys leaves out most of them.
     if (!this.#isAttached) await agent.request('subscribe', { prefix: 'grapevine/none' })
     const identity = await agent.identity()
-    if (this.peer !== undefined) await this.#restore(agent)
+    if (this.addr !== undefined) await this.#restore(agent)
     Object.assign(this, identity)
     agent.followIdentity((current) => Object.assign(this, current))
   }
@@ -345,6 +364,18 @@ async function attach(options = {}) {
 async function untilJoined(agent, ms) {
   const timeLeft = countdown(ms)
   while ((await agent.request('health')).health === 'joining' && timeLeft() > 0) await sleep(HEALTH_CHECK_MS)
+}
+
+/** The timeout in the options of a method that waits. */
+function waitTime(options) {
+  return milliseconds('timeout', checkOptions(options, ['timeout']).timeout) ?? WAIT_MS
+}
+
+/** The `filter` of a request, from the options of `members` or `owners`. */
+function filterOf({ states, zone, withKeys, withValues, withoutSelf }) {
+  // JSON would drop an undefined value, and the filter would then select too many members.
+  for (const [key, value] of Object.entries(withValues ?? {})) jsonOf(key, value)
+  return { states, zone, with_keys: withKeys, with_values: withValues, without_self: withoutSelf }
 }
 
 function removeFolder(folder) {

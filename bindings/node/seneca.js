@@ -29,7 +29,7 @@ const ADDED_TO_ERRORS = new Set('callpoint code details eraro message meta$ msg 
 
 class Member {
   /** The gossip address of this member, as a seed for others. Set once `start()` has resolved. */
-  peer
+  addr
   #seneca
   #options
   #pins
@@ -129,9 +129,9 @@ class Member {
     this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
     // Offer the actions that were added meanwhile again, so that `start` rejects if that fails.
     this.#offered.clear()
-    const [{ peer }] = await Promise.all([agent.identity(), this.#offer(), this.#refresh()])
-    this.peer = peer
-    agent.followIdentity((current) => (this.peer = current.peer))
+    const [{ addr }] = await Promise.all([agent.identity(), this.#offer(), this.#refresh()])
+    this.addr = addr
+    agent.followIdentity((current) => (this.addr = current.addr))
     if (this.#control) this.#warnOfOptions()
     return this
   }

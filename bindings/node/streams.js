@@ -1,5 +1,5 @@
 'use strict'
-// `watch` and `events` as async iterators. Each has its own connection to the agent.
+// `watch` and `subscribe` as async iterators. Each has its own connection to the agent.
 
 const { setTimeout: sleep } = require('node:timers/promises')
 const { Link } = require('./link')

@@ -2,7 +2,7 @@
 // node member.js OPTIONS [CMD...]
 //
 // A member for plugin.test.js: a real Seneca with the package `grapevine-cluster`. It offers
-// `role:api` with each CMD: add or mcl. It prints {"peer":…} when other members can call it, and
+// `role:api` with each CMD: add or mcl. It prints {"addr":…} when other members can call it, and
 // ends when its input closes.
 
 const Gossip = require('../../bindings/node')
@@ -20,4 +20,4 @@ for (const cmd of cmds) {
 }
 Gossip(instance)
   .start({ type: 'tcp', host: '127.0.0.1', ...JSON.parse(options) })
-  .then(({ peer }) => print({ peer }))
+  .then(({ addr }) => print({ addr }))

@@ -69,7 +69,7 @@ async function close(instance) {
 async function member(options, actions) {
   const instance = seneca(actions)
   const joined = await Gossip(instance).start({ args: FAST, ...options })
-  return { instance, joined, peer: joined.peer, act: (...message) => act(instance, ...message) }
+  return { instance, joined, addr: joined.addr, act: (...message) => act(instance, ...message) }
 }
 
 function act(instance, ...message) {
@@ -81,7 +81,7 @@ function act(instance, ...message) {
 /** Starts two members: a server with these actions and this pin, and a client. */
 async function pair(pin, actions, options) {
   const server = await member({ pin, ...options }, actions)
-  const client = await member({ seeds: [server.peer] })
+  const client = await member({ seeds: [server.addr] })
   return { server, client }
 }
 
@@ -157,8 +157,8 @@ test('two servers and a client, as in the README of seneca-gossip', async () => 
 
 test('calls succeed when one of two equal servers is killed', async () => {
   const first = await startProcess({ pin: 'role:api' }, 'add', 'mcl')
-  const second = await startProcess({ pin: 'role:api', seeds: [first.peer] }, 'add', 'mcl')
-  const client = await member({ seeds: [first.peer] })
+  const second = await startProcess({ pin: 'role:api', seeds: [first.addr] }, 'add', 'mcl')
+  const client = await member({ seeds: [first.addr] })
   const answered = new Set()
   const call = async () => {
     // Idempotent calls move to the other server if theirs is killed.
@@ -183,7 +183,7 @@ test('the most specific pattern wins on any member, and a local action among equ
   const there = { 'role:api,cmd:far': () => ({ at: 'there' }), 'role:api,cmd:both': () => ({ at: 'there' }) }
   const server = await member({ pin: 'role:api' }, there)
   const client = seneca(here)
-  await Gossip(client).start({ seeds: [server.peer], args: FAST, wait: 100 })
+  await Gossip(client).start({ seeds: [server.addr], args: FAST, wait: 100 })
   await until('the action there is known', async () => (await act(client, 'role:api,cmd:far')).at === 'there')
   assert.deepEqual(await act(client, 'role:api,cmd:both'), { at: 'here' })
   assert.deepEqual(await act(client, 'role:api,cmd:other'), { at: 'general' })
@@ -286,7 +286,7 @@ test('two hundred calls at once in both directions, with handlers that call each
     [`role:${own},cmd:inner`]: ({ number }) => ({ number }),
   })
   const first = await member({ pin: 'role:a' }, actions('a', 'b'))
-  const second = await member({ pin: 'role:b', seeds: [first.peer] }, actions('b', 'a'))
+  const second = await member({ pin: 'role:b', seeds: [first.addr] }, actions('b', 'a'))
   const calls = Array.from({ length: 200 }, (_, number) => number)
   const all = (from, role) => Promise.all(calls.map((number) => from.act({ role, cmd: 'outer', number })))
   const results = await Promise.all([all(first, 'b'), all(second, 'a')])
@@ -296,7 +296,7 @@ test('two hundred calls at once in both directions, with handlers that call each
 
 test('calls wait for an overloaded provider', async () => {
   const server = await member({ pin: 'role:api' }, { 'role:api': () => sleep(200).then(() => ({})) })
-  const clients = await Promise.all(Array.from({ length: 6 }, () => member({ seeds: [server.peer] })))
+  const clients = await Promise.all(Array.from({ length: 6 }, () => member({ seeds: [server.addr] })))
   await Promise.all(clients.flatMap(({ act }) => Array.from({ length: 100 }, () => act('role:api'))))
 })
 
@@ -329,7 +329,7 @@ test('an agent that was killed is replaced', async () => {
   const server = await member({ pin: 'role:api' }, { 'role:api': () => ({}) })
   const pid = join(folder, 'pid')
   const program = script('replaced', `echo $$ > '${pid}'; exec "\${GRAPEVINE:-grapevine}" "$@"`)
-  const client = await member({ program, pin: 'role:other', seeds: [server.peer] }, { 'role:other': () => ({}) })
+  const client = await member({ program, pin: 'role:other', seeds: [server.addr] }, { 'role:other': () => ({}) })
   await client.act('role:api')
   process.kill(Number(readFileSync(pid, 'utf8')), 'SIGKILL')
   const succeeds = (from, message) =>
@@ -354,7 +354,7 @@ test('a result that is late for its agent reaches no caller of the next agent', 
   const program = script('late', `echo $$ > '${pid}'; exec "\${GRAPEVINE:-grapevine}" "$@"`)
   const client = await member({})
   const actions = { 'role:api': wait, 'role:api,cmd:ping': () => ({}) }
-  await member({ program, pin: 'role:api', seeds: [client.peer] }, actions)
+  await member({ program, pin: 'role:api', seeds: [client.addr] }, actions)
   const calls = []
   const call = (number) =>
     client.act({ role: 'api', number }).then(
@@ -387,7 +387,7 @@ test('an agent that cannot be started for lack of descriptors is started later',
   const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]()
   const next = async () => JSON.parse((await Promise.race([lines.next(), ended])).value)
   assert.equal((await next()).code, 'no_agent')
-  assert.match((await next()).peer, /:/)
+  assert.match((await next()).addr, /:/)
 })
 
 test('a missing program and wrong options are reported', async () => {
@@ -453,7 +453,7 @@ test('a handler and its own calls share custom data and the transaction', async 
       },
     },
   )
-  const second = await member({ pin: 'role:b', seeds: [first.peer] }, { 'role:b': seen })
+  const second = await member({ pin: 'role:b', seeds: [first.addr] }, { 'role:b': seen })
   const { outer, inner, timeout } = await second.act({ role: 'a', custom$: { user: 'ann' }, timeout$: 50_000 })
   assert.deepEqual(inner, outer)
   assert.deepEqual(inner.custom, { user: 'ann' })
@@ -467,7 +467,7 @@ test('a handler can make more simultaneous calls than the agent accepts', async 
     { pin: 'role:a' },
     { 'role:a': (_, instance) => Promise.all(calls.map(() => act(instance, 'role:b'))) },
   )
-  const second = await member({ pin: 'role:b', seeds: [first.peer] }, { 'role:b': () => ({}) })
+  const second = await member({ pin: 'role:b', seeds: [first.addr] }, { 'role:b': () => ({}) })
   assert.equal((await second.act('role:a')).length, 100)
 })
 
@@ -488,7 +488,7 @@ test('handlers can call each other to any depth', async () => {
     async ({ depth }, instance) =>
       depth ? act(instance, { role: other, depth: depth - 1 }) : { end: true }
   const first = await member({ pin: 'role:a' }, { 'role:a': count('b') })
-  await member({ pin: 'role:b', seeds: [first.peer] }, { 'role:b': count('a') })
+  await member({ pin: 'role:b', seeds: [first.addr] }, { 'role:b': count('a') })
   const results = await Promise.all(Array.from({ length: 50 }, () => first.act({ role: 'b', depth: 6 })))
   assert(results.every(({ end }) => end))
 })
@@ -499,8 +499,8 @@ test('prior passes a call on to the next best action of the cluster', async () =
   special.add('role:api,cmd:price', function (message, respond) {
     this.prior(message, (error, result) => respond(error, result && { price: result.price / 2 }))
   })
-  const { peer } = await Gossip(special).start({ pin: 'role:api', seeds: [general.peer], args: FAST })
-  const client = await member({ seeds: [peer] })
+  const { addr } = await Gossip(special).start({ pin: 'role:api', seeds: [general.addr], args: FAST })
+  const client = await member({ seeds: [addr] })
   // Members that have just joined do not know all actions yet.
   await until('the price is halved', async () => (await client.act('role:api,cmd:price'))?.price === 5)
 })
@@ -509,8 +509,8 @@ test('each observer gets each message, and the caller gets null', async () => {
   const seen = [[], []]
   const observe = (observer) => ({ 'role:log': ({ number }) => ({ count: seen[observer].push(number) }) })
   const first = await member({ pin: 'role:log', model: 'observe' }, observe(0))
-  await member({ pin: 'role:log', model: 'observe', seeds: [first.peer] }, observe(1))
-  const client = await member({ seeds: [first.peer] })
+  await member({ pin: 'role:log', model: 'observe', seeds: [first.addr] }, observe(1))
+  const client = await member({ seeds: [first.addr] })
   await until('both are known', async () => {
     assert.equal(await client.act('role:log,number:-1'), null)
     return seen.every(({ length }) => length > 0)
@@ -528,7 +528,7 @@ test('programs share a running agent', async () => {
   const elsewhere = await member({ seeds: [agent.peer] })
   const server = await member({ control, pin: 'role:api' }, { 'role:api': () => ({ at: 'server' }) })
   const client = await member({ control })
-  assert.deepEqual([server.peer, client.peer], [agent.peer, agent.peer])
+  assert.deepEqual([server.addr, client.addr], [agent.peer, agent.peer])
   assert.deepEqual(await client.act('role:api'), { at: 'server' })
   assert.deepEqual(await elsewhere.act('role:api'), { at: 'server' })
   // Added after the others have joined.
@@ -569,8 +569,8 @@ test('processes share a pattern of a running agent, and answer their calls when 
 test('seneca.close() leaves the cluster', async () => {
   const other = await Gossip.start({ interval: 200 })
   try {
-    const { instance, peer } = await member({ seeds: [other.peer] })
-    const is = async (state) => (await other.members({ states: [state] })).some((member) => member.peer === peer)
+    const { instance, addr } = await member({ seeds: [other.addr] })
+    const is = async (state) => (await other.members({ states: [state] })).some((member) => member.peer === addr)
     await until('it has joined', () => is('alive'))
     await close(instance)
     await until('it has left', () => is('left'))
@@ -584,7 +584,7 @@ test('a program finds the agent of its port, and uses it again after a restart',
   const listen = ['--listen', `127.0.0.1:${port}`]
   const first = await startAgent(...listen)
   const server = await member({ port, pin: 'role:api' }, { 'role:api': () => ({}) })
-  assert.equal(server.peer, first.peer)
+  assert.equal(server.addr, first.peer)
   first.child.kill('SIGKILL')
   await once(first.child, 'exit')
   // The program waits for the next agent, and does not start one on this port.

@@ -1,6 +1,6 @@
 'use strict'
 // A process for plugin.test.js. Its first agent cannot be started, because all file descriptors are
-// in use. It prints {"code":…}, the reason, and then {"peer":…} once another agent has started.
+// in use. It prints {"code":…}, the reason, and then {"addr":…} once another agent has started.
 
 const { closeSync, openSync } = require('node:fs')
 const { setTimeout: sleep } = require('node:timers/promises')
@@ -18,8 +18,8 @@ async function main() {
   const error = await member.start().catch((error) => error)
   open.forEach((descriptor) => closeSync(descriptor))
   print({ code: error.code })
-  while (!member.peer) await sleep(20)
-  print({ peer: member.peer })
+  while (!member.addr) await sleep(20)
+  print({ addr: member.addr })
 }
 
 process.stdin.on('end', () => process.exit(0)).resume()

@@ -19,7 +19,7 @@ describe('an attached node', { concurrency: 4 }, () => {
       const next = await startAgent(t, { control, args: ['--set=present=2'] })
       const found = Object.fromEntries((await waiting).map((entry) => [entry.key, entry]))
       assert.deepEqual(Object.keys(found).sort(), ['kept', 'lease', 'present'])
-      assert.deepEqual([found.kept.value, found.present.value, node.peer], [1, 2, next.peer])
+      assert.deepEqual([found.kept.value, found.present.value, node.addr], [1, 2, next.peer])
       assert(found.lease.ttl_ms < 600_000)
       assert.deepEqual(await node.act('cmd:ping'), ['pong'])
     })
@@ -27,12 +27,12 @@ describe('an attached node', { concurrency: 4 }, () => {
 
   test('repeats only idempotent calls after a restart', async (t) => {
     const other = await start(t, { listen: '127.0.0.1:0', leave_time: 100 })
-    const args = [`--seed=${other.peer}`, '--leave-time=100ms']
+    const args = [`--seed=${other.addr}`, '--leave-time=100ms']
     const { control, stop } = await startAgent(t, { args })
     const node = await attach(t, { control })
     const [runs, finish] = [[], gate(t)]
     await other.serve('cmd:slow', async ({ n }) => (runs.push(n), await finish, [n]))
-    await node.waitFor('cmd:slow', TIMEOUT_MS)
+    await node.waitFor('cmd:slow', { timeout: TIMEOUT_MS })
     const lost = assert.rejects(node.act('cmd:slow,n:1'), { code: 'connection_lost', notRun: false })
     const repeated = node.act('cmd:slow,n:2', {}, { idempotent: true, timeout: TIMEOUT_MS })
     await until('both run', () => runs.length === 2)
@@ -46,10 +46,10 @@ describe('an attached node', { concurrency: 4 }, () => {
 
   test('reports the true differences after a restart', async (t) => {
     const other = await start(t, { set: { 'k/same': 1, 'k/changed': 1, 'k/deleted': 1 }, leave_time: 100 })
-    const args = [`--seed=${other.peer}`, '--leave-time=100ms']
+    const args = [`--seed=${other.addr}`, '--leave-time=100ms']
     const { control, stop } = await startAgent(t, { args })
     const node = await attach(t, { control })
-    const [changes, events] = [collect(node.watch('k/')), collect(node.events('k/'))]
+    const [changes, events] = [collect(node.watch('k/')), collect(node.subscribe('k/'))]
     await until('the view is complete', () => changes.length === 3 && events.length > 0)
     await stop()
     await other.update({ set: { 'k/changed': 2, 'k/new': 1 }, delete: ['k/deleted'] })
@@ -64,23 +64,24 @@ describe('an attached node', { concurrency: 4 }, () => {
 
   test('takes no snapshot of a restarted agent until it has joined', async (t) => {
     const other = await start(t, { set: { 'k/same': 1 }, leave_time: 100 })
-    const { control, stop } = await startAgent(t, { args: [`--seed=${other.peer}`] })
+    const { control, stop } = await startAgent(t, { args: [`--seed=${other.addr}`] })
     const node = await attach(t, { control, timeout: 1000 })
     const changes = collect(node.watch('k/'))
-    const events = collect(node.events('k/'))
+    const events = collect(node.subscribe('k/'))
     await until('the view is complete', () => changes.length === 1 && events.some(({ key }) => key === 'k/same'))
     // After a crash, the next join would wait for the detection, which is slow in these tests.
     await stop('SIGTERM')
     await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-time=100ms'] })
     await until('the node has reconnected', () => node.health().catch(() => false))
     // The agent holds this request for longer than the node's own timeout.
+    await assert.rejects(node.waitJoined({ timeout: 20 }), { code: 'not_joined' })
     await assert.rejects(node.find('k/'), { code: 'not_joined', message: /127\.0\.0\.1:1/ })
     assert.equal(changes.length, 1)
     assert(!events.some(({ event }) => event === 'missed'))
 
     const found = node.find('k/')
     await node.set('own', 1)
-    await node.join(other.peer, TIMEOUT_MS)
+    await node.join(other.addr, { timeout: TIMEOUT_MS })
     assert.equal((await found).length, 1)
     await other.set('k/end', 1)
     await until('the end is reported', () => [changes, events].every((all) => all.some(({ key }) => key === 'k/end')))
@@ -124,7 +125,7 @@ describe('an attached node', { concurrency: 4 }, () => {
     const call = next.act('cmd:work').catch(({ code }) => code)
     // The agent has received the call when it answers this.
     await next.stats()
-    assert.equal(await next.waitFor('cmd:work', 0), true)
+    assert.equal(await next.waitFor('cmd:work', { timeout: 0 }), true)
     await next.serve('cmd:work', () => ['next'])
     assert.deepEqual(await call, ['next'])
   })

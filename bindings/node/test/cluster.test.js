@@ -20,8 +20,8 @@ async function request(port) {
 
 test('four workers are replaced three times, as one member and without a failed request', async (t) => {
   const other = await start(t)
-  const events = collect(other.events())
-  const { control } = await startAgent(t, { args: [`--seed=${other.peer}`] })
+  const events = collect(other.subscribe())
+  const { control } = await startAgent(t, { args: [`--seed=${other.addr}`] })
   const modules = folder()
   symlinkSync(join(__dirname, '..'), join(modules, 'grapevine-cluster'))
   const server = spawn(process.execPath, [join(__dirname, '../../../examples/node/cluster.js'), '0'], {
@@ -33,7 +33,7 @@ test('four workers are replaced three times, as one member and without a failed 
   const lines = collect(createInterface({ input: server.stdout }))
   await until('the workers listen', () => lines.length === 1)
   const port = Number(lines[0].split(' ').pop())
-  assert(await other.waitFor('role:web,cmd:hello', TIMEOUT_MS))
+  assert(await other.waitFor('role:web,cmd:hello', { timeout: TIMEOUT_MS }))
 
   const [counts, workers, failures] = [{ requests: 0, calls: 0 }, new Set(), []]
   let isLoaded = true

@@ -16,7 +16,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
   const pair = async (t) => {
     const other = await start(t, { name: 'there', listen: '127.0.0.1:0', set: { zone: 'eu' } })
     const node = await open(t)
-    assert.equal(await node.join([other.peer], TIMEOUT_MS), 2)
+    assert.equal(await node.join([other.addr], { timeout: TIMEOUT_MS }), 2)
     return { node, other }
   }
 
@@ -26,19 +26,19 @@ for (const [kind, open] of Object.entries(KINDS)) {
       const names = (members) => members.map(({ name }) => name)
       assert(node instanceof Node)
       assert.equal(node.name, 'here')
-      assert.equal((await node.members()).find(({ self }) => self).peer, node.peer)
-      assert.deepEqual(names(await node.members({ having: ['zone=eu'] })), ['there'])
+      assert.equal((await node.members()).find(({ self }) => self).peer, node.addr)
+      assert.deepEqual(names(await node.members({ withValues: { zone: 'eu' } })), ['there'])
       assert.deepEqual(names(await node.owners('job', { count: 2 })).sort(), ['here', 'there'])
-      assert.deepEqual(names(await node.owners('job', { having: ['zone'] })), [other.name])
+      assert.deepEqual(names(await node.owners('job', { withKeys: ['zone'] })), [other.name])
       assert((await node.stats()).datagrams_sent > 0)
       assert.deepEqual(await node.health(), { health: 'joined', ready: true })
       assert.match(await node.metrics(), /^grapevine_ready/m)
-      await assert.rejects(node.join('no:body', 100), { code: 'config' })
+      await assert.rejects(node.join('no:body', { timeout: 100 }), { code: 'config' })
     })
 
     test('spreads owners over zones, and pings members', async (t) => {
       const { node } = await pair(t)
-      await start(t, { name: 'far', zone: 'eu-b', 'service.prefer_zone': false, seed: node.peer })
+      await start(t, { name: 'far', zone: 'eu-b', 'service.prefer_zone': false, seed: node.addr })
       await until('all three are alive', async () => (await node.owners('job', { count: 3 })).length === 3)
       for (const key of 'abcdefghijklmnop') {
         const owners = await node.owners(key, { count: 2, spread: true })
@@ -48,27 +48,61 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await assert.rejects(node.ping('nobody'), { code: 'unknown_peer' })
     })
 
+    test('selects members with typed filters', async (t) => {
+      const { node } = await pair(t)
+      const far = await start(t, { name: 'far', zone: 'eu-b', seed: node.addr, set: { port: 80 } })
+      assert((await far.waitJoined({ timeout: TIMEOUT_MS })) >= 2)
+      await until('all three are alive', async () => (await node.members({ states: ['alive'] })).length === 3)
+      const names = (members) => members.map(({ name }) => name).sort()
+      for (const [filter, expected] of [
+        [{ zone: 'eu-b' }, ['far']],
+        [{ withKeys: ['port'] }, ['far']],
+        [{ withValues: { port: 80 } }, ['far']],
+        [{ withValues: { port: '80' } }, []],
+        [{ withoutSelf: true }, ['far', 'there']],
+      ]) {
+        assert.deepEqual(names(await node.members(filter)), expected)
+        assert.deepEqual(names(await node.owners('job', { count: 3, ...filter })), expected)
+      }
+      assert.deepEqual(await node.members({ states: ['failed', 'left'] }), [])
+      assert.deepEqual((await node.members({ zone: 'eu-b', keys: ['port'] }))[0].values, { port: 80 })
+    })
+
+    test('throws a TypeError for invalid arguments', async (t) => {
+      const node = await open(t)
+      await assert.rejects(node.join(), { name: 'TypeError', message: /waitJoined/ })
+      await assert.rejects(node.join({ timeout: 1 }), { name: 'TypeError', message: /waitJoined/ })
+      await assert.rejects(node.waitJoined(100), TypeError)
+      await assert.rejects(node.waitFor('cmd:any', 100), TypeError)
+      await assert.rejects(node.members({ withKey: 'port' }), TypeError)
+      await assert.rejects(node.members({ withValues: { port: undefined } }), TypeError)
+      await assert.rejects(node.owners('job', { states: ['alive'] }), TypeError)
+      await assert.rejects(node.findKey(), TypeError)
+    })
+
     test('sets, reads and deletes keys', async (t) => {
       const { node } = await pair(t)
       assert((await node.set('a', { port: 80 })) > 0)
       assert.deepEqual(await node.get('a'), { port: 80 })
-      assert.equal(await node.get('zone', { peer: 'there' }), 'eu')
+      assert.equal(await node.get('zone', { member: 'there' }), 'eu')
       await node.update({ set: { b: 1, c: null }, delete: ['a'] })
       await node.delete('b')
       assert.deepEqual(await Promise.all(['a', 'b', 'c'].map((key) => node.get(key))), [undefined, undefined, null])
       const [{ name, key, value }] = await node.find('zo')
       assert.deepEqual([name, key, value], ['there', 'zone', 'eu'])
+      assert.deepEqual(await node.findKey('zo'), [])
+      assert.deepEqual((await node.findKey('zone')).map((entry) => entry.value), ['eu'])
       await node.set('brief', 1, { ttl: 50 })
       await until('it expires', async () => (await node.get('brief')) === undefined)
       await assert.rejects(node.set('grapevine/x', 1), { code: 'reserved_key' })
-      await assert.rejects(node.get('a', { peer: 'nobody' }), { code: 'unknown_peer' })
+      await assert.rejects(node.get('a', { member: 'nobody' }), { code: 'unknown_peer' })
       await assert.rejects(node.set('a', 1, { ttl_ms: 5 }), /unknown option ttl_ms/)
       await assert.rejects(node.update({ set: { a: undefined } }), TypeError)
     })
 
     test('reports changes and events', async (t) => {
       const { node, other } = await pair(t)
-      const [changes, events] = [collect(node.watch('zo')), collect(node.events('zo'))]
+      const [changes, events] = [collect(node.watch('zo')), collect(node.subscribe('zo'))]
       await until('both have the state', () => changes.length === 1 && events.some(({ key }) => key === 'zone'))
       await other.set('zone', 'us')
       await until('it is updated', () => changes.length === 2)
@@ -85,7 +119,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
     test('keeps a bounded number of changes and events for a slow reader', async (t) => {
       const node = await open(t)
       await node.set('n', -1)
-      const [watch, stream] = [node.watch('n'), node.events('n')]
+      const [watch, stream] = [node.watch('n'), node.subscribe('n')]
       await Promise.all([watch.next(), stream.next()])
       const last = 1500
       const padding = 'x'.repeat(2000)
@@ -103,8 +137,8 @@ for (const [kind, open] of Object.entries(KINDS)) {
         await member.serve('cmd:who', (message, call) => (runs.push(message), { name: member.name, ...call }))
       }
       await other.serve('cmd:ready', () => {})
-      assert.equal(await node.waitFor('cmd:ready', TIMEOUT_MS), true)
-      assert.equal(await node.waitFor('cmd:none', 20), false)
+      assert.equal(await node.waitFor('cmd:ready', { timeout: TIMEOUT_MS }), true)
+      assert.equal(await node.waitFor('cmd:none', { timeout: 20 }), false)
       const seen = await node.act('cmd:who', { n: 1 }, { to: 'there', custom: { user: 'ann' }, timeout: 50_000 })
       assert.deepEqual([seen.name, seen.custom, runs], ['there', { user: 'ann' }, [{ cmd: 'who', n: 1 }]])
       assert(seen.timeout > 22_222 && seen.timeout <= 50_000 && seen.transaction)
@@ -113,7 +147,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
       assert.deepEqual(first, second)
       assert.equal(new Set(first).size, 2)
       assert.equal(await node.tellAll('cmd:who'), 2)
-      await assert.rejects(node.act('cmd:who', {}, { to: node.peer, shard: 'a' }), { code: 'invalid_message' })
+      await assert.rejects(node.act('cmd:who', {}, { to: node.addr, shard: 'a' }), { code: 'invalid_message' })
       await assert.rejects(node.tellAll('cmd:who', {}, { shard: 'a' }), /unknown option shard/)
       await assert.rejects(node.act('cmd:who', {}, { timeOut: 1 }), /unknown option timeOut/)
       await assert.rejects(node.act('cmd:who', {}, { prior: true }), { code: 'invalid_message' })
@@ -125,7 +159,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await node.serve({ role: 'shop', cmd: 'price' }, async (message, context) => {
         return [context.transaction, await node.act(message, null, { context, prior: true })]
       })
-      await node.waitFor('role:shop', TIMEOUT_MS)
+      await node.waitFor('role:shop', { timeout: TIMEOUT_MS })
       // These are more calls than the agent accepts at once.
       const calls = Array.from({ length: 200 }, (_, n) => node.act('role:shop,cmd:price', {}, { custom: { n } }))
       for (const [n, [transaction, inner]] of (await Promise.all(calls)).entries()) {
@@ -174,7 +208,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
       const [begun, finish] = [gate(t), gate(t)]
       await node.set('k', 1)
       await node.serve('cmd:slow', async () => (begun.open(), await finish, [await node.get('k')]))
-      await other.waitFor('cmd:slow', TIMEOUT_MS)
+      await other.waitFor('cmd:slow', { timeout: TIMEOUT_MS })
       const call = other.act('cmd:slow')
       await begun
       const left = node.leave()

@@ -27,8 +27,8 @@ test('settings agree with the other front ends', async (t) => {
 test('settings take numbers, arrays and objects, and none comes from the environment', async (t) => {
   setVariables(t, { GRAPEVINE_NAME: 'host' })
   const [first, second] = [await start(t), await start(t)]
-  const node = await start(t, { seed: [first.peer, second.peer], 'limits.value_bytes': 500, set: { a: '80', b: [1] } })
-  assert.equal(node.name, node.peer)
+  const node = await start(t, { seed: [first.addr, second.addr], 'limits.value_bytes': 500, set: { a: '80', b: [1] } })
+  assert.equal(node.name, node.addr)
   assert.deepEqual([await node.get('a'), await node.get('b')], ['80', [1]])
   await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })
   await until('it has joined', async () => (await node.health()).health === 'joined')
@@ -57,9 +57,9 @@ test('attach finds the agent as the program does', async (t) => {
   const usual = await startAgent(t, { control: join(runtime, 'grapevine-9000.sock') })
   const other = await startAgent(t, { control: join(fallback, 'grapevine-2.sock') })
   setVariables(t, { XDG_RUNTIME_DIR: runtime, TMPDIR: temporary })
-  assert.equal((await attach(t)).peer, usual.peer)
+  assert.equal((await attach(t)).addr, usual.peer)
   setVariables(t, { GRAPEVINE_LISTEN: '127.0.0.1:1' })
-  assert.equal((await attach(t)).peer, other.peer)
+  assert.equal((await attach(t)).addr, other.peer)
   chmodSync(fallback, 0o777)
   await assert.rejects(attach(t, { timeout: 200 }), { code: 'no_agent' })
   // A relative path stays valid for later connections.
