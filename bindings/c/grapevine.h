@@ -22,7 +22,7 @@
  *
  * Threads. All threads may use all handles at the same time, even while one of them frees it. A freed
  * handle fails with the code "closed". The library never calls back. Its threads block all signals.
- * pthread_cancel ends a wait in gv_next_*, gv_result, gv_wait_for and gv_join within 200 ms. Other
+ * pthread_cancel ends a wait in gv_next_*, gv_result, gv_wait_* and gv_join within 200 ms. Other
  * functions, such as gv_act and gv_leave, return first.
  *
  * fork. A node runs in the parent only, and the child does not keep its ports or connections. In the
@@ -78,6 +78,23 @@ typedef struct gv_member {
     const char *name;    /* the name of the member; its address if it has none */
     const char *zone;    /* the zone of the member, or NULL if it has none */
 } gv_member;
+
+/*
+ * Selects members for gv_members, gv_owners and gv_spread_owners. A member has to meet all
+ * conditions. Each list ends with NULL. A field that is zero selects every member, and so does
+ * passing NULL instead of a filter.
+ *
+ *     gv_filter web_servers = {.with_text = (const char *[]){"role", "web", NULL}};
+ *     gv_member *members = gv_members(node, &web_servers);
+ */
+typedef struct gv_filter {
+    const char *const *states;      /* any of "joining", "alive", "failed" and "left" */
+    const char *zone;
+    const char *const *with_keys;   /* keys that the member has, with any value */
+    const char *const *with_values; /* keys and their values in JSON, in turn */
+    const char *const *with_text;   /* keys and their values in turn; "80" matches 80 and "80" */
+    int without_self;               /* 1 to leave out this node */
+} gv_filter;
 
 typedef enum gv_event_kind {
     GV_OTHER_EVENT = -1,      /* a kind without a constant; see its `name` */
@@ -146,9 +163,9 @@ gv_node *gv_start(const char *const *settings);
 
 /*
  * The address that the node advertises. The string is valid until gv_close. A node that binds to
- * all addresses may choose another one until it has joined, so ask again after gv_join.
+ * all addresses may choose another one until it has joined, so ask again after gv_wait_joined.
  */
-const char *gv_peer(const gv_node *node);
+const char *gv_addr(const gv_node *node);
 
 /* The setting `name`, or else the address. It is valid until gv_close. */
 const char *gv_name(const gv_node *node);
@@ -157,10 +174,14 @@ const char *gv_name(const gv_node *node);
  * Waits until the node has the members of its seeds' cluster, and their keys. Returns 1, or 0 after
  * the timeout; gv_error() then says what happened at each seed, and the node keeps trying.
  */
-int gv_join(gv_node *node, int timeout);
+int gv_wait_joined(gv_node *node, int timeout);
 
-/* The same for other seeds, HOST or HOST:PORT, which end with NULL. Two clusters merge. */
-int gv_join_seeds(gv_node *node, const char *const *seeds, int timeout);
+/*
+ * Joins the cluster of these seeds, and returns like gv_wait_joined. `seeds` lists at least one
+ * HOST or HOST:PORT, and ends with NULL. They are contacted only until the call returns. If the
+ * node already has peers, the two clusters merge.
+ */
+int gv_join(gv_node *node, const char *const *seeds, int timeout);
 
 /*
  * Leaves the cluster and stops the node: the other members report it as left, not as failed. Calls
@@ -238,9 +259,11 @@ int gv_update(gv_node *node, const char *const *changes);
 /* Deletes a key of this node. Returns 1, or 0 if there was no such key. */
 int gv_delete(gv_node *node, const char *key);
 
-/* Reads a key of a member. `peer` is its name or address, or NULL for this node. Fails with
- * "not_found". */
-gv_entry *gv_get(gv_node *node, const char *peer, const char *key);
+/*
+ * Reads a key of a member. `member` is its name or address, or NULL for this node. Fails with
+ * "not_found".
+ */
+gv_entry *gv_get(gv_node *node, const char *member, const char *key);
 
 /*
  * Finds the entries of all live members whose keys start with `prefix`. The list ends with an entry
@@ -248,24 +271,30 @@ gv_entry *gv_get(gv_node *node, const char *peer, const char *key);
  */
 gv_entry *gv_find(gv_node *node, const char *prefix);
 
-/* Lists all members, this node first. The list ends with a member whose `peer` is NULL. */
-gv_member *gv_members(gv_node *node);
+/* Like gv_find, but for exactly this key, so it lists at most one entry per member. */
+gv_entry *gv_find_key(gv_node *node, const char *key);
 
 /*
- * Lists the first `count` live members for any text, its owner first, by rendezvous hashing. The
- * result is the same on all members. `having` is NULL, or selects members by their entries, such as
- * "role=web" or "role", and ends with NULL. The list ends like that of gv_members.
+ * Lists the members that `filter` selects, this node first. The list ends with a member whose
+ * `peer` is NULL.
  */
-gv_member *gv_owners(gv_node *node, const char *key, int count, const char *const *having);
+gv_member *gv_members(gv_node *node, const gv_filter *filter);
+
+/*
+ * Picks up to `count` live members for any text by rendezvous hashing, and lists the owner first.
+ * Only members that `filter` selects are candidates. All members get the same result, unless the
+ * filter sets `without_self`. The list ends with a member whose `peer` is NULL.
+ */
+gv_member *gv_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
 /* Like gv_owners, but takes one member of each zone before a second one of any. Use it for replicas. */
-gv_member *gv_spread_owners(gv_node *node, const char *key, int count, const char *const *having);
+gv_member *gv_spread_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
 /*
  * Returns the round trip to a member, given by its name or address, in milliseconds. Sends a single
  * datagram, and fails with "no_answer" after the timeout.
  */
-double gv_ping(gv_node *node, const char *peer, int timeout);
+double gv_ping(gv_node *node, const char *member, int timeout);
 
 /* --- The live view --- */
 

@@ -28,7 +28,7 @@ int main(int argc, char **argv) {
     signal(SIGTERM, end);
     signal(SIGINT, end);
     setvbuf(stdout, NULL, _IOLBF, 0);
-    printf("%s is up\n", gv_peer(node));
+    printf("%s is up\n", gv_addr(node));
 
     struct pollfd ready[] = {{gv_events_fd(events), POLLIN, 0}, {gv_calls_fd(calls), POLLIN, 0}};
     while (!ending) {

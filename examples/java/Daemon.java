@@ -14,7 +14,7 @@ public class Daemon {
         Grapevine LIB = Native.load("grapevine", Grapevine.class);
 
         Pointer gv_start(String[] settings);
-        String gv_peer(Pointer node);
+        String gv_addr(Pointer node);
         String gv_error();
         int gv_set(Pointer node, String key, String value, long ttl);
         Pointer gv_subscribe(Pointer node, String prefix);
@@ -43,7 +43,7 @@ public class Daemon {
             System.exit(1);
         }
         Runtime.getRuntime().addShutdownHook(new Thread(() -> lib.gv_leave(node, 5000)));
-        System.out.println(lib.gv_peer(node) + " is up");
+        System.out.println(lib.gv_addr(node) + " is up");
         for (Event event; (event = lib.gv_next_event(events, -1)) != null; lib.gv_free(event.getPointer())) {
             if (event.name.equals("update")) {
                 System.out.println(event.peer + " has " + event.key + " at " + event.value);

@@ -10,6 +10,7 @@
 mod boundary;
 mod calls;
 mod events;
+mod filter;
 #[path = "../../guest.rs"]
 mod guest;
 mod handles;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use grapevine::{
     Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, Update, Value,
 };
-use grapevine_embed::{member_filter, value_from_json, whole_milliseconds};
+use grapevine_embed::{value_from_json, whole_milliseconds};
 
-use crate::boundary::{Problem, duration, optional, run, text, texts};
+use crate::boundary::{Problem, duration, optional, run, text};
+use crate::filter::{gv_filter, read_filter};
 use crate::handles::borrow;
 use crate::node::gv_node;
 use crate::results::{Texts, list, one};
@@ -111,17 +112,19 @@ pub unsafe extern "C" fn gv_delete(node: *mut gv_node, key: *const c_char) -> c_
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_get(
     node: *mut gv_node,
-    peer: *const c_char,
+    member: *const c_char,
     key: *const c_char,
 ) -> *mut gv_entry {
     run(|| {
+        let node = borrow(node)?;
         // SAFETY: the promises of the header.
-        let (node, peer, key) =
-            unsafe { (borrow(node)?, optional("peer", peer)?, text("key", key)?) };
-        let peer = peer.map_or(node.node().addr().into(), Name::from);
-        let entry = node.node().entry(&peer, key);
-        let entry =
-            entry.ok_or_else(|| Problem::new("not_found", format!("{peer} has no key {key:?}")))?;
+        let member = unsafe { optional("member", member) }?;
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        let member = member.map_or(node.node().addr().into(), Name::from);
+        let entry = node.node().entry(&member, key);
+        let entry = entry
+            .ok_or_else(|| Problem::new("not_found", format!("{member} has no key {key:?}")))?;
         one(&entry, entry_of)
     })
 }
@@ -132,6 +135,16 @@ pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *
         // SAFETY: the promises of the header.
         let (node, prefix) = unsafe { (borrow(node)?, text("prefix", prefix)?) };
         list(&node.node().find(prefix), entry_of)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_find_key(node: *mut gv_node, key: *const c_char) -> *mut gv_entry {
+    run(|| {
+        let node = borrow(node)?;
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        list(&node.node().find_key(key), entry_of)
     })
 }
 
@@ -149,8 +162,16 @@ pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn gv_members(node: *mut gv_node) -> *mut gv_member {
-    run(|| list(&borrow(node)?.node().members(&MemberFilter::all()), member_of))
+pub unsafe extern "C" fn gv_members(
+    node: *mut gv_node,
+    filter: *const gv_filter,
+) -> *mut gv_member {
+    run(|| {
+        let node = borrow(node)?;
+        // SAFETY: the promises of the header.
+        let filter = unsafe { read_filter(filter) }?;
+        list(&filter.members(node.node()), member_of)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -158,13 +179,10 @@ pub unsafe extern "C" fn gv_owners(
     node: *mut gv_node,
     key: *const c_char,
     count: c_int,
-    having: *const *const c_char,
+    filter: *const gv_filter,
 ) -> *mut gv_member {
-    let select = |node: &Node, key: &str, count, having: &[&str]| {
-        node.owners(key, count, &member_filter(having))
-    };
     // SAFETY: the promises of the header.
-    unsafe { owners(node, key, count, having, select) }
+    unsafe { owners(node, key, count, filter, Node::owners) }
 }
 
 #[unsafe(no_mangle)]
@@ -172,39 +190,38 @@ pub unsafe extern "C" fn gv_spread_owners(
     node: *mut gv_node,
     key: *const c_char,
     count: c_int,
-    having: *const *const c_char,
+    filter: *const gv_filter,
 ) -> *mut gv_member {
-    let select = |node: &Node, key: &str, count, having: &[&str]| {
-        node.spread_owners(key, count, &member_filter(having))
-    };
     // SAFETY: the promises of the header.
-    unsafe { owners(node, key, count, having, select) }
+    unsafe { owners(node, key, count, filter, Node::spread_owners) }
 }
 
-unsafe fn owners(
+unsafe fn owners<'a>(
     node: *mut gv_node,
     key: *const c_char,
     count: c_int,
-    having: *const *const c_char,
-    select: fn(&Node, &str, usize, &[&str]) -> Vec<PeerAddr>,
+    filter: *const gv_filter,
+    select: fn(&Node, &'a str, usize, &MemberFilter) -> Vec<PeerAddr>,
 ) -> *mut gv_member {
     run(|| {
+        let node = borrow(node)?;
         // SAFETY: the promises of the header.
-        let (node, key, having) =
-            unsafe { (borrow(node)?, text("key", key)?, texts("having", having)?) };
+        let key = unsafe { text("key", key) }?;
+        // SAFETY: the promises of the header.
+        let filter = unsafe { read_filter(filter) }?;
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
-        let owners = select(node.node(), key, count, &having).into_iter();
+        let owners = select(node.node(), key, count, &filter.to_member_filter()).into_iter();
         list(&owners.filter_map(|peer| node.node().member(peer)).collect::<Vec<_>>(), member_of)
     })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_ping(node: *mut gv_node, peer: *const c_char, timeout: c_int) -> f64 {
+pub unsafe extern "C" fn gv_ping(node: *mut gv_node, member: *const c_char, timeout: c_int) -> f64 {
     run(|| {
         let node = borrow(node)?;
         // SAFETY: the promises of the header.
-        let peer = unsafe { text("peer", peer) }?;
-        Ok(node.node().ping(peer, duration(timeout))?.as_secs_f64() * 1e3)
+        let member = unsafe { text("member", member) }?;
+        Ok(node.node().ping(member, duration(timeout))?.as_secs_f64() * 1e3)
     })
 }
 

@@ -17,6 +17,8 @@ use crate::logging::prepare_with_log;
 /// The time for leaving if the program gives none. The other members may all have failed.
 const LEAVING_TIME: Duration = Duration::from_secs(60);
 
+type Joining = Pollable<Task<Result<(), Error>>>;
+
 pub struct Started {
     pub(crate) service: Service,
     /// Every address and name that was handed out. They can change until the node has joined, but
@@ -65,7 +67,7 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn gv_peer(node: *const gv_node) -> *const c_char {
+pub extern "C" fn gv_addr(node: *const gv_node) -> *const c_char {
     run(|| borrow(node).map(|started| started.lend(started.node().addr().to_string())))
 }
 
@@ -75,18 +77,34 @@ pub extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn gv_join(node: *mut gv_node, timeout: c_int) -> c_int {
-    // SAFETY: the promises of the header.
-    unsafe { gv_join_seeds(node, std::ptr::null(), timeout) }
+pub extern "C-unwind" fn gv_wait_joined(node: *mut gv_node, timeout: c_int) -> c_int {
+    wait_for_join(|| {
+        let node = borrow(node)?;
+        Ok(Task::start(move || node.node().wait_joined(duration(timeout)))?)
+    })
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C-unwind" fn gv_join_seeds(
+pub unsafe extern "C-unwind" fn gv_join(
     node: *mut gv_node,
     seeds: *const *const c_char,
     timeout: c_int,
 ) -> c_int {
-    type Joining = Pollable<Task<Result<(), Error>>>;
+    wait_for_join(|| {
+        let node = borrow(node)?;
+        // SAFETY: the promises of the header.
+        let seeds = unsafe { texts("seeds", seeds) }?;
+        if seeds.is_empty() {
+            let text = "`seeds` is empty; to wait for the node's own seeds, call gv_wait_joined";
+            return Err(Problem::new("config", text));
+        }
+        let seeds: Vec<_> = seeds.into_iter().map(String::from).collect();
+        Ok(Task::start(move || node.node().join(seeds, duration(timeout)))?)
+    })
+}
+
+/// Waits for the task that `start` returns, in a way that `pthread_cancel` can interrupt.
+fn wait_for_join(start: impl Copy + Fn() -> Result<Joining, Problem>) -> c_int {
     thread_local! {
         /// A join cannot be made in steps. Here it is freed even if the thread is cancelled.
         static JOINING: RefCell<Option<Joining>> = const { RefCell::new(None) };
@@ -94,12 +112,7 @@ pub unsafe extern "C-unwind" fn gv_join_seeds(
     wait(-1, ("join", 0), |step| {
         let joining = match JOINING.take() {
             Some(joining) => joining,
-            None => {
-                // SAFETY: the promises of the header.
-                let (node, seeds) = (borrow(node)?, unsafe { texts("seeds", seeds) }?);
-                let seeds: Vec<_> = seeds.into_iter().map(String::from).collect();
-                Task::start(move || node.node().join(seeds, duration(timeout)))?
-            }
+            None => start()?,
         };
         let joined = received(joining.recv_timeout(step), |joined| match joined {
             Err(error @ Error::NotJoined(_)) => {

@@ -44,13 +44,13 @@ static void has_no_network_socket(void) {
 
 static void starts_a_node(void) {
     CHECK(gv_set(node, "a", "b", 0) == -1 && fails_with("forked"));
-    gv_node *first = START(LISTEN), *second = START("seed", gv_peer(first));
-    CHECK(gv_join(second, LONG) == 1);
+    gv_node *first = START(LISTEN), *second = START("seed", gv_addr(first));
+    CHECK(gv_wait_joined(second, LONG) == 1);
 }
 
 static void child_keeps_no_ports_or_connections(void) {
     node = START(LISTEN);
-    gv_node *caller = START("seed", gv_peer(node));
+    gv_node *caller = START("seed", gv_addr(node));
     calls = gv_offer(node, "cmd:wait");
     CHECK(gv_wait_for(caller, "cmd:wait", LONG) == 1 && gv_act_soon(caller, "cmd:wait", NULL, NULL, LONG));
     CHECK(gv_next_call(calls, LONG));
@@ -69,9 +69,10 @@ static void *waits(void *way) {
     case 1: gv_next_call(calls, -1); break;
     case 2: gv_next_change(gv_watch(node, "none"), -1); break;
     case 3: gv_wait_for(node, "cmd:none", -1); break;
-    case 4: gv_join_seeds(node, (const char *[]){"127.0.0.1:1", NULL}, -1); break;
+    case 4: gv_join(node, (const char *[]){"127.0.0.1:1", NULL}, -1); break;
     case 5: gv_result(gv_act_soon(node, "cmd:slow", NULL, NULL, LONG), -1); break;
     case 6: gv_act(node, "cmd:slow", 500); break;
+    case 7: gv_wait_joined(START("seed", "127.0.0.1:1"), -1); break;
     }
     pthread_testcancel();
     return NULL;
@@ -82,14 +83,14 @@ static void waiting_threads_are_cancelled(void) {
     events = gv_subscribe(node, "none");
     calls = gv_offer(node, "cmd:wait");
     CHECK(gv_offer(node, "cmd:slow"));
-    int ways[] = {0, 1, 2, 3, 4, 5, 6};
-    pthread_t threads[7];
-    for (int n = 0; n < 7; n++)
+    int ways[] = {0, 1, 2, 3, 4, 5, 6, 7};
+    pthread_t threads[8];
+    for (int n = 0; n < 8; n++)
         CHECK(pthread_create(&threads[n], NULL, waits, &ways[n]) == 0);
     poll(NULL, 0, 100);
-    for (int n = 0; n < 7; n++)
+    for (int n = 0; n < 8; n++)
         CHECK(pthread_cancel(threads[n]) == 0);
-    for (int n = 0; n < 7; n++) {
+    for (int n = 0; n < 8; n++) {
         void *result;
         CHECK(pthread_join(threads[n], &result) == 0 && (result == PTHREAD_CANCELED || n == 6));
     }
@@ -144,7 +145,7 @@ static void key_file_is_followed_after_chdir(void) {
     node = START("key_file", "keys");
     CHECK(node && chdir("/") == 0);
     write_key(path, "Zr8Qw1eN5aT3yU7iOp2sDf6gHj0kLx4cVb9mMn1BvCQ=");
-    CHECK(gv_join(START("key_file", path, "seed", gv_peer(node)), LONG) == 1);
+    CHECK(gv_wait_joined(START("key_file", path, "seed", gv_addr(node)), LONG) == 1);
     CHECK(unlink(path) == 0 && rmdir(folder) == 0);
 }
 
@@ -159,7 +160,7 @@ static void warnings_go_to_standard_error(void) {
 
 static void leaving_answers_a_slow_call(void) {
     node = START(LISTEN);
-    gv_node *caller = START("seed", gv_peer(node));
+    gv_node *caller = START("seed", gv_addr(node));
     calls = gv_offer(node, "cmd:slow");
     CHECK(gv_wait_for(caller, "cmd:slow", LONG) == 1);
     gv_pending *pending = gv_act_soon(caller, "cmd:slow", NULL, NULL, LONG);
@@ -178,7 +179,7 @@ static void *relays(void *unused) {
 
 static void more_calls_than_workers_call_each_other(void) {
     node = START(LISTEN, "service.workers", "2");
-    gv_node *caller = START("seed", gv_peer(node));
+    gv_node *caller = START("seed", gv_addr(node));
     calls = gv_offer(node, "role:relay");
     CHECK(gv_wait_for(caller, "role:relay", LONG) == 1);
     pthread_t thread;

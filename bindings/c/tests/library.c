@@ -35,7 +35,9 @@ static void invalid_arguments_are_explained(void) {
     CHECK(gv_set_json(node, "a", "{", 0) == -1 && fails_with("encode"));
     CHECK(!gv_get(node, "somewhere", "a") && fails_with("not_found"));
     const char *nobody[] = {"127.0.0.1:1", NULL};
-    CHECK(gv_join_seeds(node, nobody, 50) == 0 && fails_with("not_joined") && strstr(gv_error(), "does not answer"));
+    CHECK(gv_join(node, nobody, 50) == 0 && fails_with("not_joined") && strstr(gv_error(), "does not answer"));
+    CHECK(gv_join(node, NULL, 50) == -1 && strstr(gv_error(), "gv_wait_joined"));
+    CHECK(gv_join(node, nobody + 1, 50) == -1 && fails_with("config"));
     CHECK(!gv_get(node, NULL, "a") && fails_with("not_found"));
     CHECK(!gv_act(node, "role:none", 100) && fails_with("act_not_found"));
     gv_close(node);
@@ -90,17 +92,23 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     }
     gv_unwatch(changes);
 
-    gv_entry *entry = gv_get(second, gv_peer(first), "service/load");
+    gv_entry *entry = gv_get(second, gv_addr(first), "service/load");
     CHECK(entry && strcmp(entry->json, "{\"now\":0.5}") == 0 && entry->ttl > 0 && entry->ttl <= 60000);
     gv_free(entry);
     gv_entry *found = gv_find(second, "service/w");
     CHECK(found && found[0].peer && !found[1].peer && found[0].ttl == -1);
     CHECK(strcmp(found[0].value, "10.0.0.7:80") == 0 && strcmp(found[0].json, "\"10.0.0.7:80\"") == 0);
     gv_free(found);
+    found = gv_find_key(second, "service/w");
+    CHECK(found && !found[0].peer);
+    gv_free(found);
+    found = gv_find_key(second, "service/web");
+    CHECK(found && found[0].peer && !found[1].peer);
+    gv_free(found);
 
-    gv_member *members = gv_members(second);
+    gv_member *members = gv_members(second, NULL);
     CHECK(members && members[0].is_self && members[1].peer && !members[2].peer);
-    CHECK(strcmp(members[1].peer, gv_peer(first)) == 0 && members[1].state == GV_ALIVE && members[1].generation > 0);
+    CHECK(strcmp(members[1].peer, gv_addr(first)) == 0 && members[1].state == GV_ALIVE && members[1].generation > 0);
     gv_free(members);
 
     CHECK(gv_delete(first, "service/web") == 1 && gv_delete(first, "service/web") == 0);
@@ -109,20 +117,22 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
 }
 
 static void members_are_selected_by_name_and_as_owners(gv_node *first) {
-    const char *settings[] = {"name", "web-1", "interval", "100ms", NULL}, *seeds[] = {gv_peer(first), NULL};
-    const char *changes[] = {"role", "\"web\"", "port", "80", "gone", NULL, NULL}, *having[] = {"role=web", NULL};
+    const char *settings[] = {"name", "web-1", "interval", "100ms", NULL}, *seeds[] = {gv_addr(first), NULL};
+    const char *changes[] = {"role", "\"web\"", "port", "80", "gone", NULL, NULL};
+    const char *role[] = {"role", "web", NULL};
+    gv_filter web_servers = {NULL, NULL, NULL, NULL, role, 0};
     gv_node *node = gv_start(settings);
     CHECK(node && strcmp(gv_name(node), "web-1") == 0 && gv_update(node, changes) == 0);
     gv_events *events = gv_subscribe(first, "port");
-    CHECK(gv_join_seeds(node, seeds, LONG) == 1);
-    gv_entry *entry = gv_get(node, gv_peer(first), "zone");
-    CHECK(entry && strcmp(entry->name, gv_peer(first)) == 0);
+    CHECK(gv_join(node, seeds, LONG) == 1);
+    gv_entry *entry = gv_get(node, gv_addr(first), "zone");
+    CHECK(entry && strcmp(entry->name, gv_addr(first)) == 0);
     gv_free(entry);
     wait_for(events, GV_UPDATE, "port");
     entry = gv_get(first, "web-1", "role");
     CHECK(entry && strcmp(entry->name, "web-1") == 0);
     gv_free(entry);
-    gv_member *owners = gv_owners(node, "anna", 5, having);
+    gv_member *owners = gv_owners(node, "anna", 5, &web_servers);
     CHECK(owners && strcmp(owners[0].name, "web-1") == 0 && !owners[0].zone && !owners[1].peer);
     gv_free(owners);
     CHECK(gv_leave(node, LONG) == 0);
@@ -133,14 +143,14 @@ static void members_are_selected_by_name_and_as_owners(gv_node *first) {
 static gv_node *start_in_zone(const char *name, const char *zone, const char *seed) {
     const char *settings[] = {"name", name, "zone", zone, "interval", "100ms", seed ? "seed" : NULL, seed, NULL};
     gv_node *node = gv_start(settings);
-    CHECK(node && gv_join(node, LONG) == 1);
+    CHECK(node && gv_wait_joined(node, LONG) == 1);
     return node;
 }
 
 static void zones_spread_owners_and_members_answer_pings(void) {
     gv_node *one = start_in_zone("a-1", "a", NULL);
-    gv_node *two = start_in_zone("a-2", "a", gv_peer(one));
-    gv_node *node = start_in_zone("b-1", "b", gv_peer(one));
+    gv_node *two = start_in_zone("a-2", "a", gv_addr(one));
+    gv_node *node = start_in_zone("b-1", "b", gv_addr(one));
     for (char key[] = "a"; key[0] <= 'z'; key[0]++) {
         gv_member *owners = gv_spread_owners(node, key, 2, NULL);
         CHECK(owners && strcmp(owners[0].zone, owners[1].zone) != 0 && !owners[2].peer);
@@ -151,6 +161,65 @@ static void zones_spread_owners_and_members_answer_pings(void) {
     CHECK(gv_ping(node, "a-2", 20) == -1 && strcmp(gv_error_code(), "no_answer") == 0);
     gv_close(node);
     gv_close(one);
+}
+
+/* Checks that a list holds only the member with this name, or none if it is NULL, and frees it. */
+static int is_only(gv_member *members, const char *name) {
+    CHECK(members);
+    int is_expected = !members[0].peer;
+    if (name)
+        is_expected = members[0].peer && strcmp(members[0].name, name) == 0 && !members[1].peer;
+    gv_free(members);
+    return is_expected;
+}
+
+static void filters_select_members(void) {
+    const gv_filter all = {NULL, NULL, NULL, NULL, NULL, 0};
+    const char *port[] = {"port", NULL};
+    const char *number[] = {"port", "80", NULL};
+    const char *string[] = {"port", "\"80\"", NULL};
+    const char *invalid[] = {"port", "{", NULL};
+    const char *gone[] = {"failed", "left", NULL};
+    const char *present[] = {"joining", "alive", NULL};
+    gv_node *other = start_in_zone("other", "a", NULL);
+    CHECK(gv_set_json(other, "port", "80", 0) == 0);
+    CHECK(is_only(gv_members(other, &all), "other"));
+    gv_node *node = start_in_zone("node", "b", gv_addr(other));
+
+    gv_filter filter = all;
+    filter.zone = "b";
+    CHECK(is_only(gv_members(node, &filter), "node"));
+    CHECK(is_only(gv_spread_owners(node, "anna", 2, &filter), "node"));
+    filter.states = present;
+    CHECK(is_only(gv_members(node, &filter), "node"));
+    filter.states = gone;
+    CHECK(is_only(gv_members(node, &filter), NULL));
+    filter.states = port;
+    CHECK(!gv_members(node, &filter) && fails_with("config") && strstr(gv_error(), "alive"));
+
+    filter = all;
+    filter.without_self = 1;
+    CHECK(is_only(gv_owners(node, "anna", 2, &filter), "other"));
+
+    filter = all;
+    filter.with_keys = port;
+    CHECK(is_only(gv_members(node, &filter), "other"));
+
+    filter = all;
+    filter.with_values = number;
+    CHECK(is_only(gv_members(node, &filter), "other"));
+    filter.with_values = string;
+    CHECK(is_only(gv_members(node, &filter), NULL));
+    filter.with_values = invalid;
+    CHECK(!gv_members(node, &filter) && fails_with("encode"));
+
+    filter = all;
+    filter.with_text = number;
+    CHECK(is_only(gv_members(node, &filter), "other"));
+    filter.with_text = port;
+    CHECK(!gv_members(node, &filter) && fails_with("config") && strstr(gv_error(), "no value"));
+    gv_close(node);
+    gv_close(other);
 }
 
 static void *answer_two_calls(void *argument) {
@@ -296,7 +365,7 @@ static void a_closed_node_has_no_next_call(gv_node *second) {
         CHECK(waited < LONG); /* the withdrawal of the last test is on its way */
         poll(NULL, 0, 10);
     }
-    gv_node *node = start(gv_peer(second));
+    gv_node *node = start(gv_addr(second));
     gv_calls *calls = gv_offer(node, "role:api,cmd:once");
     CHECK(calls && gv_wait_for(second, "role:api,cmd:once", LONG) == 1);
     failing_call unanswered = {second, "connection_lost"};
@@ -324,7 +393,7 @@ static void start_child(char *peer, size_t size) {
     CHECK(atexit(end_child) == 0 && pipe(ends) == 0);
     child = fork();
     if (child == 0) {
-        const char *name = gv_peer(start(NULL));
+        const char *name = gv_addr(start(NULL));
         CHECK(write(ends[1], name, strlen(name)) > 0);
         for (;;)
             pause();
@@ -340,7 +409,7 @@ static void start_child(char *peer, size_t size) {
 static void keys_of_a_member_that_returns_are_reported_again(const char *peer) {
     gv_node *node = start(peer);
     gv_events *events = gv_subscribe(node, "zone");
-    CHECK(gv_join(node, LONG) == 1);
+    CHECK(gv_wait_joined(node, LONG) == 1);
     gv_entry *entry = NULL;
     for (int waited = 0; !(entry = gv_get(node, peer, "zone")); waited += 10) {
         CHECK(waited < LONG);
@@ -377,7 +446,7 @@ static void a_forked_child_gets_errors(gv_node *node, gv_events *events) {
     pid_t forked = fork();
     if (forked == 0) {
         CHECK(gv_set(node, "a", "b", 0) == -1 && fails_with("forked"));
-        CHECK(!gv_members(node) && fails_with("forked"));
+        CHECK(!gv_members(node, NULL) && fails_with("forked"));
         CHECK(!gv_start(NULL) && fails_with("forked"));
         CHECK(!gv_next_event(events, LONG) && fails_with("forked"));
         gv_unsubscribe(events);
@@ -398,11 +467,12 @@ int main(int argc, char **argv) {
     }
     invalid_arguments_are_explained();
     gv_node *first = start(NULL);
-    gv_node *second = start(gv_peer(first));
-    CHECK(gv_join(second, LONG) == 1);
+    gv_node *second = start(gv_addr(first));
+    CHECK(gv_wait_joined(second, LONG) == 1);
     keys_and_members_reach_the_other_node(first, second);
     members_are_selected_by_name_and_as_owners(first);
     zones_spread_owners_and_members_answer_pings();
+    filters_select_members();
     actions_are_called_from_the_other_node(first, second);
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);

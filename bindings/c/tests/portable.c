@@ -20,8 +20,8 @@ static int is_readable(gv_fd fd, int timeout) {
 
 int main(void) {
     gv_node *first = gv_start((const char *[]){"listen", "127.0.0.1:0", NULL});
-    gv_node *second = gv_start((const char *[]){"seed", gv_peer(first), NULL});
-    CHECK(gv_join(second, LONG) == 1);
+    gv_node *second = gv_start((const char *[]){"seed", gv_addr(first), NULL});
+    CHECK(gv_wait_joined(second, LONG) == 1);
 
     gv_changes *changes = gv_watch(second, "port");
     CHECK(!gv_next_change(changes, 0) && fails_with("timed_out") && !is_readable(gv_changes_fd(changes), 0));
