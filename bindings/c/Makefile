@@ -21,7 +21,8 @@ target := $(or $(CARGO_TARGET_DIR),$(CURDIR)/../../target)/install
 BUILT ?= $(target)/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
 root := $(DESTDIR)$(abspath $(PREFIX))
 lib := $(DESTDIR)$(abspath $(LIBDIR))
-# The code of a small daemon should stay small. With musl, Rust builds no shared library by default.
+# These options are for the library, which should be small but still fast. The CLI uses the profile
+# `small`, as it does everywhere. With musl, Rust builds no shared library by default.
 options := CARGO_PROFILE_RELEASE_OPT_LEVEL=s CARGO_PROFILE_RELEASE_LTO=true \
 	CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_STRIP=true \
 	$(if $(findstring musl,$(shell rustc -vV 2> /dev/null)),RUSTFLAGS="$$RUSTFLAGS -Ctarget-feature=-crt-static")
@@ -44,7 +45,13 @@ fill := sed 's|@TO_PREFIX@|$(to_prefix)|; s|@VERSION@|$(version)|; s|@SONAME@|$(
 
 .PHONY: build install deb
 build:
+ifeq ($(PROFILE),release)
+	$(options) $(CARGO) build --release --target-dir $(target) -p grapevine-c
+	$(CARGO) build --profile small --target-dir $(target) -p grapevine-cli
+	install -m 755 $(target)/small/grapevine $(BUILT)/grapevine
+else
 	$(options) $(CARGO) build --profile $(PROFILE) --target-dir $(target) -p grapevine-c -p grapevine-cli
+endif
 
 install: $(BUILD)
 	install -d $(root)/bin $(root)/include $(lib)/pkgconfig $(lib)/cmake/grapevine
