@@ -14,9 +14,9 @@ from grapevine import Node
 def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with Node(bind=bind, listen=bind, seed=list(seeds)) as node:
-        events, calls = node.events("service/"), node.offer("role:time")
+        events, calls = node.subscribe("service/"), node.offer("role:time")
         node["service/web"] = service
-        print(node.peer, "is up", flush=True)
+        print(node.addr, "is up", flush=True)
         try:
             while True:
                 select.select([events, calls], [], [])

@@ -26,4 +26,4 @@ def hello():
 
 @app.get("/members")
 def members():
-    return [member.name for member in node.members() if member.state == "alive"]
+    return [member.name for member in node.members(states=["alive"])]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use grapevine::{EventFilter, KeyFileWatch, Name, SetOptions, Update};
 use grapevine_embed::settings::Settings;
-use grapevine_embed::{member_filter, value_from_json};
+use grapevine_embed::{Filter, value_from_json};
 use grapevine_service::{self as service, ActError, CallOptions, Service, json};
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
@@ -19,7 +19,7 @@ struct Started {
     _keys: Option<KeyFileWatch>,
 }
 
-/// Values, data and options are JSON. Times are milliseconds.
+/// Values, filters, data and options are JSON. Times are milliseconds.
 #[pyclass(frozen, module = "grapevine._native")]
 pub(crate) struct Member(Owned<Started>);
 
@@ -74,9 +74,9 @@ impl Member {
         Ok(self.with(|it| it.node().delete(key))??.is_some())
     }
 
-    fn get(&self, py: Python<'_>, key: &str, peer: Option<&str>) -> PyResult<Option<Py<PyAny>>> {
+    fn get(&self, py: Python<'_>, key: &str, member: Option<&str>) -> PyResult<Option<Py<PyAny>>> {
         let entry = self.with(|it| {
-            it.node().entry(peer.map_or_else(|| it.node().addr().into(), Name::from), key)
+            it.node().entry(member.map_or_else(|| it.node().addr().into(), Name::from), key)
         })?;
         entry.map(|entry| convert::entry(py, &entry)).transpose()
     }
@@ -86,8 +86,14 @@ impl Member {
         entries.iter().map(|entry| convert::entry(py, entry)).collect()
     }
 
-    fn members(&self, py: Python<'_>, having: Vec<String>) -> PyResult<Py<PyAny>> {
-        plain(py, &self.with(|it| it.node().members(&member_filter(&having)))?)
+    fn find_key(&self, py: Python<'_>, key: &str) -> PyResult<Vec<Py<PyAny>>> {
+        let entries = self.with(|it| it.node().find_key(key))?;
+        entries.iter().map(|entry| convert::entry(py, entry)).collect()
+    }
+
+    fn members(&self, py: Python<'_>, filter: &str) -> PyResult<Py<PyAny>> {
+        let filter = parse_filter(filter)?;
+        plain(py, &self.with(|it| filter.members(it.node()))?)
     }
 
     fn owners(
@@ -95,14 +101,15 @@ impl Member {
         py: Python<'_>,
         key: &str,
         count: usize,
-        having: Vec<String>,
+        filter: &str,
         spread: bool,
     ) -> PyResult<Py<PyAny>> {
+        let filter = parse_filter(filter)?.to_member_filter();
         let owners: Vec<_> = self.with(|it| {
             let owners = if spread {
-                it.node().spread_owners(key, count, &member_filter(&having))
+                it.node().spread_owners(key, count, &filter)
             } else {
-                it.node().owners(key, count, &member_filter(&having))
+                it.node().owners(key, count, &filter)
             };
             owners.into_iter().filter_map(|peer| it.node().member(peer)).collect()
         })?;
@@ -168,6 +175,13 @@ impl Member {
         })
     }
 
+    fn wait_joined(&self, timeout: u64) -> Result<Source> {
+        self.soon(move |service| {
+            service.node().wait_joined(Duration::from_millis(timeout))?;
+            Ok("{}".to_owned())
+        })
+    }
+
     fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Source> {
         self.soon(move |service| {
             service.node().join(seeds, Duration::from_millis(timeout))?;
@@ -175,10 +189,10 @@ impl Member {
         })
     }
 
-    fn ping(&self, peer: &str, timeout: u64) -> Result<Source> {
-        let peer = Name::from(peer);
+    fn ping(&self, member: &str, timeout: u64) -> Result<Source> {
+        let member = Name::from(member);
         self.soon(move |service| {
-            let round_trip = service.node().ping(peer, Duration::from_millis(timeout))?;
+            let round_trip = service.node().ping(member, Duration::from_millis(timeout))?;
             Ok(format!("{{\"round_trip_ms\":{}}}", round_trip.as_secs_f64() * 1e3))
         })
     }
@@ -197,4 +211,8 @@ impl Member {
             started.service.node().stop();
         });
     }
+}
+
+fn parse_filter(text: &str) -> Result<Filter> {
+    Ok(json::from_slice(&mut Vec::from(text))?)
 }

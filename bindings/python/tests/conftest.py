@@ -61,7 +61,7 @@ def other():
 @pytest.fixture
 def agent(other):
     with tempfile.TemporaryDirectory() as folder:
-        agent = Agent(folder, other.peer)
+        agent = Agent(folder, other.addr)
         yield agent
         agent.crash()
 
@@ -70,10 +70,10 @@ def agent(other):
 def node(request, other):
     """Both kinds of node pass the same tests."""
     if request.param == "embedded":
-        node = grapevine.Node(listen=LOCAL, seed=other.peer, name="subject")
+        node = grapevine.Node(listen=LOCAL, seed=other.addr, name="subject")
     else:
         node = grapevine.attach(request.getfixturevalue("agent").control, LONG)
-    assert node.join(LONG)
+    assert node.wait_joined(LONG)
     yield node
     node.close()
 

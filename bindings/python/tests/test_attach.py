@@ -27,11 +27,11 @@ def test_missing_agent_is_explained(tmp_path):
 def test_everything_goes_on_after_a_restart(agent, other, end):
     other.update({"k/same": 1, "k/changed": 1, "k/gone": 1})
     with attach(agent.control, LONG) as node:
-        assert node.join(LONG)
+        assert node.wait_joined(LONG)
         node.update({"own": 1, "deleted": 1})
         del node["deleted"]
         node.serve("cmd:echo", lambda call: ["echo"])
-        watch, events = node.watch("k/"), node.events("none")
+        watch, events = node.watch("k/"), node.subscribe("none")
         assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
         assert events.next(LONG).name == "peer_alive"
         agent.process.send_signal(end)
@@ -53,10 +53,12 @@ def test_answers_about_the_cluster_fail_while_the_agent_is_joining(agent):
     with attach(agent.control, 0.2) as node:
         node["own"] = 1
         assert node["own"] == 1 and node.name == "subject" and len(node.members()) == 1
+        assert not node.wait_joined(0.05)
         for ask in [
             node.find,
             lambda: node.owners("a"),
-            lambda: node.members("role"),
+            lambda: node.members(with_keys=["role"]),
+            lambda: node.find_key("role"),
             lambda: node.get("role", "other"),
             lambda: node.act("cmd:any", timeout=0.2),
         ]:
@@ -68,8 +70,8 @@ def test_answers_about_the_cluster_fail_while_the_agent_is_joining(agent):
 def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent, other, caplog):
     other["k/same"] = 1
     with attach(agent.control, LONG) as node:
-        assert node.join(LONG)
-        watch, events = node.watch("k/"), node.events("none")
+        assert node.wait_joined(LONG)
+        watch, events = node.watch("k/"), node.subscribe("none")
         assert watch.next(LONG)[0] == "added" and events.next(LONG).name == "peer_alive"
         agent.crash()
         # At a new address, so that the other member cannot find the agent either.
@@ -77,7 +79,7 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
         agent.start()
         until(lambda: "cannot join the cluster" in caplog.text)
         assert watch.next(0.1) is None and events.next(0.1) is None
-        assert node.join(LONG, [other.peer])
+        assert node.join([other.addr], LONG)
         other["k/new"] = 1
         change, entry = watch.next(LONG)
         assert (change, entry.key) == ("added", "k/new")
@@ -111,7 +113,7 @@ def test_offer_ends_with_its_process_although_a_child_lives(agent, program):
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]])
 def test_gunicorn_is_reloaded_under_load(agent, other, preload):
-    events, done, workers = other.events("none"), threading.Event(), set()
+    events, done, workers = other.subscribe("none"), threading.Event(), set()
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"http://127.0.0.1:{listener.getsockname()[1]}/hello"
     command = [pathlib.Path(sys.executable).with_name("gunicorn"), "--workers", "4", *preload]

@@ -54,7 +54,7 @@ def test_c(other):
         else:
             assert row["error"] in c.gv_error().decode(), row
         c.gv_close(node)
-    node = start("seed", other.peer)
+    node = start("seed", other.addr)
     for row in TABLE["values"]:
         assert c.gv_set_json(node, b"k", row["json"].encode(), ctypes.c_uint64(0)) == 0
         assert value(node) == json.loads(row["value"]), row

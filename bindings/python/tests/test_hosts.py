@@ -14,7 +14,7 @@ START = "import grapevine, os, sys, threading, time\nnode = grapevine.Node(seed=
     [
         "node.act('cmd:slow')",
         "node.wait_for('cmd:none')",
-        "node.join(seeds=['127.0.0.1:1'])",
+        "node.join(['127.0.0.1:1'])",
         "node.watch('none').next(None)",
     ],
 )
@@ -24,7 +24,7 @@ def test_ctrl_c_ends_a_wait(program, other, waiting):
             START + "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
             f"node.wait_for('cmd:slow')\ntry: print(); {waiting}\n"
             "except KeyboardInterrupt: print('interrupted'); os._exit(0)",
-            other.peer,
+            other.addr,
         )
         host.stdout.readline()
         time.sleep(0.2)
@@ -44,7 +44,7 @@ def test_greenlets_wait_side_by_side_with_many_open_files(program, other, agent,
     print([it.get() for it in [spawn(node.act, "cmd:slow") for _ in range(8)]])
     """
     with other.offer("cmd:slow") as calls:
-        host = program(source, other.peer, agent.control)
+        host = program(source, other.addr, agent.control)
         # No call is answered before all have arrived.
         for call in [calls.next(LONG) for _ in range(8)]:
             call.answer([])
@@ -58,11 +58,11 @@ def test_normal_exit_leaves(program, other, run):
     from multiprocessing import get_context
     def work():
         node = grapevine.Node(seed=sys.argv[1])
-        node.join()
-        print(node.peer)
+        node.wait_joined()
+        print(node.addr)
     {run}
     """
-    peer = program(source, other.peer).communicate(timeout=LONG)[0].strip()
+    peer = program(source, other.addr).communicate(timeout=LONG)[0].strip()
     until(lambda: states(other).get(peer) in ("left", "failed"))
     assert states(other)[peer] == "left"
 
@@ -70,8 +70,8 @@ def test_normal_exit_leaves(program, other, run):
 def test_forked_child_is_refused_and_leaves_its_parent_alone(program, other):
     source = """
 import socket
-events = node.events()
-node.join()
+events = node.subscribe()
+node.wait_joined()
 if os.fork() == 0:
     for use in (node.find, events.next, grapevine.Node):
         try: use()
@@ -79,7 +79,7 @@ if os.fork() == 0:
     del events, node
     sys.exit(0)
 print(os.wait()[1], node.health())
-address, (wait, _) = ("127.0.0.1", int(node.peer.split(":")[1])), os.pipe()
+address, (wait, _) = ("127.0.0.1", int(node.addr.split(":")[1])), os.pipe()
 started, starts = os.pipe()
 if os.fork() == 0:
     os.close(_), os.write(starts, b"1"), os.read(wait, 1), os._exit(0)
@@ -87,6 +87,6 @@ os.read(started, 1)
 node.close()
 socket.socket(type=socket.SOCK_DGRAM).bind(address)
 """
-    host = program(START + source, other.peer)
+    host = program(START + source, other.addr)
     assert host.communicate(timeout=LONG)[0] == "forked\n" * 3 + "0 joined\n"
     assert host.returncode == 0

@@ -25,7 +25,7 @@ def test_keys(node, other):
     node.update({"b": 1, "c": "text"})
     del node["b"]
     entry = until(lambda: other.get("a", "subject"))
-    assert (entry.peer, entry.name, entry.value) == (node.peer, node.name, {"port": [80, None]})
+    assert (entry.peer, entry.name, entry.value) == (node.addr, node.name, {"port": [80, None]})
     assert 1 < node.get("a").ttl <= 60 and node.get("c").ttl is None
     assert [(entry.key, entry.value) for entry in node.find("c")] == [("c", "text")]
     assert "b" not in node and "c" in node and node.get("a", "nobody") is None
@@ -39,13 +39,47 @@ def test_members_and_owners(node, other):
     other["role"] = "web"
     until(lambda: node.get("role", "other") and len(other.owners("anna", 2)) == 2)
     assert [(it.name, it.is_self) for it in node.members()] == [("subject", True), ("other", False)]
-    assert [it.name for it in node.owners("anna", 2, having=["role=web"])] == ["other"]
+    assert [it.name for it in node.owners("anna", 2, with_values={"role": "web"})] == ["other"]
     for key in "abcdef":
         assert node.owners(key)[0].peer == other.owners(key)[0].peer
 
 
+def test_filters_select_members(node, other):
+    def names(**conditions):
+        return [member.name for member in node.members(**conditions)]
+
+    node["port"] = "80"
+    with Node(seed=other.addr, name="far", zone="eu-b", set={"port": 80, "spare": None}) as far:
+        until(lambda: len(node.owners("anna", 3)) == 3)
+        assert names(zone="eu-b") == names(with_values={"port": 80}) == ["far"]
+        assert names(with_values={"spare": None}) == ["far"]
+        assert names(with_values={"port": "80"}) == ["subject"]
+        assert names(with_keys=["port"]) == ["subject", "far"]
+        assert names(with_keys="port", without_self=True) == ["far"]
+        for conditions in {"zone": "eu-b"}, {"with_keys": ["port"], "without_self": True}:
+            assert [owner.name for owner in node.owners("anna", 3, **conditions)] == ["far"]
+        assert far.wait_joined(LONG)
+    until(lambda: names(states=["failed", "left"]) == ["far"])
+    assert names(states="alive") == ["subject", "other"]
+    assert code_of(node.members, states=["asleep"]) == "bad_request"
+
+
+def test_find_key_ignores_longer_keys(node):
+    node.update({"shard/1": "one", "shard/10": "ten"})
+    assert [entry.value for entry in node.find_key("shard/1")] == ["one"]
+    assert node.find_key("shard/") == []
+
+
+def test_join_merges_two_clusters(node):
+    with Node(name="apart", set={"role": "db"}) as apart:
+        assert node.join([apart.addr], LONG)
+        assert node.get("role", member="apart").value == "db"
+    with pytest.raises(ValueError, match="wait_joined"):
+        node.join([])
+
+
 def test_zones_spread_owners(node, other):
-    with Node(seed=other.peer, name="far", zone="eu-b", service_prefer_zone=False):
+    with Node(seed=other.addr, name="far", zone="eu-b", service_prefer_zone=False):
         until(lambda: len(node.owners("anna", 3)) == 3)
         zones = {it.name: it.zone for it in node.members()}
         assert zones == {"subject": None, "other": None, "far": "eu-b"}
@@ -59,7 +93,7 @@ def test_ping(node, other):
 
 
 def test_watch_and_events(node, other):
-    watch, events = node.watch("k"), node.events("k")
+    watch, events = node.watch("k"), node.subscribe("k")
     for kind, value in [("added", 1), ("updated", 2)]:
         assert watch.next() is None and not select.select([watch], [], [], 0)[0]
         other["k"] = value
@@ -100,7 +134,7 @@ def test_only_an_idempotent_call_runs_twice(node, other):
             return node.act(pattern, to="other")
 
     for idempotent, pattern in (False, "cmd:once"), (True, "cmd:twice"):
-        with Node(listen=LOCAL, seed=other.peer) as third, third.offer(pattern) as calls:
+        with Node(listen=LOCAL, seed=other.addr) as third, third.offer(pattern) as calls:
             assert node.wait_for(pattern, LONG)
             pending = node.act_soon(pattern, idempotent=idempotent)
             assert calls.next(LONG)
@@ -181,12 +215,13 @@ def test_port_is_free_after_the_end():
     with Node(bind=address) as first:
         kept = first.watch(), first.offer("a:1")
     with Node(bind=address) as second:
-        assert second.peer == address and kept[0].next() is None
+        assert second.addr == address and kept[0].next() is None
 
 
 def test_settings_take_python_values(other):
-    with Node(interval=0.25, seed=(other.peer,), name=None, set={"port": "80"}) as node:
-        assert node["port"] == "80" and node.join(LONG) and states(node)[other.peer] == "alive"
+    with Node(interval=0.25, seed=(other.addr,), name=None, set={"port": "80"}) as node:
+        assert node["port"] == "80" and node.wait_joined(LONG)
+        assert states(node)[other.addr] == "alive"
     with pytest.raises(Error, match="5ms"):
         Node(interval=0.005)
 
@@ -194,4 +229,4 @@ def test_settings_take_python_values(other):
 def test_library_uses_logging(caplog):
     with caplog.at_level(logging.WARNING), Node(seed="127.0.0.1:1", interval="50ms") as node:
         until(lambda: any(it.name == "grapevine" and "seed" in it.message for it in caplog.records))
-        assert not node.join(0.05) and "does not answer" in caplog.text
+        assert not node.wait_joined(0.05) and "does not answer" in caplog.text

@@ -342,13 +342,14 @@ class Agent:
         start(work)
         return mailbox
 
-    def _query(self, do: str, **fields: Any) -> Any:
+    def _query(self, do: str, raw: dict[str, str | None] | None = None, **fields: Any) -> Any:
         """Sends a request that the agent may hold back until it has joined."""
-        return self.ask(request(do, timeout_ms=milliseconds(self._timeout), **fields), REPLY_TIME)
+        line = request(do, raw, timeout_ms=milliseconds(self._timeout), **fields)
+        return self.ask(line, REPLY_TIME)
 
     def check_joined(self) -> None:
         """Waits for the agent to join, and fails with "not_joined" if that takes too long."""
-        self.ask(request("join", timeout_ms=milliseconds(JOIN_WAIT)), JOIN_WAIT)
+        self.ask(request("wait_joined", timeout_ms=milliseconds(JOIN_WAIT)), JOIN_WAIT)
 
     def _unless_missing(self, ask: Callable[[], Any]) -> Any:
         try:
@@ -377,7 +378,7 @@ class Agent:
                     self.set(key, value, None if end == math.inf else milliseconds(left))
 
     def identity(self) -> tuple[str, str]:
-        own = self.members([])[0]
+        own = self.members("{}")[0]
         return own["peer"], own["name"]
 
     def set(self, key: str, value: str, ttl: int | None) -> None:
@@ -398,18 +399,22 @@ class Agent:
             self._remember(key, None)
             return bool(self._unless_missing(lambda: self.ask(request("delete", key=key))))
 
-    def get(self, key: str, peer: str | None) -> Entry | None:
-        form = self._unless_missing(lambda: self._query("get", key=key, peer=peer))
+    def get(self, key: str, member: str | None) -> Entry | None:
+        form = self._unless_missing(lambda: self._query("get", key=key, peer=member))
         return entry_of(form) if form else None
 
     def find(self, prefix: str) -> list[Entry]:
         return [entry_of(form) for form in self._query("find", prefix=prefix)["found"]]
 
-    def members(self, having: Sequence[str]) -> Any:
-        return self._query("members", having=having)["members"]
+    def find_key(self, key: str) -> list[Entry]:
+        return [entry_of(form) for form in self._query("find", key=key)["found"]]
 
-    def owners(self, key: str, count: int, having: Sequence[str], spread: bool) -> Any:
-        return self._query("owners", key=key, count=count, having=having, spread=spread)["members"]
+    def members(self, filter: str) -> Any:
+        return self._query("members", {"filter": filter})["members"]
+
+    def owners(self, key: str, count: int, filter: str, spread: bool) -> Any:
+        reply = self._query("owners", {"filter": filter}, key=key, count=count, spread=spread)
+        return reply["members"]
 
     def stats(self) -> Any:
         return self.ask(request("stats"))["stats"]
@@ -445,12 +450,15 @@ class Agent:
     def wait_for(self, pattern: str, timeout: int) -> Mailbox:
         return self._soon(request("wait_for", message=pattern, timeout_ms=timeout), timeout / 1000)
 
+    def wait_joined(self, timeout: int) -> Mailbox:
+        return self._soon(request("wait_joined", timeout_ms=timeout), timeout / 1000)
+
     def join(self, seeds: Sequence[str], timeout: int) -> Mailbox:
         return self._soon(request("join", seeds=seeds, timeout_ms=timeout), timeout / 1000)
 
-    def ping(self, peer: str, timeout: int) -> Mailbox:
+    def ping(self, member: str, timeout: int) -> Mailbox:
         # The agent may wait for its join first, and then for the answer.
-        return self._soon(request("ping", peer=peer, timeout_ms=timeout), 2 * timeout / 1000)
+        return self._soon(request("ping", peer=member, timeout_ms=timeout), 2 * timeout / 1000)
 
     def close(self) -> None:
         self._is_closed = True

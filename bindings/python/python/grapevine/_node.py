@@ -55,7 +55,7 @@ class Node:
     # Members
 
     @property
-    def peer(self) -> str:
+    def addr(self) -> str:
         """The address that this member advertises. It can change until the member has joined."""
         return self._member.identity()[0]
 
@@ -64,41 +64,83 @@ class Node:
         """The setting `name`, or else the address."""
         return self._member.identity()[1]
 
-    def join(self, timeout: float | None = None, seeds: Sequence[str] = ()) -> bool:
-        """Waits until this node has the members and the keys of its seeds' cluster, or of `seeds`.
+    def wait_joined(self, timeout: float | None = None) -> bool:
+        """Waits until this node has the members and the keys of its seeds' cluster.
 
-        After the timeout, it logs what happened at each seed, and returns False.
+        After the timeout, it logs what happened at each seed and returns False. The node keeps
+        trying.
         """
-        for step in _steps(timeout, 3600):
-            try:
-                return reply(self._member.join(_list(seeds), step)) is not None
-            except Error as error:
-                if error.code != "not_joined":
-                    raise
-                log.warning("%s", error)
-        return False
+        return _has_joined(self._member.wait_joined, timeout)
 
-    def members(self, having: Sequence[str] = ()) -> list[Member]:
-        """All members, this node first, or those with entries like "role=web" or "role"."""
-        return [member_of(form) for form in self._member.members(_list(having))]
+    def join(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
+        """Joins the cluster of these seeds, and returns like `wait_joined`.
+
+        A seed is "HOST" or "HOST:PORT", and is contacted only until the call returns. If this node
+        already has peers, the two clusters merge.
+        """
+        if not seeds:
+            raise ValueError("`seeds` is empty; to wait for the configured seeds, use wait_joined")
+        return _has_joined(lambda step: self._member.join(_list(seeds), step), timeout)
+
+    def members(
+        self,
+        *,
+        states: Sequence[str] = (),
+        zone: str | None = None,
+        with_keys: Sequence[str] = (),
+        with_values: Mapping[str, Any] | None = None,
+        without_self: bool = False,
+    ) -> list[Member]:
+        """The members that meet all of the given conditions, this node first.
+
+        states: any of "joining", "alive", "failed" and "left". The default is all of them.
+        zone: the member's zone.
+        with_keys: keys that the member has, with any value.
+        with_values: keys and their exact values. 80 matches neither "80" nor 80.0.
+        without_self: leaves out this node.
+        """
+        selected = _filter(
+            states=_list(states),
+            zone=zone,
+            with_keys=_list(with_keys),
+            with_values=dict(with_values or {}),
+            without_self=without_self,
+        )
+        return [member_of(form) for form in self._member.members(selected)]
 
     def owners(
-        self, key: str, count: int = 1, having: Sequence[str] = (), *, spread: bool = False
+        self,
+        key: str,
+        count: int = 1,
+        *,
+        spread: bool = False,
+        zone: str | None = None,
+        with_keys: Sequence[str] = (),
+        with_values: Mapping[str, Any] | None = None,
+        without_self: bool = False,
     ) -> list[Member]:
         """The first live members for a key, by rendezvous hashing. All members agree on them.
 
         With `spread`, each zone gets one of them before any gets a second. Use it for replicas.
+        The other options select the candidates, as in `members`.
         """
-        return [member_of(form) for form in self._member.owners(key, count, _list(having), spread)]
+        selected = _filter(
+            zone=zone,
+            with_keys=_list(with_keys),
+            with_values=dict(with_values or {}),
+            without_self=without_self,
+        )
+        return [member_of(form) for form in self._member.owners(key, count, selected, spread)]
 
-    def ping(self, peer: str, timeout: float = 2) -> float:
+    def ping(self, member: str, timeout: float = 2) -> float:
         """The round trip to the member with this name or address, in seconds.
 
         Sends a single datagram, and fails with the code "no_answer" after the timeout.
         """
-        return float(reply(self._member.ping(peer, milliseconds(timeout)))["round_trip_ms"]) / 1000
+        answer = reply(self._member.ping(member, milliseconds(timeout)))
+        return float(answer["round_trip_ms"]) / 1000
 
-    def events(self, prefix: str = "") -> Events:
+    def subscribe(self, prefix: str = "") -> Events:
         """The current state as events, then all further ones. `prefix` limits those about keys."""
         return self._keep(Events(self._member.subscribe(prefix)))
 
@@ -113,9 +155,9 @@ class Node:
         changes = {**dict.fromkeys(_list(delete)), **{key: dumps(values[key]) for key in values}}
         self._member.update(list(changes.items()))
 
-    def get(self, key: str, peer: str | None = None) -> Entry | None:
-        """Reads a key of this member, or of the one with the name or address `peer`."""
-        return self._member.get(key, peer)
+    def get(self, key: str, member: str | None = None) -> Entry | None:
+        """Reads a key of this node, or of the `member` with this name or address."""
+        return self._member.get(key, member)
 
     def __setitem__(self, key: str, value: Any) -> None:
         self._member.set(key, dumps(value), None)
@@ -136,6 +178,10 @@ class Node:
     def find(self, prefix: str = "") -> list[Entry]:
         """The entries of all live members whose keys start with `prefix`."""
         return self._member.find(prefix)
+
+    def find_key(self, key: str) -> list[Entry]:
+        """Like `find`, but for exactly this key, so it returns at most one entry per member."""
+        return self._member.find_key(key)
 
     def watch(self, prefix: str = "") -> Watch:
         """Reports the entries that `find` returns now, and then every change of them."""
@@ -298,9 +344,9 @@ def attach(control: str | os.PathLike[str] | None = None, timeout: float = 10) -
     program would use. Each method waits up to `timeout` for an agent that starts or restarts, and
     then fails with "no_agent".
 
-    While the agent is joining, `find`, `owners`, `members` with a filter and `get` of another
-    member wait up to `timeout` as well, and then fail with "not_joined". A call that needs other
-    members waits up to 10 seconds of its own timeout.
+    While the agent is joining, `find`, `find_key`, `owners`, `members` with a filter and `get` of
+    another member wait up to `timeout` as well, and then fail with "not_joined". A call that needs
+    other members waits up to 10 seconds of its own timeout.
 
     After a restart of the agent, offers go on at once, and streams as soon as it has joined. Keys
     that this process has set are set again if the agent lacks them. A forked child can use the
@@ -324,6 +370,26 @@ def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 def _list(texts: Sequence[str]) -> list[str]:
     return [texts] if isinstance(texts, str) else list(texts)
+
+
+def _filter(zone: str | None, **conditions: Any) -> str:
+    """A member filter as JSON, without the conditions that select everything."""
+    given = {name: value for name, value in conditions.items() if value}
+    if zone is not None:
+        given["zone"] = zone
+    return dumps(given)
+
+
+def _has_joined(start: Callable[[int], Any], timeout: float | None) -> bool:
+    """Waits for a join. `start` begins one step of the wait, and takes its milliseconds."""
+    for step in _steps(timeout, 3600):
+        try:
+            return reply(start(step)) is not None
+        except Error as error:
+            if error.code != "not_joined":
+                raise
+            log.warning("%s", error)
+    return False
 
 
 def _call_options(timeout: float | None, context: Call | None, **options: Any) -> str:
