@@ -15,7 +15,7 @@ pub mod host;
 mod json;
 pub mod settings;
 
-pub use filter::{Filter, member_filter};
+pub use filter::Filter;
 #[doc(inline)]
 pub use grapevine::support::whole_milliseconds;
 pub use json::{all_stats, value_from_json, value_from_text};
