@@ -1,5 +1,6 @@
 //! Values: any serde type, encoded as MessagePack.
 
+use std::any::type_name;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
@@ -33,8 +34,9 @@ pub(crate) fn is_listed(key: &str, prefix: &str) -> bool {
 
 /// The value of an entry, encoded as MessagePack.
 ///
-/// Clones share the bytes. `Display` prints the value as JSON, and serde gives it the same form:
-/// bytes become hexadecimal text, and all keys of maps become strings.
+/// Clones share the bytes. `Display` prints the value as JSON, where bytes become hexadecimal text
+/// and all keys of maps become strings. Serde gives it the same form, except in MessagePack, so you
+/// can store a value under another key without changing it.
 ///
 /// ```
 /// use grapevine::Value;
@@ -76,7 +78,7 @@ impl Value {
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         msgpack::read_all(&self.0).map_err(|problem| Error::Decode {
             key: None,
-            requested: std::any::type_name::<T>(),
+            requested: type_name::<T>(),
             found: msgpack::type_of(&self.0),
             problem,
         })
@@ -108,10 +110,7 @@ impl Value {
 }
 
 /// What you can store under a key: a reference to anything that implements [`Serialize`], or a
-/// [`Value`].
-///
-/// Pass a `Value` itself rather than a reference, to store exactly its bytes. A reference goes
-/// through `Serialize`, which only keeps what JSON can express.
+/// [`Value`], which is already encoded.
 pub trait IntoValue {
     /// Encodes the value, unless it already is encoded.
     ///
@@ -146,6 +145,11 @@ impl fmt::Debug for Value {
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // Serde has no way to ask for a format, and `is_human_readable` is true for our encoder too.
+        let is_messagepack = type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>();
+        if is_messagepack && let Ok(exact) = msgpack::read_all::<rmpv::Value>(&self.0) {
+            return exact.serialize(serializer);
+        }
         self.to_json().serialize(serializer)
     }
 }
@@ -406,6 +410,16 @@ mod tests {
         );
         assert_eq!(value.decode::<Service>().unwrap(), service);
         assert!(value.as_bytes().ends_with(&[0xc4, 2, 1, 0xff]), "bytes stay bytes");
+    }
+
+    #[test]
+    fn a_value_keeps_its_types_when_it_is_encoded_again() {
+        let token = CString::new([1, 0xff]).unwrap();
+        let original = (token, BTreeMap::from([(7, 0.7_f32)]));
+        let value = Value::encode(&original).unwrap();
+        assert_eq!((&value).into_value().unwrap(), value);
+        assert_eq!(Value::encode(&[&value]).unwrap(), Value::encode(&[&original]).unwrap());
+        assert_eq!(serde_json::to_string(&value).unwrap(), r#"["01ff",{"7":0.7}]"#);
     }
 
     #[test]

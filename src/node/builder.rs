@@ -231,6 +231,10 @@ impl Builder {
     /// Returns the settings, or the first invalid one.
     #[cfg(feature = "sim")]
     pub(crate) fn into_config(self) -> Result<Config, Error> {
+        if self.transport.is_some() {
+            let problem = "a simulated node uses the simulator's network; remove this setting";
+            return Err(Error::Config { setting: "transport", problem: problem.to_owned() });
+        }
         self.error.map_or(Ok(self.config), Err)
     }
 

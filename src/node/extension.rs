@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use crate::error::Error;
 use crate::node::Node;
 use crate::sync::Mutex;
-use crate::value::{KEYRING_KEY, NAME_KEY, RESERVED_PREFIX, Value};
+use crate::value::{IntoValue, KEYRING_KEY, NAME_KEY, RESERVED_PREFIX};
 
 /// The exclusive right to write one reserved key of a node. [`Node::extension`] returns it.
 ///
@@ -31,18 +31,20 @@ impl Node {
     /// The application can't overwrite a reserved key, and sees it only if it asks for the prefix
     /// `grapevine/`. The crate `grapevine-service` publishes its actions this way.
     ///
-    /// Returns `None` if another [`Extension`] holds the key, or if the node itself uses it.
+    /// Returns `None` if another [`Extension`] holds the key, if the node itself uses it, or if
+    /// `name` is empty.
     ///
     /// ```
-    /// use grapevine::{Node, Value};
+    /// use grapevine::Node;
     ///
     /// let node = Node::builder().start()?;
     /// let cache = node.extension("cache").expect("no other extension has this name");
-    /// cache.set(Value::encode("10.0.0.7:11211")?)?;
+    /// cache.set("10.0.0.7:11211")?;
     ///
     /// assert!(node.get(node.addr(), "grapevine/cache").is_some());
     /// assert!(node.extension("cache").is_none());
     /// assert!(node.extension("keyring").is_none());
+    /// assert!(node.extension("").is_none());
     ///
     /// drop(cache);
     /// assert!(node.extension("cache").is_some());
@@ -50,7 +52,7 @@ impl Node {
     /// ```
     pub fn extension(&self, name: &str) -> Option<Extension> {
         let key = format!("{RESERVED_PREFIX}{name}");
-        if key == NAME_KEY || key == KEYRING_KEY {
+        if name.is_empty() || key == NAME_KEY || key == KEYRING_KEY {
             return None;
         }
         let key = self.inner.claims.claim(key)?;
@@ -62,9 +64,10 @@ impl Extension {
     /// Sets the value of the key.
     ///
     /// # Errors
-    /// [`Error::KeyTooLong`], [`Error::ValueTooLarge`] and [`Error::MapFull`]. [`Error::Stopped`]
-    /// or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn set(&self, value: Value) -> Result<(), Error> {
+    /// [`Error::Encode`], [`Error::KeyTooLong`], [`Error::ValueTooLarge`] and [`Error::MapFull`].
+    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    pub fn set(&self, value: impl IntoValue) -> Result<(), Error> {
+        let value = value.into_value()?;
         self.node.write(|core, now, out| core.set_any(now, &self.key, value, None, out))?;
         Ok(())
     }

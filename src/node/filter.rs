@@ -8,9 +8,6 @@ use crate::value::{IntoValue, Value};
 /// Selects members for [`Node::members`](crate::node::Node::members) and
 /// [`Node::owners`](crate::node::Node::owners). A member has to meet all conditions.
 ///
-/// During a name conflict, `members` also lists the [duplicate](crate::member::Member::duplicate),
-/// so that you can see it. `owners` never picks one.
-///
 /// ```
 /// use grapevine::{MemberFilter, Node};
 ///
@@ -30,6 +27,7 @@ pub struct MemberFilter {
 enum Condition {
     State(MemberState),
     IsPeer,
+    HoldsItsName,
     Zone(String),
     HasKey(String),
     /// `value` is `None` if it could not be encoded, in which case no member can have it.
@@ -44,9 +42,11 @@ enum Condition {
 }
 
 impl MemberFilter {
-    /// Selects the members that are alive, including this node.
+    /// Selects the members that are alive, including this node. Like
+    /// [`Node::find`](crate::node::Node::find), it leaves out
+    /// [duplicates](crate::member::Member::duplicate), so each name appears once.
     pub fn alive() -> Self {
-        Self::in_state(MemberState::Alive)
+        Self::in_state(MemberState::Alive).and(Condition::HoldsItsName)
     }
 
     /// Selects all members, whatever their state, including this node.
@@ -54,7 +54,7 @@ impl MemberFilter {
         MemberFilter { conditions: Vec::new() }
     }
 
-    /// Selects the members in this state.
+    /// Selects the members in this state, including duplicates.
     pub fn in_state(state: MemberState) -> Self {
         Self::all().and(Condition::State(state))
     }
@@ -77,7 +77,7 @@ impl MemberFilter {
     /// Keeps only the members whose key has this value.
     ///
     /// The encoded values are compared. So `80_u16` equals `80_i64`, but not `80.0` or `"80"`, and
-    /// the order of the fields in a map matters. Pass a [`Value`] itself, not a reference to it.
+    /// the order of the fields in a map matters.
     pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
         self.and(Condition::HasValue { key: key.into(), value: value.into_value().ok() })
     }
@@ -106,6 +106,7 @@ impl Condition {
         match self {
             Condition::State(state) => core.listed_state(peer) == Some(*state),
             Condition::IsPeer => peer != core.me(),
+            Condition::HoldsItsName => !core.members().is_duplicate(peer),
             Condition::Zone(wanted) => {
                 core.members().zone(peer).is_some_and(|zone| zone.as_str() == wanted)
             }

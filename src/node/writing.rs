@@ -13,8 +13,7 @@ impl Node {
     /// The call returns before the other members have the value. Nothing is sent if the key already
     /// has this value.
     ///
-    /// `value` is a reference to anything that implements `Serialize`. To copy a [`Value`], pass it
-    /// without a reference; see [`IntoValue`].
+    /// `value` is a reference to anything that implements `Serialize`, or a [`Value`].
     ///
     /// ```
     /// let node = grapevine::Node::builder().start()?;

@@ -47,7 +47,7 @@ impl Sim {
     /// Starts a node. Without a port in `bind`, it gets an address like `10.0.0.1:9000`.
     ///
     /// # Errors
-    /// Those of [`Builder::start`].
+    /// The same as [`Builder::start`], and [`Error::Config`] if the builder has a transport.
     pub fn start(&self, builder: Builder) -> Result<Node, Error> {
         self.start_with_clock(builder, 0)
     }

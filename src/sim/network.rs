@@ -15,7 +15,8 @@ const MAX_BACKLOG: Duration = Duration::from_secs(1);
 /// The time after which a replayed datagram arrives again.
 pub const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(90);
 
-/// The faults of a network. Probabilities are from 0 to 1, for each datagram.
+/// The faults of a network. Probabilities apply to each datagram, and range from 0 (never) to 1
+/// (always), so 10 % is `0.1`.
 ///
 /// Start from [`Faults::NONE`], which is the default:
 /// ```

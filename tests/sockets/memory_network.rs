@@ -24,6 +24,14 @@ fn nodes_notice_a_cut_and_recover_from_it() {
 }
 
 #[test]
+#[cfg(feature = "sim")]
+fn simulator_refuses_a_node_with_a_transport() {
+    let builder = quick().transport(MemoryNetwork::new().bind_any().unwrap());
+    let error = grapevine::sim::Sim::new(1).start(builder).unwrap_err();
+    assert!(matches!(error, grapevine::Error::Config { setting: "transport", .. }), "{error}");
+}
+
+#[test]
 fn node_restarts_at_its_old_address_although_a_weak_handle_remains() {
     let _shared = with_others();
     let network = MemoryNetwork::new();

@@ -119,6 +119,8 @@ fn clone_takes_nothing_from_the_original_until_that_is_gone() {
             assert_eq!(node.member("m1").unwrap().peer, nodes[1].addr());
             let clone = node.member(nodes[3].addr()).unwrap();
             assert!(clone.duplicate && clone.state == MemberState::Alive);
+            assert_eq!(node.members(&MemberFilter::alive()).len(), 3);
+            assert_eq!(node.members(&MemberFilter::in_state(MemberState::Alive)).len(), 4);
         }
         assert!(story(&events).is_empty() && changes(&watch).is_empty());
         assert_eq!([1, 3, 0].map(|index| nodes[index].stats().name_conflicts), [1, 1, 0]);
