@@ -36,7 +36,7 @@ fn a_process_that_was_stopped_reports_no_peer_as_failed() {
 }
 
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn a_process_that_was_stopped_for_20_s_reports_no_peer_as_failed() {
     stop_and_continue(Duration::from_secs(20));
 }

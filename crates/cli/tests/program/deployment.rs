@@ -160,6 +160,7 @@ fn bind_to_all_addresses_advertises_the_one_that_leads_to_the_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unreachable_advertised_address_is_logged() {
     let seed = Agent::start(&[]);
     let agent = Agent::join(&seed, &["--advertise", "127.0.0.1:1"]);

@@ -211,6 +211,7 @@ fn agent_continues_without_standard_error() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_events_do_not_delay_the_end() {
     for args in [&[][..], &["--stdio"]] {
         let folder = tempfile::TempDir::new().unwrap();

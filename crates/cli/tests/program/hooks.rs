@@ -157,6 +157,7 @@ fn commands_run_for_selected_events() {
 
 /// The log always reports missed events. The command runs for them only if they are selected.
 #[test]
+#[ignore = "slow"]
 fn missed_events_are_reported() {
     const EVENTS: u64 = 2_000;
     let command = "read -r event; echo \"$event\" >> $FOLDER/events; until [ -e $FOLDER/go ]; do \

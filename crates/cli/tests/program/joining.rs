@@ -93,6 +93,7 @@ fn requests_about_the_cluster_fail_with_what_happened_at_each_seed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn find_command_outlasts_the_wait_of_the_agent() {
     let error = lost_agent(&[]).run(&["find", "service/"]).failed();
     assert!(error.contains("cannot join the cluster") && error.contains(NOBODY), "{error}");

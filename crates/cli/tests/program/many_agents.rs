@@ -10,6 +10,7 @@ const AGENTS: usize = 20;
 const CLIENTS: usize = 20;
 
 #[test]
+#[ignore = "slow"]
 fn twenty_agents_join_through_one_seed() {
     // Tolerate more silence, because 20 agents start at once on a busy machine.
     let options = ["--interval", "200ms", "--detector-tolerance", "50"];

@@ -103,6 +103,7 @@ fn too_large_keys_and_values_change_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_map_refuses_keys() {
     let most = 65_536 - reserved() as usize;
     let agent = Agent::start(&[]);

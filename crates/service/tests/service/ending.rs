@@ -321,6 +321,7 @@ fn closing_races_with_calls() {
 
 /// A connection that arrives during the closing is closed, too, and the address is free.
 #[test]
+#[ignore = "slow"]
 fn closing_races_with_connections() {
     let _others = with_others();
     for _ in 0..10 {

@@ -138,7 +138,7 @@ fn actions_can_be_replaced_and_removed() {
 
 /// This is slow, because each new action advertises all earlier ones again.
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn a_service_has_1024_actions_at_most() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());

@@ -181,6 +181,7 @@ fn large_answers_arrive_although_the_memory_for_them_is_used_up() {
 /// A client that does not read its answers is disconnected when the memory for them is used up. It
 /// does not delay others before that.
 #[test]
+#[ignore = "slow"]
 fn a_client_that_does_not_read_its_answers_is_disconnected() {
     let _others = with_others();
     let service = first(server().workers(1).line_bytes(1 << 20).buffered_bytes(4 << 20));
@@ -318,6 +319,7 @@ fn one_connection_cannot_take_the_whole_queue() {
 
 /// The long lines of all connections share a memory budget.
 #[test]
+#[ignore = "slow"]
 fn long_lines_stay_within_the_memory_budget() {
     let _others = with_others();
     let service = first(server().line_bytes(256 << 10).buffered_bytes(1 << 20).workers(1));

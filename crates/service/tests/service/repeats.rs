@@ -139,6 +139,7 @@ fn the_latest_connections_are_answered() {
 
 /// The service keeps up to 4,096 answers and 16 MiB.
 #[test]
+#[ignore = "slow"]
 fn kept_answers_are_limited_in_number_and_size() {
     let _others = with_others();
     // A single worker runs the requests in order.

@@ -106,6 +106,7 @@ fn pins_do_not_change_the_provider_of_a_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_share_of_an_added_or_removed_provider_moves() {
     let _others = with_others();
     const KEYS: usize = 500;

@@ -29,6 +29,7 @@ fn called(caller: &Service) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_leave_the_zone_only_while_it_has_no_working_provider() {
     let _others = with_others();
     let caller = caller(Service::builder());
@@ -49,6 +50,7 @@ fn calls_leave_the_zone_only_while_it_has_no_working_provider() {
 
 /// Its late answers keep it from getting a backoff.
 #[test]
+#[ignore = "slow"]
 fn calls_leave_the_zone_while_its_provider_answers_too_late() {
     let _others = with_others();
     let caller = caller(Service::builder());

@@ -56,19 +56,20 @@ fn encrypt_and_decrypt(order: [usize; 5]) {
 }
 
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn by_commands() {
     encrypt_and_decrypt([0, 1, 2, 3, 4]);
 }
 
 #[test]
+#[ignore = "slow"]
 fn by_commands_in_reverse_order() {
     encrypt_and_decrypt([4, 3, 2, 1, 0]);
 }
 
 /// Each agent starts with the key in its file. Only the encryption step changes.
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn by_key_files() {
     let key = new_key();
     let mut cluster = Cluster::start(5, Some(&ring(&[&key], Encryption::Accept)));

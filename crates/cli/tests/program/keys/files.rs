@@ -147,6 +147,7 @@ fn replaced_links_are_followed() {
 
 /// Each reason is logged once, and the repaired file is applied.
 #[test]
+#[ignore = "slow"]
 fn invalid_changes_keep_the_current_keys() {
     let folder = TempDir::new().unwrap();
     let old = ring(&[&new_key()], REQUIRE);

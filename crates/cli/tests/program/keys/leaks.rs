@@ -134,7 +134,7 @@ fn library_prints_no_keys() {
 }
 
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn program_shows_no_keys() {
     let folder = TempDir::new().unwrap();
     let keys: Vec<SecretKey> = (0..6).map(|_| new_key()).collect();

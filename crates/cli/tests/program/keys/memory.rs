@@ -17,6 +17,7 @@ fn base64(key: &SecretKey) -> Needle {
 
 /// The keys come from a file, from commands, and from valid and invalid requests.
 #[test]
+#[ignore = "slow"]
 fn removed_keys_are_erased_from_memory() {
     if skip::without_proc() {
         return;

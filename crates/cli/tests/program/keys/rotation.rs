@@ -12,7 +12,7 @@ use crate::harness::{Agent, Conversation, until};
 const REQUIRE: Encryption = Encryption::Require;
 
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn by_key_files() {
     let (old, new) = (new_key(), new_key());
     let mut cluster = Cluster::start(5, Some(&ring(&[&old], REQUIRE)));
@@ -36,7 +36,7 @@ fn by_key_files() {
 }
 
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn by_commands() {
     let (old, new) = (new_key(), new_key());
     let mut cluster = Cluster::start(5, Some(&ring(&[&old], REQUIRE)));
@@ -69,6 +69,7 @@ fn by_commands() {
 
 /// Agents crash while only some use the new key. They restart with the keys in their files.
 #[test]
+#[ignore = "slow"]
 fn with_crashes_between_the_steps() {
     let (old, new) = (new_key(), new_key());
     let both = ring(&[&old, &new], REQUIRE);

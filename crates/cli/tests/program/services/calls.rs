@@ -372,7 +372,7 @@ fn special_names_of_serde_json_are_unchanged_or_refused() {
 
 /// By default, the agent gives a call 22 seconds.
 #[test]
-#[ignore = "long: run by .ci/run"]
+#[ignore = "slow"]
 fn act_waits_for_a_slow_command() {
     let server = serving(&["cmd:slow=sleep 17; echo '[1]'"], &["--serve-limit", "1m"]);
     let begun = std::time::Instant::now();

@@ -37,6 +37,7 @@ fn with_time(message: impl Into<Value>, milliseconds: u64) -> Value {
 
 /// A busy agent returns calls early enough for another agent.
 #[test]
+#[ignore = "slow"]
 fn calls_move_from_a_busy_agent() {
     const CALLS: usize = 12;
     let folder = TempDir::new().unwrap();

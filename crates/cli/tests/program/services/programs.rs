@@ -343,6 +343,7 @@ fn calls_that_wait_for_others_do_not_count() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unread_calls_are_limited() {
     let agent = serving(&[], &[]);
     let mut silent = UnixStream::connect(&agent.control).unwrap();
