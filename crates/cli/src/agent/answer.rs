@@ -227,7 +227,7 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
         "get" | "keys" | "state" | "find" | "members" | "owners" | "services" | "forget" => {
             return query(agent, name, fields);
         }
-        "join" => return fields_of(name, fields).and_then(join),
+        "join" => return fields_of(name, fields).map(join),
         "wait_joined" => return fields_of(name, fields).map(wait_joined),
         "ping" => return fields_of(name, fields).map(ping),
         "wait_for" => return fields_of(name, fields).map(wait_for),
@@ -401,16 +401,11 @@ fn wait_time(timeout_ms: Option<u64>) -> Duration {
     timeout_ms.map_or(WAIT, Duration::from_millis).min(MAX_WAIT)
 }
 
-fn join(Join { seeds, timeout_ms }: Join) -> Result<Asked, Problem> {
-    if seeds.is_empty() {
-        let text = "join: `seeds` needs at least one seed; to wait for the agent's own join, send \
-                    `wait_joined`";
-        return Err(Problem::new("bad_request", text));
-    }
-    Ok(Asked::Wait(Box::new(move |agent| {
+fn join(Join { seeds, timeout_ms }: Join) -> Asked {
+    Asked::Wait(Box::new(move |agent| {
         agent.node.join(seeds, wait_time(timeout_ms))?;
         Ok(joined(&agent.node))
-    })))
+    }))
 }
 
 fn wait_joined(WaitJoined { timeout_ms }: WaitJoined) -> Asked {

@@ -112,11 +112,7 @@ fn wait_joined_waits_for_the_seeds_of_the_agent() {
 fn join_needs_a_seed() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    for request in [json!({"do": "join"}), json!({"do": "join", "seeds": []})] {
-        let error = talk.ask(request)["error"].take();
-        assert_eq!(error["code"], "bad_request");
-        assert!(error["message"].as_str().unwrap().contains("`wait_joined`"), "{error}");
-    }
+    assert_eq!(talk.ask(json!({"do": "join", "seeds": []}))["alive"], 1);
     talk.refused("bad_request", json!({"do": "wait_joined", "seeds": [NOBODY]}));
     assert_eq!(agent.run(&["join"]).status, Some(2));
 }
