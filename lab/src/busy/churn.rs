@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use grapevine::{Config, Event, Value};
 
 use crate::Settings;
-use crate::net::{MS, Net, SECOND, index};
+use crate::cluster::{Cluster, MS, SECOND, index};
 
 /// The least that describes a member: its address, generation, status and version.
 const RECORD: usize = 16;
@@ -20,48 +20,49 @@ pub fn run(settings: Settings) {
     let (steps, every) = (settings.number("steps", 10) as usize, settings.number("every", 1_000));
     println!("{}", settings.0);
 
-    let mut net = Net::new(settings);
+    let mut cluster = Cluster::new(settings, settings.number("seed", 1));
     for node in 0..n {
-        net.start(node, config.clone());
-        net.run_for(SECOND / n as u64);
+        cluster.start(node, config.clone());
+        cluster.run_for(SECOND / n as u64);
     }
-    report(&mut net, "start within 1 s", n * (n - 1) * member);
+    report(&mut cluster, "start within 1 s", n * (n - 1) * member);
 
     // All receive the old record and the new member. The new member receives all others.
     let floor = steps * (n - 1) * (RECORD + 2 * member);
     for node in 1..=steps {
-        net.call(node, |core, now, out| core.leave(now, out));
-        net.run_for(every * MS / 2);
-        net.start(node, config.clone());
-        net.run_for(every * MS / 2);
+        cluster.call(node, |core, now, out| core.leave(now, out));
+        cluster.run_for(every * MS / 2);
+        cluster.start(node, config.clone());
+        cluster.run_for(every * MS / 2);
     }
-    report(&mut net, "leave and restart", floor);
+    report(&mut cluster, "leave and restart", floor);
 
     for node in 1..=steps {
-        net.nodes[node] = None;
-        net.start(net.nodes.len(), config.clone());
-        net.run_for(every * MS);
+        cluster.crash(node);
+        cluster.start(n + node - 1, config.clone());
+        cluster.run_for(every * MS);
     }
-    report(&mut net, "crash and replace", floor);
+    report(&mut cluster, "crash and replace", floor);
 }
 
-fn report(net: &mut Net, what: &str, floor: usize) {
-    let agreed = net.settle();
+fn report(cluster: &mut Cluster, what: &str, floor: usize) {
+    let agreed = cluster.settle();
     // Rumors go on after all agree. Count them until the traffic is below 1 kB/s for each node.
-    let n = net.nodes.iter().flatten().count() as f64;
+    let n = cluster.cores().count() as f64;
     for _ in 0..60 {
-        let before = net.traffic.bytes;
-        net.run_for(SECOND);
-        if ((net.traffic.bytes - before) as f64) < 1e3 * n {
+        let before = cluster.traffic.bytes;
+        cluster.run_for(SECOND);
+        if ((cluster.traffic.bytes - before) as f64) < 1e3 * n {
             break;
         }
     }
-    let failed = net.events.drain(..).filter_map(|(.., event)| match event {
-        Event::PeerFailed { peer, .. } if net.nodes[index(peer)].is_some() => Some(peer),
+    let events = std::mem::take(&mut cluster.events);
+    let failed = events.into_iter().filter_map(|(.., event)| match event {
+        Event::PeerFailed { peer, .. } if cluster.is_running(index(peer)) => Some(peer),
         _ => None,
     });
     let failed = failed.collect::<HashSet<_>>().len();
-    let traffic = std::mem::take(&mut net.traffic);
+    let traffic = std::mem::take(&mut cluster.traffic);
     let bytes = traffic.bytes as f64;
     println!(
         "  {what:17}: {:.1} MB = {:.1} x floor, {:.0} datagrams a node; all agree {agreed:.1} s \

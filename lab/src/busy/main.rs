@@ -23,7 +23,6 @@
 //! | `delay`, `loss`, `wan` | 0, 0 | ms one way, per cent; `wan` is 50 ms and 2 % |
 //! | `regions`, `zones` | | members take turns among this many regions, or zones of one region |
 //! | `unaware` | | they are not told their `zone` |
-//! | `late` | 0 | timers fire up to this many ms late |
 //! | `budget`, `fanout` | as in `Config` | `rumor_bytes` and `fanout` |
 //! | `batch` | as in `Config` | `batch_period` in ms |
 //! | `warm`, `for` | 2, 5 | seconds before the measurement, and of it |
@@ -35,7 +34,7 @@
 //! | kB/s, dgram/s | UDP payload and datagrams that a node sends, without encryption |
 //! | floor, ratio | each change received once, as key + value + 8 bytes; kB/s divided by that |
 //! | p50, p99 | time from a write until a reader has it or a later one |
-//! | mcores | CPU time of a node's core and of this driver, without system calls |
+//! | mcores | CPU time of a node's core and of the simulator, without system calls |
 //! | set, crash | time until all know a quiet member's key, and a crash; or the share that does |
 //! | false, expired | reports of live members as failed; renewed entries that expired at a reader |
 //!
@@ -45,7 +44,7 @@
 
 mod api;
 mod churn;
-mod net;
+mod cluster;
 mod outage;
 mod readers;
 mod targets;

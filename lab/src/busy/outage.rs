@@ -3,7 +3,7 @@
 use grapevine::{Config, Event, Value};
 
 use crate::Settings;
-use crate::net::{MS, Net, SECOND, index};
+use crate::cluster::{Cluster, MS, SECOND, index};
 
 /// The site that is lost. The seed is at another one.
 const LOST: usize = 1;
@@ -38,39 +38,38 @@ struct Outcome {
 
 fn outage(settings: Settings, run: u64) -> Outcome {
     let n = settings.number("n", 90) as usize;
-    let mut net = Net::new(settings);
-    net.rng.seed(settings.number("seed", 1) + run);
+    let mut cluster = Cluster::new(settings, settings.number("seed", 1) + run);
     for node in 0..n {
-        net.start(node, Config::default());
+        cluster.start(node, Config::default());
     }
-    net.settle();
-    work_for(&mut net, settings, settings.number("warm", 20) * SECOND);
+    cluster.settle();
+    work_for(&mut cluster, settings, settings.number("warm", 20) * SECOND);
 
-    let lost: Vec<usize> = (0..n).filter(|node| net.site(*node) == LOST).collect();
-    let began = net.now;
-    net.cut_off = Some(LOST);
+    let lost: Vec<usize> = (0..n).filter(|node| cluster.site(*node) == LOST).collect();
+    let began = cluster.now();
+    cluster.cut_off(LOST);
     if settings.has("crash") {
         for node in &lost {
-            net.nodes[*node] = None;
+            cluster.crash(*node);
         }
     }
-    work_for(&mut net, settings, settings.number("for", 30) * SECOND);
-    let by_survivors = net.events.iter().filter(|(_, reporter, _)| !lost.contains(reporter));
+    work_for(&mut cluster, settings, settings.number("for", 30) * SECOND);
+    let by_survivors = cluster.events.iter().filter(|(_, reporter, _)| !lost.contains(reporter));
     let known = by_survivors.map(|(at, ..)| *at).max().unwrap_or(began);
 
-    net.cut_off = None;
+    cluster.heal();
     for node in &lost {
-        if net.nodes[*node].is_none() {
-            net.start(*node, Config::default());
+        if !cluster.is_running(*node) {
+            cluster.start(*node, Config::default());
         }
     }
-    let ended = net.now;
-    let is_whole = |net: &Net| net.nodes.iter().flatten().all(|core| core.stats().alive == n - 1);
-    while !is_whole(&net) && net.now - ended < 120 * SECOND {
-        work_for(&mut net, settings, 100 * MS);
+    let ended = cluster.now();
+    let is_whole = |cluster: &Cluster| cluster.cores().all(|core| core.stats().alive == n - 1);
+    while !is_whole(&cluster) && cluster.now() - ended < 120 * SECOND {
+        work_for(&mut cluster, settings, 100 * MS);
     }
-    let whole = net.now;
-    work_for(&mut net, settings, 10 * SECOND);
+    let whole = cluster.now();
+    work_for(&mut cluster, settings, 10 * SECOND);
 
     let is_wrong = |(at, reporter, event): &&(u64, usize, Event)| {
         let was_lost = event.peer().is_some_and(|peer| lost.contains(&index(peer)));
@@ -79,20 +78,20 @@ fn outage(settings: Settings, run: u64) -> Outcome {
     Outcome {
         known_after: known.saturating_sub(began) as f64 / 1e6,
         whole_after: (whole - ended) as f64 / 1e6,
-        wrong_failures: net.events.iter().filter(is_wrong).count(),
+        wrong_failures: cluster.events.iter().filter(is_wrong).count(),
     }
 }
 
 /// Lets time pass while each writer writes once a second, and keeps only the failure events.
-fn work_for(net: &mut Net, settings: Settings, time: u64) {
+fn work_for(cluster: &mut Cluster, settings: Settings, time: u64) {
     let writers = settings.number("writers", 0) as usize;
     for _ in 0..time / (100 * MS) {
-        let tenth = (net.now / (100 * MS) % 10) as usize;
-        let value = Value::encode(&net.now).unwrap();
+        let tenth = (cluster.now() / (100 * MS) % 10) as usize;
+        let value = Value::encode(&cluster.now()).unwrap();
         for node in (tenth..writers).step_by(10) {
-            net.call(node, |core, now, out| core.set(now, "load", value.clone(), None, out));
+            cluster.call(node, |core, now, out| core.set(now, "load", value.clone(), None, out));
         }
-        net.run_for(100 * MS);
-        net.events.retain(|(.., event)| matches!(event, Event::PeerFailed { .. }));
+        cluster.run_for(100 * MS);
+        cluster.events.retain(|(.., event)| matches!(event, Event::PeerFailed { .. }));
     }
 }

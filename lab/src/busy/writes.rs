@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use grapevine::{Config, Event, Value};
 
-use crate::net::{MS, Net, SECOND, Traffic, index};
+use crate::cluster::{Cluster, MS, SECOND, Traffic, index};
 use crate::{Settings, cpu};
 
 /// A change cannot be smaller than its key, its value, and this for the owner and the version.
@@ -20,12 +20,14 @@ pub fn table(rows: &[&str]) {
          false expired",
         "for each node"
     );
-    rows.iter().for_each(|row| Run::new(Settings(row)).measure());
+    for row in rows {
+        Run::new(Settings(row)).measure();
+    }
 }
 
 struct Run<'a> {
     settings: Settings<'a>,
-    net: Net,
+    cluster: Cluster,
     /// The next write of each writer, the earliest first.
     due: VecDeque<(u64, usize)>,
     /// For each writer, the times of its versions from 2 on.
@@ -58,17 +60,22 @@ impl<'a> Run<'a> {
         config.fanout = settings.number("fanout", config.fanout as u64) as usize;
         let batch_period = Duration::from_millis(settings.number("batch", 0));
         config.batch_period = Some(batch_period).filter(|period| !period.is_zero());
-        let mut net = Net::new(settings);
-        (0..n + 2).for_each(|node| net.start(node, config.clone()));
-        net.settle();
-        net.run_for(15 * SECOND);
-        net.events.clear();
+        let seed = settings.number("seed", 1);
+        let mut cluster = Cluster::new(settings, seed);
+        for node in 0..n + 2 {
+            cluster.start(node, config.clone());
+        }
+        cluster.settle();
+        cluster.run_for(15 * SECOND);
+        cluster.events.clear();
         let every = settings.number("every", 1_000) * MS;
         let writers = 0..settings.number("writers", n as u64) as usize;
-        let mut due: Vec<_> = writers.map(|node| (net.now + net.rng.u64(..every), node)).collect();
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut due: Vec<_> =
+            writers.map(|node| (cluster.now() + rng.u64(..every), node)).collect();
         due.sort_unstable();
         let (written, seen) = (vec![Vec::new(); n], vec![vec![0; n]; n]);
-        Run { settings, net, due: due.into(), written, seen, counts: Counts::default() }
+        Run { settings, cluster, due: due.into(), written, seen, counts: Counts::default() }
     }
 
     fn write(&mut self, node: usize) {
@@ -83,7 +90,7 @@ impl<'a> Run<'a> {
         let value = Value::encode(&format!("{content:0width$}")).unwrap();
         let size = key.len() + value.as_bytes().len() + OWNER_AND_VERSION;
         let ttl = Some(Duration::from_millis(settings.number("ttl", 0))).filter(|t| !t.is_zero());
-        let version = self.net.call(node, |core, now, out| {
+        let version = self.cluster.call(node, |core, now, out| {
             if settings.has("try") {
                 core.try_set(now, &key, value, None, out)
             } else {
@@ -92,7 +99,7 @@ impl<'a> Run<'a> {
         });
         match version {
             Some(Ok(version)) if version == count + 2 => {
-                self.written[node].push(self.net.now);
+                self.written[node].push(self.cluster.now());
                 self.counts.floor += size;
                 self.counts.changes += 1;
             }
@@ -102,21 +109,23 @@ impl<'a> Run<'a> {
     }
 
     fn run_for(&mut self, time: u64) {
-        let (end, every) = (self.net.now + time, self.settings.number("every", 1_000) * MS);
+        let (end, every) = (self.cluster.now() + time, self.settings.number("every", 1_000) * MS);
         while let Some((at, node)) = self.due.front().copied().filter(|(at, _)| *at < end) {
             self.due.pop_front();
             self.due.push_back((at + every, node));
-            self.net.run_for(at - self.net.now);
-            (0..self.settings.number("burst", 1)).for_each(|_| self.write(node));
+            self.cluster.run_for(at - self.cluster.now());
+            for _ in 0..self.settings.number("burst", 1) {
+                self.write(node);
+            }
             self.read_events();
         }
-        self.net.run_for(end - self.net.now);
+        self.cluster.run_for(end - self.cluster.now());
         self.read_events();
     }
 
     fn read_events(&mut self) {
         let (n, counts) = (self.written.len(), &mut self.counts);
-        let mut events = std::mem::take(&mut self.net.events);
+        let mut events = std::mem::take(&mut self.cluster.events);
         for (at, reader, event) in events.drain(..).filter(|(_, reader, _)| *reader < n) {
             let Some(owner) = event.peer().map(index) else { continue };
             match event {
@@ -126,9 +135,9 @@ impl<'a> Run<'a> {
                     let new = self.written[owner].get(*seen..version as usize - 1).unwrap_or(&[]);
                     let lags = new.iter().map(|written| ((at - written) / MS) as u32);
                     counts.lags_ms.extend(lags.clone());
-                    if self.net.site(owner) != self.net.site(reader) {
+                    if self.cluster.site(owner) != self.cluster.site(reader) {
                         counts.far_lags_ms.extend(lags);
-                    } else if self.net.regions.is_some() {
+                    } else if self.cluster.regions.is_some() {
                         counts.near_lags_ms.extend(lags);
                     }
                     *seen += new.len();
@@ -139,7 +148,7 @@ impl<'a> Run<'a> {
                 _ => {}
             }
         }
-        self.net.events = events;
+        self.cluster.events = events;
     }
 
     /// Writes that have not arrived at the end count with their age so far.
@@ -147,7 +156,9 @@ impl<'a> Run<'a> {
         for (reader, seen) in self.seen.iter().enumerate() {
             for owner in (0..seen.len()).filter(|owner| *owner != reader) {
                 let unseen = self.written[owner][seen[owner]..].iter();
-                self.counts.lags_ms.extend(unseen.map(|at| ((self.net.now - at) / MS) as u32));
+                self.counts
+                    .lags_ms
+                    .extend(unseen.map(|at| ((self.cluster.now() - at) / MS) as u32));
             }
         }
     }
@@ -155,23 +166,23 @@ impl<'a> Run<'a> {
     fn measure(mut self) {
         let (n, seconds) = (self.written.len(), self.settings.number("for", 5));
         self.run_for(self.settings.number("warm", 2) * SECOND);
-        (self.counts, self.net.traffic) = (Counts::default(), Traffic::default());
-        let (start, cpu_before) = (self.net.now, cpu());
-        self.net.nodes[n + 1] = None;
+        (self.counts, self.cluster.traffic) = (Counts::default(), Traffic::default());
+        let (start, cpu_before) = (self.cluster.now(), cpu());
+        self.cluster.crash(n + 1);
         let value = Value::encode("on").unwrap();
-        self.net.call(n, |core, now, out| core.set(now, "switch", value, None, out));
+        self.cluster.call(n, |core, now, out| core.set(now, "switch", value, None, out));
         self.run_for(seconds * SECOND);
         let cpu = (cpu() - cpu_before).as_secs_f64();
         self.count_unseen();
 
-        let (counts, traffic) = (&mut self.counts, &self.net.traffic);
+        let (counts, traffic) = (&mut self.counts, &self.cluster.traffic);
         counts.lags_ms.sort_unstable();
         let lag = |percent| *counts.lags_ms.get(counts.lags_ms.len() * percent / 100).unwrap_or(&0);
         let each = |total: f64| total / (n + 1) as f64 / seconds as f64;
         let (bytes, floor) = (each(traffic.bytes as f64), each((counts.floor * n) as f64));
-        let until_all = |times: &[u64]| match times.get(n - 1) {
-            Some(last) => ((last - start) / MS).to_string(),
-            None => format!("{}%", times.len() * 100 / n),
+        let until_all = |times: &[u64]| match times.iter().max() {
+            Some(last) if times.len() >= n => ((last - start) / MS).to_string(),
+            _ => format!("{}%", times.len() * 100 / n),
         };
         println!(
             "{:42} {:7.1} {:6.2} {:>6} {:7.0} {:7} {:7} {:7.2} {:>7} {:>8} {:5} {:7}",
@@ -188,7 +199,7 @@ impl<'a> Run<'a> {
             counts.false_failures,
             counts.expired,
         );
-        if self.net.regions.is_some() {
+        if self.cluster.regions.is_some() {
             println!(
                 "    {:.1} % of the bytes cross sites; median delay {} ms within a site, {} ms across",
                 traffic.crossing_bytes as f64 * 100.0 / traffic.bytes as f64,
@@ -199,9 +210,8 @@ impl<'a> Run<'a> {
         if self.settings.has("kinds") {
             let copies = traffic.entries as f64 / (counts.changes * n as u64) as f64;
             println!(
-                "    {copies:.1} copies of a change;{}; {} warnings; {} writes refused",
+                "    {copies:.1} copies of a change;{}; {} writes refused",
                 traffic.shares(),
-                self.net.warnings,
                 counts.refused,
             );
         }
