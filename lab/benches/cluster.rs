@@ -344,7 +344,9 @@ impl Table {
             None => "",
         };
         self.has_miss |= verdict == "missed";
-        let (row, peer, ours) = (self.row, short(peer), short(ours));
+        let row = self.row;
+        let peer = short(peer);
+        let ours = short(ours);
         println!("| {row} | {what} | {peer} | {ours} | {unit} | {target} | {verdict} |");
     }
 }

@@ -111,7 +111,8 @@ impl Forger<'_> {
 
     /// An encoded delta of one owner. Entries are (key, version, value).
     pub fn part(&self, owner: PeerAddr, delta: Delta, entries: &[(&str, u64, &str)]) -> Vec<u8> {
-        let (mut bytes, mut before) = (Vec::new(), delta.from);
+        let mut bytes = Vec::new();
+        let mut before = delta.from;
         for (key, version, value) in entries {
             let entry = Entry::new(*version, Content::Value(Value::encode(value).unwrap()), None);
             put_entry(&mut bytes, &Key::from(*key), &entry, before, Instant::ZERO, true);

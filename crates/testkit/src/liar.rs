@@ -92,7 +92,8 @@ impl Liar {
         if key_id == NO_KEY {
             return datagram;
         }
-        let (mut nonce, mut sealed) = ([0; 24], Vec::new());
+        let mut nonce = [0; 24];
+        let mut sealed = Vec::new();
         self.rng.fill(&mut nonce);
         self.seal.seal(&datagram, &nonce, &mut sealed);
         sealed
@@ -181,7 +182,9 @@ impl Liar {
         };
         let about = self.random_member().map(|record| self.distorted(record)).unwrap_or(other);
         let run = (other.peer, other.progress.generation);
-        let (mut records, mut digests, mut parts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut digests = Vec::new();
+        let mut parts = Vec::new();
         put_record(&mut records, &about, run.1);
         put_digest(
             &mut digests,
@@ -189,7 +192,8 @@ impl Liar {
             run.1,
         );
         put_list(&mut parts, None, &records);
-        let (id, number) = (self.rng.u32(1..), self.number());
+        let id = self.rng.u32(1..);
+        let number = self.number();
         let message = match self.rng.u8(0..6) {
             0 => Message::Digest(DigestMessage {
                 id,
@@ -299,8 +303,12 @@ impl Liar {
         outbox.send(to, self.encode(to, &Message::Digest(message)));
         let mut ranges = Vec::new();
         put_range(&mut ranges, &(0..self.rng.usize(1..100_000)));
-        let (id, limit, owner) = (self.rng.u32(..), self.limit(), about.peer);
-        let (generation, key, value) = (about.progress.generation, "large", Default::default());
+        let id = self.rng.u32(..);
+        let limit = self.limit();
+        let owner = about.peer;
+        let generation = about.progress.generation;
+        let key = "large";
+        let value = Default::default();
         let message = Fetch { id, limit, owner, generation, key, value, after: 0, ranges: &ranges };
         outbox.send(to, self.encode(to, &Message::Fetch(message)));
     }

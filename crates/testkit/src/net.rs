@@ -86,7 +86,8 @@ impl Net {
         limit: Duration,
         mut holds: impl FnMut(&Net) -> bool,
     ) -> Option<Duration> {
-        let (start, end) = (self.now(), self.now() + limit);
+        let start = self.now();
+        let end = self.now() + limit;
         while !holds(self) {
             if !self.step(end) {
                 return holds(self).then(|| self.now() - start);
@@ -217,9 +218,11 @@ impl Net {
         let mut known: Vec<_> =
             self.node(at).members().iter().map(|(peer, member)| member.record(peer)).collect();
         known.sort_by_key(|record| Some(record.peer) != owner);
-        let (echo, receiver) = (self.token(at, STRANGER), self.generation_hash(at));
+        let echo = self.token(at, STRANGER);
+        let receiver = self.generation_hash(at);
         for mut record in known {
-            (record.status, record.sum) = (Status::ALIVE, None);
+            record.status = Status::ALIVE;
+            record.sum = None;
             record.progress.max_version =
                 record.progress.max_version.max(record.progress.gc_version).saturating_add(1_000);
             let claim = Forger { receiver, echo, ..self.forger(at, STRANGER) }.rumor(&[record]);

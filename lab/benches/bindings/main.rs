@@ -53,7 +53,8 @@ fn compare() -> Result<()> {
 
 fn client(seed: &str) -> Result<()> {
     let service = Service::builder().gossip(Node::builder().seed(seed)).start()?;
-    let (node, long) = (service.node(), Duration::from_secs(10));
+    let node = service.node();
+    let long = Duration::from_secs(10);
     service.wait_for("cmd:echo", long)?;
     node.set("key", "10.0.0.7:80")?;
     measure(200_000, |_| {

@@ -50,9 +50,11 @@ pub fn call(side: Side) -> Outcome<()> {
 fn measure(provider: &Provider, call: impl Fn(usize, usize) -> Outcome<()> + Sync) -> Outcome<()> {
     for callers in CALLERS {
         call_for(WARM_UP, callers, &call)?;
-        let (start, cpu) = (Instant::now(), provider.cpu_of_both()?);
+        let start = Instant::now();
+        let cpu = provider.cpu_of_both()?;
         let mut micros = call_for(TIME, callers, &call)?;
-        let (seconds, cpu) = (start.elapsed().as_secs_f64(), provider.cpu_of_both()? - cpu);
+        let seconds = start.elapsed().as_secs_f64();
+        let cpu = provider.cpu_of_both()? - cpu;
         micros.sort_by(f64::total_cmp);
         let calls = micros.len();
         let report = json!({

@@ -144,7 +144,8 @@ pub fn provide(answer: String) -> Outcome<SocketAddr> {
     let addr = listener.local_addr()?;
     let queue = Arc::new(Queue::default());
     for _ in 0..ServiceConfig::default().workers {
-        let (queue, answer) = (queue.clone(), answer.clone().into_bytes());
+        let queue = queue.clone();
+        let answer = answer.clone().into_bytes();
         thread::spawn(move || answer_requests(&queue, answer));
     }
     thread::spawn(move || {

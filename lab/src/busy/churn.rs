@@ -17,7 +17,8 @@ pub fn run(settings: Settings) {
     let member = RECORD + initial.iter().map(|(k, v)| k.len() + v.as_bytes().len()).sum::<usize>();
     let mut config = Config::default();
     config.initial = initial;
-    let (steps, every) = (settings.number("steps", 10) as usize, settings.number("every", 1_000));
+    let steps = settings.number("steps", 10) as usize;
+    let every = settings.number("every", 1_000);
     println!("{}", settings.0);
 
     let mut cluster = Cluster::new(settings, settings.number("seed", 1));

@@ -74,7 +74,8 @@ impl<'a> Run<'a> {
         let mut due: Vec<_> =
             writers.map(|node| (cluster.now() + rng.u64(..every), node)).collect();
         due.sort_unstable();
-        let (written, seen) = (vec![Vec::new(); n], vec![vec![0; n]; n]);
+        let written = vec![Vec::new(); n];
+        let seen = vec![vec![0; n]; n];
         Run { settings, cluster, due: due.into(), written, seen, counts: Counts::default() }
     }
 
@@ -109,7 +110,8 @@ impl<'a> Run<'a> {
     }
 
     fn run_for(&mut self, time: u64) {
-        let (end, every) = (self.cluster.now() + time, self.settings.number("every", 1_000) * MS);
+        let end = self.cluster.now() + time;
+        let every = self.settings.number("every", 1_000) * MS;
         while let Some((at, node)) = self.due.front().copied().filter(|(at, _)| *at < end) {
             self.due.pop_front();
             self.due.push_back((at + every, node));
@@ -124,7 +126,8 @@ impl<'a> Run<'a> {
     }
 
     fn read_events(&mut self) {
-        let (n, counts) = (self.written.len(), &mut self.counts);
+        let n = self.written.len();
+        let counts = &mut self.counts;
         let mut events = std::mem::take(&mut self.cluster.events);
         for (at, reader, event) in events.drain(..).filter(|(_, reader, _)| *reader < n) {
             let Some(owner) = event.peer().map(index) else { continue };
@@ -164,10 +167,13 @@ impl<'a> Run<'a> {
     }
 
     fn measure(mut self) {
-        let (n, seconds) = (self.written.len(), self.settings.number("for", 5));
+        let n = self.written.len();
+        let seconds = self.settings.number("for", 5);
         self.run_for(self.settings.number("warm", 2) * SECOND);
-        (self.counts, self.cluster.traffic) = (Counts::default(), Traffic::default());
-        let (start, cpu_before) = (self.cluster.now(), cpu());
+        self.counts = Counts::default();
+        self.cluster.traffic = Traffic::default();
+        let start = self.cluster.now();
+        let cpu_before = cpu();
         self.cluster.crash(n + 1);
         let value = Value::encode("on").unwrap();
         self.cluster.call(n, |core, now, out| core.set(now, "switch", value, None, out));
@@ -175,11 +181,13 @@ impl<'a> Run<'a> {
         let cpu = (cpu() - cpu_before).as_secs_f64();
         self.count_unseen();
 
-        let (counts, traffic) = (&mut self.counts, &self.cluster.traffic);
+        let counts = &mut self.counts;
+        let traffic = &self.cluster.traffic;
         counts.lags_ms.sort_unstable();
         let lag = |percent| *counts.lags_ms.get(counts.lags_ms.len() * percent / 100).unwrap_or(&0);
         let each = |total: f64| total / (n + 1) as f64 / seconds as f64;
-        let (bytes, floor) = (each(traffic.bytes as f64), each((counts.floor * n) as f64));
+        let bytes = each(traffic.bytes as f64);
+        let floor = each((counts.floor * n) as f64);
         let until_all = |times: &[u64]| match times.iter().max() {
             Some(last) if times.len() >= n => ((last - start) / MS).to_string(),
             _ => format!("{}%", times.len() * 100 / n),

@@ -95,7 +95,8 @@ fn run() -> Outcome<()> {
     let calls = Calls::default();
     thread::scope(|scope| {
         for caller in 0..CALLERS {
-            let (service, calls) = (&service, &calls);
+            let service = &service;
+            let calls = &calls;
             scope.spawn(move || calls.make(service, caller));
         }
         let outcome = kill_and_restart(&mut providers, &calls, &seed);

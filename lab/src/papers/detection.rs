@@ -49,7 +49,8 @@ fn run(form: &Form, arrivals: &[u64]) -> Performance {
         _ => Parameters::new(&Tuning::default(), period),
     };
     let mut timeouts = Vec::with_capacity(arrivals.len());
-    let (mut mistakes, mut mean_interval) = (0, period.as_secs_f64());
+    let mut mistakes = 0;
+    let mut mean_interval = period.as_secs_f64();
     for pair in arrivals.windows(2) {
         let timeout = match form {
             Form::Normal(_) => {
@@ -132,7 +133,8 @@ pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
     };
 
     let mut figures = of_intervals(&traces);
-    let (mut mistakes, mut detection) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
+    let mut mistakes = [Vec::new(), Vec::new()];
+    let mut detection = [Vec::new(), Vec::new()];
     for (threshold, references) in PLAIN {
         let found = perform(&Form::Normal(plain(threshold)));
         let mut rate = Figure::new(format!("phi {threshold}: mistakes a second"), found.mistakes);
@@ -193,7 +195,8 @@ fn of_intervals(traces: &[Vec<u64>]) -> Vec<Figure> {
     };
     let mean_of = |arrivals: &Vec<u64>| mean(intervals(arrivals));
     let deviation_of = |arrivals: &Vec<u64>| {
-        let (mean_of_all, intervals) = (mean_of(arrivals), intervals(arrivals));
+        let mean_of_all = mean_of(arrivals);
+        let intervals = intervals(arrivals);
         mean(intervals.iter().map(|interval| (interval - mean_of_all).powi(2))).sqrt()
     };
     vec![

@@ -152,14 +152,16 @@ impl Participants {
         owner: usize,
         room: usize,
     ) -> usize {
-        let (mine, theirs) = (self.progress(from, owner), self.progress(to, owner));
+        let mine = self.progress(from, owner);
+        let theirs = self.progress(to, owner);
         let last =
             if from == owner { mine.max_version } else { self.copies[from][owner].last_servable() };
         let mut entries = Vec::new();
         let offer = mine.offer(self.map(from, owner), last, &theirs, |key, entry| {
             let fits = entries.len() < room;
             if fits {
-                let (key, content) = (key.clone(), entry.content.clone());
+                let key = key.clone();
+                let content = entry.content.clone();
                 entries.push(DeltaEntry {
                     key,
                     version: entry.version,

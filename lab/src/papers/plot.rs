@@ -65,7 +65,8 @@ where
         .light_line_style(TRANSPARENT)
         .draw()?;
     for Series { name, colour, points, is_ours } in all_series {
-        let (colour, points) = (*colour, points.iter().copied());
+        let colour = *colour;
+        let points = points.iter().copied();
         if *is_ours {
             let line = colour.stroke_width(2);
             let drawn = chart.draw_series(LineSeries::new(points, line))?;

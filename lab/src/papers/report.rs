@@ -46,7 +46,8 @@ pub fn print(title: &str, figures: &[Figure]) -> bool {
         all_ok &= is_ok;
         let words = name.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
-        let (name, verdict) = (words.join("-").to_lowercase(), if is_ok { "ok" } else { "FAIL" });
+        let name = words.join("-").to_lowercase();
+        let verdict = if is_ok { "ok" } else { "FAIL" };
         println!("CHECK {name} {} {} {} {verdict}", short(*ours), short(low), short(high));
     }
     println!();

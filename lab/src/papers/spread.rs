@@ -79,7 +79,8 @@ pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
             let all = references.par_iter();
             all.map(|(nodes, ..)| repeat(*nodes, partners, different, options.seed)).collect()
         };
-        let (independent, different) = (measure(false)?, measure(true)?);
+        let independent = measure(false)?;
+        let different = measure(true)?;
         for (number, (nodes, mean, p95)) in references.into_iter().enumerate() {
             let plural = if partners == 1 { "" } else { "s" };
             let name = |what: &str| format!("N={nodes}, {partners} partner{plural}: {what}");

@@ -134,7 +134,8 @@ const BREADTH: Reference = Reference {
 /// Runs the experiment for both orders, and draws the plots.
 pub fn figures(options: &Options) -> Outcome<Vec<Figure>> {
     let mut figures = Vec::new();
-    let (mut stale, mut staleness) = (Vec::new(), Vec::new());
+    let mut stale = Vec::new();
+    let mut staleness = Vec::new();
     for (order, reference, colour) in
         [(Order::Depth, DEPTH, COLOURS[0]), (Order::Breadth, BREADTH, COLOURS[1])]
     {

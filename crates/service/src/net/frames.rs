@@ -244,7 +244,8 @@ mod tests {
     }
 
     fn read_all(incoming: &mut Incoming, size: usize, len: usize) -> Vec<u8> {
-        let (mut came, mut buffer) = (Vec::new(), vec![0; size]);
+        let mut came = Vec::new();
+        let mut buffer = vec![0; size];
         while came.len() < len {
             match incoming.read(&mut buffer) {
                 Ok(0) => panic!("it ended"),

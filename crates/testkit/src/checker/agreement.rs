@@ -92,7 +92,8 @@ fn wrong_peer(node: &Core, others: &[Running<'_>]) -> Option<String> {
     let alive: BTreeSet<PeerAddr> = alive.map(|(peer, _)| peer).collect();
     let others: BTreeSet<PeerAddr> = others.iter().map(|(_, other)| other.me()).collect();
     let peer = alive.symmetric_difference(&others).next()?;
-    let (at, is_alive) = (node.me(), others.contains(peer));
+    let at = node.me();
+    let is_alive = others.contains(peer);
     Some(format!(
         "{at} is wrong about {peer}, which is {}alive",
         if is_alive { "" } else { "not " }

@@ -189,7 +189,8 @@ impl Copy {
         let reported = self.reported.iter().map(|(key, reported)| (key, &reported.value));
         ensure(values.clone().eq(reported.clone()), Rule::EventsMatchTheState, || {
             let differs = values.clone().zip(reported.clone()).find(|(held, told)| held != told);
-            let (held, told) = (values.count(), reported.count());
+            let held = values.count();
+            let told = reported.count();
             format!(
                 "it has {held} values of {peer}, events reported {told}; they differ at {differs:?}"
             )

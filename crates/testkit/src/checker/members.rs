@@ -64,7 +64,8 @@ impl MemberLog {
         for peer in &view.gone {
             // The node dropped the record. The peer may return with the same generation.
             if let Some(known) = self.peers.get_mut(peer) {
-                (known.status, known.generation) = (Status::ALIVE, 0);
+                known.status = Status::ALIVE;
+                known.generation = 0;
             }
         }
         let expected = self.peers.values().filter(|known| known.state.is_some()).count();

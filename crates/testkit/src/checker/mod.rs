@@ -335,7 +335,9 @@ fn ensure(holds: bool, rule: Rule, details: impl FnOnce() -> String) -> Result<(
 
 /// Checks the sizes of tables and datagrams.
 fn check_limits(view: &View) -> Result<(), Broken> {
-    let (limits, largest, most) = (&view.limits, view.largest_datagram, view.max_datagram);
+    let limits = &view.limits;
+    let largest = view.largest_datagram;
+    let most = view.max_datagram;
     ensure(largest <= most, Rule::DatagramsAreBounded, || {
         format!("it sent {largest} bytes; the limit is {most}")
     })?;

@@ -144,8 +144,10 @@ impl View {
         let own_changed =
             outlines.own.replace(outline) != Some(outline) || all || has_event(known.me());
         let own = outline.held(known.own().map(), own_changed);
-        let (mut members, mut gone, mut listed, mut has_changed) =
-            (Vec::new(), Vec::new(), 0, false);
+        let mut members = Vec::new();
+        let mut gone = Vec::new();
+        let mut listed = 0;
+        let mut has_changed = false;
         let room = Vec::with_capacity(outlines.members.len() + 1);
         let mut before = std::mem::replace(&mut outlines.members, room).into_iter().peekable();
         for (peer, member) in known.iter() {

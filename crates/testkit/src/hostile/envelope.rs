@@ -95,7 +95,8 @@ fn encrypted_bytes(body: &[u8]) {
         opened.message.encode(&opened.header, &mut again);
         assert!(again.len() <= body.len() + 4, "a decoded message is encoded in its shortest form");
     }
-    let (mut node, mut out) = (node(), Output::new());
+    let mut node = node();
+    let mut out = Output::new();
     node.handle_datagram(Instant::ZERO, peer(3).socket_addr(), &datagram, &mut out);
     assert!(out.datagrams().next().is_none(), "plain datagrams are not shown");
     out.seal(fill).expect("a nonce");
@@ -148,7 +149,8 @@ fn real() -> Vec<u8> {
         is_joining: false,
         is_answer: false,
     };
-    let (mut plain, mut sealed) = (Vec::new(), Vec::new());
+    let mut plain = Vec::new();
+    let mut sealed = Vec::new();
     Message::Heartbeat(heartbeat).encode(&header, &mut plain);
     seal.seal(&plain, &[5; 24], &mut sealed);
     sealed
@@ -170,7 +172,8 @@ fn fill(nonce: &mut [u8; 24]) -> Result<(), ()> {
 
 /// Checks that a node that requires encryption drops a datagram without a reply.
 fn refused(datagram: &[u8]) {
-    let (mut node, mut out) = (node(), Output::new());
+    let mut node = node();
+    let mut out = Output::new();
     let from: SocketAddr = peer(3).socket_addr();
     node.handle_datagram(Instant::ZERO, from, datagram, &mut out);
     out.seal(fill).expect("a nonce");

@@ -59,7 +59,8 @@ impl Arrival {
             2 => Source::Third,
             _ => Source::Stranger,
         };
-        let (sets, is_first_contact) = (bytes[0] & 4 != 0, bytes[0] & 8 != 0);
+        let sets = bytes[0] & 4 != 0;
+        let is_first_contact = bytes[0] & 8 != 0;
         Arrival { from, sets, is_first_contact, ticks: u16::from_le_bytes([bytes[1], bytes[2]]) }
     }
 
@@ -181,7 +182,8 @@ pub fn seeds(scene: &Scene) -> Vec<Vec<u8>> {
             continue;
         };
         let part = part(*from, bytes, ticks(*at, last), sets);
-        (last, sets) = (*at, false);
+        last = *at;
+        sets = false;
         inputs.push([&[number(scene.state)], &part[..]].concat());
         together.push(part);
     }

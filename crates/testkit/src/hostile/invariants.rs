@@ -119,7 +119,8 @@ fn of_progress(
     };
     let before = before.filter(|_| !was_forgotten());
     if let Some((old_generation, old_status, _)) = before {
-        let (old, new) = ((old_generation, old_status), (generation, status));
+        let old = (old_generation, old_status);
+        let new = (generation, status);
         assert!(new >= old, "{peer} went back from {old:?} to {new:?}");
     }
     let held = before.filter(|(old, ..)| *old == generation).map_or(0, |(.., held)| held);

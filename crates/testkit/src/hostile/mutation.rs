@@ -133,7 +133,8 @@ impl Mutation {
         let role = fields[at].0;
         let alike: Vec<usize> = (0..fields.len()).filter(|n| fields[*n].0 == role).collect();
         let other = alike[usize::from(self.other) % alike.len()];
-        let (first, second) = (fields[at].1.clone(), fields[other].1.clone());
+        let first = fields[at].1.clone();
+        let second = fields[other].1.clone();
         *fields[at].1 = second;
         *fields[other].1 = first;
     }

@@ -72,7 +72,8 @@ impl Scene {
     pub fn new(state: State) -> Scene {
         let mut stage = Stage::new(state);
         stage.prepare(state);
-        let (end, reached) = (stage.net.now(), stage.net.summary(stage.me));
+        let end = stage.net.now();
+        let reached = stage.net.summary(stage.me);
         stage.sequel();
         let mut acts = std::mem::take(&mut *stage.acts.lock());
         // Datagrams are recorded when they are sent, and calls when they are made.

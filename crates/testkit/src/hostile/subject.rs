@@ -125,7 +125,8 @@ impl Subject {
 
     /// Advances the time, and runs timers when they are due.
     pub fn pass(&mut self, duration: Duration) {
-        let (end, before) = (self.net.now() + duration, self.timers());
+        let end = self.net.now() + duration;
+        let before = self.timers();
         while self.net.step(end) {
             self.check_sent();
         }

@@ -186,7 +186,8 @@ impl World {
         {
             self.misread.get_or_insert(format!("at {at}, {problem}"));
         }
-        let (is_sick, tally) = (self.sick.contains(&at), &mut self.tally);
+        let is_sick = self.sick.contains(&at);
+        let tally = &mut self.tally;
         for (time, event) in events {
             match event {
                 Event::Isolated if is_sick => tally.sick_isolated += 1,
@@ -240,7 +241,8 @@ impl World {
 
     /// The kB that a running member sends in a second of `phase`, on average.
     pub fn traffic(&mut self, phase: impl FnOnce(&mut World)) -> f64 {
-        let (start, running) = (self.sim.now(), self.sim.running());
+        let start = self.sim.now();
+        let running = self.sim.running();
         let sent = |sim: &Engine| -> f64 {
             running.iter().filter_map(|p| sim.node(*p)).map(|n| n.stats().bytes_sent as f64).sum()
         };

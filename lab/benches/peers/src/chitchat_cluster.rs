@@ -100,7 +100,8 @@ impl ChitchatCluster {
 
     /// Counts the false failures that a node reports from now on.
     fn watch(&self, node: &Member) {
-        let (mut live, failures) = (node.live.clone(), self.failures.clone());
+        let mut live = node.live.clone();
+        let failures = self.failures.clone();
         let mut before: BTreeSet<_> = live.borrow_and_update().keys().cloned().collect();
         self.runtime.spawn(async move {
             // An error means that the node has stopped.
@@ -170,7 +171,8 @@ impl Cluster for ChitchatCluster {
         };
         self.runtime.block_on(async {
             for Member { id, handle, .. } in self.nodes.iter().filter(|_| is_first) {
-                let (id, last_value) = (id.clone(), self.last_value.clone());
+                let id = id.clone();
+                let last_value = self.last_value.clone();
                 let listener = move |event: KeyChangeEvent<'_>| {
                     let mut last = lock(&last_value);
                     if event.value == last.value {

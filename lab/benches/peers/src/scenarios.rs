@@ -97,7 +97,9 @@ pub fn idle(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
 pub fn busy(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
     start_all(settings, &mut cluster)?;
     settle(settings);
-    let (nodes, seconds, start) = (settings.nodes, settings.seconds as usize, Instant::now());
+    let nodes = settings.nodes;
+    let seconds = settings.seconds as usize;
+    let start = Instant::now();
     let mut writes = 0..;
     let mut next_write = || {
         let n: usize = writes.next().unwrap_or_default();
@@ -108,11 +110,15 @@ pub fn busy(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
     };
     (0..3 * nodes).try_for_each(|_| next_write().map(drop))?;
 
-    let (sent, before) = (cluster.sent(), Usage::read());
+    let sent = cluster.sent();
+    let before = Usage::read();
     (0..seconds * nodes).try_for_each(|_| next_write().map(drop))?;
-    let (after, sent_later) = (Usage::read(), cluster.sent());
+    let after = Usage::read();
+    let sent_later = cluster.sent();
 
-    let (mut waiting, mut delays, deadline) = (Vec::new(), Vec::new(), Instant::now() + TIME_LIMIT);
+    let mut waiting = Vec::new();
+    let mut delays = Vec::new();
+    let deadline = Instant::now() + TIME_LIMIT;
     while delays.len() < seconds * nodes {
         let (owner, value) = next_write()?;
         if waiting.len() + delays.len() < seconds * nodes {
@@ -147,7 +153,8 @@ pub fn spread(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> 
     for _ in 0..=settings.samples {
         // The rumor of the last value continues for a while. It must not affect the next one.
         sleep(settings.interval().mul_f64(0.5 + fastrand::f64()));
-        let (node, key) = (fastrand::usize(..settings.nodes), fastrand::usize(..settings.keys));
+        let node = fastrand::usize(..settings.nodes);
+        let key = fastrand::usize(..settings.keys);
         let value = random_text(settings.value_bytes);
         let start = Instant::now();
         cluster.set(node, &key_name(key), &value)?;

@@ -18,7 +18,9 @@ const BATCH: usize = 1_000;
 /// Measures the median times for a datagram of the maximum size.
 pub fn seal(samples: usize) -> Outcome<Value> {
     let seal = Seal::new(&Keyring::new(SecretKey::generate()?), "grapevine");
-    let (plain, mut datagram, nonce) = (full(&seal), Vec::new(), [7; 24]);
+    let plain = full(&seal);
+    let mut datagram = Vec::new();
+    let nonce = [7; 24];
     let seal_us = time(samples, || {
         datagram.clear();
         seal.seal(&plain, &nonce, &mut datagram);

@@ -256,7 +256,8 @@ fn value() -> Outcome<Vec<Figure>> {
             let text = format!("{round:060000}");
             sim.set(owner, "k", &text)?;
             let own = sim.node(owner).ok_or("no node")?.members().own();
-            let (start, version) = (sim.now(), own.progress().max_version);
+            let start = sim.now();
+            let version = own.progress().max_version;
             let mut waiting = nodes.clone();
             waiting.retain(|at| *at != owner);
             while !waiting.is_empty() {
@@ -312,7 +313,8 @@ fn newcomer() -> Outcome<Vec<Figure>> {
     }
     sim.run_for(Duration::from_secs(20))?;
     *sim.faults() = network(Duration::from_millis(50), 0.0);
-    let (start, config) = (sim.now(), Config::default());
+    let start = sim.now();
+    let config = Config::default();
     let new = sim.join(config.clone(), &nodes[..1])?;
     let size = |sim: &Engine| sim.node(new)?.map(nodes[1]).map(|map| map.len());
     while size(&sim) != Some(10_000) {

@@ -131,7 +131,8 @@ pub(crate) mod tests {
         let (answer, responder) =
             answer(with(&[0x22; 32]).build_responder().unwrap(), psk, &message).unwrap();
         let session = initiator.finish(&answer).unwrap();
-        let (mut there, mut back) = ([0; 22], [0; 19]);
+        let mut there = [0; 22];
+        let mut back = [0; 19];
         assert_eq!(session.seal(0, b"hello\n", &mut there), Some(22));
         assert_eq!(responder.seal(0, b"hi\n", &mut back), Some(19));
         let document =
@@ -154,7 +155,8 @@ pub(crate) mod tests {
     #[test]
     fn data_is_decrypted_only_in_its_session_direction_and_order() {
         let (ours, theirs) = sessions();
-        let (mut sealed, mut plain) = ([0; 21], [0; 5]);
+        let mut sealed = [0; 21];
+        let mut plain = [0; 5];
         assert_eq!(ours.seal(7, b"hello", &mut sealed), Some(21));
         assert_eq!(theirs.open(7, &sealed, &mut plain), Some(5));
         assert_eq!(&plain, b"hello");
