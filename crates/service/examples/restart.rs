@@ -1,6 +1,6 @@
 //! A graceful restart behind a supervisor: no call is lost, and no member reports a failure.
 //!
-//! systemd, Docker and Kubernetes send SIGTERM and start the program again. Set their stop time-out
+//! systemd, Docker and Kubernetes send SIGTERM and start the program again. Set their stop timeout
 //! to at least 20 s. Ctrl-C has the same effect, also on Windows.
 //!
 //! ```sh

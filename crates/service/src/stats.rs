@@ -65,8 +65,8 @@ pub struct ProviderStats {
     /// The current number of connections.
     pub connections: usize,
     /// The remaining backoff after failed calls.
-    #[serde(rename = "back_off_ms", serialize_with = "milliseconds")]
-    pub back_off: Duration,
+    #[serde(rename = "backoff_ms", serialize_with = "milliseconds")]
+    pub backoff: Duration,
 }
 
 /// The distribution of durations. Percentiles are interpolated within the buckets of `counts`, as

@@ -111,7 +111,7 @@ pub fn stats(stats: &Value) -> Vec<String> {
     let providers = stats["providers"].as_array().into_iter().flatten();
     let mut rows = vec![heading(
         &["PROVIDER"],
-        &["CALLS", "UNANSWERED", "IN FLIGHT", "CONNECTIONS", "BACK-OFF"],
+        &["CALLS", "UNANSWERED", "IN FLIGHT", "CONNECTIONS", "BACKOFF"],
     )];
     rows.extend(providers.map(provider));
     if rows.len() > 1 {
@@ -136,15 +136,15 @@ fn times(name: &str, value: &Value) -> Vec<Vec<Cell>> {
 
 fn provider(provider: &Value) -> Vec<Cell> {
     let number = |field: &str| provider[field].as_u64().unwrap_or_default();
-    let back_off = match number("back_off_ms") {
+    let backoff = match number("backoff_ms") {
         0 => String::new(),
-        back_off => plain::duration(Duration::from_millis(back_off)),
+        backoff => plain::duration(Duration::from_millis(backoff)),
     };
     let mut cells = vec![Cell::left(printable(provider["addr"].as_str().unwrap_or_default()))];
     cells.extend(
         ["calls", "unanswered", "in_flight", "connections"]
             .map(|field| Cell::right(number(field).to_string())),
     );
-    cells.push(Cell::right(back_off));
+    cells.push(Cell::right(backoff));
     cells
 }

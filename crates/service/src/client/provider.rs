@@ -339,7 +339,7 @@ impl Provider {
             unanswered: read(&self.unanswered),
             in_flight: usize::try_from(self.in_flight()).unwrap_or(usize::MAX),
             connections: open.filter(|connection| connection.load().is_some()).count(),
-            back_off: self.backoff(sync::now()),
+            backoff: self.backoff(sync::now()),
         }
     }
 }

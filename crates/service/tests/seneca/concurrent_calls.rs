@@ -1,4 +1,4 @@
-//! Real clients that wait for our service: many calls at once, answers out of order, time-outs,
+//! Real clients that wait for our service: many calls at once, answers out of order, timeouts,
 //! calls without an answer, and repeated calls.
 
 use std::io::{BufRead, BufReader, Write};
@@ -82,9 +82,9 @@ fn a_call_times_out_at_its_caller() {
     }
 }
 
-/// Only 3.38.0 has a time-out for a single message.
+/// Only 3.38.0 has a timeout for a single message.
 #[test]
-fn a_message_has_a_time_out_of_its_own() {
+fn a_message_has_a_timeout_of_its_own() {
     for version in versions().iter().filter(|version| **version == "3") {
         let ours = TestService::start();
         let mut client = ours.client(version);
@@ -195,7 +195,7 @@ struct Raw {
 impl Raw {
     fn connect(port: u16) -> Self {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).expect("a connection");
-        stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         Self { lines: BufReader::new(stream.try_clone().expect("its other half")), stream }
     }
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 /// The versions of Seneca, as the scripts name them.
 pub const VERSIONS: [&str; 2] = ["0.9", "3"];
 
-/// The time-out of every wait. A busy machine takes seconds to start two Node.js processes.
+/// The timeout of every wait. A busy machine takes seconds to start two Node.js processes.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns whether Seneca is installed, and prints a message if it is not.
@@ -94,7 +94,7 @@ impl Client {
         assert_eq!(self.answer(id), json!({ "sent": true }));
     }
 
-    /// Sets the time-out of the calls from now on. The first call opens the connection, which may
+    /// Sets the timeout of the calls from now on. The first call opens the connection, which may
     /// take long on a busy machine.
     pub fn set_timeout(&mut self, milliseconds: u64) {
         let id = self.send(json!({ "timeout": milliseconds }));

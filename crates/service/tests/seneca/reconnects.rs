@@ -139,7 +139,7 @@ fn calls_fail_until_a_killed_server_is_started_again() {
             ours.call(ADD).tell().map_err(|error| error.code().to_owned()),
             Err("unreachable".to_owned())
         );
-        // The server is used at once. A back-off applies only if there are other providers.
+        // The server is used at once. A backoff applies only if there are other providers.
         let _theirs = Server::start_at(version, port, &json!({}));
         assert_eq!(ours.act(ADD), Ok(sum()), "{version}");
         assert_eq!(ours.call(ADD).idempotent().send(), Ok(sum()), "{version}");

@@ -1,4 +1,4 @@
-//! Our service calls real servers: results, error codes, many calls at once, and time-outs.
+//! Our service calls real servers: results, error codes, many calls at once, and timeouts.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -254,7 +254,7 @@ fn a_call_times_out_here() {
     }
 }
 
-/// The time-out of the server is shorter than ours.
+/// The timeout of the server is shorter than ours.
 #[test]
 fn a_call_times_out_there() {
     for Pair { version, ref ours, .. } in pairs_with(json!({ "timeout": 300 })) {

@@ -16,7 +16,7 @@ use crate::line_rules;
 use crate::node::{Client, VERSIONS, installed};
 use crate::relay::Relay;
 
-/// The time-out of every wait, long enough for a busy machine.
+/// The timeout of every wait, long enough for a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the installed versions of Seneca.
@@ -64,7 +64,7 @@ struct Number {
     result: i64,
 }
 
-/// A service on the loopback interface with any port and a long time-out.
+/// A service on the loopback interface with any port and a long timeout.
 pub fn settings() -> ServiceBuilder {
     let gossip = Node::builder().bind("127.0.0.1:0");
     Service::builder().gossip(gossip).listen("127.0.0.1:0").timeout(TIMEOUT).workers(256)

@@ -495,7 +495,7 @@ fn no_call_is_lost(end: impl Fn(&Service)) {
 fn draining_loses_no_call() {
     let _others = with_others();
     no_call_is_lost(|service| assert!(service.drain(LONG)));
-    // Draining ends after the time-out, even if a call still runs.
+    // Draining ends after the timeout, even if a call still runs.
     let (caller, provider) = caller_and_provider(server());
     let gate = Gate::new(&provider, "slow:1");
     finds(&caller, "slow:1");

@@ -100,7 +100,7 @@ fn handlers_can_call_remote_actions() {
     provider.close();
 }
 
-/// The call ends with a time-out or an error, and the program keeps running.
+/// The call ends with a timeout or an error, and the program keeps running.
 #[test]
 fn endless_recursion_of_a_handler_fails_only_its_call() {
     let _others = with_others();
@@ -270,7 +270,7 @@ fn a_handler_knows_the_remaining_time_of_its_call() {
     let inner = provider.clone();
     let outer = move |_: Value| {
         let before = left();
-        // This call has a time-out of its own.
+        // This call has a timeout of its own.
         let inner: Value = inner.act("left:1,timeout$:5000")?;
         Ok(json!({"before": before, "inner": inner["left"], "after": left()}))
     };

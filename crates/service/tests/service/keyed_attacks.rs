@@ -196,7 +196,7 @@ fn bad_frames_end_their_connection() {
     }
 }
 
-/// The time-out of lines also applies to frames.
+/// The timeout of lines also applies to frames.
 #[test]
 fn incomplete_frames_time_out() {
     let _others = with_others();

@@ -128,7 +128,7 @@ fn a_client_that_sends_too_slowly_is_disconnected() {
     }
     assert!(begun.elapsed() >= ms(300));
     assert_eq!(refused(&service.stats(), "line_too_slow"), 2);
-    // There is no time-out between lines.
+    // There is no timeout between lines.
     assert_eq!(by(&idle.act("x/1", &json!({"a": 1}))["res"]), "it");
     until("the others are closed", || service.stats().connections == 1);
 }

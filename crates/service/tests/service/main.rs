@@ -1,6 +1,6 @@
 //! Services on real sockets. Each guarantee and each limit has a test.
 //!
-//! Every wait is for a condition, and has a time-out far above the usual time. So the tests also
+//! Every wait is for a condition, and has a timeout far above the usual time. So the tests also
 //! succeed on a busy machine.
 
 #[path = "../common/mod.rs"]
@@ -27,5 +27,5 @@ mod repeats;
 mod reserved;
 mod sharding;
 mod stats;
-mod time_outs;
+mod timeouts;
 mod zones;

@@ -1,4 +1,4 @@
-//! Calls that move to another provider, and the back-off of providers that fail.
+//! Calls that move to another provider, and the backoff of providers that fail.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -37,7 +37,7 @@ fn lost(result: &Result<Value, ActError>) {
 }
 
 #[test]
-fn calls_move_from_an_unreachable_provider_which_gets_a_back_off() {
+fn calls_move_from_an_unreachable_provider_which_gets_a_backoff() {
     let _others = with_others();
     let caller = caller();
     let ((_socket, gone), good) = (refusing(), good());
@@ -51,8 +51,8 @@ fn calls_move_from_an_unreachable_provider_which_gets_a_back_off() {
         provider(&caller, &gone).unanswered == 1
     });
     let stats = provider(&caller, &gone);
-    // The back-off is one second, of which some has passed.
-    assert!(stats.back_off <= secs(1) && stats.back_off + begun.elapsed() >= secs(1), "{stats:?}");
+    // The backoff is one second, of which some has passed.
+    assert!(stats.backoff <= secs(1) && stats.backoff + begun.elapsed() >= secs(1), "{stats:?}");
     assert_eq!((stats.calls, stats.connections, stats.in_flight), (0, 0, 0));
     assert_eq!((caller.stats().failovers, caller.stats().call_errors), (1, 0));
     assert_eq!(good.requests().len(), calls);
@@ -61,14 +61,14 @@ fn calls_move_from_an_unreachable_provider_which_gets_a_back_off() {
         caller.call("a:1").tell().unwrap();
         provider(&caller, &gone).unanswered == 2
     });
-    // The second back-off is one second, too. The third one is two.
+    // The second backoff is one second, too. The third one is two.
     until("it was tried once more", || {
         begun = Instant::now();
         caller.act::<Value>("a:1").unwrap();
         provider(&caller, &gone).unanswered == 3
     });
-    let back_off = provider(&caller, &gone).back_off;
-    assert!(back_off <= secs(2) && back_off + begun.elapsed() >= secs(2), "{back_off:?}");
+    let backoff = provider(&caller, &gone).backoff;
+    assert!(backoff <= secs(2) && backoff + begun.elapsed() >= secs(2), "{backoff:?}");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn errors_list_all_providers_that_were_tried() {
         assert_eq!(
             problems.len(),
             2,
-            "without other providers, the back-off does not apply: {error}"
+            "without other providers, the backoff does not apply: {error}"
         );
         assert!(sockets.iter().all(|(_, addr)| error.to_string().contains(addr)), "{error}");
     }
@@ -148,11 +148,11 @@ fn a_provider_that_was_restarted_gets_the_repeated_call() {
     caller.client(&once_broken.addr(), "a:1").unwrap();
     assert_eq!(by(&caller.call("a:1").idempotent().send::<Value>().unwrap()), "it");
     assert_eq!((once_broken.requests().len(), once_broken.connections()), (2, 2));
-    assert_eq!(provider(&caller, &once_broken.addr()).back_off, Duration::ZERO, "it answered");
+    assert_eq!(provider(&caller, &once_broken.addr()).backoff, Duration::ZERO, "it answered");
 }
 
 #[test]
-fn a_failing_provider_is_tried_again_after_its_back_off() {
+fn a_failing_provider_is_tried_again_after_its_backoff() {
     let _others = with_others();
     let caller = caller();
     let (broken, good) = (broken(), good());
@@ -164,18 +164,18 @@ fn a_failing_provider_is_tried_again_after_its_back_off() {
         begun = Instant::now();
         call().is_ok() && broken.requests().len() == 1
     });
-    // Without a back-off, half of the calls would go there.
+    // Without a backoff, half of the calls would go there.
     until("it is tried again", || call().is_ok() && broken.requests().len() > 1);
     assert!(begun.elapsed() >= secs(1), "{:?}", begun.elapsed());
     drop(good);
-    // Without another provider, the back-off does not apply.
+    // Without another provider, the backoff does not apply.
     let before = broken.requests().len();
     lost(&call());
     assert!(broken.requests().len() > before);
 }
 
 #[test]
-fn a_provider_that_does_not_answer_three_times_gets_a_back_off() {
+fn a_provider_that_does_not_answer_three_times_gets_a_backoff() {
     let _others = with_others();
     let caller = caller();
     let (silent, good) = (Fake::start(|_| true), good());
@@ -183,7 +183,7 @@ fn a_provider_that_does_not_answer_three_times_gets_a_back_off() {
     let mut begun = Instant::now();
     // Calls that time out while connecting do not count.
     until("three calls are not answered", || {
-        assert_eq!(provider(&caller, &silent.addr()).back_off, Duration::ZERO);
+        assert_eq!(provider(&caller, &silent.addr()).backoff, Duration::ZERO);
         begun = Instant::now();
         let result = caller.act::<Value>("a:1,timeout$:20");
         assert!(
@@ -218,8 +218,8 @@ fn calls_move_from_providers_that_refuse_to_run_them() {
             assert_eq!(by(&service.act::<Value>(cmd).unwrap()), "good");
             refusing.requests().len() > before + 3
         });
-        // The provider answers, so it gets no back-off.
-        assert_eq!(provider(&service, &refusing.addr()).back_off, Duration::ZERO);
+        // The provider answers, so it gets no backoff.
+        assert_eq!(provider(&service, &refusing.addr()).backoff, Duration::ZERO);
         assert_eq!(provider(&service, &refusing.addr()).unanswered, 0);
     }
     // Servers of Seneca do not report that nothing was run. Their handlers may pass on an error of
@@ -263,7 +263,7 @@ fn calls_move_from_providers_that_refuse_to_run_them() {
 }
 
 #[test]
-fn moving_does_not_extend_the_time_out_of_a_call() {
+fn moving_does_not_extend_the_timeout_of_a_call() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(secs(30)));
     let Some(unresponsive) = Unresponsive::start() else { return };
@@ -378,7 +378,7 @@ fn message_to_all_is_valid_at_each_provider() {
 }
 
 #[test]
-fn keys_of_a_provider_in_back_off_go_to_the_next_one() {
+fn keys_of_a_provider_in_backoff_go_to_the_next_one() {
     let _others = with_others();
     let caller = first(Service::builder());
     let Some(unresponsive) = Unresponsive::start() else { return };

@@ -108,7 +108,7 @@ fn expired_requests_may_run_when_they_are_repeated() {
     until("it waits", || service.stats().queue == 1);
     other.send(&line);
     until("all have come", || service.stats().requests == 3);
-    thread::sleep(ms(1_000)); // The time-out of the request.
+    thread::sleep(ms(1_000)); // The timeout of the request.
     gate.open();
     assert!(one.line().unwrap()["res"].is_object());
     assert_eq!(one.line().unwrap()["error"]["code"], "action_timeout");

@@ -399,7 +399,7 @@ fn calls_are_counted() {
     assert!(crate::harness::has(&calls, &wanted), "{calls}");
     let provider = json!({
         "addr": listen(&server), "calls": 5, "unanswered": 0, "in_flight": 0, "connections": 1,
-        "back_off_ms": 0
+        "backoff_ms": 0
     });
     assert_eq!(calls["providers"], json!([provider]));
     let times = ["p50", "p90", "p99", "max"].map(|name| calls["call_us"][name].as_u64().unwrap());
@@ -416,7 +416,7 @@ fn calls_are_counted() {
     for line in [
         &["service", "calls", "6"][..],
         &["service", "call_errors", "2"],
-        &["PROVIDER", "CALLS", "UNANSWERED", "IN", "FLIGHT", "CONNECTIONS", "BACK-OFF"],
+        &["PROVIDER", "CALLS", "UNANSWERED", "IN", "FLIGHT", "CONNECTIONS", "BACKOFF"],
         &[listen(&server), "5", "0", "0", "1"],
     ] {
         assert!(lines.iter().any(|found| found == line), "{line:?}\n{out}");

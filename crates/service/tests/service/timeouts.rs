@@ -1,4 +1,4 @@
-//! Time-outs: the default, that of a call, and that of a message. No call takes longer.
+//! Timeouts: the default, that of a call, and that of a message. No call takes longer.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -25,11 +25,11 @@ fn timed_out(result: &Result<Value, ActError>, after: Duration) {
 /// machines.
 fn took(begun: Instant, timeout: Duration) {
     let took = begun.elapsed();
-    assert!(took >= timeout && took < timeout + secs(10), "{took:?} at a time-out of {timeout:?}");
+    assert!(took >= timeout && took < timeout + secs(10), "{took:?} at a timeout of {timeout:?}");
 }
 
 #[test]
-fn a_call_takes_no_longer_than_its_time_out() {
+fn a_call_takes_no_longer_than_its_timeout() {
     let _others = with_others();
     assert_eq!(ServiceConfig::default().timeout, ms(22_222), "as Seneca 3");
     let caller = first(Service::builder().timeout(ms(150)));
@@ -77,7 +77,7 @@ fn a_call_takes_no_longer_than_its_time_out() {
 
 /// The range exceeds that of `Instant`.
 #[test]
-fn huge_time_outs_are_accepted() {
+fn huge_timeouts_are_accepted() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());
     echo(&provider, "a:1", "there");
@@ -112,10 +112,10 @@ fn an_answer_that_comes_too_late_is_dropped() {
     assert_eq!(caller.stats().providers[0].connections, 1);
 }
 
-/// Connecting counts towards the time-out. Calls that waited for the same attempt do not begin
+/// Connecting counts towards the timeout. Calls that waited for the same attempt do not begin
 /// another one.
 #[test]
-fn an_unreachable_host_delays_calls_by_one_time_out_at_most() {
+fn an_unreachable_host_delays_calls_by_one_timeout_at_most() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(ms(300)));
     let Some(gone) = Unresponsive::start() else { return };
@@ -141,7 +141,7 @@ fn an_unreachable_host_delays_calls_by_one_time_out_at_most() {
 
 /// A call that times out while connecting says nothing about the provider.
 #[test]
-fn time_outs_while_connecting_cause_no_back_off() {
+fn timeouts_while_connecting_cause_no_backoff() {
     let _others = with_others();
     let caller = first(Service::builder().connect_timeout(secs(60)));
     let Some(slow) = Unresponsive::start() else { return };
@@ -150,7 +150,7 @@ fn time_outs_while_connecting_cause_no_back_off() {
         timed_out(&caller.call("a:1").timeout(ms(20)).send(), ms(20));
     }
     let stats = &caller.stats().providers[0];
-    assert_eq!((stats.back_off, stats.unanswered), (Duration::ZERO, 0));
+    assert_eq!((stats.backoff, stats.unanswered), (Duration::ZERO, 0));
     thread::scope(|scope| {
         let patient = scope.spawn(|| caller.call("a:1").timeout(LONG).send::<Value>());
         // The first call began this connection.
@@ -165,7 +165,7 @@ fn time_outs_while_connecting_cause_no_back_off() {
 
 /// A provider that answers every call too late still gets calls.
 #[test]
-fn a_slow_provider_gets_no_back_off() {
+fn a_slow_provider_gets_no_backoff() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());
     let gate = Gate::new(&provider, "slow:1");
@@ -180,7 +180,7 @@ fn a_slow_provider_gets_no_back_off() {
             refused(&caller.stats(), "late_response") == n
         });
         let stats = &caller.stats().providers[0];
-        assert_eq!((stats.back_off, stats.unanswered), (Duration::ZERO, n));
+        assert_eq!((stats.backoff, stats.unanswered), (Duration::ZERO, n));
     }
     gate.open();
 }
@@ -295,7 +295,7 @@ fn a_request_that_arrives_after_its_timeout_is_not_run() {
     }
 }
 
-/// A provider is retired after three time-outs in a row. Messages that are queued for it are still
+/// A provider is retired after three timeouts in a row. Messages that are queued for it are still
 /// sent.
 #[test]
 fn queued_messages_reach_a_provider_that_was_retired() {
