@@ -117,13 +117,14 @@ impl Net {
         self.disagreement().is_none()
     }
 
-    pub fn node(&self, peer: PeerAddr) -> &Core {
+    /// The core of a node that must be running.
+    pub fn core(&self, peer: PeerAddr) -> &Core {
         self.0.node(peer).expect("the node is running")
     }
 
     /// The members that a node knows, and the number of datagrams that it has refused.
     pub fn summary(&self, peer: PeerAddr) -> (u64, u64) {
-        (self.node(peer).members().fingerprint(), self.node(peer).stats().refused.total())
+        (self.core(peer).members().fingerprint(), self.core(peer).stats().refused.total())
     }
 
     pub fn local(&self, peer: PeerAddr) -> Instant {
@@ -202,7 +203,7 @@ impl Net {
     }
 
     fn generation_hash(&self, at: PeerAddr) -> u32 {
-        generation_hash(at, self.node(at).generation())
+        generation_hash(at, self.core(at).generation())
     }
 
     /// Returns the token that a node gives to an address. It comes with the refusal of a request.
@@ -216,7 +217,7 @@ impl Net {
     /// any peer. Returns the id of the last request.
     fn draw_request_id(&mut self, at: PeerAddr, owner: Option<PeerAddr>) -> u32 {
         let mut known: Vec<_> =
-            self.node(at).members().iter().map(|(peer, member)| member.record(peer)).collect();
+            self.core(at).members().iter().map(|(peer, member)| member.record(peer)).collect();
         known.sort_by_key(|record| Some(record.peer) != owner);
         let echo = self.token(at, STRANGER);
         let receiver = self.generation_hash(at);
@@ -235,7 +236,7 @@ impl Net {
     }
 
     fn forger(&self, at: PeerAddr, from: SocketAddr) -> Forger<'static> {
-        assert_eq!(self.node(at).config().cluster, "grapevine");
+        assert_eq!(self.core(at).config().cluster, "grapevine");
         Forger { sender: PeerAddr::from(from), ..Forger::new() }
     }
 
@@ -247,8 +248,8 @@ impl Net {
         datagram: &[u8],
     ) -> Vec<(SocketAddr, Vec<u8>)> {
         self.expect_lies();
-        let cluster = self.node(at).config().cluster.clone();
-        let is_keyed = self.node(at).keyring().is_some();
+        let cluster = self.core(at).config().cluster.clone();
+        let is_keyed = self.core(at).keyring().is_some();
         let datagram = if is_keyed { sealed(datagram) } else { datagram.to_vec() };
         let mut sent = self.0.inject(at, from, &datagram).unwrap();
         for (_, datagram) in &mut sent {

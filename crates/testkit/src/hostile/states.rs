@@ -220,7 +220,7 @@ impl Stage {
         self.set(owner, "large", Value::from_bytes(vec![0xc0; 3_900]));
         let me = self.me;
         let is_half_way = |net: &Net| {
-            let member = net.node(me).members().get(owner);
+            let member = net.core(me).members().get(owner);
             member.is_some_and(|member| !member.map().has_all_values())
         };
         assert!(self.net.run_until(secs(10), is_half_way).is_some(), "a transfer begins");
@@ -234,7 +234,7 @@ impl Stage {
         self.net.crash(five);
         self.net.crash(six);
         self.net.run_for(secs(8));
-        assert_eq!(self.net.node(self.me).members().len(), 5, "the table is full");
+        assert_eq!(self.net.core(self.me).members().len(), 5, "the table is full");
     }
 
     /// Suspends the node for a minute. Meanwhile it loses all datagrams.

@@ -94,7 +94,7 @@ impl Subject {
         }
         net.run_for(script.end - net.now());
         net.tap();
-        Subject { generation: net.node(me).generation(), me, net }
+        Subject { generation: net.core(me).generation(), me, net }
     }
 
     /// Passes an input of its own program.
@@ -112,7 +112,7 @@ impl Subject {
             self.net.addressed(self.me, from, datagram)
         };
         // Each call also sends what is due, which would count as an answer to this datagram.
-        if self.net.node(self.me).next_gossip() <= self.net.local(self.me) {
+        if self.net.core(self.me).next_gossip() <= self.net.local(self.me) {
             self.net.act(self.me, |node, now, out| node.gossip(now, out));
         }
         self.net.act(self.me, |node, now, out| {
@@ -130,7 +130,7 @@ impl Subject {
         while self.net.step(end) {
             self.check_sent();
         }
-        let node = self.net.node(self.me);
+        let node = self.net.core(self.me);
         invariants::of_timers(node.config(), duration, self.timers() - before);
         invariants::of_the_state(node, self.net.local(self.me));
     }
@@ -144,10 +144,10 @@ impl Subject {
         let sent = self.net.tapped();
         self.net.tap();
         for (_, _, datagram) in &sent {
-            invariants::of_what_is_sent(self.net.node(self.me), datagram);
+            invariants::of_what_is_sent(self.net.core(self.me), datagram);
             self.net.note_request(self.me, datagram);
         }
-        let node = self.net.node(self.me);
+        let node = self.net.core(self.me);
         invariants::of_generations(node, self.generation);
         self.generation = node.generation();
     }

@@ -178,7 +178,7 @@ fn several_broken_links_of_a_observer_cause_no_false_failure() {
         let nodes = net.cluster(12, config());
         net.run_for(secs(10));
         let watches = |net: &Net, at: PeerAddr, peer: PeerAddr| {
-            net.node(at).last_heartbeat(net.local(at), peer).is_some()
+            net.core(at).last_heartbeat(net.local(at), peer).is_some()
         };
         let observer = nodes[1..].iter().copied().find(|at| watches(&net, *at, nodes[0])).unwrap();
         let others = nodes[1..].iter().copied();
@@ -213,7 +213,7 @@ fn remembered_peers_change_neither_traffic_nor_detection() {
         nodes.iter().all(|node| net.listed(*node, MemberState::Alive).len() == 5),
         "none of them stays alive"
     );
-    let sent = |net: &Net| net.node(nodes[1]).stats().bytes_sent;
+    let sent = |net: &Net| net.core(nodes[1]).stats().bytes_sent;
     let before = sent(&net);
     net.run_for(secs(10));
     assert!(sent(&net) - before < 4_000, "{}", sent(&net) - before);

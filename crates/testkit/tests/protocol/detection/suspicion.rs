@@ -14,11 +14,11 @@ fn settled(size: usize, config: Config) -> (Net, Vec<PeerAddr>) {
 }
 
 fn is_suspected(net: &Net, at: PeerAddr, peer: PeerAddr) -> bool {
-    net.node(at).peer(net.local(at), peer).unwrap().suspected
+    net.core(at).peer(net.local(at), peer).unwrap().suspected
 }
 
 fn report(net: &mut Net, at: PeerAddr, suspect: PeerAddr) {
-    let own = net.node(suspect).members().own_record();
+    let own = net.core(suspect).members().own_record();
     let record = Record { status: own.status.with(MemberState::Failed), ..own };
     net.inject(at, Forger::new().addr(), &Forger::new().rumor(&[record]));
 }
@@ -89,7 +89,7 @@ fn isolated_node_keeps_its_view_for_the_configured_time() {
     let (mut net, nodes) = settled(3, with!(Config { detector, ..config() }));
     net.isolate(nodes[0]);
     net.run_for(secs(20));
-    assert!(net.node(nodes[0]).stats().isolated && is_suspected(&net, nodes[0], nodes[1]));
+    assert!(net.core(nodes[0]).stats().isolated && is_suspected(&net, nodes[0], nodes[1]));
     net.settle();
     assert_eq!(net.take_events(nodes[0]), [Event::Isolated, Event::Reconnected]);
     net.isolate(nodes[0]);
@@ -101,7 +101,7 @@ fn isolated_node_keeps_its_view_for_the_configured_time() {
 fn single_peer_has_time_to_answer_the_last_probe() {
     let (mut net, nodes) = settled(2, config());
     net.crash(nodes[1]);
-    assert!(net.run_until(secs(5), |net| net.node(nodes[0]).stats().isolated).is_some());
+    assert!(net.run_until(secs(5), |net| net.core(nodes[0]).stats().isolated).is_some());
     assert_eq!(net.listed(nodes[0], MemberState::Failed), []);
     net.run_for(ms(200));
     assert_eq!(net.listed(nodes[0], MemberState::Failed), [nodes[1]]);

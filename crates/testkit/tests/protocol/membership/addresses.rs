@@ -71,7 +71,7 @@ fn name_of_a_seed_is_no_peer() {
     assert!(
         net.run_until(secs(20), |net| net.listed(second, MemberState::Alive) == [first]).is_some()
     );
-    assert_eq!(net.node(second).peers().count(), 1);
+    assert_eq!(net.core(second).peers().count(), 1);
     // The name is resolved again at each attempt, so the node finds the new addresses.
     let third = net.start(with!(Config { seeds, ..config() }));
     net.settle();
@@ -81,7 +81,7 @@ fn name_of_a_seed_is_no_peer() {
     let found =
         net.run_until(secs(60), |net| net.state(second, fourth) == Some(MemberState::Alive));
     assert!(found.is_some());
-    assert_eq!(net.node(third).peers().filter(|(peer, _)| *peer == third).count(), 0);
+    assert_eq!(net.core(third).peers().filter(|(peer, _)| *peer == third).count(), 0);
 }
 
 #[test]
@@ -98,8 +98,8 @@ fn a_wildcard_address_is_no_peer() {
         let sender = Forger { sender: peer(bad), ..forger };
         net.inject(me, forger.addr(), &sender.rumor(&[record(peer(bad), START_MS, 5)]));
     }
-    assert_eq!(net.node(me).stats().refused.get(Refusal::BadAddress), 6);
-    assert_eq!(net.node(me).peers().count(), 0);
+    assert_eq!(net.core(me).stats().refused.get(Refusal::BadAddress), 6);
+    assert_eq!(net.core(me).peers().count(), 0);
 }
 
 /// The seeds contain the node's own address, directly and by a name.
@@ -113,6 +113,6 @@ fn node_may_be_its_own_seed() {
     assert_eq!(me, peer("10.0.0.1:9000"));
     net.settle();
     net.run_for(Duration::from_secs(60));
-    assert_eq!(net.node(me).peers().count(), 1);
+    assert_eq!(net.core(me).peers().count(), 1);
     assert_eq!(net.count(me, |event| matches!(event, Event::AddressConflict { .. })), 0);
 }

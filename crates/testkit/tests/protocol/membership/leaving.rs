@@ -32,10 +32,10 @@ fn isolated_node_tells_all_peers_that_it_leaves() {
     let nodes = net.cluster(3, config());
     net.run_for(secs(20));
     net.cut(&nodes[..1], &nodes[1..]);
-    net.run_until(secs(10), |net| net.node(nodes[0]).members().alive().is_empty()).unwrap();
+    net.run_until(secs(10), |net| net.core(nodes[0]).members().alive().is_empty()).unwrap();
     net.heal();
     net.leave(nodes[0]);
-    assert!(net.node(nodes[0]).is_leave_confirmed(), "it does not wait");
+    assert!(net.core(nodes[0]).is_leave_confirmed(), "it does not wait");
     net.crash(nodes[0]);
     net.run_for(secs(5));
     assert!(nodes[1..].iter().all(|at| net.state(*at, nodes[0]) == Some(MemberState::Left)));
@@ -49,9 +49,9 @@ fn node_that_leaves_while_joining_is_listed_as_left() {
     net.run_for(secs(5));
     let passing = net.join(config(), &[seed]);
     assert!(net.run_until(secs(5), |net| net.state(seed, passing).is_some()).is_some());
-    assert!(net.node(passing).members().is_empty());
+    assert!(net.core(passing).members().is_empty());
     net.leave(passing);
-    assert!(net.run_until(secs(5), |net| net.node(passing).is_leave_confirmed()).is_some());
+    assert!(net.run_until(secs(5), |net| net.core(passing).is_leave_confirmed()).is_some());
     net.crash(passing);
     assert_eq!(net.state(seed, passing), Some(MemberState::Left));
 }
@@ -82,9 +82,9 @@ fn ack_of_an_older_rumor_does_not_confirm_the_leave() {
     for (_, answer) in answers {
         net.hand_as_it_is(nodes[0], nodes[1].socket_addr(), &answer);
     }
-    assert!(!net.node(nodes[0]).is_leave_confirmed());
+    assert!(!net.core(nodes[0]).is_leave_confirmed());
     net.heal();
-    assert!(net.run_until(secs(5), |net| net.node(nodes[0]).is_leave_confirmed()).is_some());
+    assert!(net.run_until(secs(5), |net| net.core(nodes[0]).is_leave_confirmed()).is_some());
     assert_eq!(net.state(nodes[1], nodes[0]), Some(MemberState::Left));
 }
 

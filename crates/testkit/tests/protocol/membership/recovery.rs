@@ -85,7 +85,7 @@ fn two_restarts_with_the_clock_set_back_are_two_runs() {
     net.settle();
     net.cut(&[b], &[a, p]);
     net.restart_with_clock(p, -3_600_000);
-    net.run_until(secs(60), |net| net.node(p).generation() > START_MS)
+    net.run_until(secs(60), |net| net.core(p).generation() > START_MS)
         .expect("the node learns of its old run");
     net.set(p, "first", "run");
     net.run_until(secs(60), |net| net.get(a, p, "first").is_some()).unwrap();
@@ -93,7 +93,7 @@ fn two_restarts_with_the_clock_set_back_are_two_runs() {
     net.heal();
     net.cut(&[a], &[b, p]);
     net.restart_with_clock(p, -3_600_000);
-    net.run_until(secs(60), |net| net.node(p).generation() > START_MS)
+    net.run_until(secs(60), |net| net.core(p).generation() > START_MS)
         .expect("the node learns of its old run");
     net.set(p, "second", "run");
     net.set(p, "third", "run");
@@ -120,7 +120,7 @@ fn restart_that_learns_of_the_older_run_first_is_not_lost() {
         net.settle();
         net.pause(paused);
         net.restart_with_clock(p, -3_600_000);
-        net.run_until(secs(60), |net| net.node(p).generation() > START_MS)
+        net.run_until(secs(60), |net| net.core(p).generation() > START_MS)
             .expect("the node learns of its old run");
         net.run_for(secs(30));
         net.resume(paused);
@@ -157,7 +157,7 @@ fn newcomer_neither_lists_failed_peers_as_alive_nor_reports_them() {
     assert_eq!((most_alive, failures(&net, newcomer)), (1, 0));
     net.run_for(secs(300));
     for at in [peers[0], newcomer] {
-        assert_eq!(net.node(at).peers().count(), 1);
+        assert_eq!(net.core(at).peers().count(), 1);
     }
     assert_eq!(net.count(peers[0], |event| matches!(event, Event::PeerForgotten { .. })), 20);
 }
@@ -167,7 +167,7 @@ fn unreachable_seed_is_no_peer() {
     let mut net = Net::new(23);
     let me = net.join(config(), &[peer("10.5.5.5:5")]);
     net.run_for(secs(600));
-    assert_eq!(net.node(me).peers().count(), 0);
+    assert_eq!(net.core(me).peers().count(), 0);
     assert!(net.events(me).is_empty());
 }
 
@@ -202,7 +202,7 @@ fn halves_of_a_cluster_reconnect() {
     net.set(peers[5], "side", "right");
     net.run_for(secs(300));
     for at in &peers {
-        assert_eq!(net.node(*at).peers().count(), 3, "the other half is forgotten");
+        assert_eq!(net.core(*at).peers().count(), 3, "the other half is forgotten");
     }
     let took = net.settle();
     assert!(took < secs(60), "{took:?}");
@@ -293,11 +293,11 @@ fn causes_no_false_failure_after(pauses: &[Duration]) {
     for pause in pauses.iter().copied() {
         net.pause(peers[3]);
         net.run_for(pause);
-        let rounds = net.node(peers[3]).stats().heartbeats;
+        let rounds = net.core(peers[3]).stats().heartbeats;
         net.resume(peers[3]);
         net.run_for(ms(100));
         assert!(
-            net.node(peers[3]).stats().heartbeats - rounds <= 1,
+            net.core(peers[3]).stats().heartbeats - rounds <= 1,
             "missed heartbeats are not sent later"
         );
         net.run_for(secs(60));
@@ -321,10 +321,10 @@ fn restarts_leave_nothing_behind() {
         );
         net.inject(me, forger.addr(), &forger.delta(&part));
     }
-    let members = net.node(me).members();
+    let members = net.core(me).members();
     assert_eq!((members.len(), members.alive()), (1, &[other][..]));
     let keys: Vec<_> =
-        net.node(me).map(other).unwrap().iter().map(|(key, _)| key.to_string()).collect();
+        net.core(me).map(other).unwrap().iter().map(|(key, _)| key.to_string()).collect();
     assert_eq!(keys, ["a", "k1393"]);
     // The node still answers others.
     let friend = net.join(config(), &[me]);

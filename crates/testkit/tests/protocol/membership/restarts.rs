@@ -34,7 +34,7 @@ fn last_large_values_of_a_member_delay_nobody() {
     net.crash(ending);
     net.run_for(secs(10));
     let missing =
-        |at: &&PeerAddr| net.node(**at).map(ending).is_some_and(|copy| !copy.has_all_values());
+        |at: &&PeerAddr| net.core(**at).map(ending).is_some_and(|copy| !copy.has_all_values());
     let others: Vec<PeerAddr> = nodes.iter().copied().filter(|at| *at != ending).collect();
     assert!(others.iter().any(|at| missing(&at)), "the values were lost with their owner");
     net.set(living, "large", &"y".repeat(3_000));
@@ -52,9 +52,9 @@ fn map_spreads_at_once_after_a_quick_restart() {
         net.crash(*node);
         net.run_for(ms(700));
         net.restart(*node);
-        let generation = net.node(*node).generation();
+        let generation = net.core(*node).generation();
         let has_map = |net: &Net, at: &PeerAddr| {
-            let record = net.node(*at).members().record(*node);
+            let record = net.core(*at).members().record(*node);
             record.is_some_and(|record| {
                 (record.progress.generation, record.progress.max_version) == (generation, 4)
             })
@@ -79,7 +79,7 @@ fn changes_just_before_leaving_reach_all() {
         });
         net.set(leaving, "last", &1);
         net.leave(leaving);
-        net.run_until(secs(10), |net| net.node(leaving).is_leave_confirmed()).unwrap();
+        net.run_until(secs(10), |net| net.core(leaving).is_leave_confirmed()).unwrap();
         net.crash(leaving);
         net.run_for(secs(5));
         assert_eq!(have(&net, &nodes, leaving, "last"), 9, "seed {seed}");
@@ -110,7 +110,7 @@ fn members_that_remember_later_generations_of_each_other_meet() {
     let nodes = net.cluster(2, config());
     net.run_for(secs(5));
     for (at, of) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
-        let later = record(of, net.node(of).generation() + 1_000, 1);
+        let later = record(of, net.core(of).generation() + 1_000, 1);
         net.inject(at, Forger::new().addr(), &Forger::new().rumor(&[later]));
     }
     assert!(net.run_until(secs(10), Net::agrees).is_some());

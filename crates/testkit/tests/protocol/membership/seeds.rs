@@ -49,9 +49,9 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
     let local =
         net.start_at("127.0.0.1:4000".parse().unwrap(), with!(Config { seeds, ..config() }), 0);
     net.run_for(secs(20));
-    assert!(net.node(local).members().is_empty());
-    assert!(nodes.iter().all(|node| net.node(*node).members().len() == 2));
-    assert!(net.node(nodes[0]).stats().refused.get(Refusal::BadAddress) > 0);
+    assert!(net.core(local).members().is_empty());
+    assert!(nodes.iter().all(|node| net.core(*node).members().len() == 2));
+    assert!(net.core(nodes[0]).stats().refused.get(Refusal::BadAddress) > 0);
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn every_address_of_a_name_gets_its_turn() {
     net.cut(&halves[0], &halves[1]);
     halves.iter().flatten().for_each(|peer| _ = net.start_at(*peer, seeded("members"), 0));
     net.run_for(secs(20));
-    assert_eq!(net.node(halves[0][0]).members().len(), 23);
+    assert_eq!(net.core(halves[0][0]).members().len(), 23);
     net.heal();
-    assert!(net.run_until(secs(20), |net| net.node(halves[0][0]).members().len() == 47).is_some());
+    assert!(net.run_until(secs(20), |net| net.core(halves[0][0]).members().len() == 47).is_some());
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn clone_whose_clock_is_behind_does_not_take_the_name() {
         if !has_seed {
             net.begin_join(clone, &[reader.to_string()]).unwrap();
         }
-        let holder = |net: &Net, at: PeerAddr| net.node(at).members().select(&"web".into());
+        let holder = |net: &Net, at: PeerAddr| net.core(at).members().select(&"web".into());
         let is_taken =
             |net: &Net| [reader, original].iter().any(|at| holder(net, *at) != Some(original));
         assert_eq!(net.run_until(secs(30), is_taken), None, "{has_seed} {is_slow}");

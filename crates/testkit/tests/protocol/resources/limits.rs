@@ -25,7 +25,7 @@ fn map_within_the_limits_replaces_an_older_one() {
     net.heal();
     net.run_for(secs(60));
     assert_eq!(net.get(nodes[1], nodes[0], "b"), net.get(nodes[0], nodes[0], "b"));
-    assert_eq!(net.node(nodes[1]).stats().refused.get(Refusal::MapFull), 0);
+    assert_eq!(net.core(nodes[1]).stats().refused.get(Refusal::MapFull), 0);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn tombstones_make_room_for_new_keys() {
     net.set(nodes[0], "leader", "me");
     net.settle();
     assert!(nodes.iter().all(|at| net.get(*at, nodes[0], "leader").is_some()));
-    assert!(nodes.iter().all(|at| net.node(*at).stats().refused.get(Refusal::MapFull) == 0));
+    assert!(nodes.iter().all(|at| net.core(*at).stats().refused.get(Refusal::MapFull) == 0));
 }
 
 /// Members that have not received a deletion would have to fetch the whole map if its tombstone was
@@ -77,7 +77,7 @@ fn replacing_keys_in_a_full_map_costs_little() {
         net.set(nodes[0], &format!("old{n}"), &"x".repeat(900));
     });
     net.run_for(secs(10));
-    let sent = |net: &Net| nodes.iter().map(|at| net.node(*at).stats().bytes_sent).sum::<u64>();
+    let sent = |net: &Net| nodes.iter().map(|at| net.core(*at).stats().bytes_sent).sum::<u64>();
     let before = sent(&net);
     for n in 0..5 {
         let new = |node: &mut Core, now, out: &mut Output| {
@@ -105,9 +105,9 @@ fn copies_of_all_maps_are_bounded_together() {
         });
     }
     net.run_for(secs(10));
-    let held = net.node(reader).members().copied_bytes();
+    let held = net.core(reader).members().copied_bytes();
     assert!((40_000..=50_000).contains(&held), "{held}");
-    assert!(net.node(reader).stats().refused.get(Refusal::MemoryFull) > 0);
+    assert!(net.core(reader).stats().refused.get(Refusal::MemoryFull) > 0);
     assert_eq!(net.listed(reader, MemberState::Alive).len(), 5);
 }
 
@@ -173,7 +173,7 @@ fn full_table_accepts_newcomers() {
     let news = Record { status, ..record(known, START_MS * 2, 1) };
     let new = record(peer("10.0.3.1:9"), START_MS, 1);
     let forger =
-        Forger { sender: nodes[1], generation: net.node(nodes[1]).generation(), ..Forger::new() };
+        Forger { sender: nodes[1], generation: net.core(nodes[1]).generation(), ..Forger::new() };
     net.inject(here, nodes[1].socket_addr(), &forger.rumor(&[news, new]));
     net.run_for(secs(5));
     net.tap();
@@ -190,7 +190,7 @@ fn value_above_the_limit_is_refused_by_set() {
     let mut net = Net::new(66);
     let peers = net.cluster(3, config());
     net.settle();
-    let limit = net.node(peers[0]).config().limits.value_bytes;
+    let limit = net.core(peers[0]).config().limits.value_bytes;
     for len in [limit + 1, 20_000_000] {
         let value = Value::from_bytes(vec![0; len]);
         let result = net.act(peers[0], |node, now, out| node.set(now, "large", value, None, out));
@@ -205,7 +205,7 @@ fn value_above_the_limit_is_refused_by_set() {
         net.set(peers[0], "after", &len);
         net.settle();
         for at in &peers[1..] {
-            let map = net.node(*at).map(peers[0]).unwrap();
+            let map = net.core(*at).map(peers[0]).unwrap();
             assert_eq!(map.get("large").unwrap().readable(net.local(*at)), Some(&value));
             assert_eq!(net.get(*at, peers[0], "after"), Some(len.to_string()));
         }
@@ -236,10 +236,10 @@ fn value_above_the_limit_of_a_member_blocks_no_later_entries() {
         assert_eq!(net.get(narrow, roomy, &format!("large{n}")), None);
         assert!(net.get(other, roomy, &format!("large{n}")).is_some());
     }
-    let refused = net.node(narrow).stats().refused.get(Refusal::ValueTooLarge);
+    let refused = net.core(narrow).stats().refused.get(Refusal::ValueTooLarge);
     assert!((10..=40).contains(&refused), "{refused} refusals of 10 values");
     net.run_for(secs(60));
-    assert_eq!(net.node(narrow).stats().refused.get(Refusal::ValueTooLarge), refused);
+    assert_eq!(net.core(narrow).stats().refused.get(Refusal::ValueTooLarge), refused);
 }
 
 /// A subscriber that never reads.

@@ -35,7 +35,7 @@ fn heals(mut net: Net, [a, b, c]: [PeerAddr; 3], lie: &str) {
 }
 
 fn own_keys(net: &Net, at: PeerAddr) -> Vec<(String, String)> {
-    let map = net.node(at).map(at).unwrap();
+    let map = net.core(at).map(at).unwrap();
     map.readable("", net.local(at))
         .map(|(key, _, value)| (key.to_string(), value.to_string()))
         .collect()
@@ -49,7 +49,7 @@ fn no_message_writes_the_receivers_own_keys() {
     let before = own_keys(&net, b);
     for later in [0, 1, 80_000_000] {
         for (from, version) in [(0, 3), (0, TWO_53), (2, u64::MAX), (0, u64::MAX)] {
-            let generation = net.node(b).generation() + later;
+            let generation = net.core(b).generation() + later;
             let part =
                 forger.part(b, delta(generation, from, version), &[("mine", version, "forged")]);
             let claims = [record(b, generation, version)];
@@ -63,7 +63,7 @@ fn no_message_writes_the_receivers_own_keys() {
             }
         }
     }
-    assert!(net.node(b).stats().refused.get(Refusal::OwnState) >= 12);
+    assert!(net.core(b).stats().refused.get(Refusal::OwnState) >= 12);
     let events = net.events(b);
     assert!(
         !events.iter().any(|(_, event)| event.peer() == Some(b) && event.key() != Some("mine")),
@@ -78,7 +78,7 @@ fn forged_version_is_corrected_by_the_owner() {
         let (mut net, peers) = three();
         let [a, b, _] = peers;
         let forger = Forger::new();
-        let generation = net.node(b).generation();
+        let generation = net.core(b).generation();
         let part = forger.part(b, delta(generation, 2, version), &[("forged", version, "x")]);
         net.inject(a, forger.addr(), &forger.rumor_with(&[], &part));
         assert_eq!(
@@ -97,7 +97,7 @@ fn forged_maximum_does_not_last() {
         let (mut net, peers) = three();
         let [a, b, _] = peers;
         let forger = Forger::new();
-        let generation = net.node(b).generation();
+        let generation = net.core(b).generation();
         let endless = Delta { owner_version: version, ..delta(generation, 2, 2) };
         let part = forger.part(b, endless, &[]);
         net.inject(a, forger.addr(), &forger.rumor_with(&[record(b, generation, version)], &part));
@@ -118,7 +118,7 @@ fn forged_gc_version_does_not_last_in_a_large_cluster() {
         net.set(*node, "k", "v");
     });
     net.run_for(secs(10));
-    let generation = net.node(nodes[20]).generation();
+    let generation = net.core(nodes[20]).generation();
     let endless = Delta { gc_version: TWO_53, ..delta(generation, 0, 2) };
     let forger = Forger::new();
     for victim in &nodes[1..10] {
@@ -139,7 +139,7 @@ fn forged_next_version_is_corrected_by_the_owner() {
             let (mut net, peers) = three();
             let [a, b, _] = peers;
             let forger = Forger::new();
-            let generation = net.node(b).generation();
+            let generation = net.core(b).generation();
             let part = forger.part(b, delta(generation, 2, 3), entries);
             net.inject(a, forger.addr(), &forger.rumor_with(&[], &part));
             if pause.is_zero() {
@@ -158,7 +158,7 @@ fn forged_gc_version_is_corrected_by_the_owner() {
         let (mut net, peers) = three();
         let [a, b, _] = peers;
         let forger = Forger::new();
-        let generation = net.node(b).generation();
+        let generation = net.core(b).generation();
         let below = Delta { gc_version, ..delta(generation, 0, 2) };
         let claim = Record {
             progress: Progress { generation, max_version: 2, gc_version },
@@ -177,10 +177,10 @@ fn forged_generation_is_corrected_or_refused() {
         let (mut net, peers) = three();
         let [a, b, _] = peers;
         let forger = Forger::new();
-        let generation = net.node(b).generation() + ahead;
+        let generation = net.core(b).generation() + ahead;
         let part = forger.part(b, delta(generation, 0, 9), &[("forged", 9, "x")]);
         net.inject(a, forger.addr(), &forger.rumor_with(&[record(b, generation, 9)], &part));
-        let refused = net.node(a).stats().refused.get(Refusal::FutureGeneration);
+        let refused = net.core(a).stats().refused.get(Refusal::FutureGeneration);
         assert_eq!(refused > 0, ahead > 2 * century, "{ahead} ms ahead");
         heals(net, peers, "generation");
     }
@@ -192,7 +192,7 @@ fn forged_generations_that_build_on_each_other_are_corrected() {
     for receiver in 0..2 {
         let (mut net, peers) = three();
         let b = peers[1];
-        let generation = net.node(b).generation();
+        let generation = net.core(b).generation();
         let claims: Vec<Record> =
             (1..=4).map(|jump| record(b, generation + jump * ((1 << 43) - 100_000), 9)).collect();
         net.inject(peers[receiver], Forger::new().addr(), &Forger::new().rumor(&claims));
@@ -208,7 +208,7 @@ fn false_report_of_a_failure_is_refuted_within_an_interval() {
             let [a, b, _] = peers;
             let forger = Forger::new();
             for _ in 0..5 {
-                let own = net.node(b).members().own_record();
+                let own = net.core(b).members().own_record();
                 let status = Status::new(own.status.incarnation().max(incarnation), state);
                 net.inject(a, forger.addr(), &forger.rumor(&[Record { status, ..own }]));
                 let is_back = |net: &Net| {
@@ -229,12 +229,12 @@ fn repeated_false_claims_are_reported() {
     let (mut net, peers) = three();
     let [a, b, _] = peers;
     let forger = Forger::new();
-    let mut generations = vec![net.node(b).generation()];
+    let mut generations = vec![net.core(b).generation()];
     for _ in 0..240 {
-        let generation = net.node(b).generation();
+        let generation = net.core(b).generation();
         net.inject(a, forger.addr(), &forger.rumor(&[record(b, generation + 10, 2)]));
         net.run_for(ms(500));
-        generations.push(net.node(b).generation());
+        generations.push(net.core(b).generation());
     }
     generations.dedup();
     assert!(
@@ -253,7 +253,7 @@ fn malformed_and_forged_datagrams_change_nothing() {
     let (mut net, peers) = three();
     let [a, b, _] = peers;
     let forger = Forger::new();
-    let (sender, generation) = (&[10, 9, 9, 9, 0, 9][..], net.node(b).generation());
+    let (sender, generation) = (&[10, 9, 9, 9, 0, 9][..], net.core(b).generation());
     let named = |name: &[u8]| {
         let mut bytes = vec![0x99];
         rmp::encode::write_bin(&mut bytes, name).unwrap();
@@ -318,14 +318,14 @@ fn malformed_and_forged_datagrams_change_nothing() {
     let lines = lines.chain(bad_addresses.into_iter().map(refused_as(Refusal::BadAddress)));
     let lines = lines.chain(malformed.into_iter().map(refused_as(Refusal::Malformed)));
     let lines = lines.chain(others);
-    let before = (own_keys(&net, b), net.node(b).members().own().progress());
+    let before = (own_keys(&net, b), net.core(b).members().own().progress());
     for (name, line, reason) in lines {
-        let refused = |net: &Net| reason.map(|reason| net.node(b).stats().refused.get(reason));
+        let refused = |net: &Net| reason.map(|reason| net.core(b).stats().refused.get(reason));
         let count = refused(&net);
         net.inject(b, forger.addr(), &line);
         assert_eq!(refused(&net), count.map(|count| count + 1), "{name}");
-        assert_eq!((own_keys(&net, b), net.node(b).members().own().progress()), before, "{name}");
-        assert_eq!(net.node(b).peers().count(), 2, "{name} adds no peer");
+        assert_eq!((own_keys(&net, b), net.core(b).members().own().progress()), before, "{name}");
+        assert_eq!(net.core(b).peers().count(), 2, "{name} adds no peer");
     }
     heals(net, peers, "lines");
 }
@@ -361,7 +361,7 @@ fn no_message_of_another_cluster_is_used() {
     let [a, b, c] = peers;
     let forger = Forger { cluster: "grapevines", ..Forger::new() };
     let stranger = record(peer("10.1.1.1:80"), START_MS, 1);
-    let (generation, own) = (net.node(a).generation(), net.node(b).members().own_record());
+    let (generation, own) = (net.core(a).generation(), net.core(b).members().own_record());
     let part = forger.part(a, delta(generation, 0, TWO_53), &[("forged", 2, "x")]);
     let digest = Digest { owner: b, progress: Progress::default(), until: 0 };
     let messages = [
@@ -373,7 +373,7 @@ fn no_message_of_another_cluster_is_used() {
         forger.heartbeat(5),
         forger.digest(2, 64, &[digest]),
     ];
-    let before = (net.node(b).members().own().progress(), net.events(b).len());
+    let before = (net.core(b).members().own().progress(), net.events(b).len());
     for (n, message) in messages.iter().enumerate() {
         for (_, answer) in net.inject(b, forger.addr(), message) {
             assert!(
@@ -382,9 +382,9 @@ fn no_message_of_another_cluster_is_used() {
             );
         }
         let reason = if is_keyed() { Refusal::AuthenticationFailed } else { Refusal::WrongCluster };
-        assert_eq!(net.node(b).stats().refused.get(reason), n as u64 + 1);
+        assert_eq!(net.core(b).stats().refused.get(reason), n as u64 + 1);
     }
-    assert_eq!(net.node(b).members().own().progress(), before.0);
+    assert_eq!(net.core(b).members().own().progress(), before.0);
     match &net.events(b)[before.1..] {
         [] => assert!(is_keyed()),
         events => assert!(
@@ -432,7 +432,7 @@ fn no_crafted_delta_panics() {
     let (mut net, peers) = three();
     let [a, b, c] = peers;
     let forger = Forger::new();
-    let generation = net.node(b).generation();
+    let generation = net.core(b).generation();
     for from in versions {
         for to in versions.into_iter().filter(|to| *to >= from) {
             for (gc_version, owner_version) in versions
@@ -467,12 +467,12 @@ fn invented_members_are_bounded_and_make_room() {
     let name = |n: u32| PeerAddr::from(SocketAddr::from(([172, 16, (n >> 8) as u8, n as u8], 1)));
     let large = forger.rumor(&(0..1_500).map(|n| record(name(n), START_MS, 1)).collect::<Vec<_>>());
     net.inject(peers[0], forger.addr(), &large);
-    assert!(net.node(peers[0]).members().len() <= 50);
+    assert!(net.core(peers[0]).members().len() <= 50);
     for lie in 0..100 {
         let invented: Vec<Record> =
             (0..40).map(|n| record(name(lie * 40 + n), START_MS, 1)).collect();
         net.inject(peers[0], forger.addr(), &forger.rumor(&invented));
-        assert!(net.node(peers[0]).members().len() <= 50);
+        assert!(net.core(peers[0]).members().len() <= 50);
     }
     net.run_for(secs(10));
     for at in &peers {
@@ -481,7 +481,7 @@ fn invented_members_are_bounded_and_make_room() {
             2,
             "the others were probed, and did not answer"
         );
-        assert!(net.node(*at).members().len() <= 50);
+        assert!(net.core(*at).members().len() <= 50);
     }
     let newcomer = net.join(config(), &[peers[0]]);
     let seen = |net: &Net| net.state(peers[0], newcomer) == Some(MemberState::Alive);
@@ -496,7 +496,7 @@ fn forged_source_address_does_not_amplify_traffic() {
     let nodes = net.cluster(3, config());
     net.run_for(secs(10));
     let victim: SocketAddr = "203.0.113.5:53".parse().unwrap();
-    let receiver = generation_hash(nodes[1], net.node(nodes[1]).generation());
+    let receiver = generation_hash(nodes[1], net.core(nodes[1]).generation());
     let forger = Forger { receiver, ..Forger::new() };
     let invented: Vec<_> =
         (1..=40).map(|n| record(peer(&format!("10.7.0.{n}:9")), START_MS, 100_000)).collect();
@@ -522,7 +522,7 @@ fn message_with_a_malformed_end_is_refused_as_a_whole() {
     let forger = Forger::new();
     let owner = nodes[1];
     let (generation, max_version) =
-        (net.node(owner).generation(), net.node(owner).members().own().progress().max_version);
+        (net.core(owner).generation(), net.core(owner).members().own().progress().max_version);
     let mut deltas = forger.part(
         owner,
         delta(generation, max_version, max_version + 1),
@@ -533,7 +533,7 @@ fn message_with_a_malformed_end_is_refused_as_a_whole() {
     for datagram in [forger.delta(&deltas), forger.rumor_with(&[stranger], &[0xc1])] {
         net.inject(nodes[0], forger.addr(), &datagram);
     }
-    assert_eq!(net.node(nodes[0]).stats().refused.get(Refusal::Malformed), 2);
+    assert_eq!(net.core(nodes[0]).stats().refused.get(Refusal::Malformed), 2);
     assert_eq!((net.take_events(nodes[0]), net.get(nodes[0], owner, "k")), (vec![], None));
 }
 
@@ -546,9 +546,9 @@ fn forged_request_ids_do_not_block_real_requests() {
     let nodes = net.cluster(4, config());
     net.run_for(secs(5));
     let victim = nodes[3];
-    let generation = net.node(victim).generation();
+    let generation = net.core(victim).generation();
     for at in &nodes[..3] {
-        let receiver = generation_hash(*at, net.node(*at).generation());
+        let receiver = generation_hash(*at, net.core(*at).generation());
         let forger = Forger { receiver, sender: victim, generation, ..Forger::new() };
         for id in (0..40).map(|n| n << 27) {
             for from in [victim.socket_addr(), "10.9.9.9:9".parse().unwrap()] {

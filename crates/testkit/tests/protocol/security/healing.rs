@@ -42,7 +42,7 @@ fn cluster_agrees_again_after_forged_datagrams() {
             let from = Message::decode(&datagram).map_or(peer(9), |(header, _)| header.sender);
             net.inject(peers[at], from.socket_addr(), &datagram);
             net.run_for(ms(50));
-            peers.iter().for_each(|at| invariants::of_the_state(net.node(*at), net.local(*at)));
+            peers.iter().for_each(|at| invariants::of_the_state(net.core(*at), net.local(*at)));
         }
         let settled = Engine::settle(&mut net, secs(60));
         prop_assert!(settled.is_ok(), "{}", settled.unwrap_err());

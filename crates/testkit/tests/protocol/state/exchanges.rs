@@ -62,7 +62,7 @@ fn request_from_version_0_returns_all_entries_in_version_order() {
 /// Requests the entries of a node after version `max_version`, and returns the answer.
 fn answer_to(net: &mut Net, me: PeerAddr, max_version: u64) -> Vec<(String, u64, String)> {
     let forger = Forger::new();
-    let progress = Progress { generation: net.node(me).generation(), max_version, gc_version: 0 };
+    let progress = Progress { generation: net.core(me).generation(), max_version, gc_version: 0 };
     let digest = Digest { owner: me, progress, until: 0 };
     let answers = net.inject(me, forger.addr(), &forger.digest(8, 8, &[digest]));
     answers.iter().flat_map(|(_, datagram)| entries_of(datagram, me)).collect()
@@ -89,7 +89,7 @@ fn update_is_readable_and_causes_one_event() {
     for _ in 0..2 {
         net.inject(me, forger.addr(), &second);
     }
-    assert_eq!(net.node(me).members().record(other).unwrap().progress.max_version, 14);
+    assert_eq!(net.core(me).members().record(other).unwrap().progress.max_version, 14);
     assert_eq!(net.count(me, is_update), 1, "a repeated delta causes no event");
 }
 
@@ -136,11 +136,11 @@ fn structures_arrive_whole_and_heartbeats_are_no_updates() {
     net.settle();
     net.run_for(secs(60));
     assert_eq!(net.get(peers[1], peers[0], "point").as_deref(), Some(r#"{"x":1}"#));
-    let map = net.node(peers[1]).map(peers[0]).unwrap();
+    let map = net.core(peers[1]).map(peers[0]).unwrap();
     let value = map.get("point").unwrap().readable(net.local(peers[1])).unwrap();
     assert_eq!(value.decode::<Point>().unwrap(), Point { x: 1 });
     assert!(
-        net.node(peers[1])
+        net.core(peers[1])
             .last_heartbeat(net.local(peers[1]), peers[0])
             .is_some_and(|age| age < secs(2))
     );
@@ -177,7 +177,7 @@ fn traffic_is_counted_by_peer() {
     net.set(nodes[0], "large", &"v".repeat(20_000));
     net.run_for(secs(5));
     let seen = |at, of| {
-        let (info, stats) = (net.node(at).peer(net.local(at), of).unwrap(), net.node(at).stats());
+        let (info, stats) = (net.core(at).peer(net.local(at), of).unwrap(), net.core(at).stats());
         (info.bytes_sent, info.bytes_received, stats.bytes_sent, stats.bytes_received)
     };
     let (sent, received, all_sent, all_received) = seen(nodes[0], nodes[1]);
@@ -189,6 +189,6 @@ fn traffic_is_counted_by_peer() {
     );
     let (back, forth, ..) = seen(nodes[1], nodes[0]);
     assert!(forth.abs_diff(sent) < 1_400 && back.abs_diff(received) < 1_400, "{forth} {back}");
-    let me = net.node(nodes[0]).peer(net.local(nodes[0]), nodes[0]).unwrap();
+    let me = net.core(nodes[0]).peer(net.local(nodes[0]), nodes[0]).unwrap();
     assert_eq!((me.bytes_sent, me.bytes_received), (0, 0));
 }

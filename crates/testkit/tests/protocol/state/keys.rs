@@ -49,7 +49,7 @@ fn deleted_key_does_not_come_back() {
     for away in [secs(20), secs(100)] {
         net.cut(&peers[..3], &peers[3..]);
         let victim = net
-            .node(peers[1])
+            .core(peers[1])
             .map(peers[1])
             .unwrap()
             .readable("", net.local(peers[1]))
@@ -67,10 +67,10 @@ fn deleted_key_does_not_come_back() {
         );
     }
     assert!(
-        net.node(peers[1]).members().own().progress().gc_version > 0,
+        net.core(peers[1]).members().own().progress().gc_version > 0,
         "tombstones were collected"
     );
-    assert_eq!(net.node(peers[1]).map(peers[1]).unwrap().len(), 18, "the tombstones are gone");
+    assert_eq!(net.core(peers[1]).map(peers[1]).unwrap().len(), 18, "the tombstones are gone");
     net.settle();
 }
 
@@ -83,9 +83,9 @@ fn received_datagram_may_exceed_max_datagram() {
     let long = forger.rumor(
         &(1..100).map(|n| record(peer(&format!("10.1.1.1:{n}")), START_MS, 1)).collect::<Vec<_>>(),
     );
-    assert!(long.len() > net.node(me).config().max_datagram);
+    assert!(long.len() > net.core(me).config().max_datagram);
     net.inject(me, forger.addr(), &long);
-    assert_eq!(net.node(me).peers().count(), 99);
+    assert_eq!(net.core(me).peers().count(), 99);
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn reordered_deltas_lose_no_entries() {
     let older = forger.part(other, delta(START_MS, 0, 3), &[("a", 2, "x"), ("b", 3, "x")]);
     let newer = forger.part(other, delta(START_MS, 3, 6), &[("c", 5, "x"), ("b", 6, "y")]);
     net.inject(me, forger.addr(), &forger.delta(&newer));
-    assert!(net.node(me).map(other).unwrap().is_empty(), "an earlier delta is missing");
-    assert_eq!(net.node(me).stats().gaps, 1);
+    assert!(net.core(me).map(other).unwrap().is_empty(), "an earlier delta is missing");
+    assert_eq!(net.core(me).stats().gaps, 1);
     for part in [&older, &newer, &older, &newer] {
         net.inject(me, forger.addr(), &forger.delta(part));
     }
@@ -124,7 +124,7 @@ fn copies_with_gaps_have_nothing_to_exchange() {
         net.inject(at, forger.addr(), &forger.delta(&forger.part(r, cut, &[("a", 21, "new")])));
     }
     for (at, with) in [(p, q), (q, p)] {
-        let theirs = net.node(with).members().record(r).unwrap();
+        let theirs = net.core(with).members().record(r).unwrap();
         let answers = net.inject(
             at,
             forger.addr(),

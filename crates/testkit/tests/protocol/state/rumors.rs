@@ -81,7 +81,7 @@ fn first_key(seed: u64, delay_ms: u64) -> Duration {
 fn newcomers_are_known_at_once() {
     let mut net = Net::new(5);
     let all_know = |net: &Net, nodes: &[PeerAddr]| {
-        nodes.iter().all(|at| net.node(*at).members().alive().len() + 1 == nodes.len())
+        nodes.iter().all(|at| net.core(*at).members().alive().len() + 1 == nodes.len())
     };
     let mut nodes = net.cluster(sized(50, 200), config());
     let took = net.run_until(secs(10), |net| all_know(net, &nodes)).unwrap();
@@ -102,13 +102,13 @@ fn steady_writer_sends_only_new_changes() {
     let mut net = Net::new(6);
     let nodes = net.cluster(20, config());
     net.run_for(secs(5));
-    let sent = net.node(nodes[0]).stats().bytes_sent;
+    let sent = net.core(nodes[0]).stats().bytes_sent;
     let changes = sized(300, 1_000);
     for n in 0..changes {
         net.set(nodes[0], &format!("k{}", n % 100), &format!("{n:050}"));
         net.run_for(ms(10));
     }
-    let sent = (net.node(nodes[0]).stats().bytes_sent - sent) / changes;
+    let sent = (net.core(nodes[0]).stats().bytes_sent - sent) / changes;
     assert!(sent < 400, "{sent} bytes for each change of 60 bytes");
 }
 
@@ -165,7 +165,7 @@ fn newcomer_spreads_no_older_maps() {
     let newcomer = net.join(config(), &peers[..1]);
 
     net.run_for(secs(5));
-    let node = net.node(newcomer);
+    let node = net.core(newcomer);
     assert!(peers.iter().all(|peer| net.get(newcomer, *peer, "service/web").is_some()));
     assert!(node.stats().bytes_sent < 20_000, "{} bytes", node.stats().bytes_sent);
 }

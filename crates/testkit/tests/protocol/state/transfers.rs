@@ -36,14 +36,14 @@ fn transfer(
     key: &str,
     size: usize,
 ) -> (Duration, u64) {
-    let sent = net.node(owner).stats().bytes_sent;
+    let sent = net.core(owner).stats().bytes_sent;
     let value = "x".repeat(size);
     net.set(owner, key, &value);
     let text = format!("\"{value}\"");
     let time = net
         .run_until(secs(60), |net| net.get(at, owner, key).as_deref() == Some(&*text))
         .expect("it arrives");
-    (time, net.node(owner).stats().bytes_sent - sent)
+    (time, net.core(owner).stats().bytes_sent - sent)
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn lost_changes_do_not_wait_for_large_values() {
     net.run_for(ms(1_200));
     net.heal();
     assert!(net.run_until(secs(3), |net| net.get(at, owner, "small").is_some()).is_some());
-    let missing = net.node(at).members().get(owner).unwrap().map().awaited().count();
+    let missing = net.core(at).members().get(owner).unwrap().map().awaited().count();
     assert!(missing > 500, "{missing} large values are still missing");
 }
 
@@ -129,7 +129,7 @@ fn values_of_a_slow_member_do_not_block_those_of_others() {
         net.set(nodes[0], &format!("k{n}"), &"x".repeat(60_000));
     });
     net.run_for(secs(5));
-    let missing = net.node(nodes[2]).map(nodes[0]).unwrap().awaited().count();
+    let missing = net.core(nodes[2]).map(nodes[0]).unwrap().awaited().count();
     assert!(missing > 20, "{missing} values are on their way");
     net.set(nodes[1], "k", &"x".repeat(5_000));
     assert!(net.run_until(secs(2), |net| net.get(nodes[2], nodes[1], "k").is_some()).is_some());
@@ -241,7 +241,7 @@ fn ttls_run_while_entries_wait_for_earlier_ones() {
     for key in &keys {
         let left = |node: PeerAddr| {
             let deadline = net
-                .node(node)
+                .core(node)
                 .map(owner)
                 .and_then(|map| map.get(key)?.deadline)
                 .expect("it has a TTL");
@@ -265,10 +265,10 @@ fn requested_range_may_end_before_it_starts() {
         net.set(peers[0], &format!("key{n}"), &n);
     }
     let now = net.local(peers[0]);
-    let progress = Progress { max_version: 5, ..net.node(peers[0]).members().own().progress() };
+    let progress = Progress { max_version: 5, ..net.core(peers[0]).members().own().progress() };
     for until in [1, 5, 6] {
         let mut digest = Digest { owner: peers[0], progress, until };
-        let members = net.node(peers[0]).members();
+        let members = net.core(peers[0]).members();
         assert_eq!(Packer::for_answers(1_200).put(members, now, &mut digest, 0), Packed::All);
         assert_eq!(digest.progress.max_version, until.max(5));
     }
@@ -371,7 +371,7 @@ fn stalled_transfer_hides_nothing() {
     for beat in 1..4 * grace.as_secs() {
         net.inject(node, forger.addr(), &forger.heartbeat(beat));
         net.run_for(secs(1));
-        let held = net.node(node).members().get(owner).map(|member| member.map().has_stale());
+        let held = net.core(node).members().get(owner).map(|member| member.map().has_stale());
         assert_eq!((net.state(node, owner), held), (Some(MemberState::Alive), Some(true)));
         assert_eq!(net.get(node, owner, "large").as_deref(), Some("\"too\""), "after {beat} s");
     }

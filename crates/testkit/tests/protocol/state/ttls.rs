@@ -46,10 +46,10 @@ fn expired_entry_is_not_requested_again() {
     net.run_for(secs(10));
     let newcomer = net.join(config(), &[peers[0]]);
     net.settle();
-    let version = net.node(peers[1]).members().own().progress().max_version;
+    let version = net.core(peers[1]).members().own().progress().max_version;
     assert_eq!(version, 4, "the expiry has a version of its own");
     for at in [peers[0], peers[2], peers[3], newcomer] {
-        assert_eq!(net.node(at).members().record(peers[1]).unwrap().progress.max_version, version);
+        assert_eq!(net.core(at).members().record(peers[1]).unwrap().progress.max_version, version);
     }
     net.run_for(secs(3));
     net.tap();

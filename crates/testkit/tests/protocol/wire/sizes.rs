@@ -59,7 +59,7 @@ proptest! {
         let generation = START_MS + later * 500;
         let mut net = three_times_net();
         let at = net.running()[0];
-        let receiver = grapevine::internals::generation_hash(at, net.node(at).generation());
+        let receiver = grapevine::internals::generation_hash(at, net.core(at).generation());
         let forger = Forger { receiver, ..Forger::new() };
         let mut records: Vec<Record> = net
             .running()

@@ -40,7 +40,7 @@ fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
     net.inject(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
     net.run_for(secs(1));
     for at in nodes {
-        let info = net.node(at).peer(net.local(at), owner).unwrap();
+        let info = net.core(at).peer(net.local(at), owner).unwrap();
         assert_eq!((info.keys, info.protocol_min, info.protocol_max), (2, 1, 3));
     }
 }
