@@ -109,7 +109,7 @@ fn wait_joined_waits_for_the_seeds_of_the_agent() {
 }
 
 #[test]
-fn join_needs_a_seed() {
+fn only_the_join_command_needs_a_seed() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     assert_eq!(talk.ask(json!({"do": "join", "seeds": []}))["alive"], 1);
