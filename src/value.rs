@@ -101,6 +101,16 @@ impl Value {
         reader.is_empty().then_some(text)
     }
 
+    /// Returns whether two values mean the same, however they were encoded. Languages differ in
+    /// how they order the fields of a map, and in whether they tell `1` from `1.0`.
+    pub(crate) fn means_the_same_as(&self, other: &Value) -> bool {
+        let read = |value: &Value| msgpack::read_all_seed(&value.0, JsonSeed::default()).ok();
+        if self == other {
+            return true;
+        }
+        read(self).zip(read(other)).is_some_and(|(one, other)| one.means_the_same_as(&other))
+    }
+
     fn to_json(&self) -> Json {
         let json = msgpack::read_all_seed(&self.0, JsonSeed::default());
         json.unwrap_or_else(|_| {
@@ -176,6 +186,28 @@ pub enum Json {
     Text(String),
     List(Vec<Json>),
     Map(#[serde(serialize_with = "as_map")] Vec<(String, Json)>),
+}
+
+impl Json {
+    fn means_the_same_as(&self, other: &Json) -> bool {
+        match (self, other) {
+            (Json::List(ours), Json::List(theirs)) => {
+                ours.len() == theirs.len()
+                    && ours.iter().zip(theirs).all(|(one, other)| one.means_the_same_as(other))
+            }
+            (Json::Map(ours), Json::Map(theirs)) => {
+                let is_in_theirs = |(key, value): &(String, Json)| {
+                    let found = theirs.iter().find(|(other, _)| other == key);
+                    found.is_some_and(|(_, other)| value.means_the_same_as(other))
+                };
+                ours.len() == theirs.len() && ours.iter().all(is_in_theirs)
+            }
+            (Json::List(_) | Json::Map(_), _) | (_, Json::List(_) | Json::Map(_)) => false,
+            _ => {
+                self.to_string().trim_end_matches(".0") == other.to_string().trim_end_matches(".0")
+            }
+        }
+    }
 }
 
 fn as_map<S: Serializer>(pairs: &[(String, Json)], serializer: S) -> Result<S::Ok, S::Error> {
@@ -420,6 +452,20 @@ mod tests {
         assert_eq!((&value).into_value().unwrap(), value);
         assert_eq!(Value::encode(&[&value]).unwrap(), Value::encode(&[&original]).unwrap());
         assert_eq!(serde_json::to_string(&value).unwrap(), r#"["01ff",{"7":0.7}]"#);
+    }
+
+    #[test]
+    fn values_mean_the_same_despite_field_order_and_number_types() {
+        let same = |one: &str, other: &str| {
+            let value = |json| serde_json::from_str::<Value>(json).unwrap();
+            value(one).means_the_same_as(&value(other))
+        };
+        assert!(same(r#"{"a": [1, -2], "b": null}"#, r#"{"b": null, "a": [1.0, -2.0]}"#));
+        assert!(!same(r#"{"a": 1}"#, r#"{"a": 1, "b": 1}"#));
+        assert!(!same("[1, 2]", "[2, 1]"));
+        assert!(!same("80", r#""80""#));
+        assert!(!same("10", "1.0"));
+        assert!(!same(r#""1.0""#, r#""1""#));
     }
 
     #[test]

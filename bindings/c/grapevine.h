@@ -97,7 +97,7 @@ typedef struct gv_filter {
 } gv_filter;
 
 typedef enum gv_event_kind {
-    GV_OTHER_EVENT = -1,      /* a kind without a constant; see its `name` */
+    GV_OTHER_EVENT = -1,      /* a kind without a constant; see its `kind_name` */
     GV_NEW_PEER = 0,          /* a new or restarted member; its keys follow, and then its state */
     GV_PEER_ALIVE = 1,        /* its name and its initial keys can be read */
     GV_PEER_FAILED = 2,
@@ -118,13 +118,13 @@ typedef enum gv_event_kind {
 
 typedef struct gv_event {
     gv_event_kind kind;
-    const char *name;    /* the kind as text, such as "peer_alive" */
+    const char *kind_name; /* the kind as text, such as "peer_alive" */
     const char *peer;    /* the member, or NULL */
     const char *key;     /* for GV_UPDATE, GV_DELETE and GV_EXPIRE, otherwise NULL */
     const char *value;   /* for GV_UPDATE and GV_EXPIRE, as in gv_entry */
     const char *json;
     uint64_t number;     /* for events about keys the version; see also GV_PAUSED and GV_MISSED */
-    const char *peer_name; /* the name of the member, or NULL if it is not known */
+    const char *name;    /* the name of the member, or NULL if it is not known */
 } gv_event;
 
 /* A call of an action that this program offers. */
@@ -178,8 +178,8 @@ int gv_wait_joined(gv_node *node, int timeout);
 
 /*
  * Joins the cluster of these seeds, and returns like gv_wait_joined. `seeds` lists at least one
- * HOST or HOST:PORT, and ends with NULL. They are contacted only until the call returns. If the
- * node already has peers, the two clusters merge.
+ * HOST or HOST:PORT, and ends with NULL. If the node already has peers, the two clusters merge.
+ * The seeds are contacted only until the call returns, but a late answer still takes effect.
  */
 int gv_join(gv_node *node, const char *const *seeds, int timeout);
 

@@ -126,7 +126,7 @@ class Node {
 
   async update(changes) {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
-    const entries = Object.entries(set).map(([key, value]) => [key, jsonOf(key, value)])
+    const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = Object.fromEntries(entries.map(([key, json]) => [key, JSON.parse(json)]))
     await this.#request('update', { set: copy, delete: deleted })
     const update = Symbol()
@@ -374,8 +374,17 @@ function waitTime(options) {
 /** The `filter` of a request, from the options of `members` or `owners`. */
 function filterOf({ states, zone, withKeys, withValues, withoutSelf }) {
   // JSON would drop an undefined value, and the filter would then select too many members.
-  for (const [key, value] of Object.entries(withValues ?? {})) jsonOf(key, value)
-  return { states, zone, with_keys: withKeys, with_values: withValues, without_self: withoutSelf }
+  for (const [key, value] of entriesOf('withValues', withValues ?? {})) jsonOf(key, value)
+  const list = (items) => (typeof items === 'string' ? [items] : items)
+  return { states: list(states), zone, with_keys: list(withKeys), with_values: withValues, without_self: withoutSelf }
+}
+
+/** The entries of a plain object. JSON would turn anything else, such as a Map, into an empty one. */
+function entriesOf(name, object) {
+  if (Object.prototype.toString.call(object) !== '[object Object]') {
+    throw new TypeError(`${name} must be a plain object; for a Map, use Object.fromEntries`)
+  }
+  return Object.entries(object)
 }
 
 function removeFolder(folder) {

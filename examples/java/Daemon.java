@@ -23,10 +23,10 @@ public class Daemon {
         void gv_free(Pointer result);
     }
 
-    @Structure.FieldOrder({"kind", "name", "peer", "key", "value", "json", "number"})
+    @Structure.FieldOrder({"kind", "kindName", "peer", "key", "value", "json", "number"})
     public static class Event extends Structure {
         public int kind;
-        public String name, peer, key, value, json;
+        public String kindName, peer, key, value, json;
         public long number;
     }
 
@@ -45,9 +45,9 @@ public class Daemon {
         Runtime.getRuntime().addShutdownHook(new Thread(() -> lib.gv_leave(node, 5000)));
         System.out.println(lib.gv_addr(node) + " is up");
         for (Event event; (event = lib.gv_next_event(events, -1)) != null; lib.gv_free(event.getPointer())) {
-            if (event.name.equals("update")) {
+            if (event.kindName.equals("update")) {
                 System.out.println(event.peer + " has " + event.key + " at " + event.value);
-            } else if (event.name.equals("peer_failed") || event.name.equals("peer_left")) {
+            } else if (event.kindName.equals("peer_failed") || event.kindName.equals("peer_left")) {
                 System.out.println(event.peer + " has failed or left");
             }
         }

@@ -21,11 +21,11 @@ def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
             while True:
                 select.select([events, calls], [], [])
                 while event := events.next():
-                    if event.name == "update":
+                    if event.kind == "update":
                         print(event.peer, "has", event.key, "at", event.value, flush=True)
-                    elif event.name in ("peer_failed", "peer_left"):
+                    elif event.kind in ("peer_failed", "peer_left"):
                         print(event.peer, "has failed or left", flush=True)
-                    elif event.name == "stopped":
+                    elif event.kind == "stopped":
                         return
                 while call := calls.next():
                     call.answer({"seconds": int(time.time())})

@@ -76,8 +76,8 @@ impl MemberFilter {
 
     /// Keeps only the members whose key has this value.
     ///
-    /// The encoded values are compared. So `80_u16` equals `80_i64`, but not `80.0` or `"80"`, and
-    /// the order of the fields in a map matters.
+    /// Values are compared as in JSON: `80` equals `80.0` but not `"80"`, and the order of the
+    /// fields in a map doesn't matter.
     pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
         self.and(Condition::HasValue { key: key.into(), value: value.into_value().ok() })
     }
@@ -111,7 +111,10 @@ impl Condition {
                 core.members().zone(peer).is_some_and(|zone| zone.as_str() == wanted)
             }
             Condition::HasKey(key) => read(key).is_some(),
-            Condition::HasValue { key, value } => value.is_some() && read(key) == value.as_ref(),
+            Condition::HasValue { key, value } => {
+                let both = read(key).zip(value.as_ref());
+                both.is_some_and(|(found, wanted)| found.means_the_same_as(wanted))
+            }
             Condition::HasText { key, text } => read(key)
                 .is_some_and(|value| value.as_str() == Some(text) || value.to_string() == *text),
         }

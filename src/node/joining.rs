@@ -36,7 +36,8 @@ impl Node {
     /// answer, even if this node is among them.
     ///
     /// Seeds are written as for [`Config::seeds`](crate::config::Config::seeds). They are contacted
-    /// only until the call returns. Without any, this is [`Node::wait_joined`].
+    /// only until the call returns, but a seed that answers late still merges the clusters. Without
+    /// any seeds, this is [`Node::wait_joined`].
     ///
     /// ```
     /// # use grapevine::Node;

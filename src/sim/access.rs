@@ -136,30 +136,30 @@ impl Engine {
 
     /// Returns the value of a key of `owner` in JSON, as the node `at` sees it.
     pub fn get(&self, at: PeerAddr, owner: PeerAddr, key: &str) -> Option<String> {
-        let entry = self.node(at)?.map(owner)?.get(key)?;
+        let entry = self.core(at)?.map(owner)?.get(key)?;
         let value = entry.readable(self.local(at)?)?;
         Some(value.to_string())
     }
 
     /// Returns the state of a peer, as the node `at` sees it.
     pub fn state(&self, at: PeerAddr, peer: PeerAddr) -> Option<MemberState> {
-        self.node(at)?.peers().find(|(other, _)| *other == peer).map(|(_, state)| state)
+        self.core(at)?.peers().find(|(other, _)| *other == peer).map(|(_, state)| state)
     }
 
     /// Returns the peers that the node `at` lists in this state.
     pub fn listed(&self, at: PeerAddr, state: MemberState) -> Vec<PeerAddr> {
-        let peers = self.node(at).into_iter().flat_map(Core::peers);
+        let peers = self.core(at).into_iter().flat_map(Core::peers);
         peers.filter(|(_, other)| *other == state).map(|(peer, _)| peer).collect()
     }
 
     /// Returns the core of a node. `None` if the node is not running.
-    pub fn node(&self, at: PeerAddr) -> Option<&Core> {
+    pub fn core(&self, at: PeerAddr) -> Option<&Core> {
         self.hosts.get(&at)?.core.as_ref()
     }
 
     /// Whether a node is running and has joined its cluster.
     pub fn is_ready(&self, at: PeerAddr) -> bool {
-        self.node(at).is_some_and(|core| core.has_joined(None))
+        self.core(at).is_some_and(|core| core.has_joined(None))
     }
 
     /// Returns the nodes that are running, paused ones and those that have left included.

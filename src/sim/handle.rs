@@ -60,7 +60,7 @@ impl Sim {
         let addr = config.advertise.unwrap_or(config.bind);
         let peer = if addr.port() == 0 {
             engine.start(config)?
-        } else if engine.node(addr.into()).is_some() {
+        } else if engine.core(addr.into()).is_some() {
             return Err(Error::Bind { addr, source: std::io::ErrorKind::AddrInUse.into() });
         } else {
             // A restart takes time, so that its generation is higher.
@@ -188,7 +188,7 @@ impl Simulated for Process {
     fn read(&self, read: &mut dyn FnMut(&Core, Instant)) {
         let engine = self.sim.engine.lock();
         let ended = self.ended.lock();
-        if let Some(core) = ended.as_ref().or(engine.node(self.peer)) {
+        if let Some(core) = ended.as_ref().or(engine.core(self.peer)) {
             read(core, engine.local(self.peer).unwrap_or_default());
         }
     }

@@ -40,13 +40,13 @@ pub enum gv_event_kind {
 #[derive(Clone, Copy)]
 pub struct gv_event {
     kind: gv_event_kind,
-    name: *const c_char,
+    kind_name: *const c_char,
     peer: *const c_char,
     key: *const c_char,
     value: *const c_char,
     json: *const c_char,
     number: u64,
-    peer_name: *const c_char,
+    name: *const c_char,
 }
 
 #[unsafe(no_mangle)]
@@ -91,7 +91,7 @@ fn event_of(event: &Event, texts: &mut Texts) -> gv_event {
     };
     gv_event {
         kind: kind_of(event.kind()),
-        name: texts.put(event.kind().as_str()),
+        kind_name: texts.put(event.kind().as_str()),
         peer: other.map_or(null(), |other| texts.put(&other)),
         key: event.key().map_or(null(), |key| texts.put(key)),
         value,
@@ -104,7 +104,7 @@ fn event_of(event: &Event, texts: &mut Texts) -> gv_event {
             Event::Missed { count, .. } => *count,
             _ => 0,
         },
-        peer_name: event.name().map_or(null(), |name| texts.put(&name.to_string())),
+        name: event.name().map_or(null(), |name| texts.put(&name.to_string())),
     }
 }
 

@@ -56,7 +56,7 @@ static void wait_for(gv_events *events, gv_event_kind kind, const char *key) {
         while ((event = gv_next_event(events, 0))) {
             int found = event->kind == kind && (!key || strcmp(event->key, key) == 0);
             if (found && kind == GV_UPDATE)
-                CHECK(strcmp(event->name, "update") == 0 && event->peer && event->value && event->number > 0);
+                CHECK(strcmp(event->kind_name, "update") == 0 && event->peer && event->value && event->number > 0);
             gv_free(event);
             if (found)
                 return;

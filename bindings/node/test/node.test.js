@@ -72,6 +72,8 @@ for (const [kind, open] of Object.entries(KINDS)) {
       const node = await open(t)
       await assert.rejects(node.join(), { name: 'TypeError', message: /waitJoined/ })
       await assert.rejects(node.join({ timeout: 1 }), { name: 'TypeError', message: /waitJoined/ })
+      await assert.rejects(node.members({ withValues: new Map([['role', 'db']]) }), TypeError)
+      await assert.rejects(node.update({ set: new Map([['role', 'db']]) }), TypeError)
       await assert.rejects(node.waitJoined(100), TypeError)
       await assert.rejects(node.waitFor('cmd:any', 100), TypeError)
       await assert.rejects(node.members({ withKey: 'port' }), TypeError)

@@ -33,7 +33,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         node.serve("cmd:echo", lambda call: ["echo"])
         watch, events = node.watch("k/"), node.subscribe("none")
         assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
-        assert events.next(LONG).name == "peer_alive"
+        assert events.next(LONG).kind == "peer_alive"
         agent.process.send_signal(end)
         agent.process.wait(LONG)
         other.update({"k/changed": 2, "k/new": 1}, delete=["k/gone"])
@@ -41,7 +41,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         changes = {(change, entry.key) for change, entry in [watch.next(LONG) for _ in range(3)]}
         assert changes == {("updated", "k/changed"), ("added", "k/new"), ("removed", "k/gone")}
         assert watch.next(0.1) is None and node["own"] == 1 and "deleted" not in node
-        assert events.next(LONG).name == "missed"
+        assert events.next(LONG).kind == "missed"
         assert node.wait_for("cmd:echo", LONG) and node.act("cmd:echo") == ["echo"]
 
 
@@ -72,7 +72,7 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
     with attach(agent.control, LONG) as node:
         assert node.wait_joined(LONG)
         watch, events = node.watch("k/"), node.subscribe("none")
-        assert watch.next(LONG)[0] == "added" and events.next(LONG).name == "peer_alive"
+        assert watch.next(LONG)[0] == "added" and events.next(LONG).kind == "peer_alive"
         agent.crash()
         # At a new address, so that the other member cannot find the agent either.
         agent.bind, agent.seed = free_address(), "127.0.0.1:1"
@@ -83,7 +83,7 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
         other["k/new"] = 1
         change, entry = watch.next(LONG)
         assert (change, entry.key) == ("added", "k/new")
-        assert events.next(LONG).name == "missed"
+        assert events.next(LONG).kind == "missed"
 
 
 def test_key_returns_while_the_program_is_idle(agent):
@@ -151,4 +151,4 @@ def test_gunicorn_is_reloaded_under_load(agent, other, preload):
             done.set()
             server.terminate()
     assert [member.name for member in other.members()] == ["other", "subject"]
-    assert {event.name for event in iter(events.next, None)} <= {"new_peer", "peer_alive"}
+    assert {event.kind for event in iter(events.next, None)} <= {"new_peer", "peer_alive"}

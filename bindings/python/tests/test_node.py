@@ -78,6 +78,11 @@ def test_join_merges_two_clusters(node):
         node.join([])
 
 
+def test_initial_key_with_an_equals_sign_is_refused():
+    with pytest.raises(ValueError, match="after the start"):
+        Node(set={"a=b": 1})
+
+
 def test_zones_spread_owners(node, other):
     with Node(seed=other.addr, name="far", zone="eu-b", service_prefer_zone=False):
         until(lambda: len(node.owners("anna", 3)) == 3)
@@ -103,8 +108,8 @@ def test_watch_and_events(node, other):
     other.leave(LONG)
     assert watch.next(LONG)[0] == "removed"
     seen = [events.next(LONG) for _ in range(4)]
-    assert [event.name for event in seen] == ["peer_alive", "update", "update", "peer_left"]
-    assert (seen[2].key, seen[2].value, seen[2].peer_name) == ("k", 2, "other")
+    assert [event.kind for event in seen] == ["peer_alive", "update", "update", "peer_left"]
+    assert (seen[2].key, seen[2].value, seen[2].name) == ("k", 2, "other")
 
 
 def test_reports(node):

@@ -34,7 +34,7 @@ pub struct Filter {
     /// The member has these keys, with any value.
     pub with_keys: Vec<String>,
     /// The member's keys have these values. They are compared as in [`MemberFilter::with_value`],
-    /// so `80` is not `"80"`, and the order of the fields in an object matters.
+    /// so `80` equals `80.0` but not `"80"`.
     pub with_values: BTreeMap<String, Value>,
     /// The member's keys have values that read like this; see [`MemberFilter::with_text`].
     pub with_text: BTreeMap<String, String>,

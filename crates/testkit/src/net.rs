@@ -119,7 +119,7 @@ impl Net {
 
     /// The core of a node that must be running.
     pub fn core(&self, peer: PeerAddr) -> &Core {
-        self.0.node(peer).expect("the node is running")
+        self.0.core(peer).expect("the node is running")
     }
 
     /// The members that a node knows, and the number of datagrams that it has refused.

@@ -108,12 +108,12 @@ impl Cluster {
     }
 
     pub fn is_running(&self, node: usize) -> bool {
-        self.engine.node(addr(node).into()).is_some()
+        self.engine.core(addr(node).into()).is_some()
     }
 
     /// The cores of the running nodes.
     pub fn cores(&self) -> impl Iterator<Item = &Core> {
-        self.engine.running().into_iter().filter_map(|peer| self.engine.node(peer))
+        self.engine.running().into_iter().filter_map(|peer| self.engine.core(peer))
     }
 
     /// Calls a method of a node's core. Returns `None` if the node is not running.

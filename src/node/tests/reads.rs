@@ -28,7 +28,7 @@ impl Simulated for Lock {
     fn read(&self, read: &mut dyn FnMut(&Core, Instant)) {
         let mut engine = self.engine.lock();
         let now = engine.local(self.me).unwrap();
-        let counted = allocation_counter::measure(|| read(engine.node(self.me).unwrap(), now));
+        let counted = allocation_counter::measure(|| read(engine.core(self.me).unwrap(), now));
         let mut most_bytes = self.most_bytes.lock();
         *most_bytes = counted.bytes_total.max(*most_bytes);
         (self.in_between)(&mut engine, self.me);
@@ -113,7 +113,7 @@ fn find_sees_a_map_at_one_moment_although_it_changes_meanwhile() {
     let mut engine = Engine::new(1);
     let me = engine.start(with_keys(1_000)).unwrap();
     let (node, _) = node_of(engine, me, |engine, me| {
-        let round = engine.node(me).unwrap().members().own().progress().max_version;
+        let round = engine.core(me).unwrap().members().own().progress().max_version;
         for key in ["key-00000", "key-00500", "key-00999"] {
             engine.set(me, key, &round).unwrap();
         }

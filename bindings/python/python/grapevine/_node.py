@@ -75,8 +75,8 @@ class Node:
     def join(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
         """Joins the cluster of these seeds, and returns like `wait_joined`.
 
-        A seed is "HOST" or "HOST:PORT", and is contacted only until the call returns. If this node
-        already has peers, the two clusters merge.
+        A seed is "HOST" or "HOST:PORT", and is contacted only until the call returns, although a
+        late answer still takes effect. If this node already has peers, the two clusters merge.
         """
         if not seeds:
             raise ValueError("`seeds` is empty; to wait for the configured seeds, use wait_joined")
@@ -96,7 +96,7 @@ class Node:
         states: any of "joining", "alive", "failed" and "left". The default is all of them.
         zone: the member's zone.
         with_keys: keys that the member has, with any value.
-        with_values: keys and their exact values. 80 matches neither "80" nor 80.0.
+        with_values: keys and their exact values. 80 matches 80.0, but not "80".
         without_self: leaves out this node.
         """
         selected = _filter(
@@ -360,6 +360,8 @@ def attach(control: str | os.PathLike[str] | None = None, timeout: float = 10) -
 def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     for name, value in settings.items():
         if isinstance(value, Mapping):
+            if name == "set" and any("=" in key for key in value):
+                raise ValueError("a key in `set` can't contain `=`; set it after the start")
             value = [f"{key}={dumps(it) if name == 'set' else it}" for key, it in value.items()]
         for item in value if isinstance(value, (list, tuple)) else [value]:
             if isinstance(item, (int, float)) and _native.is_duration(name):

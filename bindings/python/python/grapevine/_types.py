@@ -57,17 +57,18 @@ class Member(NamedTuple):
 
 
 class Event(NamedTuple):
-    """`name` is the kind, such as "update" or "peer_failed"; docs/PROGRAM.md lists them.
+    """`kind` is a word such as "update" or "peer_failed"; docs/PROGRAM.md lists them.
 
+    `peer` and `name` are the address and the name of the member that the event is about.
     `number` is the version of a key, the count of "missed", or the seconds of "paused".
     """
 
-    name: str
+    kind: str
     peer: str | None
     key: str | None
     value: Any
     number: float
-    peer_name: str | None
+    name: str | None
 
 
 def entry_of(form: Any) -> Entry:

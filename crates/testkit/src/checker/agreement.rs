@@ -14,7 +14,7 @@ type Running<'a> = (Instant, &'a Core);
 pub(super) fn first_disagreement(engine: &Engine) -> Option<String> {
     let awake = engine.running().into_iter().filter(|at| !engine.is_paused(*at));
     let nodes: Vec<Running<'_>> = awake
-        .filter_map(|at| Some((engine.local(at)?, engine.node(at)?)))
+        .filter_map(|at| Some((engine.local(at)?, engine.core(at)?)))
         .filter(|(_, node)| !node.has_left())
         .collect();
     nodes.iter().find_map(|&(local, node)| {

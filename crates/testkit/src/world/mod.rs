@@ -244,7 +244,7 @@ impl World {
         let start = self.sim.now();
         let running = self.sim.running();
         let sent = |sim: &Engine| -> f64 {
-            running.iter().filter_map(|p| sim.node(*p)).map(|n| n.stats().bytes_sent as f64).sum()
+            running.iter().filter_map(|p| sim.core(*p)).map(|n| n.stats().bytes_sent as f64).sum()
         };
         let before = sent(&self.sim);
         phase(self);

@@ -107,7 +107,7 @@ fn cluster(seed: u64, size: usize, config: Config) -> Outcome<(Engine, Vec<PeerA
 fn crash(size: usize, crashes: usize) -> Outcome<Vec<Figure>> {
     let (mut sim, nodes) = cluster(1, size, Config::default())?;
     let sent = |sim: &Engine| -> u64 {
-        nodes.iter().filter_map(|at| Some(sim.node(*at)?.stats().bytes_sent)).sum()
+        nodes.iter().filter_map(|at| Some(sim.core(*at)?.stats().bytes_sent)).sum()
     };
     let before = sent(&sim);
     sim.run_for(Duration::from_secs(30))?;
@@ -255,7 +255,7 @@ fn value() -> Outcome<Vec<Figure>> {
             let owner = nodes[round * 10];
             let text = format!("{round:060000}");
             sim.set(owner, "k", &text)?;
-            let own = sim.node(owner).ok_or("no node")?.members().own();
+            let own = sim.core(owner).ok_or("no node")?.members().own();
             let start = sim.now();
             let version = own.progress().max_version;
             let mut waiting = nodes.clone();
@@ -263,7 +263,7 @@ fn value() -> Outcome<Vec<Figure>> {
             while !waiting.is_empty() {
                 sim.run_for(Duration::from_millis(1))?;
                 let has = |at: &PeerAddr| {
-                    sim.node(*at)?.map(owner)?.get("k").map(|entry| entry.version == version)
+                    sim.core(*at)?.map(owner)?.get("k").map(|entry| entry.version == version)
                 };
                 waiting.retain(|at| has(at) != Some(true));
             }
@@ -316,12 +316,12 @@ fn newcomer() -> Outcome<Vec<Figure>> {
     let start = sim.now();
     let config = Config::default();
     let new = sim.join(config.clone(), &nodes[..1])?;
-    let size = |sim: &Engine| sim.node(new)?.map(nodes[1]).map(|map| map.len());
+    let size = |sim: &Engine| sim.core(new)?.map(nodes[1]).map(|map| map.len());
     while size(&sim) != Some(10_000) {
         sim.run_for(Duration::from_millis(1))?;
     }
     let trips = (sim.now() - start).as_secs_f64() / 0.1;
-    let received = sim.node(new).ok_or("no node")?.stats().bytes_received as usize;
+    let received = sim.core(new).ok_or("no node")?.stats().bytes_received as usize;
     let window = config.limits.transfer_datagrams * config.max_datagram;
     let itself = received as f64 / window as f64;
     let what = "newcomer to 10,000 × 100 bytes, 50 ms one-way delay: round trips beyond those \

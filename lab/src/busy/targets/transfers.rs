@@ -81,7 +81,7 @@ impl World {
     fn join(&mut self, site: usize) -> Outcome<Join> {
         let new = self.start(site)?;
         let ready = self.sim.run_until(PATIENCE, |sim| sim.is_ready(new))?;
-        let node = self.sim.node(new).ok_or("no node")?;
+        let node = self.sim.core(new).ok_or("no node")?;
         let total = node.stats().bytes_received as f64;
         let share = |peer: PeerAddr| {
             let bytes = node.members().get(peer).map_or(0, |member| member.contact.bytes_received);
@@ -223,7 +223,7 @@ pub fn runaway() -> Outcome<Vec<Figure>> {
     const RATE: usize = 20_000;
     let (mut sim, nodes) = cluster(10, 6, Config::default())?;
     let mut writer = Writer::start(&mut sim, nodes[0])?;
-    let stats = |sim: &Engine| sim.node(nodes[0]).map(|node| node.stats()).unwrap_or_default();
+    let stats = |sim: &Engine| sim.core(nodes[0]).map(|node| node.stats()).unwrap_or_default();
     let reported = writer.until(&mut sim, RATE, |sim| stats(sim).overloaded)?;
     let before = stats(&sim).bytes_sent;
     let end = sim.now() + Duration::from_secs(10);

@@ -88,7 +88,7 @@ fn detects_as_usual(mut w: World, seed: u64, margin: f64) -> Verdict {
 fn time_to_detect(w: &mut World) -> f64 {
     let victim = w.nodes[1];
     w.sick.insert(victim);
-    let heartbeats = |sim: &Engine| sim.node(victim).unwrap().stats().heartbeats;
+    let heartbeats = |sim: &Engine| sim.core(victim).unwrap().stats().heartbeats;
     let before = heartbeats(&w.sim);
     w.until(2.0, |sim| heartbeats(sim) > before);
     w.sim.crash(victim);

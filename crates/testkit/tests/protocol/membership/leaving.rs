@@ -94,7 +94,7 @@ fn leave_all(sim: &mut Engine, nodes: &[PeerAddr], pause: Duration) -> TestResul
     let mut running = nodes.to_vec();
     let mut stop_confirmed = |sim: &mut Engine| {
         running.retain(|node| {
-            let has_ended = sim.node(*node).is_some_and(|node| node.is_leave_confirmed());
+            let has_ended = sim.core(*node).is_some_and(|node| node.is_leave_confirmed());
             if has_ended {
                 sim.crash(*node);
             }
@@ -133,7 +133,7 @@ fn nodes_that_leave_together_inform_the_few_that_stay() -> TestResult {
         let (staying, leaving) = nodes.split_at(stay);
         assert_eq!(leave_all(&mut sim, leaving, Duration::from_micros(micros))?, []);
         for node in staying {
-            let left = sim.node(*node).unwrap().members().in_state(MemberState::Left).len();
+            let left = sim.core(*node).unwrap().members().in_state(MemberState::Left).len();
             assert_eq!(left, leaving.len(), "{stay} stay, the others leave {micros} µs apart");
         }
     }

@@ -142,7 +142,7 @@ fn restarted_node_keeps_its_generation() -> TestResult {
     sim.restart(nodes[1])?;
     sim.set(nodes[1], "key", &2)?;
     sim.settle(secs(30))?;
-    let generation = |sim: &Engine| sim.node(nodes[1]).map(|node| node.generation());
+    let generation = |sim: &Engine| sim.core(nodes[1]).map(|node| node.generation());
     let restarted = generation(&sim);
     sim.run_for(secs(180))?;
     assert_eq!(generation(&sim), restarted);

@@ -36,7 +36,7 @@ impl Cluster {
     fn step(&mut self, order: &[usize], change: impl Fn(Option<Keyring>) -> Option<Keyring>) {
         for n in order {
             let at = self.nodes[*n];
-            let keyring = self.sim.node(at).unwrap().keyring().cloned();
+            let keyring = self.sim.core(at).unwrap().keyring().cloned();
             self.sim.act(at, |node, _, _| node.set_keyring(change(keyring))).unwrap();
             self.run();
         }
@@ -60,7 +60,7 @@ impl Cluster {
     /// Checks that no datagram was refused, no failure reported, and that all nodes agree.
     fn nothing_was_lost(&self) {
         for at in &self.nodes {
-            let stats = self.sim.node(*at).unwrap().stats();
+            let stats = self.sim.core(*at).unwrap().stats();
             let lost = [
                 Refusal::UnknownKey,
                 Refusal::AuthenticationFailed,
@@ -105,7 +105,7 @@ fn key_is_replaced_without_a_refused_datagram() {
         cluster.step(&order, changed(|keyring| assert!(keyring.add(new.clone()).unwrap())));
         cluster.step(&order, changed(|keyring| assert!(keyring.use_key(new.id()).unwrap())));
         let decrypted = |cluster: &Cluster, n: usize| {
-            let node = cluster.sim.node(cluster.nodes[n]).unwrap();
+            let node = cluster.sim.core(cluster.nodes[n]).unwrap();
             node.secret_keys().map(|key| (key.id, key.decrypted)).collect::<Vec<_>>()
         };
         cluster.run();
@@ -132,16 +132,16 @@ fn encryption_is_turned_on_and_off_without_a_refused_datagram() {
             cluster.step(&order, |_| Some(Keyring::new(key(3)).with_encryption(encryption)));
         }
         let encrypted = |cluster: &Cluster| {
-            cluster.sim.node(cluster.nodes[0]).unwrap().stats().encrypted_received
+            cluster.sim.core(cluster.nodes[0]).unwrap().stats().encrypted_received
         };
         let before = (
             encrypted(&cluster),
-            cluster.sim.node(cluster.nodes[0]).unwrap().stats().datagrams_received,
+            cluster.sim.core(cluster.nodes[0]).unwrap().stats().datagrams_received,
         );
         cluster.run();
         let after = (
             encrypted(&cluster),
-            cluster.sim.node(cluster.nodes[0]).unwrap().stats().datagrams_received,
+            cluster.sim.core(cluster.nodes[0]).unwrap().stats().datagrams_received,
         );
         assert!(
             after.0 > before.0 && after.0 - before.0 == after.1 - before.1,
@@ -199,7 +199,7 @@ fn strangers_cannot_join_and_get_no_reply() {
     sim.run_for(secs(60)).unwrap();
     let sent = sim.tapped();
     for stranger in &strangers {
-        assert!(sim.node(*stranger).unwrap().members().is_empty());
+        assert!(sim.core(*stranger).unwrap().members().is_empty());
         assert!(sent.iter().filter(|(from, ..)| from == stranger).count() > 20);
         assert!(
             !sent.iter().any(|(_, to, _)| *to == stranger.socket_addr()),
@@ -207,9 +207,9 @@ fn strangers_cannot_join_and_get_no_reply() {
         );
     }
     for node in &nodes {
-        assert_eq!(sim.node(*node).unwrap().members().len(), 2);
+        assert_eq!(sim.core(*node).unwrap().members().len(), 2);
     }
-    let refused = sim.node(nodes[0]).unwrap().stats().refused;
+    let refused = sim.core(nodes[0]).unwrap().stats().refused;
     for reason in [Refusal::Unencrypted, Refusal::UnknownKey, Refusal::AuthenticationFailed] {
         assert!(refused.get(reason) > 20, "{reason:?}: {refused:?}");
     }

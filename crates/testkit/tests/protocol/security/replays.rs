@@ -61,7 +61,7 @@ fn some(recording: &Recording) -> impl Iterator<Item = &(PeerAddr, SocketAddr, V
 
 /// The state of a node that a datagram could change, without the counters.
 fn state(sim: &Engine, at: PeerAddr) -> String {
-    let node = sim.node(at).unwrap();
+    let node = sim.core(at).unwrap();
     let members = node.members().iter().map(|(peer, member)| {
         let contact = &member.contact;
         let address =
@@ -111,7 +111,7 @@ fn replay_to_any_node_changes_nothing() {
                 datagram,
             );
         }
-        let refused = sim.node(nodes[0]).unwrap().stats().refused;
+        let refused = sim.core(nodes[0]).unwrap().stats().refused;
         assert!(refused.get(grapevine::Refusal::WrongReceiver) > sized(10, 500), "{refused:?}");
     }
 }
@@ -128,7 +128,7 @@ fn replay_after_a_restart_changes_nothing() {
             changes_nothing(&mut sim, nodes[0], from.socket_addr(), datagram);
             changes_nothing(&mut sim, nodes[0], *to, datagram);
         }
-        assert!(sim.node(nodes[0]).unwrap().members().is_empty());
+        assert!(sim.core(nodes[0]).unwrap().members().is_empty());
         sim.settle(secs(60)).unwrap();
         for (from, _, datagram) in some(&recording) {
             changes_nothing(&mut sim, nodes[0], from.socket_addr(), datagram);
@@ -326,7 +326,7 @@ fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
         sim.heal();
         assert!(sim.run_until(secs(30), |sim| !is_gone(sim)).unwrap().is_some());
         assert!(
-            sim.node(reader).unwrap().map(owner).is_some_and(|map| map.is_empty()),
+            sim.core(reader).unwrap().map(owner).is_some_and(|map| map.is_empty()),
             "its map has not arrived yet"
         );
         let mut read = 0;

@@ -43,15 +43,15 @@ fn write_until(
 }
 
 fn stats(sim: &Engine, at: PeerAddr) -> Stats {
-    sim.node(at).unwrap().stats()
+    sim.core(at).unwrap().stats()
 }
 
 fn keys_of(sim: &Engine, at: PeerAddr, owner: PeerAddr) -> usize {
-    sim.node(at).unwrap().map(owner).map_or(0, |map| map.iter().count())
+    sim.core(at).unwrap().map(owner).map_or(0, |map| map.iter().count())
 }
 
 fn received_from(sim: &Engine, at: PeerAddr, from: PeerAddr) -> u64 {
-    sim.node(at).unwrap().members().get(from).unwrap().contact.bytes_received
+    sim.core(at).unwrap().members().get(from).unwrap().contact.bytes_received
 }
 
 /// A round trip of 86 ms, on which datagrams overtake each other.

@@ -50,7 +50,7 @@ fn is_refused(sim: &mut Engine, at: PeerAddr, key: &str, size: usize) -> bool {
 }
 
 fn overloaded(sim: &Engine, nodes: &[PeerAddr]) -> usize {
-    let stats = nodes.iter().map(|at| sim.node(*at).unwrap().stats());
+    let stats = nodes.iter().map(|at| sim.core(*at).unwrap().stats());
     stats.filter(|stats| stats.overloaded && stats.backlog > 0).count()
 }
 
@@ -95,7 +95,7 @@ fn with_batch_period(millis: u64) -> Config {
 }
 
 fn retries(sim: &Engine, nodes: &[PeerAddr]) -> u64 {
-    nodes.iter().map(|at| sim.node(*at).unwrap().stats().retries).sum()
+    nodes.iter().map(|at| sim.core(*at).unwrap().stats().retries).sum()
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn cautious_writer_slows_down_to_the_pace_of_the_readers() {
         is_refused(&mut sim, nodes[0], &format!("k{n}"), 20_000);
         sim.run_for(ms(50)).unwrap();
     }
-    let copy = sim.node(nodes[1]).unwrap().map(nodes[0]).unwrap();
+    let copy = sim.core(nodes[1]).unwrap().map(nodes[0]).unwrap();
     let (arrived, missing) = (copy.iter().count(), copy.awaited().count());
     assert!(arrived > 60 && missing < 30, "{arrived} have arrived, {missing} are missing");
 }

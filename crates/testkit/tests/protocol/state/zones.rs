@@ -112,7 +112,7 @@ fn zones_do_not_overload_a_moderate_writer() {
             let key = format!("key{}", write % 50);
             world.sim.set(writer, &key, &format!("{write:0200}")).unwrap();
             world.sim.run_for(secs(0.005)).unwrap();
-            overloaded += usize::from(world.sim.node(writer).unwrap().stats().overloaded);
+            overloaded += usize::from(world.sim.core(writer).unwrap().stats().overloaded);
         }
         world.verdict(overloaded == 0, format!("overloaded at {overloaded} of 6,000 writes"))
     });
@@ -201,7 +201,7 @@ fn suspicion_lasts_long_enough_for_a_distant_member() {
         for _ in 0..200 {
             world.run(0.05);
             for (node, time) in world.nodes.iter().zip(&mut suspected_for) {
-                if world.sim.node(*node).unwrap().members().get(victim).unwrap().is_suspected() {
+                if world.sim.core(*node).unwrap().members().get(victim).unwrap().is_suspected() {
                     *time += 0.05;
                 }
             }
