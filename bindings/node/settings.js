@@ -39,7 +39,7 @@ function textsOf(name, value) {
     const json = JSON.stringify(item)
     if (json === undefined) throw refused('config', `set: the value of ${key} cannot be written as JSON`)
     if (key.includes('=')) throw refused('config', `set: the key ${key} contains "="; set it after the start`)
-    return `${key}=${json}`
+    return `${key}:=${json}`
   })
 }
 

@@ -30,6 +30,9 @@ USER nobody
 # cannot reach that, as behind a published port.
 ENV GRAPEVINE_BIND=0.0.0.0:9000
 EXPOSE 9000/udp
+# The container is healthy once the node has joined. Docker Swarm leaves other containers out of its
+# DNS, so pass --no-healthcheck there if the seed is the name of this service.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["grapevine", "health"]
 # On SIGTERM the agent leaves the cluster. The 10 s that Docker waits are enough for that.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["grapevine"]

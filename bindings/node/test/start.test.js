@@ -27,9 +27,11 @@ test('settings agree with the other front ends', async (t) => {
 test('settings take numbers, arrays and objects, and none comes from the environment', async (t) => {
   setVariables(t, { GRAPEVINE_NAME: 'host' })
   const [first, second] = [await start(t), await start(t)]
-  const node = await start(t, { seed: [first.addr, second.addr], 'limits.value_bytes': 500, set: { a: '80', b: [1] } })
+  const set = { a: '80', b: [1], n: 1e21 }
+  const node = await start(t, { seed: [first.addr, second.addr], 'limits.value_bytes': 500, set })
   assert.equal(node.name, node.addr)
   assert.deepEqual([await node.get('a'), await node.get('b')], ['80', [1]])
+  assert.equal(await node.get('n'), 1e21)
   await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })
   await until('it has joined', async () => (await node.health()).health === 'joined')
   for (const settings of [{ seeds: [] }, { help: 'x' }, { name: null }, { set: { 'a=b': 1 } }]) {

@@ -224,7 +224,8 @@ def test_port_is_free_after_the_end():
 
 
 def test_settings_take_python_values(other):
-    with Node(interval=0.25, seed=(other.addr,), name=None, set={"port": "80"}) as node:
+    with Node(interval=0.25, seed=(other.addr,), name=None, set={"port": "80", "n": 1e16}) as node:
+        assert node["n"] == 1e16
         assert node["port"] == "80" and node.wait_joined(LONG)
         assert states(node)[other.addr] == "alive"
     with pytest.raises(Error, match="5ms"):

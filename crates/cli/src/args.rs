@@ -14,6 +14,7 @@ use clap_complete::Shell;
 use grapevine_embed::settings::{Setting, Settings};
 use log::LevelFilter;
 
+use crate::help;
 use crate::place;
 use crate::protocol::STATES;
 
@@ -41,7 +42,10 @@ impl Args {
 
     /// All commands and options.
     pub fn definition() -> clap::Command {
-        without_empty_variables(Args::command())
+        let command = Args::command().mut_subcommands(|command| {
+            if command.get_name() == "agent" { help::arrange(command) } else { command }
+        });
+        without_empty_variables(command)
     }
 
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
@@ -155,7 +159,8 @@ pub struct ActArgs {
 /// The arguments that `act` and `tell-all` share.
 #[derive(Debug, Group)]
 pub struct CallArgs {
-    /// The message, such as role:api,cmd:add,left:2. Its values override those of JSON.
+    /// The message, such as role:api,cmd:add,left:2. Its values override those of JSON. Text
+    /// like 1.10 or 007 stays a string; in JSON, every number is a number.
     pub pattern: String,
     /// The message or further fields of it, as a JSON object.
     #[arg(value_name = "JSON")]
@@ -192,6 +197,8 @@ pub enum Command {
     /// ZONE      the zone of the member, if any member has one
     /// STATE     joining, alive, suspected, duplicate, failed or left
     /// SINCE     the time since the last change of the state, or since a restart
+    ///
+    /// With --wide:
     /// PHI       the suspicion that the member has failed, if the agent observes it
     /// VERSION   the version of its map, which rises with every change
     /// KEYS      the number of keys in its map
@@ -284,8 +291,8 @@ pub enum Command {
     /// Set a key in the agent's own map. All members can read it.
     Set {
         key: String,
-        /// The value. It is a string, unless it parses as JSON. Put -- before a value that starts
-        /// with a dash.
+        /// The value. It is a string, unless it parses as JSON; text like 1.10 or 1234e56 stays a
+        /// string. - reads it from standard input. Put -- before a value that starts with a dash.
         #[arg(allow_negative_numbers = true)]
         value: String,
         /// The time after which the key expires, such as 10s or 500ms [default: never].
@@ -298,7 +305,7 @@ pub enum Command {
     ///
     /// Keys and values may have about 800 bytes together.
     Update {
-        /// A key with its value, which is a string unless it parses as JSON.
+        /// A key with its value, as for `set`. KEY:=JSON always reads JSON.
         #[arg(value_name = "KEY=VALUE", required_unless_present = "delete")]
         set: Vec<String>,
         /// A key to delete. Can be repeated.
@@ -314,6 +321,8 @@ pub enum Command {
         client: ClientArgs,
     },
     /// Print the current state, and then events as they happen.
+    ///
+    /// When the agent ends or restarts, the command fails with status 1.
     Watch {
         /// Of the events about keys, print only those whose key starts with this prefix.
         #[arg(long, value_name = "P")]
@@ -327,6 +336,11 @@ pub enum Command {
     Act(Box<ActArgs>),
     /// Send a message to every member that offers an action for it, and print their number.
     TellAll(Box<CallArgs>),
+    /// Print the health of the agent, and exit with status 0 if it is ready.
+    ///
+    /// An agent is ready when it is joined, alone or isolated. The status is 1 while it is joining
+    /// or leaving, and if it isn't running.
+    Health(ClientArgs),
     /// Print the counters of the node and of its services.
     Stats(ClientArgs),
     /// Remove a peer that has failed or left and will not return, with its map.
@@ -380,6 +394,9 @@ pub struct MembersArgs {
     /// Show the values of these keys.
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub keys: Vec<String>,
+    /// Also show the diagnostic columns: suspicion, map, traffic and software version.
+    #[arg(long)]
+    pub wide: bool,
     #[command(flatten)]
     pub client: ClientArgs,
 }

@@ -1,7 +1,7 @@
 //! Values and counters as JSON, in the same form for every front end.
 
 use grapevine::{Error, Stats, Value};
-use grapevine_service::json::parse;
+use grapevine_service::json::{parse, parse_typed};
 use grapevine_service::{Service, ServiceStats};
 use serde::Serialize;
 
@@ -15,11 +15,27 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 }
 
 /// Encodes a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
+/// `1.10` and `1234e56` are strings; see [`parse_typed`].
 ///
 /// # Errors
 /// [`Error::Encode`] for JSON with more than 63 levels.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
-    Value::encode(&parse(text).unwrap_or_else(|_| text.into()))
+    Value::encode(&parse_typed(text))
+}
+
+/// Reads `KEY=VALUE` with [`value_from_text`], or `KEY:=JSON` with [`value_from_json`].
+///
+/// # Errors
+/// A message that says what is wrong with the text.
+pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
+    let Some((key, value)) = text.split_once('=') else {
+        return Err(format!("{text}: it has no `=`; write KEY=VALUE, like color=red"));
+    };
+    let (key, value) = match key.strip_suffix(':') {
+        Some(key) => (key, value_from_json(value)),
+        None => (key, value_from_text(value)),
+    };
+    Ok((key, value.map_err(|error| format!("{key}=…: {error}"))?))
 }
 
 /// Returns the counters of a node, with the counters of its service in the field `service`.

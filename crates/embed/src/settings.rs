@@ -26,7 +26,7 @@ use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_ab
 use serde::de::{self, DeserializeSeed};
 use serde::{Deserialize, Deserializer};
 
-use crate::json::value_from_text;
+use crate::json::entry_from_text;
 
 /// The time between two checks of the key file.
 const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,7 +105,8 @@ impl Setting {
             "A file with the pre-shared keys of the cluster. Only you may have access to it. Its \
              changes are applied. Without keys, nothing is encrypted.";
         "set", node.initial: Vec<(String, Value)>,
-            "A key that the node has from the start. The value is a string, unless it is JSON.";
+            "A key that the node has from the start. The value is a string, unless it is JSON. \
+             Text like 1.10 stays a string; KEY:=JSON always reads JSON.";
         "interval", node.interval: Duration,
             "The time between two heartbeats, 10ms to 1h. Use the same on every node.";
         "batch_period", node.batch_period: Option<Duration>,
@@ -281,7 +282,7 @@ impl Settings {
             let problem = format!("the key {key:?} contains `=`; use another name");
             return Err(Error::Config { setting: "set", problem });
         }
-        self.set("set", &format!("{key}={value}"))
+        self.set("set", &format!("{key}:={value}"))
     }
 }
 
@@ -364,8 +365,8 @@ list!((String, Pattern), "HOST:PORT=PATTERN", |text| {
     Ok((addr.trim().to_owned(), pattern(pin)?))
 });
 list!((String, Value), "KEY=VALUE", |text| {
-    let (key, value) = pair(text, "KEY=VALUE, like color=red")?;
-    Ok((key.to_owned(), value_from_text(value).map_err(|error| format!("{key}=…: {error}"))?))
+    let (key, value) = entry_from_text(text)?;
+    Ok((key.to_owned(), value))
 });
 
 fn shown(value: &impl fmt::Display) -> Option<String> {
@@ -419,14 +420,14 @@ mod tests {
             "interval": "200ms",
             "limits": {"keys": 5},
             "detector.threshold": 9.5,
-            "set": {"port": 80, "name": "80"},
+            "set": {"port": 80, "name": "80", "x": 1e16},
         }))
         .unwrap();
         assert_eq!((config.seeds.len(), config.interval.as_millis()), (2, 200));
         assert_eq!((config.limits.keys, config.detector.threshold), (5, 9.5));
         let mut initial: Vec<_> = config.initial.iter().map(|(_, its)| its.to_string()).collect();
         initial.sort();
-        assert_eq!(initial, ["\"80\"", "80"]);
+        assert_eq!(initial, ["\"80\"", "1e16", "80"]);
         for wrong in [json!({"fanout": 17}), json!({"fanuot": 1})] {
             assert!(serde_json::from_value::<Settings>(wrong).is_err());
         }

@@ -29,6 +29,32 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
     serde_json::to_value(json)
 }
 
+/// Reads a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
+///
+/// A bare number is a number only if it has no exponent and prints back exactly as it was typed,
+/// so versions and hashes stay text. Inside a list or an object, the rules of JSON apply.
+///
+/// ```
+/// use grapevine_service::json;
+///
+/// assert_eq!(json::parse_typed("1.9"), 1.9);
+/// assert_eq!(json::parse_typed("1.10"), "1.10");
+/// assert_eq!(json::parse_typed("[1.10]")[0], 1.1);
+/// ```
+pub fn parse_typed(text: &str) -> serde_json::Value {
+    let Ok(json) = parse(text) else { return text.into() };
+    let is_explicit = json.is_string() || json.is_array() || json.is_object();
+    if is_explicit || prints_as(&json, text) { json } else { text.into() }
+}
+
+fn prints_as(json: &serde_json::Value, text: &str) -> bool {
+    let has_exponent = json.is_number() && text.contains('e');
+    // The two printers switch to exponents at different sizes.
+    let by_serde = json.to_string();
+    let by_node = grapevine::Value::encode(json).map(|value| value.to_string());
+    !has_exponent && by_serde == text && by_node.is_ok_and(|printed| printed == text)
+}
+
 /// Parses a `T` that may borrow from the text, which is changed in place: lone surrogates become
 /// U+FFFD. For fields of any type use [`grapevine::Value`] or `RawValue`, not `serde_json::Value`.
 ///

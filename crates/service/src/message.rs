@@ -108,11 +108,36 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 /// # Errors
 /// [`ActError::InvalidMessage`] if one of them is invalid.
 pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+    combine(pattern, data, text::parse)
+}
+
+/// Builds a message like [`message`], from text that a person has typed.
+///
+/// Seneca's relaxed JSON reads `1.10` and `1234e56` as numbers, which changes versions and hashes.
+/// Here such a value [stays text](json::parse_typed). Numbers in strict JSON are always numbers.
+///
+/// ```
+/// let message = grapevine_service::typed_message("version:1.10,count:2", None)?;
+/// assert_eq!((&message["version"], &message["count"]), (&"1.10".into(), &2.into()));
+/// # Ok::<(), grapevine_service::ActError>(())
+/// ```
+///
+/// # Errors
+/// [`ActError::InvalidMessage`] if the pattern or the data is invalid.
+pub fn typed_message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+    combine(pattern, data, text::parse_typed)
+}
+
+fn combine(
+    pattern: &str,
+    data: Option<&str>,
+    parse_relaxed: fn(&str) -> Result<Message, String>,
+) -> Result<Message, ActError> {
     let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
     let mut message = json::parse(data.unwrap_or("{}")).map_err(invalid)?.into_message()?;
     let from_pattern = match json::parse(pattern) {
         Ok(json) => json.into_message()?,
-        Err(_) => pattern.into_message()?,
+        Err(_) => parse_relaxed(pattern).map_err(ActError::InvalidMessage)?,
     };
     message.extend(from_pattern);
     Ok(message)

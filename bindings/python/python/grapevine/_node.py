@@ -362,7 +362,10 @@ def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         if isinstance(value, Mapping):
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the start")
-            value = [f"{key}={dumps(it) if name == 'set' else it}" for key, it in value.items()]
+            if name == "set":
+                value = [f"{key}:={dumps(it)}" for key, it in value.items()]
+            else:
+                value = [f"{key}={it}" for key, it in value.items()]
         for item in value if isinstance(value, (list, tuple)) else [value]:
             if isinstance(item, (int, float)) and _native.is_duration(name):
                 yield name, f"{milliseconds(item)}ms"

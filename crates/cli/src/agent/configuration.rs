@@ -13,6 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine::{Node, Value};
 use grapevine_embed::settings::{Setting, Settings};
+use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
 use crate::args::{AgentArgs, Args};
@@ -182,7 +183,7 @@ impl File {
                     );
                 }
                 value if prefix == "set." => {
-                    push("set", format!("{}={}", key.get_ref(), json(value)))
+                    push("set", format!("{}:={}", key.get_ref(), initial_value(value)))
                 }
                 DeValue::Table(table) => self.add(&format!("{name}."), table, line_of, known)?,
                 _ if !known.contains(&id) => {
@@ -199,7 +200,7 @@ impl File {
 
     fn keys(&self) -> impl Iterator<Item = &str> {
         let entries = self.entries.iter().filter(|entry| entry.id == "set");
-        entries.filter_map(|entry| Some(entry.text.split_once('=')?.0))
+        entries.filter_map(|entry| Some(entry.text.split_once(":=")?.0))
     }
 
     fn at(&self, line: usize, problem: &str) -> Failure {
@@ -213,8 +214,10 @@ impl File {
         let (option, rest) = problem.split_once([':', ' ']).unwrap_or((problem, ""));
         let mut entries = self.entries.iter().filter(|entry| entry.id == option.replace('-', "_"));
         // In a list, the error quotes the value or its key.
-        let is_quoted =
-            |entry: &&Entry| entry.text.split('=').next().is_some_and(|it| rest.contains(it));
+        let is_quoted = |entry: &&Entry| {
+            let key = entry.text.split('=').next().unwrap_or_default();
+            rest.contains(key.trim_end_matches(':'))
+        };
         let quoted = entries.clone().filter(is_quoted).max_by_key(|entry| entry.text.find('='));
         match quoted.or(entries.next().filter(|entry| entry.id != "set")) {
             Some(entry) => self.at(entry.line, problem),
@@ -225,7 +228,19 @@ impl File {
 
 /// A value as it would be written in an option.
 fn text(value: &DeValue<'_>) -> String {
-    value.as_str().map_or_else(|| json(value).to_string(), str::to_owned)
+    match value {
+        DeValue::String(text) => text.to_string(),
+        DeValue::Float(number) => number.as_str().to_owned(),
+        other => json(other).to_string(),
+    }
+}
+
+/// A value of `[set]`. As on the command line, `version = 1.10` stays text.
+fn initial_value(value: &DeValue<'_>) -> serde_json::Value {
+    match value {
+        DeValue::Float(number) => parse_typed(number.as_str()),
+        other => json(other),
+    }
 }
 
 fn json(value: &DeValue<'_>) -> serde_json::Value {

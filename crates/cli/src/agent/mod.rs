@@ -46,6 +46,7 @@ use crate::logging;
 use crate::place;
 use crate::plain;
 use crate::protocol::{EventLine, Ready, line};
+use crate::variables;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
 /// a process after 30 s.
@@ -108,6 +109,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let Settings { node: mut config, service: service_config, key_file, .. } =
         configuration.settings.clone();
     logging::set_level(args.log);
+    variables::warn_about_misspellings();
     system::allow_open_files();
     let (end, ends) = bounded(8);
     let (reload, reloads) = bounded(1);

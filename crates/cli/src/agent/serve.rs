@@ -83,7 +83,7 @@ impl Commands {
 fn split(text: &str) -> Result<(Pattern, &str), Failure> {
     let mut problem = None;
     for (at, _) in text.match_indices('=') {
-        match text[..at].parse() {
+        match Pattern::from_typed(&text[..at]) {
             Ok(pattern) if !text[at + 1..].trim().is_empty() => {
                 return Ok((pattern, &text[at + 1..]));
             }

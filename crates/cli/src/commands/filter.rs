@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_embed::entry_from_text;
 use serde_json::{Value, json};
 
 use crate::args::FilterArgs;
@@ -20,18 +21,19 @@ pub fn to_json(args: &FilterArgs, states: &[String]) -> Result<Value, Failure> {
             with_keys.push(key);
             continue;
         };
-        if with_text.insert(key, text).is_some_and(|earlier| earlier != text) {
+        if with_text.insert(key, text.clone()).is_some_and(|earlier| earlier != text) {
             return Err(Failure::Usage(format!("`{key}` is given two values; {SUPPORTED}")));
         }
     }
     Ok(json!({"states": states, "zone": args.zone, "with_keys": with_keys, "with_text": with_text}))
 }
 
-/// Splits `KEY` or `KEY=VALUE`.
+/// Splits `KEY` or `KEY=VALUE`. The value is returned as it reads after the same text has set it,
+/// so JSON becomes compact.
 ///
 /// The operators of other tools are refused. If `role!=web` selected the key `role!`, the empty
 /// result would look like an answer.
-pub fn split(entry: &str) -> Result<(&str, Option<&str>), Failure> {
+pub fn split(entry: &str) -> Result<(&str, Option<String>), Failure> {
     let (key, text) = match entry.split_once('=') {
         Some((key, text)) => (key, Some(text)),
         None => (entry, None),
@@ -44,5 +46,8 @@ pub fn split(entry: &str) -> Result<(&str, Option<&str>), Failure> {
     if is_negation || is_comparison {
         return Err(Failure::Usage(format!("the filter `{entry}` is not supported; {SUPPORTED}")));
     }
-    Ok((key, text))
+    let Some(text) = text else { return Ok((key, None)) };
+    let (key, value) = entry_from_text(entry).map_err(Failure::Usage)?;
+    let text = if value.as_str() == Some(text) { text.to_owned() } else { value.to_string() };
+    Ok((key, Some(text)))
 }

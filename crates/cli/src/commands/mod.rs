@@ -2,9 +2,10 @@
 
 mod filter;
 mod keyring;
+mod members;
 mod services;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::thread;
 use std::time::Duration;
 
@@ -12,13 +13,16 @@ use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
 use serde_json::{Map, Value};
 
-use crate::args::{ClientArgs, Command, MembersArgs};
+use crate::args::{ClientArgs, Command};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::lines::wait_for_hang_up;
 use crate::plain::{self, printable, printable_json};
 use crate::table::{self, Cell};
-use grapevine_embed::whole_milliseconds;
+use grapevine_embed::{entry_from_text, value_from_text, whole_milliseconds};
+
+/// The most that `set` reads from standard input. No setting allows a larger value.
+const MAX_INPUT_BYTES: usize = 16 << 20;
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine wait-joined` to wait for it or to see what holds it up";
@@ -26,7 +30,7 @@ const STILL_JOINING: &str = "the agent is still joining, so members may be missi
 /// Runs a command.
 pub fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Members(args) => members(args),
+        Command::Members(args) => members::run(args),
         Command::Join { seeds, timeout, client } => {
             wait_for_join(&client, "join", &[("seeds", seeds.into())], timeout)
         }
@@ -50,7 +54,8 @@ pub fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields = vec![("key", key.into()), ("value", value_of(&value)?)];
+            let text = if value == "-" { standard_input()? } else { value };
+            let mut fields = vec![("key", key.into()), ("value", to_json(value_from_text(&text)?))];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             show(&client, "set", &fields, version)
         }
@@ -59,6 +64,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Services(args) => show(&args, "services", &[], services::list),
         Command::Act(args) => services::act(&args),
         Command::TellAll(args) => services::tell_all(&args),
+        Command::Health(args) => health(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
         Command::Forget { member, client } => {
             show(&client, "forget", &[("peer", member.into())], nothing)
@@ -108,17 +114,45 @@ fn nothing(_: &Map<String, Value>) -> Vec<String> {
     Vec::new()
 }
 
-fn value_of(text: &str) -> Result<Value, Failure> {
-    Ok(serde_json::to_value(grapevine_embed::value_from_text(text)?).unwrap_or_default())
+fn to_json(value: grapevine::Value) -> Value {
+    serde_json::to_value(value).unwrap_or_default()
+}
+
+/// Reads all of standard input, except for the final newline that `echo` and `get` add.
+fn standard_input() -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    io::stdin().take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_INPUT_BYTES {
+        return Err(Failure::failed("standard input is larger than 16 MiB; set a smaller value"));
+    }
+    if bytes.ends_with(b"\n") {
+        bytes.pop();
+    }
+    String::from_utf8(bytes).map_err(|_| {
+        Failure::failed("standard input is not UTF-8 text; encode binary data with base64")
+    })
+}
+
+/// Prints the health of the agent, and fails unless the agent is ready.
+fn health(args: &ClientArgs) -> Result<(), Failure> {
+    let reply = Client::connect(args.agent.control.as_deref())?.exchange("health", &[])?;
+    let health = reply.get("health").map(plain_text).unwrap_or_default();
+    let is_unready = reply.get("ready") == Some(&Value::Bool(false));
+    let printed = print(args, reply, refused, |_| vec![health.clone()]);
+    if !is_unready {
+        return printed;
+    }
+    let advice = if health == "joining" { "; `grapevine wait-joined` shows why" } else { "" };
+    Err(Failure::Failed(format!("the agent is not ready, because it is {health}{advice}")))
 }
 
 fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), Failure> {
-    let entry = |text: &String| match text.split_once('=') {
-        Some((key, value)) => Ok((key.to_owned(), value_of(value)?)),
-        None => Err(Failure::Usage(format!("`{text}` has no `=`; write KEY=VALUE"))),
-    };
-    let set = Value::Object(set.iter().map(entry).collect::<Result<_, _>>()?);
-    show(args, "update", &[("set", set), ("delete", delete.into())], nothing)
+    let mut entries = Map::new();
+    for text in set {
+        let (key, value) = entry_from_text(text).map_err(Failure::Usage)?;
+        entries.insert(key.to_owned(), to_json(value));
+    }
+    show(args, "update", &[("set", entries.into()), ("delete", delete.into())], nothing)
 }
 
 /// Sends `join` or `wait_joined`, and prints the number of live members.
@@ -225,70 +259,10 @@ fn shown(text: &str) -> String {
     if io::stdout().is_terminal() { printable(text) } else { text.to_owned() }
 }
 
-/// Lists the members, this node first.
-fn members(MembersArgs { filter, state, mut keys, client }: MembersArgs) -> Result<(), Failure> {
-    for entry in &filter.entries {
-        let (key, _) = filter::split(entry)?;
-        if !keys.iter().any(|shown| shown == key) {
-            keys.push(key.to_owned());
-        }
-    }
-    let fields = [("filter", filter::to_json(&filter, &state)?), ("keys", keys[..].into())];
-    show(&client, "members", &fields, |reply| aligned(&member_rows(&listed(reply), &keys)))
-}
-
 fn heading(texts: &[&str], numbers: &[&str]) -> Vec<Cell> {
     let texts = texts.iter().map(|text| Cell::left(*text));
     let cells = texts.chain(numbers.iter().map(|text| Cell::right(*text)));
     cells.map(|cell| cell.styled(table::HEADING)).collect()
-}
-
-/// A heading, and a row for each member that ends with the values of `keys`.
-pub fn member_rows(members: &[&Value], keys: &[String]) -> Vec<Vec<Cell>> {
-    let has_names = members.iter().any(|member| member["name"] != member["peer"]);
-    let has_zones = members.iter().any(|member| member["zone"].is_string());
-    let texts =
-        [has_names.then_some("NAME"), Some("PEER"), has_zones.then_some("ZONE"), Some("STATE")];
-    let texts: Vec<&str> = texts.into_iter().flatten().collect();
-    let mut first =
-        heading(&texts, &["SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"]);
-    first.extend(keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
-    let row = |of: &&Value| {
-        let name = if of["name"] == of["peer"] { "-".to_owned() } else { plain_text(&of["name"]) };
-        let values = keys.iter().map(|key| of["values"].get(key).map_or("-".into(), plain_text));
-        let name = has_names.then(|| Cell::left(name));
-        let zone = has_zones.then(|| Cell::left(of.get("zone").map_or("-".into(), plain_text)));
-        name.into_iter().chain(member(of, zone)).chain(values.map(Cell::left)).collect()
-    };
-    std::iter::once(first).chain(members.iter().map(row)).collect()
-}
-
-/// The cells of a member. `grapevine members --help` explains them.
-fn member(member: &Value, zone: Option<Cell>) -> Vec<Cell> {
-    let text = |field: &str| member[field].as_str().unwrap_or_default();
-    let number = |field: &str| member[field].as_u64().unwrap_or_default();
-    let is_self = member["self"] == true;
-    let flag = ["suspected", "duplicate"].into_iter().find(|flag| member[flag] == true);
-    let state = flag.unwrap_or(text("state"));
-    let mark = if is_self { " *" } else { "" };
-    let bytes =
-        |field| if is_self { Cell::right("") } else { Cell::right(plain::bytes(number(field))) };
-    let phi = member["phi"].as_f64().map(plain::phi).unwrap_or_default();
-    let since = plain::age(Duration::from_millis(number("since_ms")));
-    let mut cells = vec![Cell::left(format!("{}{mark}", text("peer")))];
-    cells.extend(zone);
-    cells.extend([
-        Cell::left(state).styled(table::state_style(state)),
-        // The widest texts are `999 ms` and `59 min`. At a fixed width, the columns do not move.
-        Cell::right(format!("{since:>6}")),
-        Cell::right(phi),
-        Cell::right(number("version").to_string()),
-        Cell::right(number("keys").to_string()),
-        bytes("bytes_received"),
-        bytes("bytes_sent"),
-        Cell::right(printable(text("software"))),
-    ]);
-    cells
 }
 
 fn stats(reply: &Map<String, Value>) -> Vec<String> {
@@ -333,12 +307,11 @@ fn watch(prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
         })?;
     }
     let mut out = io::stdout().lock();
-    let mut stopped = false;
     while let Some(event) = client.line()? {
         let event = Value::Object(event);
-        stopped |= event["event"] == "stopped";
         writeln!(out, "{}", if args.json { json(event) } else { plain::event(&event) })?;
         out.flush()?;
     }
-    if stopped { Ok(()) } else { Err(client.gone()) }
+    // Even if the agent has left on purpose, the reader no longer gets the events that it expects.
+    Err(client.gone())
 }

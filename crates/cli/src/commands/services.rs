@@ -83,7 +83,7 @@ fn failure(error: &Value) -> Failure {
 
 /// Combines both parts of the message. If they share a key, the value in the pattern is used.
 fn message(pattern: &str, message: Option<&str>) -> Result<Value, Failure> {
-    let message = service::message(pattern, message);
+    let message = service::typed_message(pattern, message);
     message.map(Value::Object).map_err(|error| Failure::Usage(error.to_string()))
 }
 

@@ -144,7 +144,12 @@ fn members_are_listed() {
     let second = Agent::join(&first, &[]);
     all_alive(&[&first, &second]);
     second.reads(&first.peer, "a", &json!(1));
-    let out = first.run(&["members"]).done();
+    let out = first.run(&["members", "--keys", "a"]).done();
+    let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(lines[0], ["PEER", "STATE", "SINCE", "a"]);
+    assert!(matches!(lines[1][..], [_, "*", "alive", _, "s" | "ms", "1"]), "{out}");
+
+    let out = first.run(&["members", "--wide"]).done();
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(
         lines[0],
@@ -278,10 +283,24 @@ fn watch_prints_events() {
     );
     assert!(has(&events[3], &json!({"event": "expire", "key": "b"})), "{events:?}");
 
-    // The end of the agent ends `watch` without an error.
+    // A supervisor has to restart `watch`, so it fails even if the agent leaves on purpose.
     agent.run(&["leave"]).done();
-    assert_eq!(plain.end().done().lines().last(), Some("stopped"));
-    assert_eq!(json.end().done().lines().last(), Some("{\"event\":\"stopped\"}"));
+    for (watch, last) in [(plain, "stopped"), (json, "{\"event\":\"stopped\"}")] {
+        let mut ended = watch.end();
+        let out = String::from_utf8(std::mem::take(&mut ended.out)).unwrap();
+        assert_eq!(out.lines().last(), Some(last));
+        assert!(ended.failed().ends_with("has ended"));
+    }
+}
+
+#[test]
+fn health_succeeds_only_if_the_agent_is_ready() {
+    assert_eq!(Agent::start(&[]).run(&["health"]).done(), "alone\n");
+    let joining = Agent::start(&["--seed", "127.0.0.1:1"]);
+    let mut ended = joining.run(&["health"]);
+    assert_eq!(std::mem::take(&mut ended.out), b"joining\n");
+    assert!(ended.failed().contains("not ready"));
+    assert_eq!(joining.run(&["health", "--json"]).status, Some(1));
 }
 
 /// serde_json gives some object keys a special meaning, also in this test. The output is therefore
@@ -428,7 +447,7 @@ fn commands_fail_without_an_agent() {
     let folder = tempfile::TempDir::new().unwrap();
     let nobody = folder.path().join("nobody");
     let nobody = nobody.to_str().unwrap();
-    let commands: [&[&str]; 15] = [
+    let commands: [&[&str]; 16] = [
         &["members"],
         &["services"],
         &["act", "a:1"],
@@ -438,6 +457,7 @@ fn commands_fail_without_an_agent() {
         &["delete", "a"],
         &["watch"],
         &["stats"],
+        &["health"],
         &["forget", "127.0.0.1:1"],
         &["keyring"],
         &["keyring", "use", "00000000"],

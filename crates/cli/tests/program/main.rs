@@ -24,3 +24,4 @@ mod settings;
 mod subscribers;
 #[cfg(target_os = "linux")]
 mod system;
+mod typed_text;

@@ -13,7 +13,8 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 20] = [
+const COMMANDS: [&str; 21] = [
+    "health",
     "join",
     "wait-joined",
     "ping",
@@ -74,6 +75,18 @@ fn help_and_version_are_printed() {
         assert!(agent.contains(&format!("[env: GRAPEVINE_{variable}")), "{variable}\n{agent}");
     }
     assert!(!agent.contains('\u{1b}') && !help.contains('\u{1b}'));
+}
+
+#[test]
+fn options_of_the_agent_are_grouped_and_short_help_omits_tuning() {
+    let options = |help: &str| help.lines().filter(|line| line.starts_with("      --")).count();
+    let short = run(&["agent", "-h"]).done();
+    assert!(options(&short) <= 25 && short.contains("--seed"), "{short}");
+    assert!(!short.contains("--fanout") && !short.contains("Limits:"), "{short}");
+    let long = run(&["agent", "--help"]).done();
+    assert!(long.contains("--fanout") && long.contains("\nLimits:\n"), "{long}");
+    let (ungrouped, _) = long.split_once("\nNode:\n").unwrap();
+    assert_eq!(options(ungrouped), 0, "add these options to a topic:\n{ungrouped}");
 }
 
 #[test]

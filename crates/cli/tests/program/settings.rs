@@ -60,6 +60,39 @@ fn agent_is_configured_by_the_environment() {
     assert!(out.contains(&advertise), "{out}");
 }
 
+#[test]
+fn misspelled_variables_are_reported() {
+    let mistakes = [
+        ("GRAPEVINE_TIMEOUT", "GRAPEVINE_SERVICE_TIMEOUT"),
+        ("GRAPEVINE_PREFER_ZONE", "GRAPEVINE_SERVICE_PREFER_ZONE"),
+        ("GRAPEVINE_SEEDS", "GRAPEVINE_SEED"),
+        ("GRAPEVINE_KEYFILE", "GRAPEVINE_KEY_FILE"),
+    ];
+    let harmless = [
+        "GRAPEVINE_ZONE",
+        // An agent sets these for its commands.
+        "GRAPEVINE_CALL",
+        "GRAPEVINE_PATTERN",
+        "GRAPEVINE_EVENT",
+        "GRAPEVINE_EVENT_PEER",
+        "GRAPEVINE_EVENT_PEER_NAME",
+        // Kubernetes sets these for the services `grapevine` and `grapevine-seed`.
+        "GRAPEVINE_PORT",
+        "GRAPEVINE_PORT_9000_UDP_ADDR",
+        "GRAPEVINE_SERVICE_HOST",
+        "GRAPEVINE_SERVICE_PORT",
+        "GRAPEVINE_SERVICE_PORT_HTTP",
+        "GRAPEVINE_SEED_PORT",
+    ];
+    let names = mistakes.iter().map(|(name, _)| *name).chain(harmless);
+    let environment: Vec<_> = names.map(|name| (name, "1")).collect();
+    let log = start_in(&environment, &[]).terminate().err;
+    assert_eq!(log.matches("unknown variable").count(), mistakes.len(), "{log}");
+    for (wrong, right) in mistakes {
+        assert!(log.contains(&format!("{wrong}; did you mean {right}")), "{log}");
+    }
+}
+
 /// 65 bytes, one more than allowed.
 const LONG_NAME: &str = "ccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccccc";
 

@@ -49,6 +49,17 @@ pub(crate) const MAX_VALUE_BYTES: usize = 256;
 pub struct Pattern(Arc<[(Box<str>, Box<str>)]>);
 
 impl Pattern {
+    /// Parses a pattern that a person has typed, for example on a command line.
+    ///
+    /// [`str::parse`] follows Seneca, which reads `version:1.10` as `version:1.1`. Here the value
+    /// keeps its text, as in [`typed_message`](crate::typed_message).
+    ///
+    /// # Errors
+    /// [`PatternError`] for an invalid text, or too many or too long pairs.
+    pub fn from_typed(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::of(&text::parse_typed(text).map_err(PatternError)?)
+    }
+
     /// Iterates over the keys and their values, in the order of the keys.
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (&**key, &**value))

@@ -20,7 +20,23 @@ pub(crate) const MAX_DEPTH: usize = 64;
 /// Parses an object, with or without the outer braces. Empty text is an empty object, and a key
 /// without a value is null. Errors begin with their position in characters, counted from 1.
 pub(crate) fn parse(text: &str) -> Result<Map<String, Value>, String> {
-    let mut parser = Parser { text, at: 0, depth: 0 };
+    parse_with(text, typed)
+}
+
+/// Parses an object that a person has typed. Unlike in Seneca, `1.10` and `007` stay text; see
+/// [`json::parse_typed`]. Strict JSON keeps its meaning.
+pub(crate) fn parse_typed(text: &str) -> Result<Map<String, Value>, String> {
+    if json::parse(text).is_ok() {
+        return parse(text);
+    }
+    parse_with(text, |word| Ok(json::parse_typed(word)))
+}
+
+/// Converts text without quotes to a value.
+type ReadWord = fn(&str) -> Result<Value, &'static str>;
+
+fn parse_with(text: &str, read_word: ReadWord) -> Result<Map<String, Value>, String> {
+    let mut parser = Parser { text, at: 0, depth: 0, read_word };
     if text.len() > MAX_TEXT_BYTES {
         return parser
             .fail(format!("it has {} bytes, but the limit is {MAX_TEXT_BYTES}", text.len()));
@@ -93,6 +109,7 @@ struct Parser<'t> {
     /// The position in bytes.
     at: usize,
     depth: usize,
+    read_word: ReadWord,
 }
 
 impl<'t> Parser<'t> {
@@ -190,7 +207,7 @@ impl<'t> Parser<'t> {
             _ => {
                 let start = self.at;
                 let text = self.plain("a value")?;
-                typed(text).or_else(|problem| self.fail_at(start, problem))
+                (self.read_word)(text).or_else(|problem| self.fail_at(start, problem))
             }
         }
     }
@@ -285,7 +302,7 @@ impl<'t> Parser<'t> {
     }
 }
 
-/// Converts text without quotes to a value.
+/// Converts text without quotes to a value, as Seneca does.
 fn typed(text: &str) -> Result<Value, &'static str> {
     match text {
         "true" => Ok(Value::Bool(true)),

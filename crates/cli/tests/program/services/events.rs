@@ -55,7 +55,9 @@ fn changes_of_services_are_reported() {
         assert_eq!(event, wanted);
     }
     agent.run(&["leave"]).done();
-    let out = watch.end().done();
+    let ended = watch.end();
+    assert_eq!(ended.status, Some(1), "{ended:?}");
+    let out = String::from_utf8(ended.out).unwrap();
     assert!(out.contains(&format!("service_offered  {peer}  at {addr}  a:1  b:2\n")), "{out}");
     assert!(out.contains(&format!("service_withdrawn {peer}  at {addr}  a:1  b:2\n")), "{out}");
     assert!(out.ends_with("\nstopped\n"), "{out}");

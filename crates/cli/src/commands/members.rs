@@ -1,0 +1,105 @@
+//! The command `members` and its table. `grapevine members --help` explains the columns.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{aligned, filter, heading, listed, plain_text, show};
+use crate::args::MembersArgs;
+use crate::failure::Failure;
+use crate::plain::{self, printable};
+use crate::table::{self, Cell};
+
+const DIAGNOSTICS: [&str; 6] = ["PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"];
+
+/// Lists the members, this node first.
+pub fn run(args: MembersArgs) -> Result<(), Failure> {
+    let MembersArgs { filter, state, mut keys, wide, client } = args;
+    for entry in &filter.entries {
+        let (key, _) = filter::split(entry)?;
+        if !keys.iter().any(|shown| shown == key) {
+            keys.push(key.to_owned());
+        }
+    }
+    let fields = [("filter", filter::to_json(&filter, &state)?), ("keys", keys[..].into())];
+    show(&client, "members", &fields, |reply| {
+        let members = listed(reply);
+        let columns = Columns {
+            name: members.iter().any(|member| has_name(member)),
+            zone: members.iter().any(|member| member["zone"].is_string()),
+            diagnostics: wide,
+            keys,
+        };
+        let mut rows = vec![columns.heading()];
+        rows.extend(members.iter().map(|member| columns.row(member)));
+        aligned(&rows)
+    })
+}
+
+/// The optional columns that the table has.
+struct Columns {
+    name: bool,
+    zone: bool,
+    diagnostics: bool,
+    keys: Vec<String>,
+}
+
+impl Columns {
+    fn heading(&self) -> Vec<Cell> {
+        let texts =
+            [self.name.then_some("NAME"), Some("PEER"), self.zone.then_some("ZONE"), Some("STATE")];
+        let texts: Vec<&str> = texts.into_iter().flatten().collect();
+        let mut cells = heading(&texts, &["SINCE"]);
+        if self.diagnostics {
+            cells.extend(heading(&[], &DIAGNOSTICS));
+        }
+        cells.extend(self.keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
+        cells
+    }
+
+    fn row(&self, member: &Value) -> Vec<Cell> {
+        let text = |field: &str| member[field].as_str().unwrap_or_default();
+        let mut cells = Vec::new();
+        if self.name {
+            cells.push(optional(member.get("name").filter(|_| has_name(member))));
+        }
+        let mark = if member["self"] == true { " *" } else { "" };
+        cells.push(Cell::left(format!("{}{mark}", text("peer"))));
+        if self.zone {
+            cells.push(optional(member.get("zone")));
+        }
+        let flag = ["suspected", "duplicate"].into_iter().find(|flag| member[flag] == true);
+        let state = flag.unwrap_or(text("state"));
+        cells.push(Cell::left(state).styled(table::state_style(state)));
+        let since = Duration::from_millis(member["since_ms"].as_u64().unwrap_or_default());
+        // The widest texts are `999 ms` and `59 min`. At a fixed width, the columns do not move.
+        cells.push(Cell::right(format!("{:>6}", plain::age(since))));
+        if self.diagnostics {
+            cells.extend(diagnostics(member).map(Cell::right));
+        }
+        cells.extend(self.keys.iter().map(|key| optional(member["values"].get(key))));
+        cells
+    }
+}
+
+fn has_name(member: &Value) -> bool {
+    member["name"] != member["peer"]
+}
+
+fn optional(value: Option<&Value>) -> Cell {
+    Cell::left(value.map_or("-".into(), plain_text))
+}
+
+fn diagnostics(member: &Value) -> [String; DIAGNOSTICS.len()] {
+    let number = |field: &str| member[field].as_u64().unwrap_or_default();
+    let is_self = member["self"] == true;
+    let bytes = |field| if is_self { String::new() } else { plain::bytes(number(field)) };
+    [
+        member["phi"].as_f64().map(plain::phi).unwrap_or_default(),
+        number("version").to_string(),
+        number("keys").to_string(),
+        bytes("bytes_received"),
+        bytes("bytes_sent"),
+        printable(member["software"].as_str().unwrap_or_default()),
+    ]
+}

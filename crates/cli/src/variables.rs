@@ -1,0 +1,47 @@
+//! Warns about environment variables that were probably meant to be settings.
+
+use clap::CommandFactory;
+
+use crate::args::Args;
+
+const PREFIX: &str = "GRAPEVINE_";
+
+/// Logs a warning for each unknown variable whose name is close to that of a setting.
+///
+/// Other unknown variables are fine. Kubernetes, for example, sets `GRAPEVINE_PORT` and
+/// `GRAPEVINE_SERVICE_HOST` if there is a service named `grapevine`.
+pub fn warn_about_misspellings() {
+    let known = known_names();
+    for (variable, value) in std::env::vars_os() {
+        let Some(name) = variable.to_str().and_then(|name| name.strip_prefix(PREFIX)) else {
+            continue;
+        };
+        // An agent sets `GRAPEVINE_EVENT` for its commands, which may start another agent.
+        let is_known = name == "EVENT" || known.iter().any(|known| known == name);
+        if is_known || value.is_empty() {
+            continue;
+        }
+        let similar = known.iter().filter(|known| resembles(name, known));
+        let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
+        if !suggestions.is_empty() {
+            log::warn!(
+                "ignoring the unknown variable {PREFIX}{name}; did you mean {}?",
+                suggestions.join(" or ")
+            );
+        }
+    }
+}
+
+/// The names of the agent's variables, without the prefix.
+fn known_names() -> Vec<String> {
+    let command = Args::command();
+    let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
+    let names = options.filter_map(|option| option.get_env()?.to_str()?.strip_prefix(PREFIX));
+    names.map(str::to_owned).collect()
+}
+
+/// Returns whether `name` is `known` with a typo, or without its first words.
+fn resembles(name: &str, known: &str) -> bool {
+    let typos = if known.len() < 8 { 1 } else { 2 };
+    strsim::osa_distance(name, known) <= typos || known.ends_with(&format!("_{name}"))
+}
