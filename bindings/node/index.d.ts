@@ -76,6 +76,96 @@ declare namespace Gossip {
     close(): Promise<void>
   }
 
+  /** The class of the original `grapevine` package. docs/MIGRATING.md lists the differences. */
+  class Gossiper {
+    constructor(portOrOptions: number | GossiperOptions)
+    readonly address: string
+    readonly port: number
+    /** The name under which peers list this member, such as `127.0.0.1:9000` or `[::1]:9000`. */
+    readonly peer_name: string
+    readonly started: boolean
+    readonly my_state: GossiperPeer
+    /** All members by name, including this one. */
+    readonly peers: Readonly<Record<string, GossiperPeer>>
+    /** Changes take effect at the next start. */
+    seeds: string[]
+    secure: boolean | undefined
+    /** Can only be set while the Gossiper is stopped. */
+    presharedKey: string | undefined
+    emitUpdateOnHeartBeat: boolean
+
+    /** Calls back once the port is bound. Without a callback, a failure is an `error` event. */
+    start(callback?: (error: Error | undefined, gossiper: this) => void): void
+    /** Leaves the cluster. The local keys are kept for the next start. */
+    stop(callback?: () => void): void
+    /** Sets a key, also before the start. `expires` is in milliseconds since 1970. */
+    setLocalState(key: string, value: unknown, expires?: number): void
+    getLocalState<T = unknown>(key: string): T | undefined
+    peerKeys(peer: string): string[]
+    peerValue<T = unknown>(peer: string, key: string): T | undefined
+    allPeers(): string[]
+    livePeers(): string[]
+    deadPeers(): string[]
+    /** Adds the keys of this object to the seeds, and contacts them. */
+    handleNewPeers(peers: Record<string, unknown>): void
+
+    on<E extends GossiperEvent>(event: E, listener: GossiperListener<E>): this
+    once<E extends GossiperEvent>(event: E, listener: GossiperListener<E>): this
+    off<E extends GossiperEvent>(event: E, listener: GossiperListener<E>): this
+    removeListener<E extends GossiperEvent>(event: E, listener: GossiperListener<E>): this
+    removeAllListeners(event?: GossiperEvent): this
+  }
+
+  /** Creates a Gossiper that encrypts with `presharedKey`. */
+  function simpleSecureGossiper(
+    options: GossiperOptions & { presharedKey: string },
+    callback: (error: Error | null, gossiper: Gossiper) => void,
+  ): void
+
+  interface GossiperOptions {
+    /** The UDP port, or 0 for a free one. */
+    port: number
+    /** Default: 127.0.0.1. */
+    address?: string
+    seeds?: string[]
+    /** Refuses to start without `presharedKey`. */
+    secure?: boolean
+    /** Encrypts all traffic. Use a long random string, the same on every member. */
+    presharedKey?: string
+    emitUpdateOnHeartBeat?: boolean
+    /** The path of the program, as for `start`. */
+    program?: string
+    settings?: Omit<Settings, 'program' | 'bind' | 'seed' | 'set'>
+  }
+
+  interface GossiperPeer {
+    readonly name: string
+    readonly address: string
+    readonly port: number
+    readonly alive: boolean
+    getKeys(): string[]
+    getValue<T = unknown>(key: string): T | undefined
+  }
+
+  type GossiperEvent = keyof GossiperEvents
+  type GossiperListener<E extends GossiperEvent> = (...details: GossiperEvents[E]) => void
+
+  /** The arguments of each event. */
+  interface GossiperEvents {
+    started: [gossiper: Gossiper]
+    new_peer: [peer: GossiperPeer]
+    /** A failed peer is back. */
+    peer_alive: [peer: string]
+    peer_failed: [peer: string]
+    /** A peer has set a key. This member's own changes are not reported. */
+    update: [peer: string, key: string, value: unknown, expires: number | null]
+    /** A key of a peer or of this member is gone. */
+    expire: [peer: string, key: string, value: unknown, expires: number | null]
+    'gossip start': []
+    gossip: [peer: GossiperPeer]
+    error: [error: Error]
+  }
+
   class GrapevineError extends Error {
     private constructor()
     /** A code of the line protocol or of a handler, `no_agent` or `agent_ended`. */

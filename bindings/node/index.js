@@ -1,6 +1,7 @@
 'use strict'
 
 const { GrapevineError } = require('./errors')
+const { Gossiper, ServerAdapter, SocketAdapter, simpleSecureGossiper } = require('./gossiper')
 const { Node, attach, start } = require('./node')
 const { Member } = require('./seneca')
 
@@ -12,7 +13,11 @@ function Gossip(seneca) {
 // `import` finds only names that are assigned one by one.
 module.exports = Gossip
 module.exports.Gossip = Gossip
+module.exports.Gossiper = Gossiper
 module.exports.GrapevineError = GrapevineError
 module.exports.Node = Node
+module.exports.ServerAdapter = ServerAdapter
+module.exports.SocketAdapter = SocketAdapter
 module.exports.attach = attach
+module.exports.simpleSecureGossiper = simpleSecureGossiper
 module.exports.start = start

@@ -1,0 +1,312 @@
+'use strict'
+// The agent behind a `Gossiper`: starts it, publishes the local keys, and replaces it if it ends.
+
+const { scrypt } = require('node:crypto')
+const { lookup } = require('node:dns/promises')
+const { mkdtempSync, rmSync, writeFileSync } = require('node:fs')
+const { isIPv6 } = require('node:net')
+const { tmpdir } = require('node:os')
+const { join } = require('node:path')
+const { setTimeout: sleep } = require('node:timers/promises')
+const { promisify } = require('node:util')
+const { Agent, spawnAgent } = require('./agent')
+const { refused } = require('./errors')
+const { findProgram } = require('./locate')
+const { Mirror } = require('./mirror')
+const { argumentsOf, environment } = require('./settings')
+
+// The original package stops at once, and has no limit for values. The encoded form of a value
+// can be more than twice as long as its JSON.
+const DEFAULTS = { leave_time: 1000, 'limits.value_bytes': 4 << 20 }
+// The number of keys that are sent to the agent before waiting for its replies.
+const WINDOW = 64
+// A restarted agent also contacts this many of the peers that were alive, as it may have no seeds.
+const REMEMBERED_PEERS = 8
+// Give up if the agent ends this often without ever running for STABLE_MS.
+const MAX_RESTARTS = 5
+const STABLE_MS = 10_000
+const RESTART_DELAY_MS = 100
+const TICK_MS = 1000
+const HEARTBEAT = '__heartbeat__'
+// Every member has to derive the same key, so changing any of this splits running clusters.
+const SCRYPT = { salt: 'grapevine-cluster Gossiper', bytes: 32, cost: { N: 16384, r: 8, p: 1 } }
+
+/** For each port, the latest `stop`. Programs reuse a port without waiting for its callback. */
+const stops = new Map()
+const keyDirectories = new Set()
+process.on('exit', () => {
+  for (const directory of keyDirectories) removeKeyDirectory(directory)
+})
+
+class GossiperAgent {
+  /** True from a call of `start` until a call of `stop`, or a failure. */
+  isWanted = false
+  #gossiper
+  #options
+  #mirror
+  #agent
+  // Starts, stops and restarts run one after the other.
+  #lastStep = Promise.resolve()
+  // The local keys that the agent has yet to be told about, the oldest change first.
+  #unsent = new Set()
+  #inFlight = 0
+  #restarts = 0
+  #ticker
+  #ticks = 0
+  #bytesSent = new Map()
+
+  constructor(gossiper, { program, settings }) {
+    this.#gossiper = gossiper
+    this.#options = { program, settings }
+    this.#mirror = new Mirror(gossiper.peers, (...report) => this.report(...report))
+  }
+
+  start() {
+    const portIsFree = stops.get(this.#gossiper.port)
+    this.isWanted = true
+    return this.#enqueue(async () => {
+      // An earlier step may have reset it.
+      this.isWanted = true
+      await portIsFree
+      this.#restarts = 0
+      if (this.#agent) return
+      await this.#open().catch((error) => {
+        this.#markStopped()
+        throw error
+      })
+    })
+  }
+
+  stop() {
+    const { port } = this.#gossiper
+    this.isWanted = false
+    const stopped = this.#enqueue(async () => {
+      await this.#detach()?.close()
+      this.#markStopped()
+    })
+    const all = Promise.all([stops.get(port), stopped]).then(() => {
+      if (stops.get(port) === all) stops.delete(port)
+    })
+    if (port !== 0) stops.set(port, all)
+    return stopped
+  }
+
+  /** Sends the current state of a local key to the agent, now or as soon as there is room. */
+  publish(key) {
+    if (!this.#agent) return
+    this.#unsent.delete(key)
+    this.#unsent.add(key)
+    this.#send()
+  }
+
+  /** Contacts more seeds. A later agent finds them in the Gossiper's `seeds`. */
+  join(seeds) {
+    this.#enqueue(() => {
+      const agent = this.#agent
+      agent?.request('join', { seeds }).catch((error) => {
+        if (this.#isRefusal(agent, error)) process.emitWarning(error)
+      })
+    })
+  }
+
+  /** Emits an event of a member, both on the member and on the Gossiper. */
+  report(event, peer, ...details) {
+    const gossiper = this.#gossiper
+    if (event === 'new_peer') return this.#emit(event, peer)
+    process.nextTick(() => peer.emit(event, ...details))
+    const isOwnUpdate = event === 'update' && peer === gossiper.my_state
+    if (!isOwnUpdate) this.#emit(event, peer.name, ...details)
+  }
+
+  // Listeners run on a stack of their own, so one that throws can't leave the mirror half updated.
+  #emit(...event) {
+    process.nextTick(() => this.#gossiper.emit(...event))
+  }
+
+  #enqueue(step) {
+    const done = this.#lastStep.then(step)
+    this.#lastStep = done.catch(() => {})
+    return done
+  }
+
+  async #open() {
+    const gossiper = this.#gossiper
+    const { address } = await lookup(gossiper.address)
+    const args = argumentsOf({
+      ...DEFAULTS,
+      ...this.#options.settings,
+      bind: peerName(address, gossiper.port),
+      seed: [...new Set([...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)])],
+    })
+    const keyDirectory = await writeKey(gossiper.presharedKey)
+    if (keyDirectory) args.push(`--key-file=${join(keyDirectory, 'key')}`)
+    const transport = spawnAgent(findProgram(this.#options.program), args, environment())
+    const agent = new Agent(transport, (event) => this.#take(agent, event))
+    if (keyDirectory) agent.ended.then(() => removeKeyDirectory(keyDirectory))
+    try {
+      this.#setIdentity(await agent.identity())
+    } catch (error) {
+      await agent.close()
+      throw error
+    }
+    this.#attach(agent)
+  }
+
+  #attach(agent) {
+    const gossiper = this.#gossiper
+    const startedAt = performance.now()
+    this.#agent = agent
+    gossiper.started = true
+    for (const key of gossiper.my_state.getKeys()) this.publish(key)
+    // An agent that is still joining doesn't know the peers yet, which doesn't mean they are gone.
+    const subscribed = agent.request('subscribe')
+    const joined = agent.request('wait_joined').catch(() => {})
+    this.#repair(agent, Promise.all([subscribed, joined]))
+    agent.followIdentity((identity) => this.#setIdentity(identity))
+    this.#ticker = setInterval(() => this.#tick(agent), TICK_MS)
+    agent.ended.then((problem) => {
+      if (this.#agent !== agent) return
+      this.#detach()
+      if (performance.now() - startedAt >= STABLE_MS) this.#restarts = 0
+      this.#enqueue(() => this.#restart(problem))
+    })
+  }
+
+  #detach() {
+    const agent = this.#agent
+    this.#agent = undefined
+    this.#unsent.clear()
+    this.#bytesSent.clear()
+    this.#mirror.cancelRepair()
+    clearInterval(this.#ticker)
+    return agent
+  }
+
+  // A program written for the original package doesn't expect that its node can die on its own.
+  async #restart(problem) {
+    while (this.#restarts < MAX_RESTARTS) {
+      await sleep(RESTART_DELAY_MS * 2 ** this.#restarts++)
+      if (!this.isWanted || this.#agent) return
+      process.emitWarning(
+        `${problem.message}; restarting it for the Gossiper ${this.#gossiper.peer_name}`,
+      )
+      try {
+        return await this.#open()
+      } catch (error) {
+        problem = error
+      }
+    }
+    this.#markStopped()
+    this.#emit('error', problem)
+  }
+
+  #markStopped() {
+    this.isWanted = false
+    this.#gossiper.started = false
+  }
+
+  #setIdentity({ addr }) {
+    const gossiper = this.#gossiper
+    delete gossiper.peers[gossiper.peer_name]
+    gossiper.peers[addr] = gossiper.my_state
+    gossiper.peer_name = addr
+    gossiper.my_state.rename(addr)
+    gossiper.port ||= gossiper.my_state.port
+  }
+
+  #take(agent, event) {
+    if (agent !== this.#agent || event.peer === this.#gossiper.peer_name) return
+    if (event.event === 'missed') this.#repair(agent)
+    else this.#mirror.take(event)
+  }
+
+  #repair(agent, ready) {
+    this.#mirror
+      .repair((name, fields) => agent.request(name, fields), ready)
+      .catch((error) => {
+        if (this.#isRefusal(agent, error)) this.#emit('error', error)
+      })
+  }
+
+  #send() {
+    const agent = this.#agent
+    for (const key of this.#unsent) {
+      if (this.#inFlight >= WINDOW) return
+      this.#unsent.delete(key)
+      this.#inFlight++
+      this.#sendKey(agent, key).finally(() => {
+        this.#inFlight--
+        this.#send()
+      })
+    }
+  }
+
+  async #sendKey(agent, key) {
+    const { entries } = this.#gossiper.my_state
+    const entry = entries.get(key)
+    const ttl = Math.ceil((entry?.deadline ?? 0) - performance.now())
+    // A deletion can only fail if there is nothing to delete.
+    if (!entry || ttl <= 0) return agent.request('delete', { key }).catch(() => {})
+    try {
+      const ttl_ms = ttl <= Number.MAX_SAFE_INTEGER ? ttl : undefined
+      await agent.request('set', { key, value: JSON.parse(entry.json), ttl_ms })
+    } catch (error) {
+      if (!this.#isRefusal(agent, error)) return
+      // Otherwise this member would keep one value, and its peers another.
+      if (entries.get(key) === entry) {
+        entries.delete(key)
+        this.publish(key)
+      }
+      this.#emit(
+        'error',
+        refused(error.code, `cannot share the key ${key}, so it was removed: ${error.message}`),
+      )
+    }
+  }
+
+  /** Whether the agent has rejected a request, as opposed to having ended. */
+  #isRefusal(agent, error) {
+    return agent === this.#agent && error !== agent.problem && error.code !== 'stopped'
+  }
+
+  // The agent doesn't report rounds or heartbeats, so these events summarize the last second.
+  async #tick(agent) {
+    const gossiper = this.#gossiper
+    this.#ticks++
+    this.#emit('gossip start')
+    if (gossiper.emitUpdateOnHeartBeat) {
+      for (const name of gossiper.livePeers())
+        this.#emit('update', name, HEARTBEAT, this.#ticks, null)
+    }
+    if (gossiper.listenerCount('gossip') === 0) return
+    const reply = await agent.request('members').catch(() => {})
+    if (!reply || agent !== this.#agent) return
+    const before = this.#bytesSent
+    this.#bytesSent = new Map(reply.members.map(({ peer, bytes_sent }) => [peer, bytes_sent]))
+    for (const name of gossiper.allPeers()) {
+      if (this.#bytesSent.get(name) > (before.get(name) ?? 0))
+        this.#emit('gossip', gossiper.peers[name])
+    }
+  }
+}
+
+function peerName(address, port) {
+  return isIPv6(address) ? `[${address}]:${port}` : `${address}:${port}`
+}
+
+/** Derives the cluster's key, and writes it to the file `key` in a new private directory. */
+async function writeKey(presharedKey) {
+  if (presharedKey === undefined) return undefined
+  const key = await promisify(scrypt)(presharedKey, SCRYPT.salt, SCRYPT.bytes, SCRYPT.cost)
+  const directory = mkdtempSync(join(tmpdir(), 'grapevine-key-'))
+  keyDirectories.add(directory)
+  writeFileSync(join(directory, 'key'), `${key.toString('base64')}\n`, { mode: 0o600 })
+  return directory
+}
+
+function removeKeyDirectory(directory) {
+  keyDirectories.delete(directory)
+  rmSync(directory, { recursive: true, force: true })
+}
+
+module.exports = { GossiperAgent, peerName }
