@@ -363,7 +363,8 @@ char *gv_act(gv_node *node, const char *message, int timeout);
  *
  * The options are "idempotent", "shard", "to", "custom" and "timeout_ms", as for the request `act`
  * in docs/PROGRAM.md. "for_call" is the id of the gv_call that this call helps to answer; it
- * inherits the context. With "prior", that call is passed on to the next best action.
+ * inherits the context and, unless it is "detached", the deadline. With "prior",
+ * that call is passed on to the next best action.
  */
 char *gv_act_with(gv_node *node, const char *pattern, const char *data, const char *options,
                   int timeout);
@@ -373,9 +374,19 @@ gv_pending *gv_act_soon(gv_node *node, const char *pattern, const char *data, co
                         int timeout);
 
 /*
- * Sends the message to every member that offers an action for it, without waiting for results.
- * Returns the number of members, or -1. It takes the options of gv_act_with, except for "shard" and
- * "to".
+ * Calls every handler for the message, including each worker behind an agent, and returns a JSON
+ * array with one answer for each: {"peer", "name", "result"}, or "error": {"code", "message"} in
+ * place of the result. It takes the options of gv_act_with, except for "shard" and "to".
+ *
+ * That includes the offers of this program, so another thread has to answer them.
+ */
+char *gv_act_all(gv_node *node, const char *pattern, const char *data, const char *options,
+                 int timeout);
+
+/*
+ * Like gv_act_all, but waits only until each handler has accepted the message. Returns their number,
+ * or -1. If only some have accepted it, the code is "incomplete", and gv_error_details lists the
+ * others. The message reaches an offer like any call, and has ten minutes to be answered.
  */
 int gv_tell_all(gv_node *node, const char *pattern, const char *data, const char *options,
                 int timeout);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use grapevine::{Pollable, RecvTimeoutError};
 use grapevine_embed::host::Task;
-use grapevine_service::{self as service, ActError, CallOptions, Message, json};
+use grapevine_service::{self as service, ActError, Answer, CallOptions, Message, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, duration, optional, received, run, text, wait};
@@ -29,6 +29,10 @@ struct Checked {
 impl Checked {
     fn send(self) -> Outcome {
         self.node.service.call(self.message).options(self.options).send()
+    }
+
+    fn send_all(self) -> Result<Vec<Answer<Box<RawValue>>>, ActError> {
+        self.node.service.call(self.message).options(self.options).send_all()
     }
 
     fn tell_all(self) -> Result<usize, ActError> {
@@ -90,6 +94,22 @@ pub unsafe extern "C" fn gv_act_soon(
         // SAFETY: the promises of the header.
         let call = unsafe { check(node, [pattern, data, options], timeout) }?;
         Ok(give(Task::start(move || call.send())?))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_act_all(
+    node: *mut gv_node,
+    pattern: *const c_char,
+    data: *const c_char,
+    options: *const c_char,
+    timeout: c_int,
+) -> *mut c_char {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let answers = unsafe { check(node, [pattern, data, options], timeout) }?.send_all()?;
+        let json = serde_json::to_string(&answers);
+        string(&json.map_err(|error| Problem::new("encode", error.to_string()))?)
     })
 }
 

@@ -12,6 +12,11 @@ use crate::pattern::Pattern;
 /// The longest timeout of a call. Longer ones are reduced to it.
 pub(super) const LONGEST: Duration = Duration::from_secs(86_400);
 
+/// Shortens a timeout for someone who has to report back before it ends, even if they fail.
+pub(super) fn with_time_to_answer(timeout: Duration) -> Duration {
+    timeout - (timeout / 10).min(Duration::from_millis(500))
+}
+
 /// The settings of a [`Service`](crate::Service).
 /// [`Service::builder`](crate::Service::builder) sets them one by one.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,11 +51,11 @@ pub struct ServiceConfig {
     ///
     /// Turn it off if a zone has too few providers for its callers.
     pub prefer_zone: bool,
-    /// The maximum number of threads that run handlers, 1 to 1,024. Default 16. Threads start on
-    /// demand, and end after ten idle seconds.
+    /// The maximum number of threads that run the handler of each action, 1 to 1,024. Default 16.
+    /// Threads start on demand, and end after ten idle seconds.
     pub workers: usize,
-    /// The number of calls that wait for a thread, 1 to 1,048,576. Default 4,096. Further calls
-    /// fail as `overloaded`.
+    /// The number of calls that wait for a thread of each action, 1 to 1,048,576. Default 4,096.
+    /// Further calls fail as `overloaded`.
     pub queue: usize,
     /// The maximum size of a message with its envelope, in bytes, 1 KiB to 1 GiB. Default 8 MiB.
     pub line_bytes: usize,

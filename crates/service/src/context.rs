@@ -36,8 +36,8 @@ pub(super) struct Metadata {
 
 /// The context of the call that a handler answers.
 ///
-/// Calls that a handler makes on its own thread inherit its context. On other threads, hand the
-/// context over with [`Call::context`](crate::Call::context).
+/// Calls that a handler makes on its own thread inherit its context, including its deadline. On
+/// other threads, hand the context over with [`Call::context`](crate::Call::context).
 ///
 /// ```
 /// # use grapevine_service::{Failure, Service};
@@ -81,6 +81,9 @@ impl Context {
     }
 
     /// Returns how much longer the caller will wait, or zero if it has given up.
+    ///
+    /// Nobody waits for a message that was sent with [`tell`](crate::Call::tell) or
+    /// [`tell_all`](crate::Call::tell_all), so it has ten minutes.
     pub fn time_left(&self) -> Duration {
         self.inner.deadline.saturating_duration_since(sync::now())
     }
@@ -114,9 +117,9 @@ impl Context {
     }
 
     /// Runs a handler with this context.
-    pub(super) fn run<R>(self, handler: impl FnOnce() -> R) -> R {
+    pub(super) fn run<R>(&self, handler: impl FnOnce() -> R) -> R {
         // In an `atexit` handler, the thread-local variables are already gone.
-        let outer = CURRENT.try_with(|current| current.replace(Some(self)));
+        let outer = CURRENT.try_with(|current| current.replace(Some(self.clone())));
         let result = handler();
         if let Ok(outer) = outer {
             CURRENT.set(outer);

@@ -3,9 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use serde::ser::SerializeMap;
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 /// The error of a call.
+///
+/// With serde, it has the fields `code` and `message`, and `details` and `not_run` if they apply.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum ActError {
@@ -113,6 +117,7 @@ pub(crate) mod code {
     pub(crate) const RECONNECT: &str = "reconnect";
     pub(crate) const TOO_LARGE: &str = "message_too_large";
     pub(crate) const STOPPED: &str = "stopped";
+    pub(crate) const WITHDRAWN: &str = "withdrawn";
 }
 
 impl fmt::Display for ActError {
@@ -159,6 +164,24 @@ impl fmt::Display for ActError {
 }
 
 impl std::error::Error for ActError {}
+
+impl Serialize for ActError {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        map.serialize_entry("code", self.code())?;
+        match self {
+            ActError::Failed(failure) => map.serialize_entry("message", failure.message())?,
+            other => map.serialize_entry("message", &other.to_string())?,
+        }
+        if let Some(details) = self.details() {
+            map.serialize_entry("details", details)?;
+        }
+        if self.is_not_run() {
+            map.serialize_entry("not_run", &true)?;
+        }
+        map.end()
+    }
+}
 
 /// The error of a handler.
 ///

@@ -173,7 +173,9 @@ impl Service {
     {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        self.add_action(pattern, Action::new(handler), IfServed::Replace)
+        let shared = self.shared();
+        let action = Action::with_handler(handler, &shared.pools, &shared.config);
+        self.add_action(pattern, action, IfServed::Replace)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -338,12 +340,13 @@ impl Service {
             calls: read(&counters.calls),
             call_errors: read(&counters.call_errors),
             failovers: read(&counters.failovers),
+            ejections: read(&counters.ejections),
             call_time: counters.call_time.latency(),
             requests: read(&counters.requests),
             request_errors: read(&counters.request_errors),
             requests_expired: read(&counters.requests_expired),
             request_time: counters.request_time.latency(),
-            queue: shared.pool.waiting(),
+            queue: shared.pools.all().iter().map(|pool| pool.waiting()).sum(),
             connections: self.inner.connections.number(),
             refused: counters.refused(),
             providers: shared.directory.stats(),
@@ -395,6 +398,9 @@ impl Service {
                         inbox.close();
                     }
                 }
+            }
+            for pool in shared.pools.all() {
+                pool.remove_expired();
             }
             let requests = read(&shared.counters.requests);
             if requests != requests_before || self.is_busy() {
@@ -513,7 +519,9 @@ fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
     drop(publishing);
     // Refuse the waiting calls while the connections are open, so that they move to other
     // providers.
-    shared.pool.close();
+    for pool in shared.pools.all() {
+        pool.close();
+    }
     shared.stop_lingering();
     close_inboxes(shared);
     for server in servers {

@@ -28,7 +28,8 @@ const MAX_LINGER: Duration = Duration::from_secs(60);
 
 /// A queue of incoming calls, for event loops and for programs in other languages.
 ///
-/// Several inboxes may serve one pattern. Each call then goes to the least busy one.
+/// Several inboxes may serve one pattern. Each call then goes to the least busy one, and a
+/// [call to all](crate::Call::tell_all) goes to each of them.
 ///
 /// Dropping it withdraws its actions. Unread calls then fail over to another provider, or fail as
 /// `withdrawn`. The others may have run, and fail as `connection_lost`.
@@ -54,8 +55,8 @@ pub struct Inbox {
 }
 
 impl Service {
-    /// Creates an inbox in which up to `capacity` calls wait for answers, with up to 8 MiB of
-    /// unread messages. Further calls fail over, or fail as `overloaded`.
+    /// Creates an inbox in which up to `capacity` calls of each pattern wait for answers, with up
+    /// to 8 MiB of unread messages. Further calls fail over, or fail as `overloaded`.
     ///
     /// Each call waits on a thread, but does not count as one of the
     /// [`workers`](crate::ServiceConfig::workers), up to 64 calls for each of them. It
@@ -94,8 +95,8 @@ impl Inbox {
             Entry::Vacant(place) => {
                 let group = Arc::new(Group::default());
                 group.add(&self.queue, timeout);
-                let handler = group.clone();
-                let action = Action::new(move |message: Box<RawValue>| handler.handle(&message));
+                let Shared { pools, config, .. } = &**self.service.shared();
+                let action = Action::with_inboxes(group.clone(), pools, config);
                 self.service.add_action(pattern.clone(), action, IfServed::Refuse)?;
                 place.insert(group);
             }

@@ -53,6 +53,7 @@ mod pattern;
 mod message;
 mod config;
 mod stats;
+mod outliers;
 mod pool;
 mod context;
 // The wire.
@@ -64,6 +65,7 @@ mod actions;
 mod client;
 mod shared;
 // Outgoing and incoming calls.
+mod local;
 mod call;
 mod server;
 // The whole.
@@ -75,7 +77,7 @@ mod metrics;
 
 pub use actions::queue::IncomingCall;
 pub use builder::{ServiceBuilder, port_above};
-pub use call::{Call, CallOptions};
+pub use call::{Answer, Call, CallOptions};
 pub use client::directory::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;
 pub use context::Context;

@@ -22,6 +22,7 @@ fn write(service: &Service) -> String {
         ("calls", "The calls of this program that have ended.", calls.calls),
         ("call_errors", "The calls of this program that ended with an error.", calls.call_errors),
         ("failovers", "The times that a call failed over to another provider.", calls.failovers),
+        ("ejections", "The times that a provider was ejected as an outlier.", calls.ejections),
         ("requests", "The calls received from other nodes.", calls.requests),
         ("request_errors", "The received calls that ended with an error.", calls.request_errors),
         (

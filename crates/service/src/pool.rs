@@ -1,11 +1,13 @@
-//! The threads that run handlers.
+//! The threads that run handlers. Each action has a pool of its own, so that one whose handler
+//! hangs can't starve the others.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
+use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
-use crate::threads;
+use crate::{sync, threads};
 
 /// A thread without work ends after this time.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -18,15 +20,57 @@ pub(crate) enum Admission {
     Granted,
     /// The queue is full, or the pool is closed. The task should only report that.
     Refused,
+    /// The deadline has passed while the task was waiting.
+    Expired,
 }
 
-type Task = Box<dyn FnOnce(Admission) + Send>;
+pub(crate) struct Task {
+    deadline: Instant,
+    /// The size of its message.
+    bytes: usize,
+    work: Box<dyn FnOnce(Admission) + Send>,
+}
+
+impl Task {
+    pub(crate) fn new(
+        deadline: Instant,
+        bytes: usize,
+        work: impl FnOnce(Admission) + Send + 'static,
+    ) -> Task {
+        Task { deadline, bytes, work: Box::new(work) }
+    }
+
+    fn run(self, admission: Admission) {
+        (self.work)(admission);
+    }
+}
+
+/// The pools of a service, including those of removed actions that still have work.
+#[derive(Default)]
+pub(crate) struct Pools(Mutex<Vec<Weak<Pool>>>);
+
+impl Pools {
+    pub(crate) fn add(&self, config: &ServiceConfig) -> Arc<Pool> {
+        // The other half of the memory stays available to the other actions.
+        let pool = Pool::new(config.workers, config.queue, config.buffered_bytes / 2);
+        let mut pools = self.0.lock();
+        pools.retain(|pool| pool.strong_count() > 0);
+        pools.push(Arc::downgrade(&pool));
+        pool
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<Pool>> {
+        self.0.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+}
 
 pub(crate) struct Pool {
     /// The maximum number of handlers that run at the same time.
     workers: usize,
     /// The maximum number of waiting tasks.
     queue: usize,
+    /// The maximum size of their messages.
+    queue_bytes: usize,
     state: Mutex<State>,
     wake: Condvar,
 }
@@ -34,6 +78,7 @@ pub(crate) struct Pool {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Task>,
+    waiting_bytes: usize,
     threads: usize,
     idle: usize,
     /// Threads whose handler waits for the result of a call.
@@ -53,36 +98,73 @@ impl State {
     fn busy(&self) -> usize {
         self.threads - self.idle
     }
+
+    fn pop(&mut self) -> Option<Task> {
+        let task = self.waiting.pop_front()?;
+        self.waiting_bytes -= task.bytes;
+        Some(task)
+    }
+
+    fn take_all(&mut self) -> VecDeque<Task> {
+        self.waiting_bytes = 0;
+        std::mem::take(&mut self.waiting)
+    }
 }
 
 impl Pool {
-    pub(crate) fn new(workers: usize, queue: usize) -> Arc<Pool> {
-        Arc::new(Pool { workers, queue, state: Mutex::default(), wake: Condvar::new() })
+    pub(crate) fn new(workers: usize, queue: usize, queue_bytes: usize) -> Arc<Pool> {
+        let state = Mutex::default();
+        Arc::new(Pool { workers, queue, queue_bytes, state, wake: Condvar::new() })
     }
 
     /// Runs a task on the next free thread.
-    pub(crate) fn run(self: &Arc<Self>, task: impl FnOnce(Admission) + Send + 'static) {
+    pub(crate) fn run(self: &Arc<Self>, task: Task) {
         let mut state = self.state.lock();
-        if state.closed || state.waiting.len() >= self.queue {
+        let has_stale_tasks = state.waiting.front().is_some_and(|it| it.deadline <= sync::now());
+        if has_stale_tasks {
             drop(state);
-            task(Admission::Refused);
+            self.remove_expired();
+            state = self.state.lock();
+        }
+        let is_full = state.waiting.len() >= self.queue
+            || state.waiting_bytes + task.bytes > self.queue_bytes;
+        if state.closed || (is_full && !state.waiting.is_empty()) {
+            drop(state);
+            task.run(Admission::Refused);
             return;
         }
-        state.waiting.push_back(Box::new(task));
+        state.waiting_bytes += task.bytes;
+        state.waiting.push_back(task);
         self.wake_thread(state);
     }
 
     /// Runs a task before all others, because a handler waits for it. The limit of the queue does
     /// not apply, because the handler keeps its thread until the task ends or times out.
-    pub(crate) fn run_first(self: &Arc<Self>, task: impl FnOnce(Admission) + Send + 'static) {
+    pub(crate) fn run_first(self: &Arc<Self>, task: Task) {
+        self.remove_expired();
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
-            task(Admission::Refused);
+            task.run(Admission::Refused);
             return;
         }
-        state.waiting.push_front(Box::new(task));
+        state.waiting_bytes += task.bytes;
+        state.waiting.push_front(task);
         self.wake_thread(state);
+    }
+
+    /// Ends the tasks at the head of the queue whose time is over. If all handlers hang, no thread
+    /// would ever take them.
+    pub(crate) fn remove_expired(&self) {
+        loop {
+            let mut state = self.state.lock();
+            if state.waiting.front().is_none_or(|task| task.deadline > sync::now()) {
+                return;
+            }
+            let Some(task) = state.pop() else { return };
+            drop(state);
+            task.run(Admission::Expired);
+        }
     }
 
     /// Waits for the result of a call on behalf of a handler. Another handler may run meanwhile.
@@ -120,15 +202,11 @@ impl Pool {
             state.threads -= 1;
             state.is_waking = false;
             // The other threads do the work, if there are any.
-            let refused = if state.threads == 0 {
-                std::mem::take(&mut state.waiting)
-            } else {
-                VecDeque::new()
-            };
+            let refused = if state.threads == 0 { state.take_all() } else { VecDeque::new() };
             drop(state);
             log::warn!("cannot start a thread for handlers: {error}");
             for task in refused {
-                task(Admission::Refused);
+                task.run(Admission::Refused);
             }
         }
     }
@@ -141,10 +219,12 @@ impl Pool {
             if state.busy() > state.allowed(self.workers) {
                 break;
             }
-            if let Some(task) = state.waiting.pop_front() {
+            if let Some(task) = state.pop() {
                 self.wake_thread(state);
+                let is_late = sync::now() >= task.deadline;
+                let admission = if is_late { Admission::Expired } else { Admission::Granted };
                 // Values that a handler owns may panic when they are dropped.
-                if let Err(text) = threads::caught(|| task(Admission::Granted)) {
+                if let Err(text) = threads::caught(|| task.run(admission)) {
                     log::error!("a handler panicked when it was dropped: {text}");
                 }
                 state = self.state.lock();
@@ -174,11 +254,11 @@ impl Pool {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        let refused = std::mem::take(&mut state.waiting);
+        let refused = state.take_all();
         drop(state);
         self.wake.notify_all();
         for task in refused {
-            task(Admission::Refused);
+            task.run(Admission::Refused);
         }
     }
 }
@@ -190,20 +270,26 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
+    fn run_on(pool: &Arc<Pool>, work: impl FnOnce(Admission) + Send + 'static) {
+        pool.run(Task::new(sync::now() + LONG, 0, work));
+    }
+
     #[test]
     fn limits_threads_and_queue() {
-        let pool = Pool::new(3, 2);
+        let pool = Pool::new(3, 2, 1);
         let (begun, all_begun) = bounded(9);
         let (may_end, end) = bounded::<()>(0);
         let refused = Arc::new(AtomicU64::new(0));
         let run = || {
             let (begun, end, refused) = (begun.clone(), end.clone(), refused.clone());
-            pool.run(move |admission| match admission {
+            run_on(&pool, move |admission| match admission {
                 Admission::Granted => {
                     begun.send(()).unwrap();
                     let _ = end.recv();
                 }
-                Admission::Refused => drop(refused.fetch_add(1, Ordering::SeqCst)),
+                Admission::Refused | Admission::Expired => {
+                    drop(refused.fetch_add(1, Ordering::SeqCst))
+                }
             });
         };
         for _ in 0..3 {
@@ -225,13 +311,13 @@ mod tests {
     /// The caller wakes or starts only one thread. That thread brings the next one.
     #[test]
     fn simultaneous_tasks_start_immediately() {
-        let pool = Pool::new(3, 9);
+        let pool = Pool::new(3, 9, 1);
         for _ in 0..2 {
             let (begun, all_begun) = bounded(9);
             let (may_end, end) = bounded::<()>(0);
             for _ in 0..3 {
                 let (begun, end) = (begun.clone(), end.clone());
-                pool.run(move |_| {
+                run_on(&pool, move |_| {
                     begun.send(()).unwrap();
                     let _ = end.recv();
                 });
@@ -256,15 +342,15 @@ mod tests {
             if left > 0 {
                 let (answer, answered) = bounded(1);
                 let next = pool.clone();
-                pool.run(move |_| chain(&next, left - 1, &answer));
+                run_on(&pool, move |_| chain(&next, left - 1, &answer));
                 pool.wait(|| answered.recv_timeout(LONG)).unwrap();
             }
             done.send(()).unwrap();
         }
-        let pool = Pool::new(2, 100);
+        let pool = Pool::new(2, 100, 1);
         let (done, all_done) = bounded(1);
         let first = pool.clone();
-        pool.run(move |_| chain(&first, 50, &done));
+        run_on(&pool, move |_| chain(&first, 50, &done));
         assert_eq!(all_done.recv_timeout(LONG), Ok(()));
         let deadline = sync::now() + LONG;
         while pool.state.lock().threads > 2 {

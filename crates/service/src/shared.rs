@@ -19,7 +19,7 @@ use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
-use crate::pool::Pool;
+use crate::pool::Pools;
 use crate::seneca;
 use crate::stats::Counters;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
@@ -40,7 +40,7 @@ pub(crate) struct Shared {
     pub(super) inboxes: Mutex<Vec<Weak<Queue>>>,
     /// The inboxes by the patterns that they serve. Locked before `publishing`.
     pub(super) groups: Mutex<BTreeMap<Pattern, Arc<Group>>>,
-    pub(super) pool: Arc<Pool>,
+    pub(super) pools: Pools,
     pub(super) answers: Answers,
     /// The memory budget for received messages.
     pub(super) budget: Arc<MemoryBudget>,
@@ -105,7 +105,7 @@ impl Shared {
             actions: Actions::default(),
             inboxes: Mutex::default(),
             groups: Mutex::default(),
-            pool: Pool::new(config.workers, config.queue),
+            pools: Pools::default(),
             answers: Answers::new(),
             budget: MemoryBudget::new(config.buffered_bytes),
             directory: Directory::new(&config, keys.clone(), &counters, &unsent),

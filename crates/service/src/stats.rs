@@ -9,6 +9,7 @@ use grapevine::support::milliseconds;
 use serde::{Serialize, Serializer};
 
 use crate::lock::Mutex;
+use crate::pattern::Pattern;
 use crate::sync::{AtomicU64, Ordering};
 
 /// Each reason for a refusal is logged at most once in this period.
@@ -28,6 +29,8 @@ pub struct ServiceStats {
     pub call_errors: u64,
     /// The number of times that a call failed over to another provider.
     pub failovers: u64,
+    /// The number of times that a provider was ejected as an outlier.
+    pub ejections: u64,
     /// The duration of these calls.
     #[serde(rename = "call_us")]
     pub call_time: Latency,
@@ -67,6 +70,9 @@ pub struct ProviderStats {
     /// The remaining backoff after failed calls.
     #[serde(rename = "backoff_ms", serialize_with = "milliseconds")]
     pub backoff: Duration,
+    /// The patterns for which the provider is ejected, because it hangs or fails far more often
+    /// than the others.
+    pub ejected: Vec<Pattern>,
 }
 
 /// The distribution of durations. Percentiles are interpolated within the buckets of `counts`, as
@@ -149,6 +155,7 @@ pub(super) struct Counters {
     pub(super) calls: AtomicU64,
     pub(super) call_errors: AtomicU64,
     pub(super) failovers: AtomicU64,
+    pub(super) ejections: AtomicU64,
     pub(super) call_time: Times,
     pub(super) requests: AtomicU64,
     pub(super) request_errors: AtomicU64,

@@ -3,19 +3,39 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde_json::value::RawValue;
-
-use crate::actions::queue::{Answer, Queue, gone_before};
-use crate::context::Context;
+use crate::actions::queue::{IfFull, Queue, gone_before};
+use crate::actions::{Delivery, encode};
+use crate::error::ActError;
 use crate::lock::{Condvar, Mutex};
+use crate::outliers::{self, Health, Verdict};
+use crate::seneca::Outcome;
 use crate::sync;
 
 /// An inbox in a group.
 #[derive(Clone)]
-struct Member {
+pub(crate) struct Worker {
     queue: Arc<Queue>,
     /// The time in which the inbox has to answer.
     timeout: Option<Duration>,
+    health: Arc<Health>,
+}
+
+impl Worker {
+    /// Answers a call to all. No other inbox can stand in for this one, so the call waits for room.
+    pub(crate) fn handle_for_all(&self, delivery: &mut Delivery<'_>) -> Outcome {
+        self.handle(delivery, IfFull::Wait)
+    }
+
+    fn handle(&self, delivery: &mut Delivery<'_>, if_full: IfFull) -> Outcome {
+        encode(&self.queue.handle(delivery, self.timeout, if_full).map_err(ActError::Failed)?)
+    }
+}
+
+/// Two workers are equal if they are the same inbox, even in different groups.
+impl PartialEq for Worker {
+    fn eq(&self, other: &Worker) -> bool {
+        Arc::ptr_eq(&self.queue, &other.queue)
+    }
 }
 
 #[derive(Default)]
@@ -27,7 +47,7 @@ pub(crate) struct Group {
 #[derive(Default)]
 struct State {
     /// In the order of their turns.
-    members: Vec<Member>,
+    workers: Vec<Worker>,
     /// Until then, calls wait for an inbox if there is none. `None` unless a thread waits for that
     /// time, to remove the pattern.
     lingers_until: Option<Instant>,
@@ -37,7 +57,7 @@ impl Group {
     pub(crate) fn add(&self, queue: &Arc<Queue>, timeout: Option<Duration>) {
         let mut state = self.state.lock();
         state.remove(queue);
-        state.members.push(Member { queue: queue.clone(), timeout });
+        state.workers.push(Worker { queue: queue.clone(), timeout, health: Arc::default() });
         self.changed.notify_all();
     }
 
@@ -74,48 +94,70 @@ impl Group {
     /// Whether there is no inbox, and none is expected.
     pub(crate) fn is_unused(&self) -> bool {
         let state = self.state.lock();
-        state.members.is_empty() && state.lingers_until.is_none()
+        state.workers.is_empty() && state.lingers_until.is_none()
+    }
+
+    pub(crate) fn workers(&self) -> Vec<Worker> {
+        self.state.lock().workers.clone()
     }
 
     /// Gives a call to the least busy inbox, and to the next one if it is not run there.
-    pub(crate) fn handle(&self, message: &RawValue) -> Answer {
-        let context = Context::current().ok_or_else(gone_before)?;
+    pub(crate) fn handle(&self, delivery: &mut Delivery<'_>) -> Outcome {
         let mut tried = Vec::new();
-        let mut refusal = gone_before();
-        while let Some(Member { queue, timeout }) = self.next(&tried, &context) {
-            match queue.handle(message, &context, timeout) {
-                Err(failure) if failure.is_not_run() => refusal = failure,
-                answer => return answer,
+        let mut refusal = None;
+        while let Some(worker) = self.next(&tried, delivery.accept_by) {
+            let begun = sync::now();
+            let outcome = worker.handle(delivery, IfFull::Refuse);
+            self.record(&worker, &outcome, begun, delivery);
+            match outcome {
+                Err(error) if error.is_not_run() => refusal = Some(error),
+                outcome => return outcome,
             }
-            tried.push(queue);
+            if delivery.context.time_left().is_zero() {
+                break;
+            }
+            tried.push(worker);
         }
-        Err(refusal)
+        Err(refusal.unwrap_or_else(|| ActError::Failed(gone_before())))
+    }
+
+    fn record(&self, worker: &Worker, outcome: &Outcome, begun: Instant, call: &Delivery<'_>) {
+        let Some(verdict) = Verdict::of(outcome) else { return };
+        let peers = || self.workers().into_iter().map(|worker| worker.health).collect();
+        if worker.health.record(verdict, begun, sync::now(), peers) {
+            let pattern = call.context.pattern();
+            log::warn!(
+                "one worker for {pattern} fails or hangs far more often than the others, so it is \
+                 ejected until a call to it succeeds"
+            );
+        }
     }
 
     /// Returns the least busy inbox that was not tried yet. If the group is empty but lingers, this
-    /// waits for an inbox.
-    fn next(&self, tried: &[Arc<Queue>], context: &Context) -> Option<Member> {
+    /// waits for an inbox until `deadline`.
+    fn next(&self, tried: &[Worker], deadline: Instant) -> Option<Worker> {
         let mut state = self.state.lock();
-        while state.members.is_empty() {
-            let left = state.time_left().min(context.time_left());
+        while state.workers.is_empty() {
+            let left = state.time_left().min(deadline.saturating_duration_since(sync::now()));
             if left.is_zero() {
                 return None;
             }
             state = self.changed.wait_for(state, left).guard;
         }
-        let was_tried = |member: &Member| tried.iter().any(|it| Arc::ptr_eq(it, &member.queue));
-        let untried = state.members.iter().enumerate().filter(|(_, member)| !was_tried(member));
-        let (index, _) = untried.min_by_key(|(_, member)| member.queue.len())?;
+        let mut untried: Vec<&Worker> =
+            state.workers.iter().filter(|worker| !tried.contains(worker)).collect();
+        outliers::remove_ejected(&mut untried, |worker| &worker.health, sync::now());
+        let worker = untried.into_iter().min_by_key(|worker| worker.queue.len())?.clone();
         // Move it to the end, so that equally busy inboxes take turns.
-        let member = state.members.remove(index);
-        state.members.push(member.clone());
-        Some(member)
+        state.remove(&worker.queue);
+        state.workers.push(worker.clone());
+        Some(worker)
     }
 }
 
 impl State {
     fn remove(&mut self, queue: &Arc<Queue>) {
-        self.members.retain(|member| !Arc::ptr_eq(&member.queue, queue));
+        self.workers.retain(|worker| !Arc::ptr_eq(&worker.queue, queue));
     }
 
     fn time_left(&self) -> Duration {

@@ -4,60 +4,122 @@ pub(crate) mod group;
 pub(crate) mod queue;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
+use crate::actions::group::{Group, Worker};
+use crate::config::ServiceConfig;
 use crate::context::Context;
 use crate::error::{ActError, Failure};
 use crate::json;
 use crate::lock::Mutex;
+use crate::outliers::Health;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
+use crate::pool::{Pool, Pools};
 use crate::seneca::Outcome;
 use crate::seneca::json::parsed_bytes;
 use crate::threads;
 
-/// A handler with its argument and result types erased.
+/// What answers the calls for one pattern, with the threads that do so.
 pub(crate) struct Action {
-    handler: Box<dyn Fn(&str) -> Outcome + Send + Sync>,
+    kind: Kind,
+    pub(crate) pool: Arc<Pool>,
+    /// The threads that wait for handlers on behalf of another node, for a message or a call to
+    /// all. In `pool`, they could leave no room for these handlers.
+    pub(crate) waiters: Arc<Pool>,
     /// Estimates the memory that a decoded message takes in addition to its text, in bytes.
     pub(crate) parsed_bytes: fn(&str) -> usize,
+    /// How the calls of this program to this action have gone.
+    pub(crate) health: Arc<Health>,
+}
+
+enum Kind {
+    /// A handler with its argument and result types erased.
+    Handler(Box<dyn Fn(Delivery<'_>) -> Outcome + Send + Sync>),
+    Inboxes(Arc<Group>),
+}
+
+/// The receiver of a call.
+pub(crate) struct Target {
+    pub(crate) pattern: Pattern,
+    pub(crate) action: Arc<Action>,
+    /// For a call to all, the inbox that has to get it.
+    worker: Option<Worker>,
+}
+
+/// A call on its way to a handler.
+pub(crate) struct Delivery<'a> {
+    /// A JSON object.
+    pub(crate) message: &'a str,
+    pub(crate) context: &'a Context,
+    /// The sender's deadline. For a message, it is earlier than the deadline in the context.
+    pub(crate) accept_by: Instant,
+    /// Called when the handler starts, or when the call has entered an inbox.
+    pub(crate) on_accepted: &'a mut dyn FnMut(),
 }
 
 impl Action {
-    pub(crate) fn new<M, R>(
+    pub(crate) fn with_handler<M, R>(
         handler: impl Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
+        pools: &Pools,
+        config: &ServiceConfig,
     ) -> Arc<Action>
     where
         M: DeserializeOwned,
         R: Serialize,
     {
-        let handler = move |message: &str| {
-            let message = serde_json::from_str(message)
+        let handler = move |delivery: Delivery<'_>| {
+            let message = serde_json::from_str(delivery.message)
                 .map_err(|error| ActError::InvalidMessage(json::problem(&error)))?;
-            let result = handler(message).map_err(ActError::Failed)?;
-            let mut text =
-                serde_json::to_string(&result).map_err(|error| ActError::Failed(error.into()))?;
-            if text.contains('\n') {
-                // This is whitespace in a raw value, because strings escape line feeds. It would
-                // end the line in which the result is sent.
-                text = text.replace('\n', " ");
-            }
-            // Of all JSON values, only null begins with an `n`.
-            if !text.starts_with(['{', '[', 'n']) {
-                let problem = format!("{text} is neither an object, an array nor null");
-                return Err(ActError::InvalidResult(problem));
-            }
-            Ok(text)
+            (delivery.on_accepted)();
+            encode(&handler(message).map_err(ActError::Failed)?)
         };
-        Arc::new(Action { handler: Box::new(handler), parsed_bytes: parsed_bytes::<M> })
+        Action::new(Kind::Handler(Box::new(handler)), parsed_bytes::<M>, pools, config)
     }
 
-    /// Runs the handler with a message as JSON. A panic becomes the error of the call.
-    pub(crate) fn run(&self, message: &str, context: Context) -> Outcome {
-        match context.run(|| threads::caught(|| (self.handler)(message))) {
+    pub(crate) fn with_inboxes(
+        group: Arc<Group>,
+        pools: &Pools,
+        config: &ServiceConfig,
+    ) -> Arc<Action> {
+        Action::new(Kind::Inboxes(group), parsed_bytes::<Box<RawValue>>, pools, config)
+    }
+
+    fn new(
+        kind: Kind,
+        parsed_bytes: fn(&str) -> usize,
+        pools: &Pools,
+        config: &ServiceConfig,
+    ) -> Arc<Action> {
+        let pool = pools.add(config);
+        let waiters = pools.add(config);
+        Arc::new(Action { kind, pool, waiters, parsed_bytes, health: Arc::default() })
+    }
+}
+
+impl Drop for Action {
+    /// Ends the idle threads. Every task holds its action, so none is left.
+    fn drop(&mut self) {
+        self.pool.close();
+        self.waiters.close();
+    }
+}
+
+impl Target {
+    /// Runs the handler, or waits for the answer of an inbox. A panic becomes the error of the call.
+    pub(crate) fn run(&self, mut delivery: Delivery<'_>) -> Outcome {
+        let handler = match (&self.action.kind, &self.worker) {
+            (Kind::Handler(handler), _) => handler,
+            (Kind::Inboxes(_), Some(worker)) => return worker.handle_for_all(&mut delivery),
+            (Kind::Inboxes(group), None) => return group.handle(&mut delivery),
+        };
+        let context = delivery.context;
+        match context.run(|| threads::caught(|| handler(delivery))) {
             Ok(outcome) => outcome,
             Err(panic) => {
                 log::error!("a handler panicked: {panic}");
@@ -66,6 +128,22 @@ impl Action {
             }
         }
     }
+}
+
+/// Writes the result of a handler as one line of JSON.
+fn encode(result: &impl Serialize) -> Outcome {
+    let mut text = serde_json::to_string(result).map_err(|error| ActError::Failed(error.into()))?;
+    if text.contains('\n') {
+        // This is whitespace in a raw value, because strings escape line feeds. It would end the
+        // line in which the result is sent.
+        text = text.replace('\n', " ");
+    }
+    // Of all JSON values, only null begins with an `n`.
+    if !text.starts_with(['{', '[', 'n']) {
+        let problem = format!("{text} is neither an object, an array nor null");
+        return Err(ActError::InvalidResult(problem));
+    }
+    Ok(text)
 }
 
 /// The registered actions.
@@ -88,15 +166,31 @@ impl Actions {
     }
 
     /// Finds the action for a message. Patterns in `passed` count as missing.
-    pub(crate) fn find(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-    ) -> Option<(Pattern, Arc<Action>)> {
-        self.matcher
-            .lock()
-            .find(message, passed)
-            .map(|(pattern, action)| (pattern.clone(), action.clone()))
+    pub(crate) fn find(&self, message: &impl Compared, passed: &[Pattern]) -> Option<Target> {
+        let matcher = self.matcher.lock();
+        let (pattern, action) = matcher.find(message, passed)?;
+        Some(Target { pattern: pattern.clone(), action: action.clone(), worker: None })
+    }
+
+    /// Finds the receivers of a call to all: the most specific handler, and every inbox, each by
+    /// its most specific pattern. An inbox stands for a program, which gets the message once.
+    pub(crate) fn find_all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Target> {
+        let mut targets: Vec<Target> = Vec::new();
+        let mut skipped = passed.to_vec();
+        while let Some(Target { pattern, action, .. }) = self.find(message, &skipped) {
+            let workers = match &action.kind {
+                Kind::Handler(_) => vec![None],
+                Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),
+            };
+            for worker in workers {
+                if !targets.iter().any(|target| target.worker == worker) {
+                    let pattern = pattern.clone();
+                    targets.push(Target { pattern, action: action.clone(), worker });
+                }
+            }
+            skipped.push(pattern);
+        }
+        targets
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -120,25 +214,13 @@ impl Actions {
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
-    use serde_json::value::RawValue;
 
     use super::*;
-    use crate::context::Metadata;
-    use crate::message::Message;
-    use crate::pool::Pool;
-    use crate::sync;
 
     #[test]
     fn line_feeds_are_removed_from_raw_results() {
         let result = RawValue::from_string("{\n  \"a\": \"b\\nc\"\r\n}".to_owned()).unwrap();
-        let action = Action::new(move |_: Message| Ok(result.clone()));
-        let context = Context::new(
-            Metadata::default(),
-            sync::now(),
-            "a:1".parse().unwrap(),
-            &Pool::new(1, 1),
-        );
-        let text = action.run("{}", context).unwrap();
+        let text = encode(&result).unwrap();
         assert!(!text.contains('\n'), "{text:?}");
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), serde_json::json!({"a": "b\nc"}));
     }

@@ -9,9 +9,11 @@ use grapevine::support::{Readiness, whole_milliseconds};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use crate::actions::Delivery;
+use crate::config::with_time_to_answer;
 use crate::context::Context;
-use crate::error::Failure;
-use crate::lock::{Condvar, Mutex};
+use crate::error::{Failure, code};
+use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::sync::{self, Sender, bounded};
@@ -23,8 +25,8 @@ pub(crate) type Answer = Result<Box<RawValue>, Failure>;
 
 /// A call that waits in an [`Inbox`](crate::Inbox).
 ///
-/// With serde it has the fields `call` (the id), `pattern`, `message`, `timeout_ms`, `transaction`,
-/// and `custom` unless that is empty.
+/// With serde it has the fields `call` (the id), `pattern`, `message`, `timeout_ms`, `deadline_ms`
+/// (since 1970, by this host's clock), `transaction`, and `custom` unless that is empty.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct IncomingCall {
@@ -42,16 +44,19 @@ impl Serialize for IncomingCall {
             pattern: &'a Pattern,
             message: &'a RawValue,
             timeout_ms: u64,
+            deadline_ms: u64,
             transaction: &'a str,
             #[serde(skip_serializing_if = "Message::is_empty")]
             custom: Message,
         }
         let IncomingCall { message, context } = self;
+        let timeout_ms = whole_milliseconds(context.time_left());
         let form = Form {
             call: context.id(),
             pattern: context.pattern(),
             message,
-            timeout_ms: whole_milliseconds(context.time_left()),
+            timeout_ms,
+            deadline_ms: sync::wall_clock() + timeout_ms,
             transaction: context.transaction(),
             custom: context.custom(),
         };
@@ -59,11 +64,20 @@ impl Serialize for IncomingCall {
     }
 }
 
+/// What happens to a call for which an inbox has no room.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfFull {
+    Refuse,
+    Wait,
+}
+
 /// Each call waits on a thread of the service, so there are never more of them than threads.
 pub(crate) struct Queue {
+    /// The number of calls that may wait for each pattern.
     capacity: usize,
     calls: Mutex<Calls>,
     changed: Condvar,
+    has_room: Condvar,
     pub(crate) readiness: OnceLock<Arc<Readiness>>,
 }
 
@@ -72,6 +86,8 @@ struct Calls {
     unread: VecDeque<IncomingCall>,
     /// The calls without an answer, read or not.
     waiting: BTreeMap<u64, Waiting>,
+    /// The number of calls that wait for room.
+    blocked: usize,
     is_closed: bool,
     /// Whether the inbox serves no pattern. It refuses calls that were on their way to it.
     is_withdrawn: bool,
@@ -90,6 +106,7 @@ impl Queue {
             capacity,
             calls: Mutex::default(),
             changed: Condvar::new(),
+            has_room: Condvar::new(),
             readiness: OnceLock::new(),
         })
     }
@@ -101,60 +118,87 @@ impl Queue {
 
     pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
         self.calls.lock().is_withdrawn = is_withdrawn;
+        self.has_room.notify_all();
     }
 
     /// Queues a call, and waits for the answer.
     pub(crate) fn handle(
         &self,
-        message: &RawValue,
-        context: &Context,
+        delivery: &mut Delivery<'_>,
         timeout: Option<Duration>,
+        if_full: IfFull,
     ) -> Answer {
-        let timeout = context.time_left().min(timeout.unwrap_or(Duration::MAX));
-        let (sender, receiver) = bounded(1);
-        self.push(message, context, sender)?;
+        let context = delivery.context;
         // The program decides how many calls it runs at once. If unread calls held all workers, a
         // call that one of its handlers waits for could not reach it.
-        if let Ok(answer) = context.without_worker(|| receiver.recv_timeout(timeout)) {
-            return answer;
-        }
+        context.without_worker(|| {
+            let (sender, receiver) = bounded(1);
+            self.push(delivery, sender, if_full)?;
+            (delivery.on_accepted)();
+            let timeout = context.time_left().min(timeout.unwrap_or(Duration::MAX));
+            if let Ok(answer) = receiver.recv_timeout(timeout) {
+                return answer;
+            }
+            let failure = self.timeout_of(context, timeout);
+            self.answer(context.id(), Err(failure.clone()));
+            // The program may have answered meanwhile.
+            receiver.try_recv().unwrap_or(Err(failure))
+        })
+    }
+
+    /// Returns the error for a call without an answer. If it is still unread, it stays so.
+    fn timeout_of(&self, context: &Context, timeout: Duration) -> Failure {
         let pattern = context.pattern();
         let text = format!("the program that serves {pattern} did not answer within {timeout:?}");
-        let failure = Failure::new("action_timeout", text);
-        self.answer(context.id(), Err(failure.clone()));
-        // The program may have answered meanwhile.
-        receiver.try_recv().unwrap_or(Err(failure))
+        let failure = Failure::new(code::TIMED_OUT, text);
+        let mut calls = self.calls.lock();
+        let unread_before = calls.unread.len();
+        calls.unread.retain(|call| call.context.id() != context.id());
+        if calls.unread.len() < unread_before { failure.not_run() } else { failure }
     }
 
     /// Adds a call, unless the queue is closed or full.
     fn push(
         &self,
-        message: &RawValue,
-        context: &Context,
+        delivery: &Delivery<'_>,
         answer: Sender<Answer>,
+        if_full: IfFull,
     ) -> Result<(), Failure> {
-        let mut calls = self.calls.lock();
-        if calls.is_closed || calls.is_withdrawn {
-            return Err(gone_before());
-        }
-        // Handlers that wait for others do not count, or two services could block each other.
-        let busy = calls.waiting.values().filter(|call| !call.context.is_waiting()).count();
-        if busy >= self.capacity {
-            let text = format!("{busy} calls already wait for the program");
-            return Err(Failure::new("overloaded", text).not_run());
-        }
-        let unread_bytes: usize = calls.unread.iter().map(|call| call.message.get().len()).sum();
-        if unread_bytes > 0 && unread_bytes + message.get().len() > UNREAD_BYTES {
-            let text = "the program reads its calls too slowly";
-            return Err(Failure::new("overloaded", text).not_run());
-        }
-        let call = IncomingCall { message: message.to_owned(), context: context.clone() };
-        calls.unread.push_back(call);
+        let context = delivery.context;
+        let message = RawValue::from_string(delivery.message.to_owned())?;
+        let mut calls = self.wait_for_room(delivery, if_full)?;
+        calls.unread.push_back(IncomingCall { message, context: context.clone() });
         calls.waiting.insert(context.id(), Waiting { context: context.clone(), answer });
         self.signal(&calls);
         drop(calls);
         self.changed.notify_one();
         Ok(())
+    }
+
+    fn wait_for_room(
+        &self,
+        delivery: &Delivery<'_>,
+        if_full: IfFull,
+    ) -> Result<MutexGuard<'_, Calls>, Failure> {
+        let mut calls = self.calls.lock();
+        let mut give_up_at = None;
+        loop {
+            if calls.is_closed || calls.is_withdrawn {
+                return Err(gone_before());
+            }
+            let Some(problem) = calls.why_full(delivery, self.capacity) else { return Ok(calls) };
+            let now = sync::now();
+            let time_left = delivery.accept_by.saturating_duration_since(now);
+            let end = *give_up_at.get_or_insert(now + with_time_to_answer(time_left));
+            // The limit keeps one program that hangs from holding all threads of an action.
+            let may_wait = if_full == IfFull::Wait && calls.blocked < self.capacity && now < end;
+            if !may_wait {
+                return Err(Failure::new(code::OVERLOADED, problem).not_run());
+            }
+            calls.blocked += 1;
+            calls = self.has_room.wait_until(calls, end).guard;
+            calls.blocked -= 1;
+        }
     }
 
     pub(crate) fn next(&self, timeout: Duration) -> Result<IncomingCall, RecvTimeoutError> {
@@ -164,6 +208,10 @@ impl Queue {
             let next = calls.unread.pop_front();
             self.signal(&calls);
             if let Some(call) = next {
+                if call.context.time_left().is_zero() {
+                    // The thread of the call is about to report the timeout.
+                    continue;
+                }
                 calls.last_used = Some(sync::now());
                 return Ok(call);
             }
@@ -201,8 +249,9 @@ impl Queue {
     /// Refuses further calls, and ends those that wait. Returns whether there were any.
     pub(crate) fn close(&self) -> bool {
         let mut calls = self.calls.lock();
-        let Calls { unread, waiting, .. } =
-            std::mem::replace(&mut *calls, Calls { is_closed: true, ..Calls::default() });
+        calls.is_closed = true;
+        let unread = std::mem::take(&mut calls.unread);
+        let waiting = std::mem::take(&mut calls.waiting);
         self.signal(&calls);
         drop(calls);
         for (id, call) in &waiting {
@@ -218,14 +267,38 @@ impl Queue {
         self.signal(&self.calls.lock());
     }
 
-    /// Makes the descriptor readable exactly while `next` would not wait.
+    /// Wakes the calls that wait for room, and makes the descriptor readable exactly while `next`
+    /// would not wait.
     fn signal(&self, calls: &Calls) {
+        if calls.blocked > 0 {
+            self.has_room.notify_all();
+        }
         let Some(readiness) = self.readiness.get() else { return };
         if calls.unread.is_empty() && !calls.is_closed {
             readiness.clear();
         } else {
             readiness.set();
         }
+    }
+}
+
+impl Calls {
+    /// Returns why there is no room for a call, or `None` if there is.
+    fn why_full(&self, delivery: &Delivery<'_>, capacity: usize) -> Option<String> {
+        if self.waiting.len() >= capacity {
+            let pattern = delivery.context.pattern();
+            // Handlers that wait for others do not count, or two services could block each other.
+            let counts = |context: &&Context| context.pattern() == pattern && !context.is_waiting();
+            let busy = self.waiting.values().map(|call| &call.context).filter(counts).count();
+            if busy >= capacity {
+                return Some(format!("{busy} calls already wait for the program"));
+            }
+        }
+        let unread_bytes: usize = self.unread.iter().map(|call| call.message.get().len()).sum();
+        if unread_bytes > 0 && unread_bytes + delivery.message.len() > UNREAD_BYTES {
+            return Some("the program reads its calls too slowly".to_owned());
+        }
+        None
     }
 }
 
@@ -236,5 +309,5 @@ fn gone() -> Failure {
 
 pub(crate) fn gone_before() -> Failure {
     let text = "the program that serves this pattern has withdrawn it; the action was not run";
-    Failure::new("withdrawn", text).not_run()
+    Failure::new(code::WITHDRAWN, text).not_run()
 }

@@ -1,36 +1,37 @@
 //! Makes a call: runs a handler of this program, or sends the message to a provider. A call moves
 //! to the next provider if the first one cannot take it.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Name;
 use serde_json::Value;
 
-use crate::actions::Action;
-use crate::client::connection::{Mode, Reply};
-use crate::client::provider::Provider;
+use crate::actions::Target;
+use crate::client::connection::Reply;
+use crate::client::directory::Offer;
+use crate::client::provider::{Awaited, Provider};
+use crate::config::with_time_to_answer;
 use crate::context::{Context, Metadata};
-use crate::error::ActError;
-use crate::lock::Oneshot;
+use crate::error::{ActError, code};
+use crate::local::{LocalCall, Origin};
+use crate::outliers::{Health, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
-use crate::pool::Admission;
 use crate::seneca::json::Fields;
-use crate::seneca::{self, Outcome};
+use crate::seneca::{self, Mode, Outcome, WireError};
 use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
 
 /// The number of times that a call is repeated over a new connection to the same provider.
 const RECONNECTIONS: usize = 16;
-/// The number of connections that are opened at the same time, to send one message to all nodes.
-const OPENING: usize = 64;
 
 /// A call that is being made.
-pub(crate) struct Attempt<'a> {
-    pub(crate) shared: &'a Arc<Shared>,
+pub(crate) struct Attempt {
+    pub(crate) shared: Arc<Shared>,
     /// The message: a JSON object without directives.
     pub(crate) message: Arc<str>,
     pub(crate) metadata: Metadata,
@@ -49,22 +50,20 @@ pub(crate) struct Attempt<'a> {
 
 /// The place where an action runs: this program or a provider.
 enum Place {
-    Local(Pattern, Arc<Action>),
-    Remote(Arc<Provider>),
+    Local(Target),
+    Remote(Offer),
 }
 
 /// A place that may get a sharded call.
 struct Candidate {
     place: Place,
-    /// `false` for a provider in backoff.
-    is_ready: bool,
     /// The rendezvous hash of the place's name and the shard key.
     weight: u64,
 }
 
 /// The providers that were tried.
 #[derive(Default)]
-struct Tried {
+pub(super) struct Tried {
     /// The addresses that must not be tried again.
     excluded: Vec<String>,
     /// The addresses whose connection broke, perhaps due to a restart. They are tried once more if
@@ -75,27 +74,22 @@ struct Tried {
     /// The addresses that failed, each with its reason.
     problems: Vec<(String, String)>,
     reconnections: usize,
-    /// The last connection that was lost after the message had been sent.
+    /// The last error after which the action may have run.
     lost: Option<ActError>,
     /// The most specific refusal.
     refused: Option<ActError>,
 }
 
-impl Attempt<'_> {
+impl Attempt {
     pub(crate) fn make(&self) -> Outcome {
         self.within_service(|fields| self.try_all(fields))
     }
 
-    /// Sends the message to every node that has an action for it. Returns their number.
-    pub(crate) fn tell_all(&self) -> Result<usize, ActError> {
-        self.within_service(|fields| self.send_to_all(fields))
-    }
-
-    fn within_service<R>(
+    pub(super) fn within_service<R>(
         &self,
         call: impl FnOnce(&Fields<'_>) -> Result<R, ActError>,
     ) -> Result<R, ActError> {
-        let shared = self.shared;
+        let shared = &self.shared;
         if shared.is_closed() {
             return Err(ActError::Stopped);
         }
@@ -120,16 +114,15 @@ impl Attempt<'_> {
             if is_failover {
                 count(&self.shared.counters.failovers);
             }
-            match place {
-                Place::Local(own, action) => match self.run_local(own, action) {
-                    Err(error) if seneca::is_not_run(&error) => tried.refused_here(error),
-                    outcome => return outcome,
-                },
-                Place::Remote(provider) => {
-                    if let Some(result) = self.try_provider(fields, &provider, &mut tried)? {
-                        return Ok(result);
-                    }
-                }
+            let begun = sync::now();
+            let health = place.health();
+            let outcome = self.wait(|| match place {
+                Place::Local(target) => self.try_here(target, &mut tried),
+                Place::Remote(offer) => self.try_provider(fields, &offer.provider, &mut tried),
+            });
+            if let Some(outcome) = outcome.transpose() {
+                self.record(fields, &health, &outcome, begun);
+                return outcome.map_err(|error| tried.most_truthful(error));
             }
             if sync::now() >= self.deadline {
                 return Err(ActError::TimedOut { after: self.timeout });
@@ -139,70 +132,49 @@ impl Attempt<'_> {
         let error = tried.conclude(fields);
         if let ActError::NotFound { .. } = error
             && let Some(default) = &self.default
-            && self.mode == Mode::Ask
+            && self.mode == Mode::Act
         {
             return Ok(default.to_string());
         }
         Err(error)
     }
 
-    fn send_to_all(&self, fields: &Fields<'_>) -> Result<usize, ActError> {
-        let mut tried = Tried::default();
-        let mut reached = 0;
-        if let Some((own, action)) = self.own_action(fields) {
-            match self.run_local(own, action) {
-                Ok(_) => reached += 1,
-                Err(error) => tried.refused_here(error),
-            }
+    /// Tells outlier ejection how a call has ended.
+    fn record(&self, fields: &Fields<'_>, health: &Health, outcome: &Outcome, begun: Instant) {
+        // Calls to a chosen member say little about how it compares with the others.
+        if self.to.is_some() {
+            return;
         }
-        for providers in self.shared.directory.all(fields).chunks(OPENING) {
-            for provider in providers {
-                // The connections open at the same time.
-                provider.prepare();
-            }
-            for provider in providers {
-                if self.tell_provider(fields, provider, &mut tried) {
-                    reached += 1;
-                }
-            }
-        }
-        if reached == 0 {
-            return Err(tried.conclude(fields));
-        }
-        for (addr, problem) in &tried.problems {
-            log::debug!("a message to all nodes did not reach {addr}: {problem}");
-        }
-        Ok(reached)
-    }
-
-    /// Sends a message that is meant for all nodes to one of them. Returns whether it was sent.
-    fn tell_provider(
-        &self,
-        fields: &Fields<'_>,
-        provider: &Arc<Provider>,
-        tried: &mut Tried,
-    ) -> bool {
-        let mut sent = self.try_provider(fields, provider, tried);
-        // An idle connection may have broken.
-        let may_retry = matches!(sent, Ok(None)) && !tried.excluded.contains(&provider.addr);
-        if may_retry {
-            sent = self.try_provider(fields, provider, tried);
-        }
-        match sent {
-            Ok(result) => result.is_some(),
-            Err(error) => {
-                tried.problems.push((provider.addr.clone(), error.to_string()));
-                tried.note_refusal(error);
-                false
-            }
+        let Some(verdict) = Verdict::of(outcome) else { return };
+        let offers = || self.shared.directory.offers(fields, &self.metadata.passed);
+        let peers = || {
+            let Some((theirs, offers)) = offers() else { return Vec::new() };
+            let own = self.own_action(fields).filter(|own| self.is_offered_as(own, &theirs));
+            let own = own.map(|own| own.action.health.clone());
+            offers.into_iter().map(|offer| offer.health).chain(own).collect()
+        };
+        if health.record(verdict, begun, sync::now(), peers)
+            && let Some((pattern, offers)) = offers()
+        {
+            count(&self.shared.counters.ejections);
+            let offer = offers.iter().find(|offer| std::ptr::eq(&*offer.health, health));
+            let name = offer.map_or_else(|| self.shared.node.name(), |it| it.provider.name.clone());
+            log::warn!(
+                "{name} fails or hangs far more often than the other providers of {pattern}, so it \
+                 is ejected until a call to it succeeds"
+            );
         }
     }
 
-    /// Finds the action of this program for the message, except those that have passed it on.
-    fn own_action(&self, fields: &Fields<'_>) -> Option<(Pattern, Arc<Action>)> {
+    /// Finds the action of this program for the message.
+    fn own_action(&self, fields: &Fields<'_>) -> Option<Target> {
+        self.shared.actions.find(fields, &self.skipped_here())
+    }
+
+    /// Returns the patterns of this program's actions that have passed the call on.
+    pub(super) fn skipped_here(&self) -> Vec<Pattern> {
         let Metadata { passed, passed_here, .. } = &self.metadata;
-        let skipped = [passed.as_slice(), passed_here.as_slice()].concat();
-        self.shared.actions.find(fields, &skipped)
+        [passed.as_slice(), passed_here.as_slice()].concat()
     }
 
     /// Returns the next place to try. Providers whose connection broke come last.
@@ -234,38 +206,43 @@ impl Attempt<'_> {
             None => self.shared.node.member(name.clone())?.peer,
         };
         if peer == self.shared.node.addr() {
-            let (own, action) = self.own_action(fields)?;
-            return tried.local_place(own, action);
+            return tried.local_place(self.own_action(fields)?);
         }
         let provider = self.shared.directory.at(peer, fields)?;
         if excluded.contains(&provider.addr) {
             return None;
         }
-        Some(Place::Remote(provider))
+        Some(Place::Remote(Offer { provider, health: Arc::default() }))
     }
 
     /// Returns a place that has the most specific pattern for the message.
     fn best_place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
-        if let Some((own, action)) = self.own_action(fields)
-            && !self.prefers_provider(fields, &own, tried)
-        {
-            return tried.local_place(own, action);
-        }
-        self.shared.directory.choose(fields, &self.metadata.passed, excluded).map(Place::Remote)
-    }
-
-    /// Returns whether the call goes to another node although this program has the action `own`.
-    fn prefers_provider(&self, fields: &Fields<'_>, own: &Pattern, tried: &Tried) -> bool {
-        let Some((theirs, _)) = self.shared.directory.offers(fields, &self.metadata.passed) else {
-            return false;
+        let directory = &self.shared.directory;
+        let passed = &self.metadata.passed;
+        let choose = |own| directory.choose(fields, passed, excluded, own).map(Place::Remote);
+        let Some(own) = self.own_action(fields) else { return choose(None) };
+        let Some((theirs, _)) = directory.offers(fields, passed) else {
+            return tried.local_place(own);
         };
-        // With `pins`, other nodes may know the same action by another pattern.
-        let is_same_action = theirs == *own || self.shared.offered_as(own).contains(&theirs);
-        if is_same_action { tried.is_refused_here } else { is_better(&theirs, own, fields) }
+        if !self.is_offered_as(&own, &theirs) {
+            let is_theirs_better = is_better(&theirs, &own.pattern, fields);
+            return if is_theirs_better { choose(None) } else { tried.local_place(own) };
+        }
+        if tried.is_refused_here {
+            return choose(None);
+        }
+        let health = own.action.health.clone();
+        choose(Some(&health)).or(Some(Place::Local(own)))
     }
 
-    /// Returns the place with the highest weight for the key. Providers in backoff are used only if
-    /// there are no others.
+    /// Returns whether an action of this program is the one that other nodes offer as `theirs`.
+    fn is_offered_as(&self, own: &Target, theirs: &Pattern) -> bool {
+        // With `pins`, other nodes may know the same action by another pattern.
+        own.pattern == *theirs || self.shared.offered_as(&own.pattern).contains(theirs)
+    }
+
+    /// Returns the place with the highest weight for the key. Providers that hang or are in backoff
+    /// are used only if there are no others.
     fn shard_place(
         &self,
         fields: &Fields<'_>,
@@ -275,39 +252,35 @@ impl Attempt<'_> {
     ) -> Option<Place> {
         let here = self.own_action(fields);
         let offers = self.shared.directory.offers(fields, &self.metadata.passed);
-        let Some((theirs, providers)) = offers else {
-            let (own, action) = here?;
-            return tried.local_place(own, action);
+        let Some((theirs, offers)) = offers else {
+            return tried.local_place(here?);
         };
-        let now = sync::now();
         let mut candidates = Vec::new();
-        for provider in providers {
-            if !excluded.contains(&provider.addr) {
-                candidates.push(Candidate {
-                    is_ready: provider.backoff(now).is_zero(),
-                    weight: provider.name.weight(key),
-                    place: Place::Remote(provider),
-                });
+        for offer in offers {
+            if !excluded.contains(&offer.provider.addr) {
+                let weight = offer.provider.name.weight(key);
+                candidates.push(Candidate { place: Place::Remote(offer), weight });
             }
         }
         // All nodes must choose the same place for a key, so an action of this program is a
         // candidate only if other nodes can call it.
-        if let Some((own, action)) = here
+        if let Some(own) = here
             && self.shared.addr.is_some()
-            && let Some(ours) = self.offered(fields, &own)
+            && let Some(ours) = self.offered(fields, &own.pattern)
         {
             if ours != theirs && is_better(&ours, &theirs, fields) {
-                return tried.local_place(own, action);
+                return tried.local_place(own);
             }
             if ours == theirs
-                && let Some(place) = tried.local_place(own, action)
+                && let Some(place) = tried.local_place(own)
             {
-                let weight = self.shared.node.name().weight(key);
-                candidates.push(Candidate { place, is_ready: true, weight });
+                candidates.push(Candidate { place, weight: self.shared.node.name().weight(key) });
             }
         }
-        let best = candidates.into_iter().max_by_key(|it| (it.is_ready, it.weight))?;
-        Some(best.place)
+        candidates.sort_by_key(|candidate| Reverse(candidate.weight));
+        let now = sync::now();
+        let first_ready = candidates.iter().position(|candidate| candidate.place.takes_shard(now));
+        candidates.into_iter().nth(first_ready.unwrap_or(0)).map(|candidate| candidate.place)
     }
 
     /// Returns the pattern by which other nodes would send this message to the action `own`.
@@ -321,22 +294,25 @@ impl Attempt<'_> {
     }
 
     /// Sends the call to a provider. Returns `None` if another provider should be tried.
-    fn try_provider(
+    pub(super) fn try_provider(
         &self,
         fields: &Fields<'_>,
         provider: &Arc<Provider>,
         tried: &mut Tried,
     ) -> Result<Option<String>, ActError> {
         let addr = provider.addr.clone();
-        let call = || provider.call(self.deadline, self.mode, self.idempotent, || self.request());
-        match self.wait(call) {
+        match provider.call(self.deadline, self.awaited_from(provider), || self.request(provider)) {
             Reply::Result(result) => return Ok(Some(result)),
             Reply::Error(error) => {
                 let is_not_run = error.is_not_run(fields);
                 let may_fail_over = is_not_run || (self.idempotent && error.may_be_repeated());
-                let error = error.into_error(is_not_run, &addr, self.timeout, self.message.len());
+                let error = self.error_of(error, fields, provider);
                 if !may_fail_over {
                     return Err(error);
+                }
+                if !is_not_run {
+                    // If the call fails in the end, its error must not say that nothing has run.
+                    tried.lost = Some(error.clone());
                 }
                 tried.refused(addr, error);
             }
@@ -364,67 +340,110 @@ impl Attempt<'_> {
         Ok(None)
     }
 
+    /// Converts the error that a provider has sent.
+    pub(super) fn error_of(
+        &self,
+        error: WireError,
+        fields: &Fields<'_>,
+        provider: &Provider,
+    ) -> ActError {
+        let is_not_run = error.is_not_run(fields);
+        error.into_error(is_not_run, &provider.addr, self.timeout, self.message.len())
+    }
+
+    fn awaited_from(&self, provider: &Provider) -> Awaited {
+        if self.mode.is_tell() && provider.peer.is_none() {
+            Awaited::Nothing
+        } else if self.idempotent {
+            Awaited::IdempotentAnswer
+        } else {
+            Awaited::Answer
+        }
+    }
+
     /// Writes the request, with the time that is left now.
-    fn request(&self) -> String {
+    fn request(&self, provider: &Provider) -> String {
         let now = sync::now();
-        let time_left = match self.mode {
-            Mode::Ask => self.deadline.saturating_duration_since(now),
-            // The caller doesn't wait, so the provider gets the whole timeout, however long it took
-            // to connect.
-            Mode::Tell => self.timeout,
+        let time_left = self.deadline.saturating_duration_since(now);
+        let (mode, timeout) = match provider.peer {
+            None if self.mode.is_tell() => (None, self.timeout),
+            None => (Some(Mode::Act), time_left),
+            // If one handler hangs, the answers of the others still have to arrive in time.
+            Some(_) if self.mode.is_for_all() => (Some(self.mode), with_time_to_answer(time_left)),
+            Some(_) => (Some(self.mode), time_left),
         };
         let sent = self.shared.milliseconds(now);
-        let sync = self.mode == Mode::Ask;
-        seneca::request(&self.shared.instance, sent, sync, time_left, &self.metadata, &self.message)
+        seneca::request(&self.shared.instance, sent, mode, timeout, &self.metadata, &self.message)
     }
 
     /// Waits for a result. If a handler makes the call, another handler may run meanwhile.
-    fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
+    pub(super) fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
         match &self.context {
             Some(context) => context.wait(wait),
             None => wait(),
         }
     }
 
-    /// Runs a handler of this program on a thread of the pool, so that the call can time out.
-    fn run_local(&self, own: Pattern, action: Arc<Action>) -> Outcome {
-        let pool = &self.shared.pool;
-        let deadline = self.deadline;
-        let reply = Oneshot::new();
-        let answer = reply.clone();
-        let message = self.message.clone();
-        let context = Context::new(self.metadata.clone(), deadline, own, pool);
-        let pending = Pending::begin(self.shared);
-        let task = move |admission| match admission {
-            Admission::Refused => answer.give(Err(pending.shared.overloaded())),
-            // After the deadline, the caller already has its error.
-            Admission::Granted if sync::now() > deadline => {}
-            Admission::Granted => answer.give(action.run(&message, context)),
-        };
-        if self.mode == Mode::Tell {
-            pool.run(task);
-            // The pool refuses work before `run` returns.
-            return match reply.take() {
-                Some(Err(error @ ActError::Overloaded { .. })) => Err(error),
-                _ => Ok("null".to_owned()),
-            };
-        }
-        // The caller counts as waiting before the task starts. Otherwise both would count as busy.
-        let result = self.wait(|| {
-            match self.context {
-                Some(_) => pool.run_first(task),
-                None => pool.run(task),
+    /// Gives the call to an action of this program. Returns `None` if a provider should be tried.
+    fn try_here(&self, target: Target, tried: &mut Tried) -> Result<Option<String>, ActError> {
+        match self.local_call().start(target).wait() {
+            Err(error) if seneca::is_not_run(&error) => {
+                tried.refused_here(error);
+                Ok(None)
             }
-            reply.wait_until(deadline)
-        });
-        result.unwrap_or(Err(ActError::TimedOut { after: self.timeout }))
+            // The worker that had the call is gone.
+            Err(error) if self.idempotent && error.code() == code::CONNECTION_LOST => {
+                tried.lost_here(error);
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+
+    pub(super) fn local_call(&self) -> LocalCall<'_> {
+        LocalCall {
+            shared: &self.shared,
+            message: &self.message,
+            metadata: &self.metadata,
+            mode: self.mode,
+            timeout: self.timeout,
+            deadline: self.deadline,
+            origin: if self.context.is_some() { Origin::Handler } else { Origin::Application },
+        }
+    }
+}
+
+impl Place {
+    fn health(&self) -> Arc<Health> {
+        match self {
+            Place::Local(target) => target.action.health.clone(),
+            Place::Remote(offer) => offer.health.clone(),
+        }
+    }
+
+    fn takes_shard(&self, now: Instant) -> bool {
+        let is_in_backoff = match self {
+            Place::Local(_) => false,
+            Place::Remote(offer) => !offer.provider.backoff(now).is_zero(),
+        };
+        !is_in_backoff && self.health().takes_shard(now)
     }
 }
 
 impl Tried {
+    pub(super) fn has_excluded(&self, provider: &Provider) -> bool {
+        self.excluded.contains(&provider.addr)
+    }
+
     /// Returns this program as the place for the call, unless it has already refused the call.
-    fn local_place(&self, own: Pattern, action: Arc<Action>) -> Option<Place> {
-        if self.is_refused_here { None } else { Some(Place::Local(own, action)) }
+    fn local_place(&self, target: Target) -> Option<Place> {
+        if self.is_refused_here { None } else { Some(Place::Local(target)) }
+    }
+
+    /// Allows one more attempt in this program, which may have other workers.
+    fn lost_here(&mut self, error: ActError) {
+        self.is_refused_here = self.lost.is_some();
+        self.lost = Some(error);
     }
 
     fn unreachable(&mut self, addr: String, problem: String) {
@@ -466,8 +485,13 @@ impl Tried {
         }
     }
 
+    /// Keeps the last attempt from saying that nothing has run, if an earlier one may have.
+    fn most_truthful(self, error: ActError) -> ActError {
+        self.lost.filter(|_| error.is_not_run()).unwrap_or(error)
+    }
+
     /// Returns the most specific error.
-    fn conclude(self, fields: &Fields<'_>) -> ActError {
+    pub(super) fn conclude(self, fields: &Fields<'_>) -> ActError {
         if let Some(lost) = self.lost {
             return lost;
         }

@@ -1,5 +1,6 @@
 //! Calls with their own settings.
 
+mod all;
 mod attempt;
 
 use std::fmt;
@@ -12,16 +13,16 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::call::attempt::Attempt;
-use crate::client::connection::Mode;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
-use crate::error::ActError;
+use crate::error::{ActError, Failure, code};
 use crate::message::{IntoMessage, Message, kind_of};
-use crate::seneca::json;
-use crate::seneca::random_name;
+use crate::seneca::{Mode, json, random_name};
 use crate::shared::Shared;
 use crate::stats::count;
 use crate::sync;
+
+pub use all::Answer;
 
 /// A call with its own settings. [`Service::call`](crate::Service::call) creates it.
 ///
@@ -68,8 +69,11 @@ pub struct CallOptions {
     pub custom: Option<grapevine::Value>,
     /// [`Call::prior`].
     pub prior: bool,
+    /// [`Call::detached`].
+    pub detached: bool,
     /// [`Call::context`], by the [id](Context::id) of a call that waits in an
-    /// [`Inbox`](crate::Inbox). If that call has ended, this one has no context.
+    /// [`Inbox`](crate::Inbox). If that call has ended, this one times out at once, unless it is
+    /// detached.
     pub for_call: Option<u64>,
 }
 
@@ -148,8 +152,18 @@ impl<'a> Call<'a> {
     /// Sets the time that the call may take. If the message has a `timeout$` in milliseconds, the
     /// shorter one counts. Default:
     /// [`ServiceConfig::timeout`](crate::ServiceConfig::timeout).
+    ///
+    /// Inside a handler, the call gets no more time than the handler's own caller has left, unless
+    /// it is [detached](Call::detached).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = Some(timeout);
+        self
+    }
+
+    /// Frees the call from the deadline of the handler that makes it, for work that should go on
+    /// even if that handler's caller has given up. It keeps the transaction and the custom data.
+    pub fn detached(mut self) -> Self {
+        self.options.detached = true;
         self
     }
 
@@ -253,12 +267,8 @@ impl<'a> Call<'a> {
     pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
         let shared = self.shared;
         let begun = sync::now();
-        let outcome = self.prepare(Mode::Ask, begun).and_then(|attempt| attempt.make());
-        let result = outcome.and_then(|result| {
-            json::check(&result).map_err(ActError::InvalidResult)?;
-            serde_json::from_str(&result)
-                .map_err(|error| ActError::InvalidResult(error.to_string()))
-        });
+        let outcome = self.prepare(Mode::Act, begun).and_then(|attempt| attempt.make());
+        let result = outcome.and_then(|result| decode(&result));
         shared.counters.call_time.add(sync::now() - begun);
         count(&shared.counters.calls);
         if result.is_err() {
@@ -267,40 +277,70 @@ impl<'a> Call<'a> {
         result
     }
 
-    /// Makes the call without waiting for a result.
+    /// Calls every handler for the message, and returns the answer of each, like `serf query`.
+    ///
+    /// That includes the handlers of this program, and each worker behind an agent. The call returns
+    /// when all have answered, or at its deadline. A handler that hangs, or a member that can't be
+    /// reached, has an error as its answer.
+    ///
+    /// ```
+    /// # use grapevine_service::Service;
+    /// # let service = Service::builder().start()?;
+    /// use serde_json::{Value, json};
+    ///
+    /// service.add("cmd:version", |_: Value| Ok(json!({"version": "1.4"})))?;
+    /// for answer in service.call("cmd:version").send_all::<Value>()? {
+    ///     match answer.result {
+    ///         Ok(result) => println!("{} runs {}", answer.name, result["version"]),
+    ///         Err(error) => println!("{} failed: {error}", answer.name),
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     ///
     /// # Errors
-    /// [`ActError::NotFound`], [`ActError::Unreachable`], [`ActError::Overloaded`],
-    /// [`ActError::InvalidMessage`], [`ActError::MessageTooLarge`], [`ActError::TimedOut`] and
-    /// [`ActError::Stopped`]. The message was not sent then.
+    /// [`ActError::NotFound`] if there is no handler, [`ActError::Stopped`], and
+    /// [`ActError::InvalidMessage`], also for a call with [`Call::shard`] or [`Call::to`].
+    pub fn send_all<R: DeserializeOwned>(self) -> Result<Vec<Answer<R>>, ActError> {
+        let mut answers = Vec::new();
+        for Answer { peer, name, result } in all::gather(self.prepare(Mode::ActAll, sync::now())?)?
+        {
+            answers.push(Answer { peer, name, result: result.and_then(|result| decode(&result)) });
+        }
+        Ok(answers)
+    }
+
+    /// Sends the message, and waits only until a handler has accepted it: the handler has started,
+    /// or the message is in its [inbox](crate::Inbox). So a sender can't outrun its receivers.
+    ///
+    /// The timeout covers only this wait. An accepted message has ten minutes to run. A service
+    /// outside of the cluster can't confirm a message, so it counts as accepted once it is sent.
+    ///
+    /// # Errors
+    /// The same as for [`Call::send`], except for those of the handler.
     pub fn tell(self) -> Result<(), ActError> {
         self.prepare(Mode::Tell, sync::now())?.make()?;
         Ok(())
     }
 
-    /// Sends the message to every node that has an action for it, this one included, and does not
-    /// wait for results. Returns the number of nodes. Seneca calls this the model `observe`.
-    ///
-    /// Nodes that cannot be reached are left out. [`Call::shard`] and [`Call::to`] are refused.
+    /// Like [`Call::tell`], but for every handler that [`Call::send_all`] would call. Returns their
+    /// number. Seneca calls this the model `observe`.
     ///
     /// # Errors
-    /// [`ActError::NotFound`] if no node has an action, and the errors of [`Call::tell`] if the
-    /// message reached none of them.
+    /// The same as for [`Call::send_all`], and the error of one handler if none has accepted the
+    /// message. If only some have, it fails as [`ActError::Failed`] with the code `incomplete`. Its
+    /// details have the number `sent`, and a list `failed` with an [`Answer`] for each of the rest.
     pub fn tell_all(self) -> Result<usize, ActError> {
-        let attempt = self.prepare(Mode::Tell, sync::now())?;
-        if attempt.shard.is_some() || attempt.to.is_some() {
-            let problem = "`tell_all` sends to every provider, so it takes no `shard` or `to`";
-            return Err(ActError::InvalidMessage(problem.to_owned()));
-        }
-        attempt.tell_all()
+        all::count_accepted(all::gather(self.prepare(Mode::TellAll, sync::now())?)?)
     }
 
     /// Combines the options with the directives in the message, which are its keys that end in `$`.
-    fn prepare(self, mode: Mode, begun: Instant) -> Result<Attempt<'a>, ActError> {
+    fn prepare(self, mode: Mode, begun: Instant) -> Result<Attempt, ActError> {
         let Call { shared, message, mut options, default, custom, context } = self;
         let mut message = message?;
         options.take_directives(&message)?;
         let timeout = options.timeout.unwrap_or(shared.config.timeout).min(LONGEST);
+        let timeout = timeout.min(inherited_timeout(&options, context.as_ref())?);
         let default = default.or_else(|| message.remove("default$"));
         if let Some(default) = &default {
             check_default(default)?;
@@ -322,7 +362,7 @@ impl<'a> Call<'a> {
         let message = serde_json::to_string(&message)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
         Ok(Attempt {
-            shared,
+            shared: shared.clone(),
             message: message.into(),
             metadata,
             context,
@@ -335,6 +375,28 @@ impl<'a> Call<'a> {
             default,
         })
     }
+}
+
+/// Returns the most time that a call gets because a handler makes it.
+fn inherited_timeout(
+    options: &CallOptions,
+    context: Option<&Context>,
+) -> Result<Duration, ActError> {
+    let is_nested = context.is_some() || options.for_call.is_some();
+    if options.detached || !is_nested {
+        return Ok(LONGEST);
+    }
+    let time_left = context.map(Context::time_left).filter(|time| !time.is_zero());
+    time_left.ok_or_else(|| {
+        let text = "the call was not made, because the call that it is part of has already ended; \
+                    make it `detached` if it should run anyway";
+        ActError::Failed(Failure::new(code::TIMED_OUT, text).received(true))
+    })
+}
+
+fn decode<R: DeserializeOwned>(result: &str) -> Result<R, ActError> {
+    json::check(result).map_err(ActError::InvalidResult)?;
+    serde_json::from_str(result).map_err(|error| ActError::InvalidResult(error.to_string()))
 }
 
 fn check_default(default: &Value) -> Result<(), ActError> {

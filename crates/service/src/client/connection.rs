@@ -35,15 +35,6 @@ const NAME_DIGITS: usize = 4;
 /// The length of the beginning of a request, up to the first half of its id.
 pub(crate) const ID_BYTES: usize = r#"{"id":""#.len() + NAME_DIGITS + DIGITS;
 
-/// Whether a caller waits for the result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// The caller waits.
-    Ask,
-    /// The caller only sends the message.
-    Tell,
-}
-
 pub(crate) struct Connection {
     outbox: Arc<Outbox>,
     /// The prefix of all ids of this connection.

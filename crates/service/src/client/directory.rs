@@ -17,6 +17,7 @@ use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::message::Message;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
+use crate::outliers::{self, Health};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -108,9 +109,44 @@ pub(crate) struct Directory {
 
 struct State {
     closed: bool,
-    matcher: Matcher<Vec<Arc<Provider>>>,
+    matcher: Matcher<Vec<Offer>>,
     known: BTreeMap<Source, Known>,
     rng: Rng,
+}
+
+/// A provider of one pattern.
+#[derive(Clone)]
+pub(crate) struct Offer {
+    pub(crate) provider: Arc<Provider>,
+    pub(crate) health: Arc<Health>,
+}
+
+/// The provider that gets a call.
+#[derive(Clone, Copy)]
+enum Candidate<'a> {
+    /// This program.
+    Own(&'a Health),
+    Remote(&'a Offer),
+}
+
+impl<'a> Candidate<'a> {
+    fn health(&self) -> &Health {
+        match self {
+            Candidate::Own(health) => health,
+            Candidate::Remote(offer) => &offer.health,
+        }
+    }
+
+    fn is_remote_and_near(&self) -> bool {
+        self.offer().is_some_and(|offer| offer.provider.is_near)
+    }
+
+    fn offer(self) -> Option<&'a Offer> {
+        match self {
+            Candidate::Own(_) => None,
+            Candidate::Remote(offer) => Some(offer),
+        }
+    }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -138,10 +174,11 @@ impl Known {
 impl State {
     fn insert(&mut self, source: Source, known: Known) {
         for pattern in &known.info.patterns {
+            let offer = Offer { provider: known.provider.clone(), health: Arc::default() };
             match self.matcher.get_mut(pattern) {
-                Some(providers) => providers.push(known.provider.clone()),
+                Some(offers) => offers.push(offer),
                 None => {
-                    self.matcher.insert(pattern.clone(), vec![known.provider.clone()]);
+                    self.matcher.insert(pattern.clone(), vec![offer]);
                 }
             }
         }
@@ -151,9 +188,9 @@ impl State {
     fn remove(&mut self, source: &Source) -> Option<Known> {
         let known = self.known.remove(source)?;
         for pattern in &known.info.patterns {
-            let Some(providers) = self.matcher.get_mut(pattern) else { continue };
-            providers.retain(|provider| !Arc::ptr_eq(provider, &known.provider));
-            if providers.is_empty() {
+            let Some(offers) = self.matcher.get_mut(pattern) else { continue };
+            offers.retain(|offer| !Arc::ptr_eq(&offer.provider, &known.provider));
+            if offers.is_empty() {
                 self.matcher.remove(pattern);
             }
         }
@@ -267,15 +304,17 @@ impl Directory {
         };
         let name = entry.name;
         let value = entry.value;
-        let member = Location { name: name.clone(), is_near };
-        if let Some(known) = state.known.get_mut(&source)
+        let member = Location { peer, name: name.clone(), is_near };
+        if let Some(known) = state.known.get(&source)
             && known.value.as_ref() == Some(&value)
             && known.provider.runs_on(&member)
         {
-            // A new generation is a new process, so the backoff ends.
-            if known.generation != generation {
-                known.generation = generation;
+            // A new generation is a new process, so it starts with a clean record.
+            if known.generation != generation
+                && let Some(known) = state.remove(&source)
+            {
                 known.provider.reset_backoff();
+                state.insert(source, Known { generation, ..known });
             }
             return;
         }
@@ -328,30 +367,42 @@ impl Directory {
     }
 
     /// Chooses a provider for a message: of two random ones, the one with fewer calls in flight.
-    /// Providers at `excluded` are left out. Providers in backoff are used only if there are no
-    /// others, and so are those in other zones. Patterns in `passed` count as missing.
+    ///
+    /// Providers at `excluded` are left out, and patterns in `passed` count as missing. Providers
+    /// that are ejected or in backoff are used only if there are no others, and those in other zones
+    /// only if the local ones do badly.
+    ///
+    /// `own` is the health of this program's action, if it has the same one. It comes before all
+    /// others, and the result is `None` if it gets the call.
     pub(crate) fn choose(
         &self,
         message: &impl Compared,
         passed: &[Pattern],
         excluded: &[String],
-    ) -> Option<Arc<Provider>> {
+        own: Option<&Health>,
+    ) -> Option<Offer> {
         let mut state = self.state.lock();
         let now = sync::now();
         let State { matcher, rng, .. } = &mut *state;
-        let (_, providers) = matcher.find(message, passed)?;
-        let candidates = || providers.iter().filter(|provider| !excluded.contains(&provider.addr));
-        let mut best: Vec<_> =
-            candidates().filter(|provider| provider.backoff(now).is_zero()).collect();
-        if best.is_empty() {
-            return candidates().min_by_key(|provider| provider.backoff(now)).cloned();
+        let (_, offers) = matcher.find(message, passed)?;
+        let untried = || offers.iter().filter(|offer| !excluded.contains(&offer.provider.addr));
+        let ready = untried().filter(|offer| offer.provider.backoff(now).is_zero());
+        let mut candidates: Vec<_> = ready.map(Candidate::Remote).collect();
+        candidates.extend(own.map(Candidate::Own));
+        if candidates.is_empty() {
+            return untried().min_by_key(|offer| offer.provider.backoff(now)).cloned();
         }
-        if self.common.config.prefer_zone && best.iter().any(|provider| provider.is_preferred()) {
-            best.retain(|provider| provider.is_preferred());
+        outliers::prefer(&mut candidates, Candidate::health, |it| it.offer().is_none(), now);
+        if self.common.config.prefer_zone && candidates.iter().any(Candidate::is_remote_and_near) {
+            let is_near = |it: &Candidate<'_>| it.offer().is_none_or(|it| it.provider.is_near);
+            outliers::prefer(&mut candidates, Candidate::health, is_near, now);
         }
-        let (first, second) = draw_two(rng, best.len());
-        let drawn = [best[first], best[second]];
-        drawn.into_iter().min_by_key(|provider| provider.in_flight()).cloned()
+        outliers::remove_ejected(&mut candidates, Candidate::health, now);
+        let (first, second) = draw_two(rng, candidates.len());
+        // This program has no count of calls in flight, so it gets the call if it is drawn first.
+        let first = candidates[first].offer()?;
+        let second = candidates[second].offer().unwrap_or(first);
+        [first, second].into_iter().min_by_key(|offer| offer.provider.in_flight()).cloned()
     }
 
     /// Returns the pattern by which a message would be sent, and its providers.
@@ -359,7 +410,7 @@ impl Directory {
         &self,
         message: &impl Compared,
         passed: &[Pattern],
-    ) -> Option<(Pattern, Vec<Arc<Provider>>)> {
+    ) -> Option<(Pattern, Vec<Offer>)> {
         let state = self.state.lock();
         state.matcher.find(message, passed).map(|(pattern, all)| (pattern.clone(), all.clone()))
     }
@@ -373,10 +424,14 @@ impl Directory {
     }
 
     /// Returns every provider that has an action for a message.
-    pub(crate) fn all(&self, message: &impl Compared) -> Vec<Arc<Provider>> {
+    pub(crate) fn all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Arc<Provider>> {
         let state = self.state.lock();
-        let matching = state.matcher.iter().filter(|(pattern, _)| pattern.matches_fields(message));
-        let mut providers: Vec<_> = matching.flat_map(|(_, providers)| providers.clone()).collect();
+        let mut providers = Vec::new();
+        for (pattern, offers) in state.matcher.iter() {
+            if pattern.matches_fields(message) && !passed.contains(pattern) {
+                providers.extend(offers.iter().map(|offer| offer.provider.clone()));
+            }
+        }
         providers.sort_by(|a, b| a.addr.cmp(&b.addr));
         providers.dedup_by(|a, b| a.addr == b.addr);
         providers
@@ -426,6 +481,13 @@ impl Directory {
             self.state.lock().known.values().map(|known| known.provider.clone()).collect();
         let mut stats: Vec<_> = providers.iter().map(|provider| provider.stats()).collect();
         stats.sort_by(|a, b| a.addr.cmp(&b.addr));
+        for (pattern, offers) in self.state.lock().matcher.iter() {
+            for offer in offers.iter().filter(|offer| offer.health.is_ejected()) {
+                if let Some(stats) = stats.iter_mut().find(|it| it.addr == offer.provider.addr) {
+                    stats.ejected.push(pattern.clone());
+                }
+            }
+        }
         stats
     }
 

@@ -5,18 +5,16 @@ use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Name;
+use grapevine::{Name, PeerAddr};
 
-use crate::client::connection::{Common, Connection, ID_BYTES, Mode, Reply, Retired};
+use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
 use crate::lock::{Condvar, Mutex};
 use crate::stats::{ProviderStats, count, read};
-use crate::sync::{self, AtomicU64, Ordering};
+use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
 use crate::threads;
 
 /// A connection with this many calls in flight is busy. Another one is opened, up to the limit.
 const BUSY: usize = 32;
-/// After this many timeouts in a row, a provider is no longer preferred for its zone.
-const MAX_TIMEOUTS: u64 = 3;
 /// The pause after a failed attempt to open an additional connection.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(1);
 /// The number of attempts for which a call waits, if each connection ends at once or the keys keep
@@ -34,26 +32,36 @@ pub(crate) struct Provider {
     pub(crate) addr: String,
     /// The name of its node, or else its address. It decides the shards.
     pub(crate) name: Name,
-    /// Whether it is a node of the cluster.
-    is_member: bool,
+    /// Its node. `None` for a service outside of the cluster.
+    pub(crate) peer: Option<PeerAddr>,
     /// Whether it is in the zone of this node.
-    is_near: bool,
+    pub(crate) is_near: bool,
+    is_withdrawn: AtomicBool,
     common: Arc<Common>,
     connections: Mutex<Connections>,
     /// Notified when an attempt to open a connection ends, and when the provider is retired.
     opened: Condvar,
-    health: Mutex<Health>,
+    backoff: Mutex<Backoff>,
     calls: AtomicU64,
     unanswered: AtomicU64,
-    /// The number of calls in a row that have timed out, here or at the provider.
-    timeouts: AtomicU64,
     in_flight: AtomicU64,
 }
 
 /// The member that a provider runs on.
 pub(crate) struct Location {
+    pub(crate) peer: PeerAddr,
     pub(crate) name: Name,
     pub(crate) is_near: bool,
+}
+
+/// What a request waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// Seneca can't confirm that it has accepted a message.
+    Nothing,
+    Answer,
+    /// An answer to a call that may run twice. It stops waiting when the provider's node fails.
+    IdempotentAnswer,
 }
 
 /// The connections to a provider.
@@ -76,10 +84,10 @@ struct Loaded {
 }
 
 #[derive(Default)]
-struct Health {
+struct Backoff {
     /// The number of failures since the last answer.
     failures: usize,
-    backoff_until: Option<Instant>,
+    until: Option<Instant>,
 }
 
 impl Provider {
@@ -87,7 +95,8 @@ impl Provider {
         Provider {
             addr: addr.to_owned(),
             name: member.map_or_else(|| addr.into(), |member| member.name.clone()),
-            is_member: member.is_some(),
+            peer: member.map(|member| member.peer),
+            is_withdrawn: AtomicBool::new(false),
             is_near: member.is_some_and(|member| member.is_near),
             common: common.clone(),
             connections: Mutex::new(Connections {
@@ -98,10 +107,9 @@ impl Provider {
                 enough_until: None,
             }),
             opened: Condvar::new(),
-            health: Mutex::default(),
+            backoff: Mutex::default(),
             calls: AtomicU64::new(0),
             unanswered: AtomicU64::new(0),
-            timeouts: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
         }
     }
@@ -111,18 +119,17 @@ impl Provider {
         self.name == member.name && self.is_near == member.is_near
     }
 
-    /// Sends a request, and waits for the answer if `mode` says so. `write` creates the request
-    /// once there is a connection.
+    /// Sends a request, and waits for its answer. `write` creates the request once there is a
+    /// connection.
     pub(crate) fn call(
         self: &Arc<Self>,
         deadline: Instant,
-        mode: Mode,
-        may_be_repeated: bool,
+        awaited: Awaited,
         write: impl FnOnce() -> String,
     ) -> Reply {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let reply = match self.connection(deadline) {
-            Ok(connection) => self.send(&connection, deadline, mode, may_be_repeated, &write()),
+            Ok(connection) => self.send(&connection, deadline, awaited, &write()),
             Err(reply) => {
                 if let Reply::Unreachable(_) = reply {
                     count(&self.unanswered);
@@ -138,8 +145,7 @@ impl Provider {
         &self,
         connection: &Connection,
         deadline: Instant,
-        mode: Mode,
-        may_be_repeated: bool,
+        awaited: Awaited,
         request: &str,
     ) -> Reply {
         // The line feed doesn't count.
@@ -148,55 +154,26 @@ impl Provider {
             return Reply::TooLong(len);
         }
         count(&self.calls);
-        let reply = match mode {
-            Mode::Ask => connection.call(deadline, may_be_repeated, request),
-            Mode::Tell => connection.tell(request),
-        };
-        self.record(&reply, mode);
+        if awaited == Awaited::Nothing {
+            return connection.tell(request);
+        }
+        let reply = connection.call(deadline, awaited == Awaited::IdempotentAnswer, request);
+        self.record(&reply);
         reply
     }
 
-    /// Whether it is in the zone of this node, and answers in time. One that doesn't still gets a
-    /// share of the calls, so it can recover.
-    pub(crate) fn is_preferred(&self) -> bool {
-        self.is_near && read(&self.timeouts) < MAX_TIMEOUTS
-    }
-
-    /// Updates the counters and the backoff with the outcome of a call.
-    fn record(&self, reply: &Reply, mode: Mode) {
+    /// Updates the counters and the backoff with the outcome of a call. The backoff is about the
+    /// process and the path to it. Handlers that fail or hang are left to outlier ejection.
+    fn record(&self, reply: &Reply) {
         match reply {
-            // This only says that the message was sent.
-            Reply::Result(_) if mode == Mode::Tell => {}
-            Reply::Error(error) if error.says_timeout() => {
-                count(&self.timeouts);
-                self.reset_backoff();
-            }
-            Reply::Result(_) | Reply::Error(_) => {
-                self.timeouts.store(0, Ordering::Relaxed);
-                self.reset_backoff();
-            }
-            Reply::Dropped(_) => self.reset_backoff(),
-            // The provider may only be slow, so it gets no backoff.
-            Reply::TimedOut => {
-                count(&self.timeouts);
+            Reply::Result(_) | Reply::Error(_) | Reply::Dropped(_) => self.reset_backoff(),
+            Reply::TimedOut => count(&self.unanswered),
+            Reply::Silence | Reply::Lost(_) => {
                 count(&self.unanswered);
-            }
-            Reply::Silence => {
-                count(&self.timeouts);
-                count(&self.unanswered);
-                self.health.lock().fail();
-            }
-            Reply::Lost(_) => {
-                count(&self.unanswered);
-                self.health.lock().fail();
+                self.backoff.lock().fail();
             }
             Reply::NotSent(_) | Reply::Unreachable(_) | Reply::Reconnect | Reply::TooLong(_) => {}
         }
-    }
-
-    /// Opens a connection if there is none, without waiting for it.
-    pub(crate) fn prepare(self: &Arc<Self>) {
-        let _ = self.connection(sync::now());
     }
 
     /// Returns the connection with the fewest calls in flight. If there is none, or all are busy,
@@ -268,7 +245,7 @@ impl Provider {
                 connections.problem = Some(describe(&error));
                 connections.enough_until = Some(sync::now() + BETWEEN_ATTEMPTS);
                 if !has_others {
-                    self.health.lock().fail();
+                    self.backoff.lock().fail();
                 }
             }
         }
@@ -280,7 +257,7 @@ impl Provider {
         let mut problem =
             io::Error::new(io::ErrorKind::NotFound, "the hostname does not resolve to an address");
         for addr in self.addr.to_socket_addrs()? {
-            match Connection::open(addr, self.is_member, &self.common) {
+            match Connection::open(addr, self.peer.is_some(), &self.common) {
                 Ok(connection) => return Ok(connection),
                 Err(error) => problem = error,
             }
@@ -295,21 +272,26 @@ impl Provider {
 
     /// Returns the remaining backoff; zero if there is none.
     pub(crate) fn backoff(&self, now: Instant) -> Duration {
-        let until = self.health.lock().backoff_until;
+        let until = self.backoff.lock().until;
         until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
     }
 
     /// Ends the backoff, because the provider has answered, returned, or publishes other actions.
     pub(crate) fn reset_backoff(&self) {
-        *self.health.lock() = Health::default();
+        *self.backoff.lock() = Backoff::default();
     }
 
     /// Stops using the provider. Calls in flight may still be answered. If its node is gone, those
     /// that may be repeated move to another provider.
     pub(crate) fn retire(&self, reason: Retired) {
+        self.is_withdrawn.store(reason == Retired::Withdrawn, Ordering::SeqCst);
         for connection in self.take_all() {
             connection.retire(reason);
         }
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Ordering::SeqCst)
     }
 
     /// Returns whether a request is still being sent.
@@ -340,6 +322,7 @@ impl Provider {
             in_flight: usize::try_from(self.in_flight()).unwrap_or(usize::MAX),
             connections: open.filter(|connection| connection.load().is_some()).count(),
             backoff: self.backoff(sync::now()),
+            ejected: Vec::new(),
         }
     }
 }
@@ -350,17 +333,17 @@ impl Connections {
     }
 }
 
-impl Health {
+impl Backoff {
     /// Begins a backoff, longer after each failure.
     fn fail(&mut self) {
         let now = sync::now();
         // Calls that fail together count as one failure.
-        if self.backoff_until.is_some_and(|until| until > now) {
+        if self.until.is_some_and(|until| until > now) {
             return;
         }
         let seconds = BACKOFFS.get(self.failures).copied().map(Duration::from_secs);
         self.failures += 1;
-        self.backoff_until = Some(now + seconds.unwrap_or(LONGEST_BACKOFF));
+        self.until = Some(now + seconds.unwrap_or(LONGEST_BACKOFF));
     }
 }
 

@@ -80,6 +80,11 @@ impl Reservation {
             timed_out = waited.timed_out;
         }
     }
+
+    /// Moves all reserved memory to a new reservation.
+    pub(crate) fn split_off(&mut self) -> Reservation {
+        Reservation { budget: self.budget.clone(), bytes: std::mem::take(&mut self.bytes) }
+    }
 }
 
 impl Drop for Reservation {

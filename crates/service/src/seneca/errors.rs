@@ -128,11 +128,6 @@ impl WireError {
         text_at(self.error.get("orig")?, "code")
     }
 
-    /// Returns whether the action did not end in time.
-    pub(crate) fn says_timeout(&self) -> bool {
-        self.code() == Some(code::TIMED_OUT)
-    }
-
     /// Returns whether no action was run because the connection must not be used anymore.
     pub(crate) fn says_reconnect(&self) -> bool {
         self.is_not_run && self.code() == Some(code::RECONNECT)

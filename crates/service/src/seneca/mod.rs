@@ -7,6 +7,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::context::Metadata;
 use crate::error::{ActError, code};
@@ -44,11 +45,50 @@ pub(crate) fn random_name() -> String {
     name
 }
 
+/// Who gets a message, and what its sender waits for. Seneca only knows `Act`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// One handler returns a result.
+    Act,
+    /// One handler accepts the message.
+    Tell,
+    /// Every handler returns a result.
+    ActAll,
+    /// Every handler accepts the message.
+    TellAll,
+}
+
+impl Mode {
+    pub(crate) fn is_tell(self) -> bool {
+        matches!(self, Mode::Tell | Mode::TellAll)
+    }
+
+    pub(crate) fn is_for_all(self) -> bool {
+        matches!(self, Mode::ActAll | Mode::TellAll)
+    }
+
+    /// Returns the value of the field `mode` as JSON. `Act` goes without the field.
+    fn as_json(self) -> Option<&'static str> {
+        match self {
+            Mode::Act => None,
+            Mode::Tell => Some(r#""tell""#),
+            Mode::ActAll => Some(r#""act_all""#),
+            Mode::TellAll => Some(r#""tell_all""#),
+        }
+    }
+
+    fn from_json(json: Option<&str>) -> Option<Mode> {
+        let all = [Mode::Act, Mode::Tell, Mode::ActAll, Mode::TellAll];
+        all.into_iter().find(|mode| mode.as_json() == json)
+    }
+}
+
 /// A received request.
 pub(crate) struct Request<'a> {
     pub(crate) envelope: Envelope<'a>,
     /// Whether the caller waits for an answer.
     pub(crate) sync: bool,
+    pub(crate) mode: Mode,
     /// The timeout of the caller, if it sent one.
     pub(crate) timeout: Option<Duration>,
     /// The caller's clock when it sent the request, in milliseconds.
@@ -197,12 +237,16 @@ impl<'a> Request<'a> {
         let Some(act) = line.get("act") else {
             return refuse("no_data", "`act`, the message, is missing");
         };
+        let Some(mode) = Mode::from_json(line.get("mode")) else {
+            return refuse("invalid_mode", "`mode` must be \"tell\", \"act_all\" or \"tell_all\"");
+        };
         let number = |text: Option<&str>| serde_json::from_str::<f64>(text?).ok();
         let timeout = number(line.get("timeout"))
             .and_then(|timeout| Duration::try_from_secs_f64(timeout / 1_000.0).ok());
         Ok(Request {
             envelope,
             sync: envelope.sync != Some("false"),
+            mode,
             timeout,
             sent: number(envelope.client_sent),
             act,
@@ -234,17 +278,18 @@ impl<'a> Request<'a> {
 }
 
 /// Returns a request without the beginning of its id, which [`with_id`] adds. `now` is in
-/// milliseconds since 1970, `sync` tells whether the caller waits for an answer, and `act` is the
+/// milliseconds since 1970, `mode` is `None` if the caller wants no answer at all, and `act` is the
 /// message as a JSON object.
 pub(crate) fn request(
     instance: &str,
     now: u64,
-    sync: bool,
+    mode: Option<Mode>,
     timeout: Duration,
     metadata: &Metadata,
     act: &str,
 ) -> String {
     let Metadata { transaction, custom, passed, .. } = metadata;
+    let sync = mode.is_some();
     // Round up, because a timeout of 0 ms would already have passed.
     let timeout = timeout.as_micros().div_ceil(1_000);
     let mut line = String::with_capacity(act.len() + 2 * instance.len() + 256);
@@ -252,6 +297,9 @@ pub(crate) fn request(
     push(&mut line, &[r#"","track":[""#, instance]);
     // Writing to a string does not fail.
     let _ = write!(line, r#""],"time":{{"client_sent":{now}}},"sync":{sync},"timeout":{timeout}"#);
+    if let Some(mode) = mode.and_then(Mode::as_json) {
+        push(&mut line, &[r#","mode":"#, mode]);
+    }
     if !passed.is_empty() {
         // Serializing strings does not fail.
         let passed = serde_json::to_string(passed).unwrap_or_default();
@@ -291,6 +339,34 @@ pub(crate) fn answer(head: &str, now: u64, outcome: &Outcome) -> Vec<u8> {
         Err(error) => {
             finish(head, now, r#","error":"#, &Value::from(errors::sent(error)).to_string())
         }
+    }
+}
+
+/// Returns the result of a call to all: a list with one item for each handler, which has the fields
+/// `res`, `error` and `not_run` of a response.
+pub(crate) fn write_outcomes(outcomes: &[Outcome]) -> String {
+    let write = |outcome: &Outcome| match outcome {
+        Ok(result) => format!(r#"{{"res":{result}}}"#),
+        Err(error) => {
+            let sent = Value::from(errors::sent(error));
+            format!(r#"{{"not_run":{},"error":{sent}}}"#, is_not_run(error))
+        }
+    };
+    let items: Vec<String> = outcomes.iter().map(write).collect();
+    format!("[{}]", items.join(","))
+}
+
+/// Reads what [`write_outcomes`] wrote.
+pub(crate) fn read_outcomes(result: &str) -> Result<Vec<Result<&str, WireError>>, String> {
+    let items: Vec<&RawValue> = serde_json::from_str(result).map_err(|error| error.to_string())?;
+    items.into_iter().map(|item| Ok(outcome_in(&Fields::read_unchecked(item.get())?))).collect()
+}
+
+fn outcome_in<'a>(response: &Fields<'a>) -> Result<&'a str, WireError> {
+    let is_not_run = response.get("not_run") == Some("true");
+    match response.get("error") {
+        Some(error) => Err(WireError::read(error, is_not_run)),
+        None => Ok(response.get("res").unwrap_or("null")),
     }
 }
 
@@ -353,9 +429,9 @@ pub(crate) enum NoResponse {
 impl<'a> Response<'a> {
     pub(crate) fn read(line: &'a [u8]) -> Result<Response<'a>, NoResponse> {
         let line = read_line(line).map_err(NoResponse::Junk)?;
-        let is_not_run = line.get("not_run") == Some("true");
-        let error = line.get("error").map(|error| WireError::read(error, is_not_run));
+        let outcome = outcome_in(&line);
         let Some(id) = line.get("id").and_then(unquoted) else {
+            let error = outcome.err();
             if error.as_ref().is_some_and(WireError::says_reconnect) {
                 return Err(NoResponse::Reconnect);
             }
@@ -367,10 +443,6 @@ impl<'a> Response<'a> {
         if line.get("kind") != Some("\"res\"") {
             return Err(NoResponse::Junk("`kind` is not \"res\"".to_owned()));
         }
-        let outcome = match error {
-            Some(error) => Err(error),
-            None => Ok(line.get("res").unwrap_or("null")),
-        };
         Ok(Response { id, outcome })
     }
 

@@ -4,18 +4,19 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crate::actions::Action;
+use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
 use crate::config::LONGEST;
-use crate::context::Context;
+use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
+use crate::local::{self, LocalCall, Origin};
 use crate::net::budget::Reservation;
 use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
 use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, LineRefused, Lines};
 use crate::net::outbox::Unsent;
-use crate::pool::Admission;
-use crate::seneca::{self, Envelope, Request};
+use crate::pool::{Admission, Task};
+use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::Caller;
 use crate::shared::{Pending, Shared};
@@ -218,7 +219,12 @@ impl<'a> Requests<'a> {
         if !shared.is_open_to_others(&fields) {
             return Err(not_found());
         }
-        let (own, action) = shared.actions.find(&fields, &metadata.passed).ok_or_else(not_found)?;
+        let targets = if request.mode.is_for_all() {
+            shared.actions.find_all(&fields, &metadata.passed)
+        } else {
+            Vec::from_iter(shared.actions.find(&fields, &metadata.passed))
+        };
+        let action = targets.first().ok_or_else(not_found)?.action.clone();
         let message = fields.without_directives();
         let Some(reservation) = Reservation::take(&shared.budget, message.len()) else {
             shared.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
@@ -229,6 +235,8 @@ impl<'a> Requests<'a> {
             return Ok(());
         }
         caller.begin();
+        let pool = if request.mode == Mode::Act { &action.pool } else { &action.waiters }.clone();
+        let bytes = message.len();
         let job = Job {
             key,
             head,
@@ -237,12 +245,14 @@ impl<'a> Requests<'a> {
             deadline,
             action,
             message: message.into(),
-            context: Context::new(metadata, deadline, own, &shared.pool),
+            mode: request.mode,
+            targets,
+            metadata,
             caller: Arc::downgrade(caller),
             pending: Pending::begin(shared),
             reservation,
         };
-        shared.pool.run(move |admission| job.run(admission));
+        pool.run(Task::new(deadline, bytes, move |admission| job.run(admission)));
         Ok(())
     }
 
@@ -290,9 +300,12 @@ struct Job {
     sync: bool,
     received: Instant,
     deadline: Instant,
+    /// The action with the most specific pattern.
     action: Arc<Action>,
-    message: String,
-    context: Context,
+    message: Arc<str>,
+    mode: Mode,
+    targets: Vec<Target>,
+    metadata: Metadata,
     /// Weak, so that a closed connection frees its descriptor.
     caller: Weak<Caller>,
     pending: Pending,
@@ -305,7 +318,7 @@ impl Job {
         let shared = self.pending.shared.clone();
         let ready = self.prepare(admission, &shared);
         let was_run = ready.is_ok();
-        let outcome = ready.and_then(|()| self.action.run(&self.message, self.context.clone()));
+        let outcome = ready.and_then(|()| self.deliver(&shared));
         if outcome.is_err() {
             count(&shared.counters.request_errors);
         }
@@ -326,25 +339,61 @@ impl Job {
         caller.finish();
     }
 
+    fn deliver(&mut self, shared: &Arc<Shared>) -> Outcome {
+        let targets = std::mem::take(&mut self.targets);
+        let metadata = std::mem::take(&mut self.metadata);
+        if let (Mode::Act, [target]) = (self.mode, targets.as_slice()) {
+            let pattern = target.pattern.clone();
+            return target.run(Delivery {
+                message: &self.message,
+                context: &Context::new(metadata, self.deadline, pattern, &self.action.pool),
+                accept_by: self.deadline,
+                on_accepted: &mut || {},
+            });
+        }
+        // The handlers run on other threads, and may go on after the answer.
+        let call = LocalCall {
+            shared,
+            message: &self.message,
+            metadata: &metadata,
+            mode: self.mode,
+            timeout: self.deadline - self.received,
+            deadline: self.deadline,
+            origin: Origin::Remote { _memory: Arc::new(self.reservation.split_off()) },
+        };
+        let mut started: Vec<_> = targets.into_iter().map(|target| call.start(target)).collect();
+        self.action.waiters.wait(|| {
+            if self.mode == Mode::Tell
+                && let Some(only) = started.pop()
+            {
+                return only.wait();
+            }
+            Ok(seneca::write_outcomes(&local::wait_for_all(started)))
+        })
+    }
+
     /// Checks that the handler should run, and reserves the memory for its parsed message.
     fn prepare(&mut self, admission: Admission, shared: &Shared) -> Result<(), ActError> {
         if admission == Admission::Refused {
             return Err(shared.overloaded());
         }
-        if sync::now() > self.deadline {
+        if admission == Admission::Granted {
+            let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
+            if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
+                shared.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
+                return Err(shared.overloaded());
+            }
+        }
+        // Waiting for memory takes time, so this check comes last.
+        if sync::now() >= self.deadline {
             count(&shared.counters.requests_expired);
             return Err(ActError::TimedOut { after: self.deadline - self.received });
-        }
-        let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
-        if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
-            shared.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
-            return Err(shared.overloaded());
         }
         Ok(())
     }
 
     /// Returns the line with the outcome, or with an error if the outcome is too long to send.
-    fn answer(&self, outcome: &seneca::Outcome, now: Instant, shared: &Shared) -> Vec<u8> {
+    fn answer(&self, outcome: &Outcome, now: Instant, shared: &Shared) -> Vec<u8> {
         let now = shared.milliseconds(now);
         let answer = seneca::answer(&self.head, now, outcome);
         // The line feed doesn't count.
@@ -368,13 +417,16 @@ impl Job {
         shared: &Shared,
     ) {
         let bytes = self.message.len() + answer.len();
-        if admission == Admission::Refused && shared.is_closed() {
-            // The service was closed, usually by this thread, so don't wait.
+        let is_closing = admission == Admission::Refused && shared.is_closed();
+        if is_closing || admission == Admission::Expired {
+            // This may be the thread of another caller, or the one that closes the service.
             caller.outbox.send_or_close_by(answer, sync::now());
         } else if admission == Admission::Granted && self.reservation.resize(bytes, Duration::ZERO)
         {
             // There is memory for this answer, so other handlers may run meanwhile.
-            shared.pool.wait(|| caller.outbox.send_or_close(answer));
+            let Action { pool, waiters, .. } = &*self.action;
+            let pool = if self.mode == Mode::Act { pool } else { waiters };
+            pool.wait(|| caller.outbox.send_or_close(answer));
         } else {
             caller.outbox.send_or_close(answer);
         }

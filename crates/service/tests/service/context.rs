@@ -1,8 +1,9 @@
 //! The context of a call: custom data, the transaction ID, and the actions that passed it on.
 
 use std::thread;
+use std::time::Duration;
 
-use grapevine_service::{ActError, Context, Failure, Service};
+use grapevine_service::{ActError, CallOptions, Context, Failure, Service};
 use serde_json::{Value, json};
 
 use crate::harness::{
@@ -121,6 +122,33 @@ fn a_program_without_a_listener_can_wrap_a_remote_action() {
     finds(&caller, "price:1");
     wraps(&caller, "price:1", "cache");
     assert_eq!(by(&caller.act::<Value>("price:1").unwrap()), "cache shop");
+    caller.close();
+}
+
+#[test]
+fn a_nested_call_inherits_the_deadline_unless_it_is_detached() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let time_left = |_: Value| Ok([Context::current().unwrap().time_left().as_secs()]);
+    provider.add("inner:1", time_left).unwrap();
+    finds(&caller, "inner:1");
+    let inner = caller.clone();
+    let outer = move |_: Value| {
+        let call = || inner.call("inner:1").timeout(Duration::from_secs(600));
+        let [inherited]: [u64; 1] = call().send()?;
+        let [detached]: [u64; 1] = call().detached().send()?;
+        Ok([inherited, detached])
+    };
+    caller.add("outer:1", outer).unwrap();
+    let [inherited, detached]: [u64; 2] =
+        caller.call("outer:1").timeout(Duration::from_secs(60)).send().unwrap();
+    assert!(inherited < 60 && detached > 500, "{inherited} s, {detached} s");
+
+    let mut options = CallOptions::default();
+    options.for_call = Some(7);
+    let ended = caller.call("inner:1").options(options.clone()).send::<Value>().unwrap_err();
+    assert_eq!((ended.code(), ended.is_not_run()), ("action_timeout", true));
+    caller.call("inner:1").options(options).detached().send::<Value>().unwrap();
     caller.close();
 }
 

@@ -193,25 +193,17 @@ fn an_action_that_exceeds_the_limits_of_advertisements_is_refused() {
 fn expired_remote_calls_are_not_run() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server().workers(1));
-    let gate = Gate::new(&provider, "slow:1");
-    let runs = Arc::new(AtomicUsize::new(0));
-    let counted = runs.clone();
-    provider
-        .add("count:1", move |_: Value| Ok(json!({"n": counted.fetch_add(1, Ordering::SeqCst)})))
-        .unwrap();
-    finds(&caller, "count:1");
-    thread::scope(|scope| {
-        let slow = scope.spawn(|| caller.act::<Value>("slow:1"));
-        gate.begun();
-        let late = caller.act::<Value>("count:1,timeout$:200");
-        assert!(matches!(late, Err(ActError::TimedOut { .. })), "{late:?}");
-        until("it waits", || provider.stats().queue == 1);
-        thread::sleep(ms(201)); // The provider counts from the arrival.
-        gate.open();
-        assert!(slow.join().unwrap().is_ok());
-    });
+    let gate = Gate::new(&provider, "a:1");
+    finds(&caller, "a:1");
+    caller.call("a:1,n:1").tell().unwrap();
+    gate.begun();
+    let late = caller.act::<Value>("a:1,n:2,timeout$:200");
+    assert!(matches!(late, Err(ActError::TimedOut { .. })), "{late:?}");
+    until("it waits", || provider.stats().queue == 1);
+    thread::sleep(ms(201)); // The provider counts from the arrival.
+    gate.let_one_end();
     until("it was dropped", || provider.stats().requests_expired == 1);
-    assert_eq!(runs.load(Ordering::SeqCst), 0);
+    assert_eq!(gate.more_begun(), 0);
 }
 
 /// The destructor of a handler is user code, which must not run under a lock of the service.
@@ -241,23 +233,14 @@ fn a_handler_that_is_dropped_may_use_the_service() {
 fn expired_local_calls_are_not_run() {
     let _others = with_others();
     let service = first(Service::builder().workers(1));
-    let gate = Gate::new(&service, "slow:1");
-    let runs = Arc::new(AtomicUsize::new(0));
-    let counted = runs.clone();
-    service
-        .add("count:1", move |_: Value| {
-            Ok(json!({"before": counted.fetch_add(1, Ordering::SeqCst)}))
-        })
-        .unwrap();
-    thread::scope(|scope| {
-        let running = scope.spawn(|| service.act::<Value>("slow:1"));
-        gate.begun();
-        let late = service.act::<Value>("count:1,timeout$:20");
-        assert_eq!(late, Err(ActError::TimedOut { after: ms(20) }));
-        gate.open();
-        assert!(running.join().unwrap().is_ok());
-    });
-    assert_eq!(service.act::<Value>("count:1").unwrap(), json!({"before": 0}));
+    let gate = Gate::new(&service, "a:1");
+    service.call("a:1,n:1").tell().unwrap();
+    gate.begun();
+    let late = service.act::<Value>("a:1,n:2,timeout$:20");
+    assert_eq!(late, Err(ActError::TimedOut { after: ms(20) }));
+    gate.let_one_end();
+    service.call("a:1,n:3").tell().unwrap();
+    assert_eq!(gate.begun()["n"], 3);
 }
 
 /// Handlers can read how long their caller still waits, for local, remote and nested calls.

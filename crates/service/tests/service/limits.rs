@@ -364,12 +364,15 @@ fn waiting_requests_use_no_more_memory_than_allowed() {
     send(0, json!(0));
     gate.begun();
     // Each request has 9,000 bytes, and would take ten times as much when parsed.
-    (1..=5).for_each(|n| send(n, json!(vec![json!({}); 3_000])));
+    (1..=3).for_each(|n| send(n, json!(vec![json!({}); 3_000])));
     let refusal = client.line().unwrap();
-    assert_eq!((&refusal["id"], code(&refusal)), (&json!("x/5"), "overloaded"));
-    assert_eq!(service.stats().queue, 4);
+    assert_eq!((&refusal["id"], code(&refusal)), (&json!("x/3"), "overloaded"));
+    assert_eq!(service.stats().queue, 2);
+    // Half of the memory is left for other actions.
+    echo(&service, "b:1", "");
+    assert!(client.act("y/1", &json!({"b": 1, "text": "x".repeat(9_000)}))["res"].is_object());
     gate.open();
-    for n in 0..5 {
+    for n in 0..3 {
         let answer = client.line().unwrap();
         assert_eq!(answer["id"], format!("x/{n}"), "{answer}");
     }

@@ -367,12 +367,13 @@ fn message_to_all_is_valid_at_each_provider() {
     let caller = first(Service::builder());
     let Some(unresponsive) = Unresponsive::start() else { return };
     let later = Fake::start(|_| true);
-    // Messages are sent in the order of the addresses, and letters follow digits.
+    // Providers are listed in the order of their addresses, and letters follow digits.
     let later_addr = later.addr().replace("127.0.0.1", "localhost");
     for addr in [unresponsive.addr(), later_addr] {
         caller.client(&addr, "a:1").unwrap();
     }
-    assert_eq!(caller.call("a:1").timeout(ms(5_000)).tell_all(), Ok(1));
+    let error = caller.call("a:1").timeout(ms(5_000)).tell_all().unwrap_err();
+    assert_eq!((error.code(), &error.details().unwrap()["sent"]), ("incomplete", &json!(1)));
     until("it arrives", || !later.requests().is_empty());
     assert_eq!(later.requests()[0]["timeout"], 5_000);
 }

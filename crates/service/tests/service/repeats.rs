@@ -98,24 +98,25 @@ fn requests_repeated_during_the_run_get_the_same_answer() {
 fn expired_requests_may_run_when_they_are_repeated() {
     let _others = with_others();
     let service = first(server().workers(1));
-    let (gate, runs) = (Gate::new(&service, "slow:1"), counter(&service));
+    let gate = Gate::new(&service, "a:1");
     let (mut one, mut other) = (Client::of(&service), Client::of(&service));
-    one.send(&request("x/0", &json!({"slow": 1})));
+    one.send(&request("x/0", &json!({"a": 1})));
     gate.begun();
-    let mut line = request("x/1", &json!({"count": 1}));
+    let mut line = request("x/1", &json!({"a": 1}));
     line["timeout"] = json!(1_000);
     one.send(&line);
     until("it waits", || service.stats().queue == 1);
     other.send(&line);
     until("all have come", || service.stats().requests == 3);
     thread::sleep(ms(1_000)); // The timeout of the request.
-    gate.open();
+    gate.let_one_end();
     assert!(one.line().unwrap()["res"].is_object());
     assert_eq!(one.line().unwrap()["error"]["code"], "action_timeout");
     assert_eq!(other.line().unwrap()["error"]["code"], "action_timeout");
-    assert_eq!(runs.load(Ordering::SeqCst), 0);
+    assert_eq!(gate.more_begun(), 0);
+    gate.open();
     line["timeout"] = json!(60_000);
-    assert_eq!(other.ask(&line)["res"]["run"], 0);
+    assert!(other.ask(&line)["res"].is_object());
 }
 
 /// A client that reconnects often waits on its latest connection, so that one must get the answer.

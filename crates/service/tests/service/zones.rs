@@ -95,7 +95,10 @@ fn call_that_an_overloaded_zone_refuses_goes_to_another() {
     finds_offers(&caller, "cmd:who", 2);
     caller.call("cmd:who").tell().unwrap();
     gate.begun();
-    caller.call("cmd:who").tell().unwrap();
-    assert_eq!(by(&caller.act::<Value>("cmd:who").unwrap()), "b1");
-    gate.open();
+    std::thread::scope(|scope| {
+        scope.spawn(|| caller.call("cmd:who").tell().unwrap());
+        until("its queue is full", || near.stats().queue == 1);
+        assert_eq!(by(&caller.act::<Value>("cmd:who").unwrap()), "b1");
+        gate.open();
+    });
 }

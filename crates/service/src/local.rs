@@ -1,0 +1,143 @@
+//! Runs the actions of this program on their threads, for its own calls and for calls to all.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::actions::{Delivery, Target};
+use crate::context::{Context, Metadata};
+use crate::error::{ActError, code};
+use crate::lock::Oneshot;
+use crate::net::budget::Reservation;
+use crate::pool::{Admission, Task};
+use crate::seneca::{Mode, Outcome};
+use crate::shared::{Pending, Shared};
+use crate::stats::count;
+use crate::sync;
+
+/// The time that a message has to run once a handler has accepted it. Its sender doesn't wait, so
+/// this only keeps a handler that hangs from holding its place for good.
+const MESSAGE_TIME: Duration = Duration::from_secs(600);
+
+/// A call of handlers in this program.
+pub(crate) struct LocalCall<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) message: &'a Arc<str>,
+    pub(crate) metadata: &'a Metadata,
+    pub(crate) mode: Mode,
+    pub(crate) timeout: Duration,
+    pub(crate) deadline: Instant,
+    pub(crate) origin: Origin,
+}
+
+#[derive(Clone)]
+pub(crate) enum Origin {
+    Application,
+    /// A handler waits for the call, so it goes before the others.
+    Handler,
+    /// Another node. The message counts toward the memory budget until all handlers are done.
+    Remote {
+        _memory: Arc<Reservation>,
+    },
+}
+
+/// A call that one handler is about to get.
+pub(crate) struct Started {
+    outcome: Arc<Oneshot<Outcome>>,
+    timeout: Duration,
+    deadline: Instant,
+}
+
+impl LocalCall<'_> {
+    /// Queues the call for a handler.
+    pub(crate) fn start(&self, target: Target) -> Started {
+        let pool = target.action.pool.clone();
+        let outcome = Oneshot::new();
+        let ends_at = if self.mode.is_tell() { sync::now() + MESSAGE_TIME } else { self.deadline };
+        let job = Job {
+            context: Context::new(self.metadata.clone(), ends_at, target.pattern.clone(), &pool),
+            target,
+            message: self.message.clone(),
+            mode: self.mode,
+            deadline: self.deadline,
+            origin: self.origin.clone(),
+            outcome: outcome.clone(),
+            pending: Pending::begin(self.shared),
+        };
+        let task =
+            Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
+        match self.origin {
+            Origin::Handler => pool.run_first(task),
+            Origin::Application | Origin::Remote { .. } => pool.run(task),
+        }
+        Started { outcome, timeout: self.timeout, deadline: self.deadline }
+    }
+}
+
+impl Started {
+    /// Waits for the result of a call, or until a message is accepted.
+    pub(crate) fn wait(self) -> Outcome {
+        let outcome = self.outcome.wait_until(self.deadline);
+        outcome.unwrap_or(Err(ActError::TimedOut { after: self.timeout }))
+    }
+}
+
+/// Waits for the outcomes of a call to all. Handlers that were withdrawn meanwhile are left out.
+pub(crate) fn wait_for_all(started: Vec<Started>) -> Vec<Outcome> {
+    let is_withdrawn = |error: &ActError| error.code() == code::WITHDRAWN && error.is_not_run();
+    let outcomes = started.into_iter().map(Started::wait);
+    outcomes.filter(|outcome| !outcome.as_ref().is_err_and(is_withdrawn)).collect()
+}
+
+struct Job {
+    target: Target,
+    message: Arc<str>,
+    context: Context,
+    mode: Mode,
+    deadline: Instant,
+    origin: Origin,
+    outcome: Arc<Oneshot<Outcome>>,
+    pending: Pending,
+}
+
+impl Job {
+    fn run(self, admission: Admission) {
+        match admission {
+            Admission::Refused => self.outcome.give(Err(self.pending.shared.overloaded())),
+            // The caller has given up.
+            Admission::Expired => {}
+            Admission::Granted if self.mode.is_tell() => self.run_message(),
+            Admission::Granted => self.outcome.give(self.deliver(&mut || {})),
+        }
+    }
+
+    fn run_message(&self) {
+        let mut is_accepted = false;
+        let outcome = self.deliver(&mut || {
+            is_accepted = true;
+            self.outcome.give(Ok("null".to_owned()));
+        });
+        if !is_accepted {
+            self.outcome.give(outcome);
+            return;
+        }
+        let Err(error) = outcome else { return };
+        let counters = &self.pending.shared.counters;
+        if let Origin::Remote { .. } = self.origin {
+            count(&counters.request_errors);
+        }
+        if error.is_not_run() {
+            let pattern = &self.target.pattern;
+            let problem = format!("a message for {pattern} was accepted, but not run: {error}");
+            counters.refuse("message_dropped", None, &problem);
+        }
+    }
+
+    fn deliver(&self, on_accepted: &mut dyn FnMut()) -> Outcome {
+        self.target.run(Delivery {
+            message: &self.message,
+            context: &self.context,
+            accept_by: self.deadline,
+            on_accepted,
+        })
+    }
+}

@@ -1,0 +1,310 @@
+//! Outlier ejection: a provider or worker that hangs, or fails much more often than its peers, gets
+//! no calls for a while.
+//!
+//! The idea is Envoy's [outlier detection]. Envoy uses fixed thresholds, but here a candidate is
+//! always compared with its peers, so errors that all of them return alike eject nobody. An ejected
+//! candidate gets a single call, the *probe*, after 1, 2, 4 … 30 seconds, and is back as soon as a
+//! probe succeeds.
+//!
+//! [outlier detection]: https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/outlier
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::error::{ActError, code};
+use crate::lock::Mutex;
+
+/// The number of recent calls by which a candidate is judged.
+const WINDOW: u32 = u64::BITS;
+/// The number of calls that show how it is doing right now.
+const LATEST: u32 = 16;
+/// A candidate that has had no call for this long starts with a clean record.
+const MEMORY: Duration = Duration::from_secs(60);
+/// The value of the G statistic above which a difference is not put down to chance. Chance alone
+/// exceeds it in about one of a million comparisons.
+const SIGNIFICANT: f64 = 24.0;
+/// The number of failures in a row that make a streak.
+const STREAK: u32 = 3;
+/// With this many recent failures, a preferred candidate has to be compared with the others.
+const DOUBTFUL: u32 = 8;
+/// The number of recent calls that the others need for such a comparison.
+const COMPARABLE: u32 = 32;
+const FIRST_EJECTION: Duration = Duration::from_secs(1);
+const LONGEST_EJECTION: Duration = Duration::from_secs(30);
+
+/// What the end of a call says about the candidate that had it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Success,
+    Failure,
+    Timeout,
+}
+
+impl Verdict {
+    /// Returns `None` for a refusal, which does no harm because the call fails over.
+    pub(crate) fn of<T>(outcome: &Result<T, ActError>) -> Option<Verdict> {
+        match outcome {
+            Ok(_) => Some(Verdict::Success),
+            Err(error) if error.code() == code::TIMED_OUT => Some(Verdict::Timeout),
+            Err(error) if error.is_not_run() => None,
+            Err(_) => Some(Verdict::Failure),
+        }
+    }
+}
+
+/// The recent calls of one candidate for one pattern, and whether it is ejected.
+#[derive(Default)]
+pub(crate) struct Health(Mutex<State>);
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    window: Window,
+    last_call: Option<Instant>,
+    ejection: Option<Ejection>,
+    /// The length of the latest ejection. It doubles until the candidate has done well for a while.
+    period: Duration,
+    restored_at: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Ejection {
+    since: Instant,
+    next_probe: Instant,
+    is_hanging: bool,
+}
+
+/// The outcomes of recent calls, one bit each. The lowest bit is the latest call.
+#[derive(Clone, Copy, Default)]
+struct Window {
+    calls: u32,
+    /// Includes timeouts.
+    failures: u64,
+    timeouts: u64,
+}
+
+/// How many of some calls have gone wrong.
+#[derive(Clone, Copy, Default)]
+struct Rate {
+    bad: u32,
+    calls: u32,
+}
+
+impl Health {
+    /// Records the end of a call that began at `begun`. `peers` lists the candidates for the same
+    /// pattern, and may include this one. Returns whether this candidate is ejected as a result.
+    pub(crate) fn record(
+        &self,
+        verdict: Verdict,
+        begun: Instant,
+        now: Instant,
+        peers: impl FnOnce() -> Vec<Arc<Health>>,
+    ) -> bool {
+        // Read the peers first, so that no thread ever holds two of these locks.
+        let peers = match verdict {
+            Verdict::Success => Vec::new(),
+            Verdict::Failure | Verdict::Timeout => self.windows_of_others(&peers(), now),
+        };
+        let mut state = self.0.lock();
+        if let Some(ejection) = state.ejection {
+            let is_probe = begun >= ejection.since;
+            let is_no_worse = verdict == Verdict::Success || peers.iter().all(Window::is_failing);
+            if is_probe && is_no_worse {
+                *state = State { period: state.period, restored_at: Some(now), ..State::default() };
+            }
+            return false;
+        }
+        state.window = state.recent(now).with(verdict);
+        state.last_call = Some(now);
+        let is_hanging = state.window.hangs_unlike(&peers);
+        let is_outlier = is_hanging || state.window.fails_unlike(&peers);
+        if is_outlier {
+            state.eject(is_hanging, now);
+        }
+        is_outlier
+    }
+
+    /// Returns whether the candidate may have a sharded call. Shards move only away from a
+    /// candidate that hangs, because errors may depend on the key.
+    pub(crate) fn takes_shard(&self, now: Instant) -> bool {
+        let mut state = self.0.lock();
+        state.ejection.is_none_or(|ejection| !ejection.is_hanging) || state.take_probe(now)
+    }
+
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.0.lock().ejection.is_some()
+    }
+
+    fn state(&self) -> State {
+        *self.0.lock()
+    }
+
+    fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Window> {
+        let others = all.iter().map(Arc::as_ref).filter(|other| !std::ptr::eq(*other, self));
+        windows(others, now)
+    }
+}
+
+/// Keeps only the preferred candidates, such as those in the caller's zone, unless they are doing
+/// worse than the others, or it takes calls to the others to find that out.
+pub(crate) fn prefer<T>(
+    candidates: &mut Vec<T>,
+    health: impl Fn(&T) -> &Health,
+    is_preferred: impl Fn(&T) -> bool,
+    now: Instant,
+) {
+    if !candidates.iter().any(&is_preferred) {
+        return;
+    }
+    let preferred = windows(candidates.iter().filter(|it| is_preferred(it)).map(&health), now);
+    let is_doubtful = preferred.iter().all(Window::is_doubtful);
+    if is_doubtful {
+        let others = windows(candidates.iter().filter(|it| !is_preferred(it)).map(&health), now);
+        let theirs = failure_rate(&others);
+        let are_all_ejected = preferred.is_empty();
+        if are_all_ejected || theirs.calls < COMPARABLE || failure_rate(&preferred).exceeds(theirs)
+        {
+            return;
+        }
+    }
+    candidates.retain(is_preferred);
+}
+
+/// Removes the ejected candidates, unless there are no others. If the probe of one is due, only
+/// that one remains.
+pub(crate) fn remove_ejected<T>(
+    candidates: &mut Vec<T>,
+    health: impl Fn(&T) -> &Health,
+    now: Instant,
+) {
+    if let Some(index) = candidates.iter().position(|it| health(it).0.lock().take_probe(now)) {
+        candidates.swap(0, index);
+        candidates.truncate(1);
+        return;
+    }
+    // Another thread may eject a candidate at any time, so ask each of them only once.
+    let ejected: Vec<T> = candidates.extract_if(.., |it| health(it).is_ejected()).collect();
+    if candidates.is_empty() {
+        *candidates = ejected;
+    }
+}
+
+/// Returns the recent calls of the candidates that are not ejected.
+fn windows<'a>(candidates: impl Iterator<Item = &'a Health>, now: Instant) -> Vec<Window> {
+    let states = candidates.map(Health::state);
+    states.filter(|state| state.ejection.is_none()).map(|state| state.recent(now)).collect()
+}
+
+fn failure_rate(windows: &[Window]) -> Rate {
+    windows.iter().map(Window::failure_rate).fold(Rate::default(), Rate::plus)
+}
+
+impl State {
+    fn recent(&self, now: Instant) -> Window {
+        let is_recent = self.last_call.is_some_and(|last| now < last + MEMORY);
+        if is_recent { self.window } else { Window::default() }
+    }
+
+    fn eject(&mut self, is_hanging: bool, now: Instant) {
+        let is_relapse = self.restored_at.is_some_and(|restored| now < restored + MEMORY);
+        self.period = if is_relapse { self.longer_period() } else { FIRST_EJECTION };
+        self.ejection = Some(Ejection { since: now, next_probe: now + self.period, is_hanging });
+    }
+
+    /// Returns whether a probe is due, and schedules the next one if so.
+    fn take_probe(&mut self, now: Instant) -> bool {
+        let Some(ejection) = self.ejection.filter(|it| now >= it.next_probe) else { return false };
+        self.period = self.longer_period();
+        self.ejection = Some(Ejection { next_probe: now + self.period, ..ejection });
+        true
+    }
+
+    fn longer_period(&self) -> Duration {
+        (self.period * 2).min(LONGEST_EJECTION)
+    }
+}
+
+impl Window {
+    fn with(self, verdict: Verdict) -> Window {
+        let mut next = Window {
+            calls: (self.calls + 1).min(WINDOW),
+            failures: self.failures << 1,
+            timeouts: self.timeouts << 1,
+        };
+        if verdict != Verdict::Success {
+            next.failures |= 1;
+        }
+        if verdict == Verdict::Timeout {
+            next.timeouts |= 1;
+        }
+        next
+    }
+
+    fn failure_rate(&self) -> Rate {
+        Rate { bad: self.failures.count_ones(), calls: self.calls }
+    }
+
+    fn timeout_rate(&self) -> Rate {
+        Rate { bad: self.timeouts.count_ones(), calls: self.calls }
+    }
+
+    fn is_failing(&self) -> bool {
+        self.failures.trailing_ones() >= STREAK
+    }
+
+    fn is_doubtful(&self) -> bool {
+        self.failures.count_ones() >= DOUBTFUL || self.timeouts.trailing_ones() >= STREAK
+    }
+
+    fn fails_unlike(&self, peers: &[Window]) -> bool {
+        // When all begin to fail at once, the windows of some fill up sooner. So one of the peers
+        // also has to do much better right now.
+        let does_better =
+            |peer: &Window| peer.latest_failures().is_at_most_half_of(self.latest_failures());
+        self.failure_rate().exceeds(failure_rate(peers)) && peers.iter().any(does_better)
+    }
+
+    fn latest_failures(&self) -> Rate {
+        let failures = self.failures & ((1 << LATEST) - 1);
+        Rate { bad: failures.count_ones(), calls: self.calls.min(LATEST) }
+    }
+
+    /// Each timeout costs a caller its whole deadline, so a streak of them is judged on its own,
+    /// however well the candidate did before.
+    fn hangs_unlike(&self, peers: &[Window]) -> bool {
+        let streak = self.timeouts.trailing_ones();
+        let theirs = peers.iter().map(Window::timeout_rate).fold(Rate::default(), Rate::plus);
+        streak >= STREAK && Rate { bad: streak, calls: streak }.exceeds(theirs)
+    }
+}
+
+impl Rate {
+    fn plus(self, other: Rate) -> Rate {
+        Rate { bad: self.bad + other.bad, calls: self.calls + other.calls }
+    }
+
+    fn is_at_most_half_of(self, other: Rate) -> bool {
+        self.calls > 0 && 2 * self.bad * other.calls <= other.bad * self.calls
+    }
+
+    /// Returns whether this rate is higher than the other one by more than chance explains. This is
+    /// the G-test of independence (Sokal and Rohlf, "Biometry", chapter 17).
+    fn exceeds(self, other: Rate) -> bool {
+        let is_higher = self.bad * other.calls > other.bad * self.calls;
+        if !is_higher {
+            return false;
+        }
+        let apart = self.log_likelihood() + other.log_likelihood();
+        2.0 * (apart - self.plus(other).log_likelihood()) > SIGNIFICANT
+    }
+
+    fn log_likelihood(self) -> f64 {
+        let term = |count: u32| {
+            let share = f64::from(count) / f64::from(self.calls);
+            if count == 0 { 0.0 } else { f64::from(count) * share.ln() }
+        };
+        term(self.bad) + term(self.calls - self.bad)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! Calls and messages to all, with several workers behind one provider.
+
+use std::thread;
+
+use grapevine_service::{ActError, Failure, Inbox, Service};
+use serde_json::{Value, json};
+
+use crate::common::ms;
+use crate::harness::{
+    Gate, LONG, caller_and_provider, echo, finds, finds_offers, join, refused, server, until,
+    with_others,
+};
+
+fn worker(service: &Service, capacity: usize, patterns: &[&str]) -> Inbox {
+    let inbox = service.inbox(capacity);
+    for pattern in patterns {
+        inbox.add(*pattern, None).unwrap();
+    }
+    inbox
+}
+
+/// Answers the next call with its own message, and returns that.
+fn answer_next(inbox: &Inbox) -> Value {
+    let call = inbox.recv_timeout(LONG).unwrap();
+    let message = serde_json::from_str(call.message.get()).unwrap();
+    assert!(inbox.answer(call.context.id(), Ok(call.message)));
+    message
+}
+
+#[test]
+fn each_worker_gets_a_message_once_whatever_patterns_it_serves() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let workers = [
+        worker(&provider, 8, &["a:1"]),
+        worker(&provider, 8, &["a:1", "a:1,b:1"]),
+        worker(&provider, 8, &["a:1,b:1"]),
+        worker(&caller, 8, &["a:1"]),
+    ];
+    let handler = Gate::new(&provider, "b:1");
+    finds(&caller, "b:1");
+    assert_eq!(caller.call("a:1,b:1").tell_all(), Ok(5));
+    handler.begun();
+    for worker in &workers {
+        assert_eq!(worker.waiting(), 1);
+    }
+}
+
+#[test]
+fn answers_arrive_although_other_handlers_fail_or_hang() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let broken = join(&caller, server());
+    broken.add("a:1", |_: Value| Err::<(), _>(Failure::new("down", "it is down"))).unwrap();
+    let working = worker(&provider, 8, &["a:1"]);
+    let _hung = worker(&provider, 8, &["a:1"]);
+    finds_offers(&caller, "a:1", 2);
+    let answers = thread::scope(|scope| {
+        scope.spawn(|| answer_next(&working));
+        caller.call("a:1").timeout(ms(3_000)).send_all::<Value>().unwrap()
+    });
+    let outcomes_of = |service: &Service| -> Vec<Result<Value, String>> {
+        let answers = answers.iter().filter(|it| it.peer == Some(service.node().addr()));
+        answers.map(|it| it.result.clone().map_err(|error| error.code().to_owned())).collect()
+    };
+    assert_eq!(outcomes_of(&provider), [Ok(json!({"a": 1})), Err("action_timeout".to_owned())]);
+    assert_eq!(outcomes_of(&broken), [Err("down".to_owned())]);
+    assert_eq!(answers.len(), 3);
+}
+
+#[test]
+fn a_burst_waits_for_a_slow_worker_and_stays_in_order() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let slow = worker(&provider, 2, &["a:1"]);
+    finds(&caller, "a:1");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for n in 0..20 {
+                assert_eq!(caller.call(json!({"a": 1, "n": n})).tell_all(), Ok(1));
+            }
+        });
+        for n in 0..19 {
+            until("the inbox is full", || slow.waiting() == 2);
+            assert_eq!(answer_next(&slow)["n"], n);
+        }
+    });
+}
+
+#[test]
+fn the_sender_learns_which_handlers_have_not_accepted_a_message() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let full = worker(&provider, 1, &["a:1"]);
+    finds(&caller, "a:1");
+    caller.call("a:1").tell().unwrap();
+    assert_eq!(caller.call("a:1").tell().unwrap_err().code(), "overloaded");
+
+    echo(&caller, "a:1", "");
+    let error = caller.call("a:1").timeout(ms(1_000)).tell_all().unwrap_err();
+    let details = error.details().unwrap();
+    assert_eq!((error.code(), error.is_not_run()), ("incomplete", false));
+    assert_eq!(details["sent"], 1);
+    assert_eq!(details["failed"][0]["peer"], provider.node().addr().to_string());
+    assert_eq!(full.waiting(), 1);
+}
+
+#[test]
+fn an_accepted_message_outlives_the_timeout_of_its_sender() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let late = worker(&provider, 8, &["a:1"]);
+    finds(&caller, "a:1");
+    assert_eq!(caller.call("a:1,n:1").timeout(ms(1_000)).tell_all(), Ok(1));
+    let call = caller.call("a:1,n:2").timeout(ms(1_100)).send::<Value>();
+    assert_eq!(call.unwrap_err().code(), "action_timeout");
+    assert_eq!(answer_next(&late)["n"], 1);
+}
+
+#[test]
+fn a_message_that_a_closed_inbox_never_read_is_counted() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let inbox = worker(&provider, 8, &["a:1"]);
+    finds(&caller, "a:1");
+    caller.call("a:1").tell().unwrap();
+    drop(inbox);
+    until("it is counted", || refused(&provider.stats(), "message_dropped") == 1);
+    let sharded = caller.call("a:1").shard("key").send_all::<Value>();
+    assert!(matches!(sharded, Err(ActError::InvalidMessage(_))));
+}
