@@ -516,6 +516,9 @@ pub struct AgentArgs {
     /// ends.
     #[arg(long)]
     pub stdio: bool,
+    /// With --stdio, don't leave on SIGTERM, SIGINT or SIGHUP, but when the parent process does.
+    #[arg(long, requires = "stdio")]
+    pub follow_parent: bool,
     /// Serve metrics, health and a page about the cluster over HTTP, for example at 127.0.0.1:9100.
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
     pub http: Option<String>,
@@ -533,7 +536,7 @@ pub struct AgentArgs {
     /// one value.
     #[arg(long, env = "GRAPEVINE_SERVE", value_name = "PATTERN=COMMAND")]
     pub serve: Vec<String>,
-    /// The number of these commands that run at once, 1 to 64. Other calls wait.
+    /// The number of commands that run at once for each pattern, 1 to 64. Other calls wait.
     #[arg(long, env = "GRAPEVINE_SERVE_JOBS", value_name = "N", default_value_t = 4)]
     pub serve_jobs: usize,
     /// The time after which such a command is killed, 1ms to 1h.

@@ -134,7 +134,7 @@ impl Client {
                 Ok(_) => Err(foreign("a line is not an object".to_owned())),
                 Err(error) => Err(foreign(error.to_string())),
             },
-            Ok(Some(Line::TooLong)) => Err(Failure::Failed(format!(
+            Ok(Some(Line::TooLong { .. })) => Err(Failure::Failed(format!(
                 "the reply of the agent at {path} is larger than 64 MiB; select fewer keys with a \
                  longer prefix"
             ))),

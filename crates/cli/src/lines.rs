@@ -9,8 +9,6 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use zeroize::Zeroize;
 
-/// The longest request, in bytes.
-pub const MAX_REQUEST_BYTES: usize = 1 << 20;
 /// The size of a read. With this size, reads of standard input bypass its own buffer.
 const BUFFER_BYTES: usize = 8 << 10;
 
@@ -29,7 +27,10 @@ pub struct Lines<R> {
 #[derive(Debug, PartialEq)]
 pub enum Line<'a> {
     Bytes(&'a mut [u8]),
-    TooLong,
+    /// The line was skipped, except for its first few kilobytes.
+    TooLong {
+        start: &'a [u8],
+    },
 }
 
 impl<R: Read> Lines<R> {
@@ -40,6 +41,14 @@ impl<R: Read> Lines<R> {
 
     /// Returns the next line, or `None` at the end. The last line may lack a line end.
     pub fn next(&mut self) -> io::Result<Option<Line<'_>>> {
+        self.next_within(|_| true)
+    }
+
+    /// Like [`Lines::next`], but also skips the line if `has_room` refuses a length that it reaches.
+    pub fn next_within(
+        &mut self,
+        mut has_room: impl FnMut(usize) -> bool,
+    ) -> io::Result<Option<Line<'_>>> {
         wipe(&mut self.line);
         // Release the memory of a large line.
         self.line.shrink_to(BUFFER_BYTES);
@@ -58,11 +67,12 @@ impl<R: Read> Lines<R> {
             let chunk = &mut self.buffer[self.unused.clone()];
             let end = chunk.iter().position(|byte| *byte == b'\n');
             let part = &mut chunk[..end.unwrap_or(self.unused.len())];
-            too_long |= self.line.len() + part.len() > self.max_bytes;
-            if too_long {
-                wipe(&mut self.line);
-            } else {
+            if !too_long {
                 append(&mut self.line, part);
+                too_long = self.line.len() > self.max_bytes || !has_room(self.line.len());
+                if too_long {
+                    keep_start(&mut self.line);
+                }
             }
             self.unused.start += part.len() + usize::from(end.is_some());
             part.zeroize();
@@ -72,7 +82,7 @@ impl<R: Read> Lines<R> {
         }
         Ok(match (any, too_long) {
             (false, _) => None,
-            (true, true) => Some(Line::TooLong),
+            (true, true) => Some(Line::TooLong { start: &self.line }),
             (true, false) => Some(Line::Bytes(&mut self.line)),
         })
     }
@@ -89,6 +99,13 @@ impl<R> Drop for Lines<R> {
 fn wipe(line: &mut Vec<u8>) {
     line.as_mut_slice().zeroize();
     line.clear();
+}
+
+/// Overwrites and releases all but the start of a line.
+fn keep_start(line: &mut Vec<u8>) {
+    let start = line[..line.len().min(BUFFER_BYTES)].to_vec();
+    wipe(line);
+    *line = start;
 }
 
 /// Appends to a line. If the line has to move, its old memory is overwritten.
@@ -113,7 +130,14 @@ impl Writer {
 
     /// Writes a line, which includes its end.
     pub fn write(&self, line: &str) -> io::Result<()> {
+        self.write_releasing(line, ())
+    }
+
+    /// Writes a line, and drops `held` when it is this line's turn: after waiting for a slow
+    /// reader, but before the reader can react to the line.
+    pub fn write_releasing<T>(&self, line: &str, held: T) -> io::Result<()> {
         let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(held);
         output.write_all(line.as_bytes())?;
         output.flush()
     }
@@ -161,7 +185,7 @@ mod tests {
         while let Some(line) = lines.next().unwrap() {
             all.push(match line {
                 Line::Bytes(bytes) => Some(bytes.to_vec()),
-                Line::TooLong => None,
+                Line::TooLong { .. } => None,
             });
         }
         all

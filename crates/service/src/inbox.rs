@@ -72,6 +72,18 @@ impl Service {
         }
         Inbox { service: self.clone(), queue, patterns: Mutex::default() }
     }
+
+    /// Returns the context of the call with this [id](Context::id), if it waits in any inbox.
+    #[doc(hidden)]
+    pub fn context(&self, id: u64) -> Option<Context> {
+        self.shared().inboxes().iter().find_map(|inbox| inbox.context(id))
+    }
+
+    /// Returns whether a call that this service has made or received is under way.
+    #[doc(hidden)]
+    pub fn has_calls(&self) -> bool {
+        self.shared().has_pending() || self.shared().inboxes().iter().any(|inbox| inbox.len() > 0)
+    }
 }
 
 impl Inbox {
@@ -127,6 +139,11 @@ impl Inbox {
     /// withdrawn and it is 0, closing the inbox harms no call.
     pub fn waiting(&self) -> usize {
         self.queue.len()
+    }
+
+    /// Returns the number of calls for one pattern that wait for an answer, read or not.
+    pub fn waiting_for(&self, pattern: &Pattern) -> usize {
+        self.queue.count(pattern)
     }
 
     /// Waits for the next call, for at most `timeout`.

@@ -65,6 +65,13 @@ pub fn from_slice<'a, T: Deserialize<'a>>(text: &'a mut [u8]) -> serde_json::Res
     serde_json::from_slice(text)
 }
 
+/// Replaces lone surrogates with U+FFFD in place, as [`from_slice`] does before it parses.
+#[doc(hidden)]
+pub fn repair(text: &mut [u8]) -> &[u8] {
+    replace_lone_surrogates(text);
+    text
+}
+
 /// Returns the text of an error without its position, because the user does not see the JSON.
 pub(crate) fn problem(error: &serde_json::Error) -> String {
     let text = error.to_string();

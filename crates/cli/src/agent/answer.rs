@@ -1,20 +1,21 @@
-//! Parses the requests of the line protocol, and carries them out.
+//! Carries out the requests of the line protocol.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::time::Duration;
 
-use grapevine::{Error, EventFilter, MemberFilter, Name, Node, PeerAddr, SetOptions, Watch};
+use grapevine::{Error, EventFilter, MemberFilter, Name, Node, PeerAddr, SetOptions};
 use grapevine_embed::{Filter, value_from_json};
-use grapevine_service::{self as service, ActError, ServiceInfo, json};
+use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::calls::{Act, CallKind};
 use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
+use crate::agent::request::NAMES;
+use crate::agent::resume::{self, Known};
+use crate::agent::waits::{MAX_WAIT, Wait};
 use crate::agent::{Agent, keyring};
-use crate::lines::{Line, MAX_REQUEST_BYTES};
 use crate::protocol::services::ServiceLine;
 use crate::protocol::{Fields, MemberLine, Problem, Reply, fields_of};
 
@@ -79,9 +80,6 @@ struct WaitFor {
     timeout_ms: Option<u64>,
 }
 
-/// A request that takes time.
-pub type Wait = Box<dyn FnOnce(&Agent) -> Result<Reply, Problem> + Send>;
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Delete {
@@ -109,8 +107,10 @@ enum Find {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WatchFields {
-    prefix: String,
+pub struct Watch {
+    pub prefix: String,
+    #[serde(default)]
+    pub resume: bool,
 }
 
 /// The fields of `keys` and `state`.
@@ -128,8 +128,10 @@ struct Forget {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Subscribe {
+pub struct Subscribe {
     prefix: Option<String>,
+    #[serde(default)]
+    pub resume: bool,
 }
 
 #[derive(Deserialize)]
@@ -149,14 +151,8 @@ enum Query {
     Keyring(keyring::Request),
 }
 
-/// The names of all requests.
-const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
-                     wait_joined, services, stats, health, metrics, subscribe, watch, act, \
-                     tell_all, wait_for, serve, withdraw, reply, forget, keyring, keyring_add, \
-                     keyring_use, keyring_remove, keyring_encryption, keyring_off and leave";
-/// The default time-out of `join`, `wait_joined` and `wait_for`, and the longest one.
+/// The default timeout of `join`, `wait_joined` and `wait_for`.
 const WAIT: Duration = Duration::from_secs(10);
-const MAX_WAIT: Duration = Duration::from_secs(3_600);
 /// The default timeout of `ping`.
 const PING_WAIT: Duration = Duration::from_secs(2);
 
@@ -167,9 +163,11 @@ pub enum Asked {
     /// The request was carried out with what a joining agent knows so far.
     Partial(Reply),
     /// The client subscribes to these events.
-    Events(EventFilter),
+    Events(Subscribe),
     /// The client follows the live view.
     Watch(Watch),
+    Known(Known),
+    Resume,
     Act(Act),
     Wait(Wait),
     Withdraw(Withdraw),
@@ -178,51 +176,15 @@ pub enum Asked {
     Leave,
 }
 
-/// Carries out a request if that needs only the agent. Also returns the id of the request.
-pub fn answer(agent: &Agent, request: Line<'_>) -> (Box<RawValue>, Result<Asked, Problem>) {
-    match parse(request) {
-        Ok((id, name, fields)) => (id, carry_out(agent, &name, fields)),
-        Err((id, problem)) => (id, Err(problem)),
+/// Carries out a request if that needs only the agent.
+pub fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Problem> {
+    if let Some(kind) = CallKind::of(name) {
+        return Act::new(kind, name, fields).map(Asked::Act);
     }
-}
-
-/// The id of a request, its name and its other fields. The fields may contain pre-shared keys, so
-/// they are borrowed and not copied.
-type Parsed<'a> = (Box<RawValue>, String, Fields<'a>);
-
-fn parse<'a>(request: Line<'a>) -> Result<Parsed<'a>, (Box<RawValue>, Problem)> {
-    let bad = |text: String| Problem::new("bad_request", text);
-    let bytes = match request {
-        Line::Bytes(bytes) => bytes,
-        Line::TooLong => {
-            return Err((
-                Box::default(),
-                bad(format!("the line is longer than {MAX_REQUEST_BYTES} bytes")),
-            ));
-        }
-    };
-    let no_object =
-        |why: &dyn Display| (Box::default(), bad(format!("the line is not a JSON object: {why}")));
-    // For valid JSON of another type, the error would show the value. A string may be a key.
-    if bytes.trim_ascii_start().starts_with(b"\"") {
-        return Err(no_object(&"it is a string"));
-    }
-    let mut fields: Fields<'a> = json::from_slice(bytes).map_err(|error| {
-        no_object(if error.is_data() { &"it has another type" } else { &error })
-    })?;
-    let id = fields.remove("id").map(RawValue::to_owned).unwrap_or_default();
-    match fields.remove("do").map(|name| serde_json::from_str(name.get())) {
-        Some(Ok(name)) => Ok((id, name, fields)),
-        Some(Err(_)) => Err((id, bad("`do` is not a string".to_owned()))),
-        None => Err((id, bad(format!("missing field `do`; the requests are {NAMES}")))),
-    }
-}
-
-fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Problem> {
     let node = &agent.node;
     let reply = match name {
-        "set" => set(node, fields_of(name, fields)?)?,
-        "update" => update(node, fields_of(name, fields)?)?,
+        "set" => set(agent, fields_of(name, fields)?)?,
+        "update" => update(agent, fields_of(name, fields)?)?,
         "delete" => delete(node, fields_of(name, fields)?)?,
         "get" | "keys" | "state" | "find" | "members" | "owners" | "services" | "forget" => {
             return query(agent, name, fields);
@@ -246,23 +208,20 @@ fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Pro
             fields_of::<Nothing>(name, fields)?;
             Reply::Metrics { metrics: node.metrics() + &agent.service.metrics() }
         }
-        "act" => return Act::new(CallKind::Act, fields).map(Asked::Act),
-        "tell_all" => return Act::new(CallKind::TellAll, fields).map(Asked::Act),
+        "restore" => resume::restore(agent, fields_of(name, fields)?)?,
+        "known" => return fields_of(name, fields).map(Asked::Known),
+        "resume" => return fields_of(name, fields).map(|Nothing {}| Asked::Resume),
         "serve" => return fields_of(name, fields).map(Asked::Serve),
         "reply" => return fields_of(name, fields).map(Asked::Reply),
         "watch" => {
-            let WatchFields { prefix } = fields_of(name, fields)?;
+            let watch = fields_of(name, fields)?;
             node.ensure_running()?;
-            return Ok(Asked::Watch(node.watch(&prefix)));
+            return Ok(Asked::Watch(watch));
         }
         "subscribe" => {
-            let Subscribe { prefix } = fields_of(name, fields)?;
+            let subscribe = fields_of(name, fields)?;
             node.ensure_running()?;
-            let filter = EventFilter::all();
-            return Ok(Asked::Events(match prefix {
-                Some(prefix) => filter.key_prefix(prefix),
-                None => filter,
-            }));
+            return Ok(Asked::Events(subscribe));
         }
         name if keyring::NAMES.contains(&name) => return query(agent, name, fields),
         "leave" => {
@@ -290,8 +249,8 @@ fn query(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Asked, Pro
         WhileJoining::Answer => query.answer(agent).map(Asked::Done),
         WhileJoining::Wait if !options.partial => {
             let timeout = options.timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT);
-            Ok(Asked::Wait(Box::new(move |agent| {
-                agent.wait_for_join(timeout)?;
+            Ok(Asked::Wait(Box::new(move |agent, client| {
+                client.wait(timeout, |time| agent.wait_for_join(time))?;
                 query.answer(agent)
             })))
         }
@@ -362,6 +321,16 @@ impl Query {
     }
 }
 
+impl Subscribe {
+    pub fn filter(&self) -> EventFilter {
+        let filter = EventFilter::all().with_current_state();
+        match &self.prefix {
+            Some(prefix) => filter.key_prefix(prefix.clone()),
+            None => filter,
+        }
+    }
+}
+
 impl Find {
     fn parse(fields: Fields<'_>) -> Result<Find, Problem> {
         let FindFields { prefix, key } = fields_of("find", fields)?;
@@ -382,16 +351,18 @@ impl Members {
     }
 }
 
-fn set(node: &Node, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
+fn set(agent: &Agent, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
     let value = value_from_json(value.get())?;
     let ttl = ttl_ms.map(Duration::from_millis);
-    Ok(Reply::Version { version: node.set_with(&key, value, SetOptions::new().ttl(ttl))? })
+    let _setting = agent.setting.lock();
+    Ok(Reply::Version { version: agent.node.set_with(&key, value, SetOptions::new().ttl(ttl))? })
 }
 
-fn update(node: &Node, Update { set, delete }: Update) -> Result<Reply, Problem> {
+fn update(agent: &Agent, Update { set, delete }: Update) -> Result<Reply, Problem> {
     let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
-    node.update(grapevine::Update::from_iter(
+    let _setting = agent.setting.lock();
+    agent.node.update(grapevine::Update::from_iter(
         delete.iter().map(|key| (&**key, None)).chain(values),
     ))?;
     Ok(Reply::Done {})
@@ -402,15 +373,15 @@ fn wait_time(timeout_ms: Option<u64>) -> Duration {
 }
 
 fn join(Join { seeds, timeout_ms }: Join) -> Asked {
-    Asked::Wait(Box::new(move |agent| {
+    Asked::Wait(Box::new(move |agent, _| {
         agent.node.join(seeds, wait_time(timeout_ms))?;
         Ok(joined(&agent.node))
     }))
 }
 
 fn wait_joined(WaitJoined { timeout_ms }: WaitJoined) -> Asked {
-    Asked::Wait(Box::new(move |agent| {
-        agent.node.wait_joined(wait_time(timeout_ms))?;
+    Asked::Wait(Box::new(move |agent, client| {
+        client.wait(wait_time(timeout_ms), |time| agent.node.wait_joined(time))?;
         Ok(joined(&agent.node))
     }))
 }
@@ -421,10 +392,10 @@ fn joined(node: &Node) -> Reply {
 
 fn ping(Ping { peer, timeout_ms }: Ping) -> Asked {
     let timeout = timeout_ms.map_or(PING_WAIT, Duration::from_millis).min(MAX_WAIT);
-    Asked::Wait(Box::new(move |agent| {
+    Asked::Wait(Box::new(move |agent, client| {
         // A member that is known already can be pinged, which may show why a join is stuck.
         if agent.node.member(&peer).is_none() {
-            agent.wait_for_join(timeout)?;
+            client.wait(timeout, |time| agent.wait_for_join(time))?;
         }
         let round_trip = agent.node.ping(peer, timeout)?;
         Ok(Reply::RoundTrip { round_trip_ms: round_trip.as_micros() as f64 / 1e3 })
@@ -432,8 +403,10 @@ fn ping(Ping { peer, timeout_ms }: Ping) -> Asked {
 }
 
 fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Asked {
-    Asked::Wait(Box::new(move |agent| {
-        match agent.service.wait_for(service::message(&message, None)?, wait_time(timeout_ms)) {
+    Asked::Wait(Box::new(move |agent, client| {
+        let message = service::message(&message, None)?;
+        let wait = |time| agent.service.wait_for(message.clone(), time);
+        match client.wait(wait_time(timeout_ms), wait) {
             Err(ActError::NotFound { .. }) => Ok(Reply::Offered { found: false }),
             found => Ok(found.map(|()| Reply::Offered { found: true })?),
         }

@@ -7,7 +7,6 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,13 +14,11 @@ use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::process::umask;
 
 use crate::agent::Agent;
-use crate::agent::session;
+use crate::agent::quota::Client;
+use crate::agent::{session, system};
 use crate::failure::Failure;
 use crate::protocol::{Problem, reply_line};
 
-/// The most clients at the same time. Commands that answer calls are clients while they call
-/// others.
-const MAX_CLIENTS: usize = 320;
 /// How long to wait for the lock of another agent that is starting, and the time between attempts.
 const LOCK_TIME: Duration = Duration::from_secs(2);
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
@@ -208,18 +205,17 @@ fn remove_stale(path: &Path) -> Result<(), Refusal> {
 }
 
 fn accept(listener: &UnixListener, agent: &Arc<Agent>) {
-    let clients = Arc::new(AtomicUsize::new(0));
     let mut warned = false;
     for stream in listener.incoming() {
-        let client = Client::new(&clients);
         let served = stream.and_then(|stream| {
-            if client.number > MAX_CLIENTS {
+            let client = Client::new(system::peer_process(&stream));
+            let Ok(share) = agent.quotas.connections.take(client, 1) else {
                 return refuse(stream);
-            }
+            };
             let agent = agent.clone();
             thread::Builder::new().name("client".to_owned()).spawn(move || {
-                let _client = client;
-                if let Err(error) = session::over_socket(&agent, stream) {
+                let _share = share;
+                if let Err(error) = session::over_socket(&agent, client, stream) {
                     log::debug!("a client of the control socket: {error}");
                 }
             })?;
@@ -237,28 +233,10 @@ fn accept(listener: &UnixListener, agent: &Arc<Agent>) {
 }
 
 fn refuse(mut stream: UnixStream) -> io::Result<()> {
-    let text = format!("there are {MAX_CLIENTS} connections already; close one");
-    let error = Problem::new("too_many_connections", text);
+    let text = "this process has used up its share of the agent's connections; close one";
+    let error = Problem { not_run: true, ..Problem::new("too_many_connections", text) };
     // A client that does not read must not delay the others.
     stream.set_nonblocking(true)?;
     let _ = stream.write_all(reply_line(serde_json::value::RawValue::NULL, Err(error)).as_bytes());
     Ok(())
-}
-
-/// Counts a client until it is dropped.
-struct Client {
-    clients: Arc<AtomicUsize>,
-    number: usize,
-}
-
-impl Client {
-    fn new(clients: &Arc<AtomicUsize>) -> Client {
-        Client { clients: clients.clone(), number: clients.fetch_add(1, Ordering::SeqCst) + 1 }
-    }
-}
-
-impl Drop for Client {
-    fn drop(&mut self) {
-        self.clients.fetch_sub(1, Ordering::SeqCst);
-    }
 }

@@ -3,25 +3,29 @@
 mod answer;
 mod calls;
 mod control;
-mod handled;
 mod hook;
+mod jobs;
 mod joining;
 mod keyring;
 mod offers;
 mod output;
+mod quota;
+mod request;
+mod resume;
 mod serve;
 mod services;
 mod session;
 mod configuration;
 mod shell;
 mod system;
+mod waits;
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -34,8 +38,8 @@ use signal_hook::iterator::Signals;
 
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
-use crate::agent::handled::{Handled, InFlight};
 use crate::agent::keyring::Keys;
+use crate::agent::quota::Quotas;
 use crate::agent::serve::Commands;
 use crate::agent::shell::{FINISH_TIME, Groups};
 use crate::args::AgentArgs;
@@ -55,6 +59,11 @@ const LEAVE_TIME: std::ops::RangeInclusive<Duration> =
 const MAX_LEAVE_TIME: Duration = Duration::from_secs(3_600);
 /// How long to wait at the end for output that is still being written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+/// The room in a request for everything but its message or result.
+const LINE_SLACK: usize = 64 << 10;
+/// Requests such as `restore` may be this long even if messages have a lower limit.
+const MIN_LINE_BYTES: usize = 1 << 20;
 
 /// Signals within this time count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
@@ -76,11 +85,17 @@ pub struct Agent {
     /// Threads with output to write hold a clone. At the end, `run` drops this one and waits for
     /// them.
     writing: Mutex<Option<Sender<()>>>,
-    /// The calls that clients make.
-    calls: InFlight,
-    waits: InFlight,
-    /// The calls that commands and clients answer.
-    handled: Arc<Handled>,
+    started: Instant,
+    /// The longest request.
+    max_line_bytes: usize,
+    quotas: Quotas,
+    /// Held while a client sets keys, so that `restore` never overwrites a newer value.
+    setting: parking_lot::Mutex<()>,
+    /// Set once the agent takes no new calls from its clients.
+    is_leaving: AtomicBool,
+    finishing: Once,
+    /// With `--follow-parent`: whether a signal has arrived that probably ends the parent.
+    parent_was_signaled: Arc<AtomicBool>,
     commands: Commands,
     keys: Keys,
 }
@@ -96,6 +111,14 @@ enum End {
     Orphaned,
     /// The node has stopped: a client requested it, or one of its threads panicked.
     Stopped,
+}
+
+/// What the agent does about a signal that asks it to end.
+enum OnSignal {
+    End(Sender<End>),
+    /// It only sets this flag. Supervisors and terminals signal a whole group of processes, and the
+    /// parent needs its agent until it has answered its last calls.
+    Note(Arc<AtomicBool>),
 }
 
 /// Runs a node until a signal, a client or an error ends it.
@@ -115,17 +138,23 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let (reload, reloads) = bounded(1);
     let (for_calls, for_events) = (Groups::default(), Groups::default());
     let all_commands = [for_calls.clone(), for_events.clone()];
-    watch_signals(end.clone(), reload, all_commands)
+    let parent_was_signaled = Arc::new(AtomicBool::new(false));
+    let on_signal = if args.follow_parent {
+        OnSignal::Note(parent_was_signaled.clone())
+    } else {
+        OnSignal::End(end.clone())
+    };
+    watch_signals(on_signal, reload, all_commands)
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
     let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, args)).transpose()?;
     let leave_time = leave_time(args, config.interval)?;
     services::check_addresses(&service_config)?;
     let call_timeout = service_config.timeout;
+    let max_line_bytes = service_config.line_bytes.max(MIN_LINE_BYTES) + LINE_SLACK;
     config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
-    let handled = Arc::default();
-    let commands = Commands::new(args, path.clone(), &handled, for_calls)?;
+    let commands = Commands::new(args, path.clone(), for_calls)?;
     // Subscribe before the node starts: a seed on the same network answers within a millisecond.
     let mut refused = None;
     let prepare = |node: &Node| {
@@ -161,9 +190,13 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         joined: AtomicBool::new(false),
         end,
         writing: Mutex::new(Some(writing)),
-        calls: InFlight::default(),
-        waits: InFlight::default(),
-        handled,
+        started: Instant::now(),
+        max_line_bytes,
+        quotas: Quotas::new(max_line_bytes),
+        setting: parking_lot::Mutex::default(),
+        is_leaving: AtomicBool::new(false),
+        finishing: Once::new(),
+        parent_was_signaled,
         commands,
         keys,
     });
@@ -248,18 +281,22 @@ fn bind_control(args: &AgentArgs, port: u16) -> Result<Option<Control>, Failure>
 /// never counts as the second signal, because both the shell and the kernel send it then. Nor does
 /// a signal right after the first one: Ctrl-C reaches the agent, and the script that started it may
 /// then end it, too.
-fn watch_signals(end: Sender<End>, reload: Sender<()>, commands: [Groups; 2]) -> io::Result<()> {
+fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2]) -> io::Result<()> {
     // The terminal can only be opened before it is closed. `nohup` makes a process ignore SIGHUP.
     let hangup_ends = File::open("/dev/tty").is_ok() && !is_ignored(SIGHUP);
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut ending: Option<Instant> = None;
         for signal in signals.forever() {
+            if let OnSignal::Note(was_signaled) = &on_signal {
+                was_signaled.store(true, Ordering::SeqCst);
+            }
             if signal == SIGHUP && !hangup_ends {
                 // If the channel is full, the reload that it asks for has not begun yet.
                 let _ = reload.try_send(());
                 continue;
             }
+            let OnSignal::End(end) = &on_signal else { continue };
             if ending.is_some_and(|since| signal == SIGHUP || since.elapsed() < SAME_SIGNAL) {
                 continue;
             }
@@ -354,12 +391,26 @@ impl Agent {
 
     /// Withdraws all actions, and waits for calls under way for up to `finish_time`.
     fn finish_calls(&self) {
-        let is_called =
-            self.listens().iter().any(Option::is_some) && !self.service.patterns().is_empty();
-        if is_called && self.node.ensure_running().is_ok() && !self.service.drain(self.finish_time)
-        {
-            self.kill_commands();
-        }
+        self.is_leaving.store(true, Ordering::SeqCst);
+        self.finishing.call_once(|| {
+            let needs_drain = self.node.ensure_running().is_ok() && self.may_have_calls();
+            if needs_drain && !self.service.drain(self.finish_time) {
+                log::warn!(
+                    "calls or messages were still under way after {:?}, and were dropped; raise \
+                     --leave-time to give them longer",
+                    self.finish_time
+                );
+                self.kill_commands();
+            }
+        });
+    }
+
+    /// Whether calls are under way, or may be on their way from other members.
+    fn may_have_calls(&self) -> bool {
+        let listens = self.listens().iter().any(Option::is_some);
+        let is_provider = listens && !self.service.patterns().is_empty();
+        let is_caller = self.quotas.calls.is_used() || self.quotas.nested_calls.is_used();
+        is_provider || is_caller || self.service.has_calls()
     }
 
     /// Reads the key file and the configuration file again.

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine::Value;
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Failure, Inbox, Pattern, ServiceConfig};
+use grapevine_service::{Failure, Inbox, Pattern};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::Agent;
-use crate::agent::handled::{Handled, Handler};
+use crate::agent::waits::{MAX_WAIT, Wait};
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Problem, Reply, line};
 
@@ -19,6 +19,8 @@ use crate::protocol::{EventLine, Problem, Reply, line};
 const CALLS: usize = 128;
 const TIMEOUT: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(86_400);
+/// The time between two checks whether a program has answered its last calls.
+const DRAIN_PERIOD: Duration = Duration::from_millis(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -33,6 +35,14 @@ pub struct Withdraw {
     pattern: Option<Pattern>,
     #[serde(default)]
     linger_ms: u64,
+    timeout_ms: Option<u64>,
+}
+
+/// The outcome of `withdraw`.
+pub enum Withdrawn {
+    Done(Reply),
+    /// The reply is due when the program has answered its calls.
+    Draining(Wait),
 }
 
 #[derive(Deserialize)]
@@ -69,8 +79,8 @@ impl Offers {
 
     /// Serves a pattern: matching messages are sent to the program.
     pub fn serve(&mut self, Serve { pattern, timeout_ms }: Serve) -> Result<Reply, Problem> {
-        let timeout = timeout_ms.map_or(ServiceConfig::default().timeout, Duration::from_millis);
-        if !TIMEOUT.contains(&timeout) {
+        let timeout = timeout_ms.map(Duration::from_millis);
+        if let Some(timeout) = timeout.filter(|timeout| !TIMEOUT.contains(timeout)) {
             let text = format!(
                 "serve: timeout_ms is {}; the range is 1 to 86400000",
                 whole_milliseconds(timeout)
@@ -81,16 +91,16 @@ impl Offers {
             Some(inbox) => inbox,
             None => {
                 let inbox = Arc::new(self.agent.service.inbox(CALLS));
-                let (calls, writer) = (inbox.clone(), self.writer.clone());
-                let handled = self.agent.handled.clone();
-                let writing = thread::Builder::new().name("calls".to_owned());
-                writing.spawn(move || write_calls(&calls, &writer, &handled)).map_err(|error| {
-                    Problem::new("overloaded", format!("cannot start a thread: {error}"))
-                })?;
+                let calls = inbox.clone();
+                let writer = self.writer.clone();
+                thread::Builder::new()
+                    .name("calls".to_owned())
+                    .spawn(move || write_calls(&calls, &writer))
+                    .map_err(|error| Problem::no_thread(&error))?;
                 self.inbox.insert(inbox)
             }
         };
-        inbox.add(pattern, Some(timeout)).map_err(Problem::of_serving)?;
+        inbox.add(pattern, timeout).map_err(Problem::of_serving)?;
         Ok(Reply::Done {})
     }
 
@@ -124,21 +134,58 @@ impl Offers {
             );
             return Err(Problem::new("unknown_call", text));
         }
-        self.agent.handled.end(call);
         Ok(Reply::Done {})
     }
 
-    /// Sends no further calls to the program. It can still answer those that it has.
-    pub fn withdraw(&self, Withdraw { pattern, linger_ms }: &Withdraw) -> Reply {
+    /// Ends a call whose reply is unusable, so that its caller doesn't wait for the timeout.
+    pub fn reject_reply(&self, call: u64, problem: &Problem) {
         if let Some(inbox) = &self.inbox {
-            inbox.withdraw(pattern.as_ref(), Duration::from_millis(*linger_ms));
+            let text = format!("the handler's reply cannot be used: {}", problem.message);
+            inbox.answer(call, Err(Failure::new("result_not_objarr", text)));
         }
-        Reply::Withdrawn { waiting: self.inbox.as_ref().map_or(0, |inbox| inbox.waiting()) }
+    }
+
+    /// Sends no further calls to the program. It can still answer those that it has.
+    pub fn withdraw(&self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Withdrawn {
+        let Some(inbox) = self.inbox.clone() else {
+            return Withdrawn::Done(Reply::Withdrawn { waiting: 0 });
+        };
+        inbox.withdraw(pattern.as_ref(), Duration::from_millis(linger_ms));
+        let waiting = move || match &pattern {
+            Some(pattern) => inbox.waiting_for(pattern),
+            None => inbox.waiting(),
+        };
+        let timeout = Duration::from_millis(timeout_ms.unwrap_or(0)).min(MAX_WAIT);
+        if timeout.is_zero() || waiting() == 0 {
+            return Withdrawn::Done(Reply::Withdrawn { waiting: waiting() });
+        }
+        // A disconnect closes the inbox, which ends this wait too.
+        Withdrawn::Draining(Box::new(move |_, _| {
+            let start = Instant::now();
+            while waiting() > 0 && start.elapsed() < timeout {
+                thread::sleep(DRAIN_PERIOD);
+            }
+            Ok(Reply::Withdrawn { waiting: waiting() })
+        }))
+    }
+
+    /// The number of calls that the program still has to answer.
+    pub fn waiting(&self) -> usize {
+        self.inbox.as_ref().map_or(0, |inbox| inbox.waiting())
     }
 
     /// Withdraws all patterns. Calls that wait for the program end in an error.
     pub fn close(&mut self) {
-        self.inbox.take().iter().for_each(|inbox| inbox.close());
+        let waiting = self.waiting();
+        if waiting > 0 {
+            log::warn!(
+                "a worker has disconnected with {waiting} unanswered calls or messages; to stop \
+                 without losing any, it has to withdraw its patterns first"
+            );
+        }
+        if let Some(inbox) = self.inbox.take() {
+            inbox.close();
+        }
     }
 }
 
@@ -148,9 +195,8 @@ impl Drop for Offers {
     }
 }
 
-fn write_calls(inbox: &Arc<Inbox>, writer: &Writer, handled: &Handled) {
+fn write_calls(inbox: &Inbox, writer: &Writer) {
     while let Ok(call) = inbox.recv_timeout(Duration::MAX) {
-        handled.begin(call.context.clone(), Handler::Program(Arc::downgrade(inbox)));
         if writer.write(&line(&EventLine::Call(call))).is_err() {
             inbox.close();
         }

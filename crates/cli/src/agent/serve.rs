@@ -1,5 +1,6 @@
 //! `--serve`: commands that answer calls.
 
+use std::collections::HashMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -8,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use grapevine::Error;
 use grapevine_service::{self as service, Context, Pattern, Service};
+use parking_lot::Mutex;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::agent::handled::{Handled, Handler, Permit, Semaphore};
+use crate::agent::jobs::{Job, JobHandle, Jobs};
 use crate::agent::output::{self, Output, Stopped};
 use crate::agent::shell::{self, Groups};
 use crate::args::AgentArgs;
@@ -21,15 +23,24 @@ use crate::plain::printable;
 /// The commands, with the patterns that they answer.
 pub struct Commands {
     commands: Vec<(Pattern, String)>,
+    /// The number of commands that run at once for each pattern.
+    jobs: usize,
     runner: Arc<Runner>,
+}
+
+/// A command that is answering a call.
+#[derive(Clone)]
+pub struct Running {
+    pub context: Context,
+    pub job: JobHandle,
 }
 
 /// The state that all commands share.
 struct Runner {
     control: Option<PathBuf>,
     limit: Duration,
-    permits: Semaphore,
-    handled: Arc<Handled>,
+    /// By the id of the call, which a command passes as `for_call` when it calls others.
+    running: Mutex<HashMap<u64, Running>>,
     groups: Groups,
 }
 
@@ -37,7 +48,6 @@ impl Commands {
     pub fn new(
         args: &AgentArgs,
         control: Option<PathBuf>,
-        handled: &Arc<Handled>,
         groups: Groups,
     ) -> Result<Commands, Failure> {
         shell::check("--serve-jobs", args.serve_jobs, "--serve-limit", args.serve_limit)?;
@@ -51,10 +61,8 @@ impl Commands {
             }
             commands.push((pattern, command.to_owned()));
         }
-        let (limit, permits, handled) =
-            (args.serve_limit, Semaphore::new(args.serve_jobs), handled.clone());
-        let runner = Runner { control, limit, permits, handled, groups };
-        Ok(Commands { commands, runner: Arc::new(runner) })
+        let runner = Runner { control, limit: args.serve_limit, running: Mutex::default(), groups };
+        Ok(Commands { commands, jobs: args.serve_jobs, runner: Arc::new(runner) })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -63,13 +71,20 @@ impl Commands {
 
     pub fn offer(&self, service: &Service) -> Result<(), Error> {
         for (pattern, command) in &self.commands {
-            let (runner, own_pattern, command) =
-                (self.runner.clone(), pattern.clone(), command.clone());
+            let runner = self.runner.clone();
+            let command = command.clone();
+            // Each pattern has its own jobs, so that one that hangs doesn't block the others.
+            let jobs = Jobs::new(self.jobs);
             service.add(pattern, move |message: Box<RawValue>| {
-                runner.answer(&own_pattern, &command, &message)
+                runner.answer(&jobs, &command, &message)
             })?;
         }
         Ok(())
+    }
+
+    /// Returns the command that is answering the call with this id.
+    pub fn running(&self, id: u64) -> Option<Running> {
+        self.runner.running.lock().get(&id).cloned()
     }
 
     /// Kills the running commands, and prevents further ones. Returns the number of killed
@@ -108,28 +123,29 @@ impl Runner {
     /// Runs a command for a call. The result is what the command printed.
     fn answer(
         &self,
-        pattern: &Pattern,
+        jobs: &Arc<Jobs>,
         command: &str,
         message: &RawValue,
     ) -> Result<Box<RawValue>, service::Failure> {
         let context = Context::current()
             .ok_or_else(|| service::Failure::new("act_execute", "there is no call"))?;
-        let _permit = self.permit(&context)?;
-        self.handled.begin(context.clone(), Handler::Command(self.permits.clone()));
-        let result = self.run(pattern, command, message, context.id());
-        self.handled.end(context.id());
+        let job = Runner::wait_for_job(jobs, &context)?;
+        let running = Running { context: context.clone(), job: job.handle() };
+        self.running.lock().insert(context.id(), running);
+        let result = self.run(context.pattern(), command, message, context.id());
+        self.running.lock().remove(&context.id());
         result
     }
 
-    /// Waits for a permit for half of the time that the call has left. The other half is for
+    /// Waits for a job for half of the time that the call has left. The other half is for
     /// another provider, or for the command.
-    fn permit(&self, context: &Context) -> Result<Permit<'_>, service::Failure> {
+    fn wait_for_job(jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
         let patience = context.time_left() / 2;
-        let Some(permit) = self.permits.take(patience) else {
+        let Some(job) = jobs.take(patience) else {
             let text = format!(
                 "{} commands already run here, and none ended within {patience:.0?}, half of the \
                  time for the call",
-                self.permits.limit()
+                jobs.limit()
             );
             return Err(service::Failure::new("overloaded", text).not_run());
         };
@@ -137,7 +153,7 @@ impl Runner {
             let text = "the call timed out before a command could be run";
             return Err(service::Failure::new("action_timeout", text).not_run());
         }
-        Ok(permit)
+        Ok(job)
     }
 
     fn run(

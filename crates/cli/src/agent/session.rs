@@ -4,38 +4,46 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
-use grapevine::{Change, Watch};
+use grapevine::Watch;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
-use crate::agent::answer::{self, Asked, Wait};
-use crate::agent::calls;
-use crate::agent::handled::InFlight;
-use crate::agent::offers::Offers;
+use crate::agent::answer::{self, Asked, Subscribe};
+use crate::agent::calls::{Act, CallKind};
+use crate::agent::offers::{Offers, Withdrawn};
+use crate::agent::quota::{Client, SMALL_BYTES, Share};
+use crate::agent::request::Request;
+use crate::agent::resume::{self, KnownView, change_line};
+use crate::agent::waits::{Requester, Wait};
 use crate::agent::{Agent, End};
 use crate::events::Events;
-use crate::lines::{Line, Lines, MAX_REQUEST_BYTES, Writer, has_hung_up, wait_for_hang_up};
-use crate::protocol::{Problem, Reply, line, partial_reply_line, reply_line};
+use crate::lines::{Lines, Writer, has_hung_up, wait_for_hang_up};
+use crate::protocol::{EventLine, Problem, Reply, line, partial_reply_line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
 /// The time between two checks whether a client that closed its side still waits for replies.
 const LOOK: Duration = Duration::from_millis(100);
-/// How many requests of all clients may wait at once, for a join or in `wait_for`.
-const WAITS: usize = 256;
 /// Why an agent with `--stdio` ends when its output was closed.
 const NOBODY_READS: &str = "the output was closed";
 
 /// The state of a conversation.
 struct Session {
     agent: Arc<Agent>,
+    client: Client,
     writer: Writer,
     following: Option<Following>,
-    calls: InFlight,
+    /// The entries for the next `watch` that resumes.
+    known: KnownView,
+    /// Whether the client has outlived an earlier agent.
+    is_resumed: bool,
+    /// Requests stop waiting when this is dropped.
+    connection: Arc<()>,
     /// Cloned by threads that reply later.
     replying: Sender<()>,
     replied: Receiver<()>,
@@ -50,10 +58,10 @@ struct Following {
 }
 
 /// Serves a client of the control socket until it disconnects.
-pub fn over_socket(agent: &Arc<Agent>, stream: UnixStream) -> io::Result<()> {
+pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io::Result<()> {
     let stream = Arc::new(stream);
     let writer = Writer::new(SharedStream(stream.clone()));
-    let mut session = Session::new(agent, writer);
+    let mut session = Session::new(agent, client, writer);
     let result = session.run(&*stream);
     if result.is_ok() {
         session.wait_for_replies(|| has_hung_up(&*stream));
@@ -78,24 +86,28 @@ impl Write for SharedStream {
 
 /// Serves the line protocol over standard input and output, with all events from the first one on.
 pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
-    let (agent, parent, writing) = (agent.clone(), getppid(), agent.writing());
-    let end = agent.end.clone();
+    let agent = agent.clone();
+    let parent = getppid();
+    let writing = agent.writing();
+    let watcher = agent.clone();
     thread::Builder::new().name("hang-up".to_owned()).spawn(move || {
         // Watch the output, because another process may hold the input open after a crash of the
         // program.
         wait_for_hang_up(&io::stdout());
-        let _ = end.try_send(end_after(parent, NOBODY_READS));
+        let _ = watcher.end.try_send(end_after(&watcher, parent, NOBODY_READS));
     })?;
     thread::Builder::new().name("stdio".to_owned()).spawn(move || {
-        let mut session = Session::new(&agent, Writer::new(io::stdout()));
+        let mut session = Session::new(&agent, Client::new(None), Writer::new(io::stdout()));
         let ready = session.write(&line(&agent.ready()));
         let talked = ready
-            .and_then(|()| session.follow(events, write_events, writing))
+            .and_then(|()| {
+                session.follow(writing, move |stop, out| write_events(&events, stop, out))
+            })
             .and_then(|()| session.run(io::stdin()));
         if let Err(error) = talked {
             log::warn!("the conversation over standard input and output failed: {error}");
         }
-        let _ = agent.end.try_send(end_after(parent, "the input has ended"));
+        let _ = agent.end.try_send(end_after(&agent, parent, "the input has ended"));
         // Keep the session, which still has to write the last events.
         loop {
             thread::park();
@@ -106,40 +118,72 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
 
 /// Returns why the agent ends: because the program that started it has crashed, or else for the
 /// given reason.
-fn end_after(parent: Option<Pid>, reason: &'static str) -> End {
-    // The system closes the files of a crashed process a moment before the process disappears.
+fn end_after(agent: &Agent, parent: Option<Pid>, reason: &'static str) -> End {
+    // The system closes the files of a crashed process a moment before the process disappears, and
+    // the signal that has ended the parent may reach the agent a moment later.
     let deadline = Instant::now() + ORPHAN_TIME;
     while Instant::now() < deadline {
-        if getppid() != parent {
-            return End::Orphaned;
+        if agent.parent_was_signaled.load(Ordering::SeqCst) {
+            return End::Gone(reason);
         }
         thread::sleep(Duration::from_millis(5));
     }
-    End::Gone(reason)
+    if getppid() == parent { End::Gone(reason) } else { End::Orphaned }
 }
 
 impl Session {
-    fn new(agent: &Arc<Agent>, writer: Writer) -> Session {
-        let offers = Offers::new(agent, &writer);
+    fn new(agent: &Arc<Agent>, client: Client, writer: Writer) -> Session {
         let (replying, replied) = bounded(0);
-        let (agent, calls) = (agent.clone(), InFlight::default());
-        Session { agent, writer, following: None, calls, replying, replied, offers }
+        Session {
+            agent: agent.clone(),
+            client,
+            offers: Offers::new(agent, &writer),
+            writer,
+            following: None,
+            known: KnownView::default(),
+            is_resumed: false,
+            connection: Arc::default(),
+            replying,
+            replied,
+        }
     }
 
     /// Answers requests in their order until the input ends. Calls and requests that wait are
     /// answered when they are done.
     fn run(&mut self, input: impl Read) -> io::Result<()> {
-        let mut lines = Lines::new(input, MAX_REQUEST_BYTES);
-        let mut end = lines.next();
-        while let Ok(Some(request)) = end {
-            end = match self.answer(request) {
-                Err(error) if !has_disconnected(&error) => Err(error),
-                // A client may disconnect without reading replies. The requests that it sent count.
-                _ => lines.next(),
-            };
-        }
+        let mut lines = Lines::new(input, self.agent.max_line_bytes);
+        let end = loop {
+            match self.answer_next(&mut lines) {
+                Ok(true) => {}
+                end => break end,
+            }
+        };
         self.offers.close();
         end.map(drop)
+    }
+
+    /// Reads and answers a request. Returns `false` at the end of the input.
+    fn answer_next(&mut self, lines: &mut Lines<impl Read>) -> io::Result<bool> {
+        let mut memory = Vec::new();
+        let mut refusal = None;
+        let has_room = |length: usize| {
+            if length > (memory.len() + 1) * SMALL_BYTES {
+                match self.agent.quotas.line_bytes.take(self.client, SMALL_BYTES) {
+                    Ok(share) => memory.push(share),
+                    Err(problem) => refusal = Some(problem),
+                }
+            }
+            refusal.is_none()
+        };
+        let Some(line) = lines.next_within(has_room)? else { return Ok(false) };
+        let limit = self.agent.max_line_bytes;
+        let too_long =
+            || Problem::new("bad_request", format!("the line is longer than {limit} bytes"));
+        match self.answer(Request::parse(line, || refusal.unwrap_or_else(too_long))) {
+            Err(error) if !has_disconnected(&error) => Err(error),
+            // A client may disconnect without reading replies. The requests that it sent count.
+            _ => Ok(true),
+        }
     }
 
     /// Waits until all requests are answered, or until the client has gone.
@@ -148,115 +192,204 @@ impl Session {
         while !has_gone() && self.replied.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {}
     }
 
-    fn answer(&mut self, request: Line<'_>) -> io::Result<()> {
+    fn answer(&mut self, request: Request<'_>) -> io::Result<()> {
         // The end of the agent waits until this is dropped, after the reply or after the last
         // event.
         let writing = self.agent.writing();
-        let (id, asked) = answer::answer(&self.agent, request);
-        match asked {
-            Ok(Asked::Done(reply)) => self.reply(id, Ok(reply)),
-            Ok(Asked::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
-            Ok(Asked::Events(filter)) => {
-                // Subscribe before the earlier subscription ends. A few events may then be written
-                // twice, but none is lost.
-                let events = Events::new(
-                    self.agent.node.subscribe(filter.with_current_state()),
-                    Some(&self.agent.service),
-                );
-                self.stop_following();
-                self.reply(id, Ok(Reply::Done {}))?;
-                self.follow(events, write_events, writing)
+        let Request { id, name, replies_to, fields } = request;
+        let asked = fields.and_then(|fields| answer::carry_out(&self.agent, &name, fields));
+        // `None` if another thread will reply.
+        let outcome = match asked {
+            Ok(Asked::Partial(reply)) => return self.write(&partial_reply_line(&id, reply)),
+            Ok(Asked::Events(subscribe)) => return self.subscribe(&id, &subscribe, writing),
+            Ok(Asked::Watch(watch)) => return self.watch(&id, watch, writing),
+            Ok(Asked::Done(reply)) => Ok(Some(reply)),
+            Ok(Asked::Known(known)) => {
+                let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes());
+                let added = memory.and_then(|memory| self.known.add(known, memory));
+                added.map(|()| Some(Reply::Done {}))
             }
-            Ok(Asked::Watch(watch)) => {
-                self.stop_following();
-                self.reply(id, Ok(Reply::Done {}))?;
-                self.follow(watch, write_changes, writing)
+            Ok(Asked::Resume) => {
+                self.is_resumed = true;
+                Ok(Some(Reply::Done {}))
             }
-            Ok(Asked::Act(act)) => {
-                match calls::start(
-                    &self.agent,
-                    &self.calls,
-                    &self.writer,
-                    self.replying.clone(),
-                    &id,
-                    act,
-                ) {
-                    Ok(()) => Ok(()),
-                    Err(problem) => self.reply(id, Err(problem)),
+            Ok(Asked::Act(act)) => self.call(&id, act).map(|()| None),
+            Ok(Asked::Wait(wait)) => self.wait(&id, wait).map(|()| None),
+            Ok(Asked::Withdraw(withdraw)) => match self.offers.withdraw(withdraw) {
+                Withdrawn::Done(reply) => Ok(Some(reply)),
+                Withdrawn::Draining(wait) => self.wait(&id, wait).map(|()| None),
+            },
+            Ok(Asked::Serve(serve)) => self.offers.serve(serve).map(Some),
+            Ok(Asked::Reply(reply)) => self.offers.reply(reply).map(Some),
+            Ok(Asked::Leave) => self.leave(&id).map(|()| None),
+            Err(problem) => Err(problem),
+        };
+        match outcome {
+            Ok(None) => Ok(()),
+            Ok(Some(reply)) => self.write(&reply_line(&id, Ok(reply))),
+            Err(mut problem) => {
+                if let Some(call) = replies_to {
+                    self.offers.reject_reply(call, &problem);
                 }
+                // A call that is refused here has never reached the service.
+                problem.not_run |= CallKind::of(&name).is_some();
+                self.write(&reply_line(&id, Err(problem)))
             }
-            Ok(Asked::Wait(wait)) => self.wait(id, wait),
-            Ok(Asked::Withdraw(withdraw)) => self.reply(id, Ok(self.offers.withdraw(&withdraw))),
-            Ok(Asked::Serve(serve)) => {
-                let offered = self.offers.serve(serve);
-                self.reply(id, offered)
-            }
-            Ok(Asked::Reply(reply)) => self.reply(id, self.offers.reply(reply)),
-            Ok(Asked::Leave) => self.leave(id, writing),
-            Err(problem) => self.reply(id, Err(problem)),
         }
     }
 
-    /// Waits on a separate thread, so that other requests do not wait.
-    fn wait(&self, id: Box<RawValue>, wait: Wait) -> io::Result<()> {
-        let Some(counted) = self.agent.waits.enter(WAITS) else {
-            let text =
-                format!("{WAITS} requests are waiting already; try again when one has ended");
-            return self.reply(id, Err(Problem::new("overloaded", text)));
-        };
-        let (agent, writer, replying) =
-            (self.agent.clone(), self.writer.clone(), self.replying.clone());
-        let work = move || {
-            let _held = (agent.writing(), replying);
-            let reply = wait(&agent);
-            drop(counted);
-            let _ = writer.write(&reply_line(&id, reply));
-        };
-        thread::Builder::new().name("wait".to_owned()).spawn(work).map(drop)
+    /// Starts a call. Calls beyond the limits are refused rather than left unread, because the
+    /// client may answer calls over the same connection.
+    fn call(&self, id: &RawValue, mut act: Act) -> Result<(), Problem> {
+        let quotas = &self.agent.quotas;
+        let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
+        // This comes before the check below, so that a leave either waits for the call or stops it.
+        let share = quota.take(self.client, 1)?;
+        let may_be_of_handler = || act.is_nested() || self.offers.waiting() > 0;
+        if self.agent.is_leaving.load(Ordering::SeqCst) && !may_be_of_handler() {
+            return Err(Problem::new("stopped", "the agent is leaving, and takes no new calls"));
+        }
+        let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
+        act.is_resumed = self.is_resumed;
+        self.reply_later("call", id, Some(share), move |agent| {
+            let _memory = memory;
+            act.call(agent)
+        })
+    }
+
+    fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), Problem> {
+        let share = self.agent.quotas.waits.take(self.client, 1)?;
+        let requester = Requester::new(&self.connection);
+        self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester))
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls meanwhile.
-    fn leave(&self, id: Box<RawValue>, writing: Option<Sender<()>>) -> io::Result<()> {
-        let (agent, writer, replying) =
-            (self.agent.clone(), self.writer.clone(), self.replying.clone());
-        let leave = move || {
-            let _writing = (writing, replying);
+    fn leave(&self, id: &RawValue) -> Result<(), Problem> {
+        // The first request always gets through, however many others are waiting.
+        let is_repeated = self.agent.is_leaving.swap(true, Ordering::SeqCst);
+        let share = is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1));
+        self.reply_later("leave", id, share.transpose()?, |agent| {
             log::info!("leaving on request");
-            let left = agent.leave().map(|()| Reply::Done {});
-            let _ = writer.write(&reply_line(&id, left.map_err(Problem::from)));
-        };
-        thread::Builder::new().name("leave".to_owned()).spawn(leave).map(drop)
+            agent.leave()?;
+            Ok(Reply::Done {})
+        })
     }
 
-    fn reply(&self, id: Box<RawValue>, carried_out: Result<Reply, Problem>) -> io::Result<()> {
-        self.write(&reply_line(&id, carried_out))
+    /// Does some work on a new thread, so that other requests don't wait, and then replies. A client
+    /// that doesn't read its replies keeps `share`, and so only runs into its own limits.
+    fn reply_later(
+        &self,
+        thread_name: &str,
+        id: &RawValue,
+        share: Option<Share>,
+        work: impl FnOnce(&Agent) -> Result<Reply, Problem> + Send + 'static,
+    ) -> Result<(), Problem> {
+        let agent = self.agent.clone();
+        let client = self.client;
+        let writer = self.writer.clone();
+        let id_memory = agent.quotas.held_bytes.take_if_large(client, id.get().len())?;
+        let id = id.to_owned();
+        // Neither the agent nor the connection ends before the reply.
+        let pending = (agent.writing(), self.replying.clone());
+        let reply = move || {
+            let _held = (pending, id_memory);
+            let mut text = reply_line(&id, work(&agent));
+            let memory = agent.quotas.held_bytes.take_if_large(client, text.len());
+            if let Err(problem) = &memory {
+                let why = format!("the result was dropped, because {}", problem.message);
+                text = reply_line(&id, Err(Problem::new("result_too_large", why)));
+            }
+            // The client may have closed the connection.
+            let _ = writer.write_releasing(&text, share);
+        };
+        let started = thread::Builder::new().name(thread_name.to_owned()).spawn(reply);
+        started.map(drop).map_err(|error| Problem::no_thread(&error))
+    }
+
+    fn subscribe(
+        &mut self,
+        id: &RawValue,
+        request: &Subscribe,
+        writing: Option<Sender<()>>,
+    ) -> io::Result<()> {
+        let agent = self.agent.clone();
+        let filter = request.filter();
+        let subscribe =
+            move |agent: &Agent| Events::new(agent.node.subscribe(filter), Some(&agent.service));
+        if !request.resume {
+            // Subscribe before the earlier subscription ends. A few events may then be written
+            // twice, but none is lost.
+            let events = subscribe(&agent);
+            self.confirm_following(id)?;
+            return self.follow(writing, move |stop, out| write_events(&events, stop, out));
+        }
+        self.confirm_following(id)?;
+        self.follow(writing, move |stopped, writer| {
+            if !resume::wait_until_settled(&agent, stopped) {
+                return Ok(());
+            }
+            let events = subscribe(&agent);
+            // This tells the reader to replace what it knows with the state that follows.
+            writer.write(&line(&EventLine::Missed { count: 0 }))?;
+            write_events(&events, stopped, writer)
+        })
+    }
+
+    fn watch(
+        &mut self,
+        id: &RawValue,
+        request: answer::Watch,
+        writing: Option<Sender<()>>,
+    ) -> io::Result<()> {
+        let agent = self.agent.clone();
+        let known = std::mem::take(&mut self.known);
+        if !request.resume {
+            let watch = agent.node.watch(&request.prefix);
+            self.confirm_following(id)?;
+            return self.follow(writing, move |stop, out| write_changes(&watch, stop, out));
+        }
+        self.confirm_following(id)?;
+        self.follow(writing, move |stopped, writer| {
+            if !resume::wait_until_settled(&agent, stopped) {
+                return Ok(());
+            }
+            let watch = agent.node.watch(&request.prefix);
+            // An agent that has left no longer knows who is alive.
+            if agent.node.ensure_running().is_err() {
+                return Ok(());
+            }
+            for text in known.catch_up(&watch) {
+                writer.write(&text)?;
+            }
+            write_changes(&watch, stopped, writer)
+        })
     }
 
     fn write(&self, text: &str) -> io::Result<()> {
         self.writer.write(text)
     }
 
-    /// Ends an earlier subscription once its queued events are written.
-    fn stop_following(&mut self) {
+    /// Ends an earlier subscription once its queued events are written, and confirms the new one.
+    fn confirm_following(&mut self, id: &RawValue) -> io::Result<()> {
         if let Some(Following { stop, thread }) = self.following.take() {
             drop(stop);
             let _ = thread.join();
         }
+        self.write(&reply_line(id, Ok(Reply::Done {})))
     }
 
-    /// Writes events or changes from now on.
-    fn follow<T: Send + 'static>(
+    /// Writes events or changes from now on. `write` returns when its receiver is closed.
+    fn follow(
         &mut self,
-        source: T,
-        write: fn(&T, &Receiver<()>, &Writer) -> io::Result<()>,
         writing: Option<Sender<()>>,
+        write: impl FnOnce(&Receiver<()>, &Writer) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
         let writer = self.writer.clone();
         let (stop, stopped) = bounded(0);
         let thread = thread::Builder::new().name("events".to_owned()).spawn(move || {
             let _writing = writing;
             // An error means that the client has gone.
-            let _ = write(&source, &stopped, &writer);
+            let _ = write(&stopped, &writer);
         })?;
         self.following = Some(Following { stop, thread });
         Ok(())
@@ -277,15 +410,9 @@ fn write_events(events: &Events, stopped: &Receiver<()>, writer: &Writer) -> io:
 
 /// Writes changes until `stopped` is closed or the node has stopped.
 fn write_changes(watch: &Watch, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
-    #[derive(serde::Serialize)]
-    #[serde(tag = "event", rename = "change")]
-    struct ChangeLine {
-        #[serde(flatten)]
-        change: Change,
-    }
     while stopped.try_recv() == Err(TryRecvError::Empty) {
         match watch.recv_timeout(LOOK) {
-            Ok(change) => writer.write(&line(&ChangeLine { change }))?,
+            Ok(change) => writer.write(&change_line(change))?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,
         }

@@ -1,4 +1,5 @@
-//! The operating system: messages to systemd (`sd_notify(3)`), and the limit of open files.
+//! The operating system: messages to systemd (`sd_notify(3)`), the limit of open files, and the
+//! processes of clients.
 
 use std::env;
 use std::ffi::OsStr;
@@ -9,7 +10,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 #[cfg(target_os = "linux")]
 use std::os::unix::net::SocketAddr;
-use std::os::unix::net::UnixDatagram;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -25,6 +26,25 @@ pub fn allow_open_files() {
         // If it fails, the limit stays as it was.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit });
     }
+}
+
+/// Returns the id of the process that opened a connection, if the system reports it.
+#[cfg(target_os = "linux")]
+pub fn peer_process(stream: &UnixStream) -> Option<i32> {
+    use nix::sys::socket::{getsockopt, sockopt};
+    // The id is 0 for a process in another container.
+    Some(getsockopt(stream, sockopt::PeerCredentials).ok()?.pid()).filter(|id| *id != 0)
+}
+
+#[cfg(target_os = "macos")]
+pub fn peer_process(stream: &UnixStream) -> Option<i32> {
+    use nix::sys::socket::{getsockopt, sockopt};
+    getsockopt(stream, sockopt::LocalPeerPid).ok()
+}
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+pub fn peer_process(_: &UnixStream) -> Option<i32> {
+    None
 }
 
 pub const READY: &str = "READY=1";

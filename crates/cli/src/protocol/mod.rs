@@ -45,6 +45,15 @@ impl Problem {
     pub fn new(code: &'static str, message: impl Into<String>) -> Problem {
         Problem { code: code.into(), message: message.into(), details: None, not_run: false }
     }
+
+    /// The error for a request that the agent has no capacity for.
+    pub fn overloaded(message: impl Into<String>) -> Problem {
+        Problem { not_run: true, ..Problem::new("overloaded", message) }
+    }
+
+    pub fn no_thread(error: &std::io::Error) -> Problem {
+        Problem::overloaded(format!("cannot start a thread: {error}"))
+    }
 }
 
 impl From<Error> for Problem {
@@ -114,7 +123,17 @@ pub enum Reply {
     Offered {
         found: bool,
     },
+    Restored {
+        failed: Vec<FailedKey>,
+    },
     Keyring(keyring::KeyringLine),
+}
+
+/// A key that `restore` could not set.
+#[derive(Debug, Serialize)]
+pub struct FailedKey {
+    pub key: String,
+    pub error: Problem,
 }
 
 /// A member with the values of the keys that were asked for, as far as it has them.

@@ -10,7 +10,7 @@ use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Conversation, reserved, until};
 
 /// The longest request, in bytes.
-const MAX_REQUEST: usize = 1 << 20;
+const MAX_REQUEST: usize = (8 << 20) + (64 << 10);
 
 /// Sends an invalid line, and returns the message of the error. Then checks that the next request
 /// is answered.
@@ -115,11 +115,14 @@ fn lines_that_are_too_long_are_refused() {
         let request = request.to_owned() + &" ".repeat(MAX_REQUEST - request.len());
         talk.send(request.clone() + "\n");
         assert_eq!(talk.reply()["ok"], true);
-        assert_eq!(refused(talk, request + " "), "the line is longer than 1048576 bytes");
-        // Ten times as long, also if it consists of requests.
+        talk.send(request + " \n");
+        let reply = talk.reply();
+        assert_eq!(reply["id"], "long");
+        assert_eq!(refusal("bad_request", &reply), "the line is longer than 8454144 bytes");
+        // Even longer, also if it consists of requests.
         for filling in [&b"x"[..], b"\0", b"\xff", b"[", b"{\"do\":\"leave\"}"] {
             let line = filling.repeat((10 << 20) / filling.len());
-            assert_eq!(refused(talk, line), "the line is longer than 1048576 bytes");
+            assert_eq!(refused(talk, line), "the line is longer than 8454144 bytes");
         }
         other.done(json!({"do": "keys"}));
     }

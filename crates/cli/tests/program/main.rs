@@ -19,6 +19,7 @@ mod outputs;
 mod refusals;
 mod remember;
 mod requests;
+mod resuming;
 mod services;
 mod settings;
 mod subscribers;

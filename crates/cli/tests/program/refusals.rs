@@ -1,11 +1,14 @@
 //! Every error code of the line protocol.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
 use serde_json::{Value, json};
 
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Conversation, all_alive, reserved, skip, until};
 
-/// The limit of concurrent clients.
+/// The limit of concurrent connections from one process.
 const MAX_CLIENTS: usize = 320;
 
 #[test]
@@ -17,8 +20,9 @@ fn bad_request_names_the_problem() {
             json!({}),
             "missing field `do`; the requests are set, update, delete, get, find, keys, state, \
              members, owners, ping, join, wait_joined, services, stats, health, metrics, \
-             subscribe, watch, act, tell_all, wait_for, serve, withdraw, reply, forget, keyring, \
-             keyring_add, keyring_use, keyring_remove, keyring_encryption, keyring_off and leave",
+             subscribe, watch, act, tell_all, wait_for, serve, withdraw, reply, resume, restore, \
+             known, forget, keyring, keyring_add, keyring_use, keyring_remove, \
+             keyring_encryption, keyring_off and leave",
         ),
         (json!({"do": null}), "`do` is not a string"),
         (json!({"do": ["set"]}), "`do` is not a string"),
@@ -154,10 +158,11 @@ fn leave_without_confirmation_times_out() {
     assert_eq!(second.process.end().status, Some(0));
 }
 
-/// A further client is served once another one has disconnected.
+/// Other processes can still connect, and so can this one once it has closed a connection.
 #[test]
 fn too_many_connections_are_refused() {
-    if skip::without_descriptors() {
+    let knows_processes = cfg!(any(target_os = "linux", target_os = "macos"));
+    if skip::without_descriptors() || skip::unless(knows_processes, "the process ids of clients") {
         return;
     }
     let agent = Agent::start(&[]);
@@ -166,16 +171,19 @@ fn too_many_connections_are_refused() {
         talk.done(json!({"do": "keys"}));
     }
     let error = refusal("too_many_connections", &agent.connect().reply());
-    assert_eq!(error, "there are 320 connections already; close one");
-    for _ in 0..20 {
-        assert_eq!(agent.run(&["members"]).failed(), error);
-    }
+    assert_eq!(error, "this process has used up its share of the agent's connections; close one");
+    agent.run(&["members"]).done();
     // The others are still served.
     for talk in &mut talks {
         talk.done(json!({"do": "keys"}));
     }
     talks.pop();
-    until("there is room", || agent.run(&["members"]).status == Some(0));
+    until("there is room", || {
+        let mut stream = UnixStream::connect(&agent.control).unwrap();
+        // The agent may have closed the connection already.
+        let _ = stream.write_all(b"{\"do\":\"keys\"}\n");
+        BufReader::new(stream).lines().next().unwrap().is_ok_and(|line| line.contains("\"ok\""))
+    });
 }
 
 /// `requests` tests the codes `not_found`, `unknown_peer` and `alive`.

@@ -116,6 +116,11 @@ impl Queue {
         self.calls.lock().waiting.len()
     }
 
+    /// The number of calls for one pattern that have no answer.
+    pub(crate) fn count(&self, pattern: &Pattern) -> usize {
+        self.calls.lock().waiting.values().filter(|call| call.context.pattern() == pattern).count()
+    }
+
     pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
         self.calls.lock().is_withdrawn = is_withdrawn;
         self.has_room.notify_all();

@@ -117,33 +117,20 @@ fn calls_time_out() {
     assert_eq!(error, "no result within 100ms (action_timeout)");
 }
 
-/// Other connections are not affected.
+/// Four commands run at once. The other calls wait for half of their time.
 #[test]
-fn calls_per_connection_are_limited() {
-    const MOST: usize = 64;
+fn calls_beyond_the_jobs_are_refused_in_time() {
+    const CALLS: usize = 64;
     let agent = serving(&["cmd:slow=sleep 60"], &["--serve-limit", "1m"]);
     let mut talk = agent.connect();
-    for n in 0..MOST + 3 {
+    for n in 0..CALLS {
         let mut request = act("cmd:slow");
         request["timeout_ms"] = 3_000.into();
         send(&mut talk, n, request);
     }
-    for n in 0..3 {
-        let reply = talk.reply();
-        assert_eq!(reply["id"], MOST + n);
-        let error = refusal("overloaded", &reply);
-        assert_eq!(
-            error,
-            "64 calls are already under way on this connection; wait until one has ended"
-        );
-    }
-    // The limit applies only to calls.
-    talk.done(json!({"do": "keys"}));
-    assert_eq!(failure(&mut agent.connect(), "cmd:other").0, "act_not_found");
-    // Four commands run at once. The other calls wait for half of their time.
-    let codes: Vec<Value> = (0..MOST).map(|_| talk.reply()["error"]["code"].take()).collect();
+    let codes: Vec<Value> = (0..CALLS).map(|_| talk.reply()["error"]["code"].take()).collect();
     let count = |wanted: &str| codes.iter().filter(|code| *code == wanted).count();
-    assert_eq!((count("action_timeout"), count("overloaded")), (4, MOST - 4), "{codes:?}");
+    assert_eq!((count("action_timeout"), count("overloaded")), (4, CALLS - 4), "{codes:?}");
     assert_eq!(failure(&mut talk, "cmd:other").0, "act_not_found");
 }
 

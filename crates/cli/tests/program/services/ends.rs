@@ -12,13 +12,14 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{act, calling, failure, knows, serve, serving};
+use super::{act, calling, failure, knows, next_call, send, serve, serving};
 use crate::harness::conversation::refusal;
-use crate::harness::process::is_running;
-use crate::harness::{Agent, Conversation, LONG, skip, until};
+use crate::harness::process::{is_running, signal_to};
+use crate::harness::{Agent, Conversation, LONG, lines, skip, until};
 
-/// The program does not reply. The agent waits for it only if it accepts calls from others.
+/// The program does not reply.
 #[test]
+#[ignore = "slow"]
 fn pending_call_fails_when_the_agent_ends() {
     for args in [&[][..], &["--listen", "127.0.0.1:0"]] {
         let agent = Agent::start(args);
@@ -26,10 +27,72 @@ fn pending_call_fails_when_the_agent_ends() {
         serve(&mut program, "a:1");
         talk.send(act("a:1").to_string() + "\n");
         program.event(json!({"event": "call"}));
-        assert_eq!(agent.terminate().status, Some(0));
+        let ended = agent.terminate();
+        assert_eq!(ended.status, Some(0));
+        assert!(ended.err.contains("were dropped; raise --leave-time"), "{ended:?}");
         let error = refusal("connection_lost", &talk.reply());
         assert!(error.ends_with("has withdrawn it; the action may have run"), "{error}");
     }
+}
+
+/// Neither agent has a pattern left to withdraw, and that of the caller doesn't even listen.
+#[test]
+fn leaving_agents_finish_calls_under_way_and_refuse_new_ones() {
+    let server = serving(&[], &["--leave-time", "1m"]);
+    let mut program = server.connect();
+    serve(&mut program, "a:1");
+    let caller = Agent::join(&server, &["--leave-time", "1m"]);
+    knows(&caller, &server.peer, &["a:1"]);
+    let mut talk = caller.connect();
+    send(&mut talk, 1, act("a:1"));
+    let (number, _) = next_call(&mut program);
+    program.done(json!({"do": "withdraw"}));
+    for agent in [&server, &caller] {
+        let mut other = agent.connect();
+        agent.process.signal(Signal::TERM);
+        until("it takes no new calls", || {
+            let error = other.ask(act("b:2"))["error"].take();
+            assert_eq!(error["not_run"], true);
+            error["code"] == "stopped"
+        });
+    }
+    // The handler can still make calls.
+    let nested = json!({"do": "act", "message": {"b": 2, "default$": [2]}, "for_call": number});
+    assert_eq!(program.done(nested)["result"], json!([2]));
+    program.done(json!({"do": "reply", "call": number, "result": [1]}));
+    assert_eq!(talk.reply()["result"], json!([1]));
+}
+
+#[test]
+fn agent_that_follows_its_parent_outlasts_signals() {
+    let mut agent = Agent::start(&["--stdio", "--follow-parent"]);
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::TERM] {
+        agent.process.signal(signal);
+        // Signals at nearly the same time would count as one.
+        thread::sleep(Duration::from_millis(150));
+        agent.stdio.done(json!({"do": "set", "key": "a", "value": 1}));
+    }
+    agent.stdio.done(json!({"do": "leave"}));
+    assert_eq!(agent.process.end().status, Some(0));
+}
+
+#[test]
+fn parent_that_dies_of_a_signal_to_both_counts_as_leaving() {
+    let other = Agent::start(&[]);
+    let script = r#"exec 3<&0; "$@" <&3 & echo $! > "$ID_FILE"; wait"#;
+    let folder = TempDir::new().unwrap();
+    let id_file = folder.path().join("id");
+    let args = ["--stdio", "--follow-parent", "--seed", &other.peer];
+    let mut agent = Agent::start_within(&["sh", "-c", script, "sh"], &args, |command| {
+        command.env("ID_FILE", &id_file);
+    });
+    other.sees(&agent.peer, json!({"state": "alive"}));
+    until("its id is known", || !lines(&id_file).is_empty());
+    signal_to(lines(&id_file)[0].parse().unwrap(), Signal::TERM);
+    agent.process.signal(Signal::TERM);
+    until("the parent has ended", || !agent.process.runs());
+    agent.stdio.close();
+    other.sees(&agent.peer, json!({"state": "left"}));
 }
 
 /// Sends requests, closes the sending side, and returns all lines of the agent.

@@ -4,6 +4,7 @@ mod calls;
 mod commands;
 mod ends;
 mod events;
+mod greedy;
 mod listed;
 mod moving;
 mod nested;

@@ -12,19 +12,20 @@ use super::{act, failure, knows, next_call, result, send, serve, serving};
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Conversation, skip, until};
 
-/// A command that creates a file when it starts, and runs until another file exists.
-fn waiting(folder: &TempDir) -> String {
+/// A pattern whose command creates a file and runs until another file exists if the message says
+/// `wait`. For other messages it runs `otherwise`.
+fn waiting(folder: &TempDir, pattern: &str, otherwise: &str) -> String {
     let shown = folder.path().display();
     format!(
-        "cmd:wait=touch {shown}/runs; while [ ! -e {shown}/go ]; do sleep 0.02; done; echo \
-         '[\"done\"]'"
+        "{pattern}=read -r message; case $message in *wait*) touch {shown}/runs; while [ ! -e \
+         {shown}/go ]; do sleep 0.02; done; echo '[\"done\"]';; *) {otherwise};; esac"
     )
 }
 
-/// Runs this command on an agent.
-fn occupy(agent: &Agent, folder: &TempDir) -> Conversation {
+/// Makes this command wait on an agent.
+fn occupy(agent: &Agent, folder: &TempDir, pattern: &str) -> Conversation {
     let mut talk = agent.connect();
-    send(&mut talk, 0, act("cmd:wait"));
+    send(&mut talk, 0, act(format!("{pattern},wait:true")));
     until("it runs", || folder.path().join("runs").exists());
     talk
 }
@@ -42,14 +43,14 @@ fn calls_move_from_a_busy_agent() {
     const CALLS: usize = 12;
     let folder = TempDir::new().unwrap();
     let busy = serving(
-        &[&waiting(&folder), "cmd:who=echo '[1]'"],
+        &[&waiting(&folder, "cmd:who", "echo '[1]'")],
         &["--serve-jobs", "1", "--serve-limit", "1m"],
     );
     let idle = Agent::join(&busy, &["--listen", "127.0.0.1:0", "--serve", "cmd:who=echo '[2]'"]);
     let caller = Agent::join(&busy, &[]);
-    knows(&caller, &busy.peer, &["cmd:wait", "cmd:who"]);
+    knows(&caller, &busy.peer, &["cmd:who"]);
     knows(&caller, &idle.peer, &["cmd:who"]);
-    let mut occupied = occupy(&busy, &folder);
+    let mut occupied = occupy(&busy, &folder, "cmd:who");
     let mut talk = caller.connect();
     for n in 0..CALLS {
         // Half of this time passes at the busy agent. The rest is enough for the other one, even on
@@ -75,13 +76,21 @@ fn calls_move_from_a_busy_agent() {
 }
 
 #[test]
+fn command_that_hangs_does_not_block_other_patterns() {
+    let folder = TempDir::new().unwrap();
+    let commands = [&waiting(&folder, "cmd:hang", "true"), "cmd:quick=echo '[1]'"];
+    let agent = serving(&commands, &["--serve-jobs", "1", "--serve-limit", "1m"]);
+    let _occupied = occupy(&agent, &folder, "cmd:hang");
+    assert_eq!(result(&mut agent.connect(), "cmd:quick"), json!([1]));
+}
+
+#[test]
 fn expired_calls_are_not_run() {
     let folder = TempDir::new().unwrap();
     let ran = folder.path().join("ran");
-    let command = format!("cmd:note=cat >> {}; echo >> {0}", ran.display());
-    let agent =
-        serving(&[&waiting(&folder), &command], &["--serve-jobs", "1", "--serve-limit", "1m"]);
-    let mut occupied = occupy(&agent, &folder);
+    let command = waiting(&folder, "cmd:note", &format!("echo \"$message\" >> {}", ran.display()));
+    let agent = serving(&[&command], &["--serve-jobs", "1", "--serve-limit", "1m"]);
+    let mut occupied = occupy(&agent, &folder, "cmd:note");
     let mut talk = agent.connect();
     for n in 0..3 {
         send(&mut talk, n, with_time(json!({"cmd": "note", "n": n}), 200));

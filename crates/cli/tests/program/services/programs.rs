@@ -90,32 +90,42 @@ fn error_details_are_unchanged() {
     }
 }
 
-/// The program receives the error, and the call still waits for a reply.
+/// The program receives the error, and so does the caller if the reply names its call.
 #[test]
 fn invalid_replies_are_refused() {
     let agent = Agent::start(&[]);
     let (mut program, mut talk) = (agent.connect(), agent.connect());
     serve(&mut program, "a:1");
+    let nested = "[".repeat(200);
+    let long = format!("[\"{}\"]", "x".repeat(9 << 20));
+    for (field, value, wanted) in [
+        ("result", "5", "reply: `result` is neither an object, an array nor null"),
+        ("result", "\"text\"", "reply: `result` is neither"),
+        ("result", r#"{},"error":{"message":"x"}"#, "reply: there is both"),
+        ("error", "\"text\"", "reply: invalid type"),
+        ("error", r#"{"code":"x"}"#, "reply: missing field `message`"),
+        ("value", "{}", "reply: unknown field `value`"),
+        ("result", "[NaN]", "the line is not a JSON object"),
+        ("result", &nested, "the line is not a JSON object"),
+        ("result", &long, "the line is longer than"),
+    ] {
+        send(&mut talk, 1, act("a:1"));
+        let (number, _) = next_call(&mut program);
+        program
+            .send(format!("{{\"id\":7,\"do\":\"reply\",\"call\":{number},\"{field}\":{value}}}\n"));
+        let reply = program.reply();
+        assert_eq!(reply["id"], 7);
+        assert!(refusal("bad_request", &reply).starts_with(wanted), "{reply}");
+        let reply = talk.reply();
+        assert!(refusal("result_not_objarr", &reply).contains(wanted), "{reply}");
+        assert_eq!(reply["error"].get("not_run"), None);
+    }
     send(&mut talk, 1, act("a:1"));
     let (number, _) = next_call(&mut program);
-    for (fields, wanted) in [
-        (json!({}), "reply: missing field `call`"),
-        (json!({"call": "1"}), "reply: invalid type: string \"1\", expected u64"),
-        (
-            json!({"call": number, "result": 5}),
-            "reply: `result` is neither an object, an array nor null",
-        ),
-        (json!({"call": number, "result": "text"}), "reply: `result` is neither"),
-        (json!({"call": number, "result": {}, "error": {"message": "x"}}), "reply: there is both"),
-        (json!({"call": number, "error": "text"}), "reply: invalid type"),
-        (json!({"call": number, "error": {"code": "x"}}), "reply: missing field `message`"),
-        (json!({"call": number, "value": {}}), "reply: unknown field `value`"),
-    ] {
-        let mut request = fields;
-        request["do"] = "reply".into();
-        let error = program.refused("bad_request", request.clone());
-        assert!(error.starts_with(wanted), "{request}: {error}");
-    }
+    let error = program.refused("bad_request", json!({"do": "reply"}));
+    assert!(error.starts_with("reply: missing field `call`"), "{error}");
+    let error = program.refused("bad_request", json!({"do": "reply", "call": "1"}));
+    assert!(error.starts_with("reply: invalid type: string \"1\", expected u64"), "{error}");
     // Other clients cannot reply, and other numbers are unknown.
     for (other, number) in [(&mut agent.connect(), number), (&mut program, number + 1)] {
         let error =

@@ -68,3 +68,36 @@ fn pattern_without_a_successor_is_withdrawn() {
     assert_eq!(caller.reply()["error"]["not_run"], true);
     until("it is withdrawn", || !is_offered(&mut caller));
 }
+
+#[test]
+fn withdraw_replies_once_the_calls_of_its_pattern_are_answered() {
+    let agent = Agent::start(&[]);
+    let mut program = worker(&agent);
+    let mut caller = agent.connect();
+    program.done(json!({"do": "serve", "pattern": "b:2"}));
+    caller.send("{\"do\":\"act\",\"message\":\"b:2\",\"timeout_ms\":60000}\n");
+    next_call(&mut program);
+    call(&mut caller);
+    let id = next_call(&mut program);
+    let impatient = json!({"do": "withdraw", "pattern": "a:1", "timeout_ms": 20});
+    assert_eq!(program.done(impatient), json!({"waiting": 1}));
+    let patient = json!({"id": "w", "do": "withdraw", "pattern": "a:1", "timeout_ms": 600_000});
+    program.send(format!("{patient}\n"));
+    program.done(json!({"do": "keys"}));
+    program.send(format!("{}\n", json!({"do": "reply", "call": id})));
+    let replies = [program.reply(), program.reply()];
+    assert!(replies.contains(&json!({"id": "w", "ok": true, "waiting": 0})), "{replies:?}");
+    assert_eq!(program.done(json!({"do": "withdraw"})), json!({"waiting": 1}));
+}
+
+#[test]
+fn messages_and_results_may_have_several_megabytes() {
+    let agent = Agent::start(&[]);
+    let mut program = worker(&agent);
+    let mut caller = agent.connect();
+    let text = "x".repeat(2 << 20);
+    caller.send(format!("{}\n", json!({"do": "act", "message": {"a": 1, "text": text}})));
+    let id = next_call(&mut program);
+    program.done(json!({"do": "reply", "call": id, "result": [text]}));
+    assert!(caller.reply()["result"] == json!([text]));
+}

@@ -1,0 +1,175 @@
+//! Shares the agent's connections, threads and memory among its clients.
+//!
+//! A process may never hold more of a resource than remains free, so one process gets at most half,
+//! a second greedy one half of the rest, and there is still room for the others. These are the
+//! dynamic thresholds of Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory
+//! packet switches" (1998).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::protocol::Problem;
+
+/// Lines, messages and results up to this size don't count as memory. The other limits bound their
+/// number, and a client that has used up its memory can still make ordinary requests.
+pub const SMALL_BYTES: usize = 64 << 10;
+
+/// Everything that clients compete for.
+pub struct Quotas {
+    pub connections: Quota,
+    /// Each call has a thread until its reply is written.
+    pub calls: Quota,
+    /// Calls that handlers make are counted separately, or a burst of calls would leave no room for
+    /// the calls that are needed to answer them.
+    pub nested_calls: Quota,
+    /// Each waiting request has a thread.
+    pub waits: Quota,
+    /// Requests that are being read.
+    pub line_bytes: Quota,
+    /// The messages of calls under way, unread results, and the entries of `known`.
+    pub held_bytes: Quota,
+}
+
+/// A connection, and the process at its other end.
+#[derive(Clone, Copy)]
+pub struct Client {
+    connection: u64,
+    process: Process,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Process {
+    Id(i32),
+    /// The system doesn't say, so the connection with this number counts as a process of its own.
+    Unknown(u64),
+}
+
+/// The limit of one resource.
+pub struct Quota {
+    /// The unit, in words that follow a number.
+    unit: &'static str,
+    total: usize,
+    per_connection: usize,
+    usage: Arc<Mutex<Usage>>,
+}
+
+#[derive(Default)]
+struct Usage {
+    total: usize,
+    by_connection: HashMap<u64, usize>,
+    by_process: HashMap<Process, usize>,
+}
+
+/// A part of a resource, which is released when this is dropped.
+pub struct Share {
+    usage: Arc<Mutex<Usage>>,
+    client: Client,
+    amount: usize,
+}
+
+impl Quotas {
+    pub fn new(max_line_bytes: usize) -> Quotas {
+        let bytes = max_line_bytes.saturating_mul(32).max(256 << 20);
+        Quotas {
+            connections: Quota::new("connections", 640, 1),
+            calls: Quota::new("calls under way", 4_096, 1_024),
+            nested_calls: Quota::new("nested calls under way", 4_096, 1_024),
+            waits: Quota::new("waiting requests", 1_024, 256),
+            line_bytes: Quota::new("bytes of unfinished lines", bytes, bytes),
+            held_bytes: Quota::new("bytes of messages and unread results", bytes, bytes),
+        }
+    }
+}
+
+impl Client {
+    pub fn new(process_id: Option<i32>) -> Client {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let connection = NEXT.fetch_add(1, Ordering::Relaxed);
+        Client { connection, process: process_id.map_or(Process::Unknown(connection), Process::Id) }
+    }
+}
+
+impl Quota {
+    fn new(unit: &'static str, total: usize, per_connection: usize) -> Quota {
+        Quota { unit, total, per_connection, usage: Arc::default() }
+    }
+
+    /// Reserves an amount for a client, or fails as `overloaded`.
+    pub fn take(&self, client: Client, amount: usize) -> Result<Share, Problem> {
+        let Quota { unit, total, .. } = self;
+        let mut usage = self.usage.lock();
+        let of_connection = usage.by_connection.get(&client.connection).copied().unwrap_or(0);
+        if of_connection + amount > self.per_connection {
+            return Err(Problem::overloaded(format!(
+                "this connection already has {of_connection} {unit}; wait for some to finish"
+            )));
+        }
+        let of_process = usage.by_process.get(&client.process).copied().unwrap_or(0);
+        if of_process + amount > total - usage.total {
+            return Err(Problem::overloaded(format!(
+                "this process already has {of_process} {unit}, and the rest of the agent's \
+                 {total} is in use or reserved for other clients; wait for some to finish"
+            )));
+        }
+        usage.total += amount;
+        usage.by_connection.insert(client.connection, of_connection + amount);
+        usage.by_process.insert(client.process, of_process + amount);
+        Ok(Share { usage: self.usage.clone(), client, amount })
+    }
+
+    /// Reserves memory, unless the amount is small.
+    pub fn take_if_large(&self, client: Client, bytes: usize) -> Result<Option<Share>, Problem> {
+        (bytes > SMALL_BYTES).then(|| self.take(client, bytes)).transpose()
+    }
+
+    pub fn is_used(&self) -> bool {
+        self.usage.lock().total > 0
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut usage = self.usage.lock();
+        usage.total -= self.amount;
+        subtract(&mut usage.by_connection, self.client.connection, self.amount);
+        subtract(&mut usage.by_process, self.client.process, self.amount);
+    }
+}
+
+fn subtract<K: Eq + std::hash::Hash>(amounts: &mut HashMap<K, usize>, key: K, amount: usize) {
+    let left = amounts.remove(&key).unwrap_or(0).saturating_sub(amount);
+    if left > 0 {
+        amounts.insert(key, left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn take_all(quota: &Quota, process_id: i32) -> Vec<Share> {
+        std::iter::from_fn(|| quota.take(Client::new(Some(process_id)), 1).ok()).collect()
+    }
+
+    #[test]
+    fn each_greedy_process_leaves_half_of_the_rest() {
+        let quota = Quota::new("things", 64, 64);
+        let shares = [1, 2, 3].map(|process_id| take_all(&quota, process_id));
+        assert_eq!(shares.each_ref().map(Vec::len), [32, 16, 8]);
+        drop(shares);
+        let usage = quota.usage.lock();
+        assert_eq!((usage.total, usage.by_process.len(), usage.by_connection.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn connection_has_a_limit_of_its_own() {
+        let quota = Quota::new("things", 64, 4);
+        let client = Client::new(Some(1));
+        let _share = quota.take(client, 4).unwrap();
+        assert!(quota.take(client, 1).is_err_and(|problem| problem.not_run));
+        assert!(quota.take(Client::new(Some(1)), 1).is_ok());
+    }
+}

@@ -1,0 +1,213 @@
+//! Helps clients carry on after a restart of the agent.
+//!
+//! A client only replays what it had asked for and what it was told. Deciding which keys are
+//! missing, when the view can be trusted and what has changed is up to the agent.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use grapevine::{Change, Entry, Error, SetOptions, Update, Watch};
+use grapevine_embed::value_from_json;
+use grapevine_service::json;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::agent::Agent;
+use crate::agent::quota::Share;
+use crate::protocol::{FailedKey, Problem, Reply, line};
+
+/// The time that clients have to reconnect, and to restore their keys and patterns.
+pub const RESTORE_TIME: Duration = Duration::from_secs(1);
+/// For this long after the start, calls of resumed connections wait for their action to be offered.
+pub const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The time between two checks whether a client still waits for the join.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    entries: Vec<OwnKey>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnKey {
+    key: String,
+    value: Box<RawValue>,
+    ttl_ms: Option<u64>,
+    group: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Known {
+    entries: Vec<Box<RawValue>>,
+}
+
+/// The entries that an earlier agent reported to a client, by peer and key.
+#[derive(Default)]
+pub struct KnownView {
+    entries: BTreeMap<Place, Box<RawValue>>,
+    memory: Vec<Share>,
+}
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    peer: String,
+    key: String,
+}
+
+/// Sets the keys that the agent lacks. A key that it has is newer than the client's copy.
+pub fn restore(agent: &Agent, Restore { entries }: Restore) -> Result<Reply, Problem> {
+    if entries.iter().any(|entry| entry.group.is_some() && entry.ttl_ms.is_some()) {
+        let text = "restore: an entry with a `group` cannot have a `ttl_ms`";
+        return Err(Problem::new("bad_request", text));
+    }
+    let mut singles = Vec::new();
+    let mut groups: BTreeMap<u64, Vec<&OwnKey>> = BTreeMap::new();
+    for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
+        match entry.group {
+            Some(group) => groups.entry(group).or_default().push(entry),
+            None => singles.push(vec![entry]),
+        }
+    }
+    let node = &agent.node;
+    let mut failed = Vec::new();
+    for mut keys in singles.into_iter().chain(groups.into_values()) {
+        let _setting = agent.setting.lock();
+        keys.retain(|own| node.entry(node.addr(), &own.key).is_none());
+        if let Err(error) = set_together(agent, &keys) {
+            // The client then tries again with the next agent.
+            node.ensure_running()?;
+            let error = Problem::from(error);
+            let failure = |own: &&OwnKey| FailedKey { key: own.key.clone(), error: error.clone() };
+            failed.extend(keys.iter().map(failure));
+        }
+    }
+    Ok(Reply::Restored { failed })
+}
+
+fn set_together(agent: &Agent, keys: &[&OwnKey]) -> Result<(), Error> {
+    match keys {
+        [] => Ok(()),
+        [OwnKey { key, value, ttl_ms, .. }] => {
+            let options = SetOptions::new().ttl(ttl_ms.map(Duration::from_millis));
+            agent.node.set_with(key, value_from_json(value.get())?, options).map(drop)
+        }
+        _ => {
+            let changes =
+                keys.iter().map(|own| Ok((&*own.key, Some(value_from_json(own.value.get())?))));
+            agent.node.update(changes.collect::<Result<Update, Error>>()?)
+        }
+    }
+}
+
+/// Waits until the agent has joined and other clients have had time to restore their keys. Before
+/// that, the agent would report entries as gone that are only late. Returns `false` if `stopped` is
+/// closed or the node stops first.
+pub fn wait_until_settled(agent: &Agent, stopped: &Receiver<()>) -> bool {
+    while let Err(error) = agent.wait_for_join(CHECK_PERIOD) {
+        let is_wanted = stopped.try_recv() == Err(TryRecvError::Empty);
+        if !is_wanted || !matches!(error, Error::NotJoined(_)) {
+            return false;
+        }
+    }
+    stopped.recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
+}
+
+impl Known {
+    /// Estimates the memory that the entries take in a [`KnownView`].
+    pub fn bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.get().len() + 256).sum::<usize>() + 256
+    }
+}
+
+impl KnownView {
+    pub fn add(&mut self, known: Known, memory: Share) -> Result<(), Problem> {
+        self.memory.push(memory);
+        for entry in known.entries {
+            let place = serde_json::from_str(entry.get()).ok();
+            let Some(place) = place.filter(|_| entry.get().starts_with('{')) else {
+                let text = "known: each entry must be an object with a `peer` and a `key`";
+                return Err(Problem::new("bad_request", text));
+            };
+            self.entries.insert(place, entry);
+        }
+        Ok(())
+    }
+
+    /// Takes the current entries from a new watch, and returns the lines that bring the client up
+    /// to date. Removals come first, as they do in a watch.
+    pub fn catch_up(self, watch: &Watch) -> Vec<String> {
+        let mut current = BTreeMap::new();
+        // A watch starts with an addition for each entry. Any other change is live already.
+        let live = loop {
+            match watch.try_recv() {
+                Ok(Change::Added(entry)) => {
+                    let place = Place { peer: entry.peer.to_string(), key: entry.key.to_string() };
+                    current.insert(place, entry);
+                }
+                other => break other.ok(),
+            }
+        };
+        let mut lines = Vec::new();
+        let mut changes = Vec::new();
+        for (place, known) in self.entries {
+            let mut known = json::parse(known.get()).unwrap_or_default();
+            match current.remove(&place) {
+                Some(entry) if is_same_member(&known, &entry) => {
+                    let value = json::parse(line(&entry.value)).unwrap_or_default();
+                    if !is_same_value(&known["value"], &value) {
+                        changes.push(Change::Updated(entry));
+                    }
+                }
+                successor => {
+                    known["event"] = "change".into();
+                    known["change"] = "removed".into();
+                    lines.push(line(&known));
+                    changes.extend(successor.map(Change::Added));
+                }
+            }
+        }
+        changes.extend(current.into_values().map(Change::Added));
+        changes.extend(live);
+        lines.extend(changes.into_iter().map(change_line));
+        lines
+    }
+}
+
+/// Formats a change of a watch.
+pub fn change_line(change: Change) -> String {
+    #[derive(serde::Serialize)]
+    #[serde(tag = "event", rename = "change")]
+    struct ChangeLine {
+        #[serde(flatten)]
+        change: Change,
+    }
+    line(&ChangeLine { change })
+}
+
+/// A member with another name may have taken over the address.
+fn is_same_member(known: &Value, entry: &Entry) -> bool {
+    known["name"].as_str().is_none_or(|name| entry.name == name)
+}
+
+/// Compares values that may have been through a client's JSON parser, which can reorder fields and
+/// turn `1.0` into `1`.
+fn is_same_value(known: &Value, current: &Value) -> bool {
+    match (known, current) {
+        (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => {
+            a.as_f64() == b.as_f64()
+        }
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same_value(a, b))
+        }
+        (Value::Object(a), Value::Object(b)) => {
+            let is_in_b = |(key, a)| b.get::<String>(key).is_some_and(|b| is_same_value(a, b));
+            a.len() == b.len() && a.iter().all(is_in_b)
+        }
+        _ => known == current,
+    }
+}

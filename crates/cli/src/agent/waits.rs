@@ -1,0 +1,45 @@
+//! Requests that wait for something, each on a thread of its own.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use crate::agent::Agent;
+use crate::protocol::{Problem, Reply};
+
+/// The longest timeout of a request that waits.
+pub const MAX_WAIT: Duration = Duration::from_secs(3_600);
+/// The time between two checks whether the client is still connected.
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
+
+/// A request that takes time.
+pub type Wait = Box<dyn FnOnce(&Agent, &Requester) -> Result<Reply, Problem> + Send>;
+
+/// The client that waits for a reply.
+pub struct Requester(Weak<()>);
+
+impl Requester {
+    /// The client counts as connected until `connection` is dropped.
+    pub fn new(connection: &Arc<()>) -> Requester {
+        Requester(Arc::downgrade(connection))
+    }
+
+    /// Calls a function that waits for up to the given time, again and again while it times out.
+    /// Gives up after `timeout`, or once the client has disconnected.
+    pub fn wait<T, E>(
+        &self,
+        timeout: Duration,
+        mut wait: impl FnMut(Duration) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let start = Instant::now();
+        loop {
+            let waited = start.elapsed();
+            let time = timeout.saturating_sub(waited).min(CHECK_PERIOD);
+            let outcome = wait(time);
+            let has_timed_out = outcome.is_err() && start.elapsed() >= waited + time;
+            let is_connected = self.0.strong_count() > 0;
+            if !has_timed_out || !is_connected || start.elapsed() >= timeout {
+                return outcome;
+            }
+        }
+    }
+}
