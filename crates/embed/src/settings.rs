@@ -157,9 +157,9 @@ impl Setting {
         "service.prefer_zone", service.prefer_zone: bool,
             "Send calls to providers in the `zone` of this node, as long as one of them works.";
         "service.workers", service.workers: usize,
-            "The most calls that are answered at once, 1 to 1024.";
+            "The most calls of one action that run at once, 1 to 1024.";
         "service.queue", service.queue: usize,
-            "The most calls that wait for a worker, 1 to 1048576.";
+            "The most calls of one action that wait for a worker, 1 to 1048576.";
         "service.line_bytes", service.line_bytes: usize,
             "The longest message in bytes, 1 KiB to 1 GiB.";
         "service.buffered_bytes", service.buffered_bytes: usize,

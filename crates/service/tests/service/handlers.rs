@@ -1,7 +1,5 @@
 //! Handlers: how many run at once, limits, nested calls, replacement and removal.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use grapevine::Error;

@@ -396,3 +396,21 @@ fn keys_of_a_provider_in_backoff_go_to_the_next_one() {
         stats.providers.iter().find(|provider| provider.addr == unresponsive.addr()).unwrap();
     assert!((1..20).contains(&gone.unanswered), "{gone:?}");
 }
+
+#[test]
+fn an_idempotent_call_that_may_have_run_never_claims_otherwise() {
+    let _others = with_others();
+    let caller = first(Service::builder());
+    let provider = join(&caller, server());
+    let inbox = provider.inbox(1);
+    inbox.add("a:1", None).unwrap();
+    finds(&caller, "a:1");
+    let refuse = |_: Value| Err::<(), _>(grapevine_service::Failure::new("busy", "busy").not_run());
+    caller.add("a:1", refuse).unwrap();
+    let error = thread::scope(|scope| {
+        // The worker dies after it has read the call.
+        scope.spawn(move || inbox.recv_timeout(LONG).unwrap());
+        caller.call("a:1").idempotent().send::<Value>().unwrap_err()
+    });
+    assert_eq!((error.code(), error.is_not_run()), ("connection_lost", false));
+}
