@@ -156,7 +156,7 @@ pub struct ActArgs {
     pub to: Option<String>,
 }
 
-/// The arguments that `act` and `tell-all` share.
+/// The arguments that `act`, `act-all` and `tell-all` share.
 #[derive(Debug, Group)]
 pub struct CallArgs {
     /// The message, such as role:api,cmd:add,left:2. Its values override those of JSON. Text
@@ -174,6 +174,9 @@ pub struct CallArgs {
     /// Pass the call on to the next best action. Only for commands of --serve.
     #[arg(long, requires = "call")]
     pub prior: bool,
+    /// Don't limit the call to the time that a command of --serve has left.
+    #[arg(long)]
+    pub detached: bool,
     /// The number of the call that a command of --serve answers. The agent sets the variable.
     #[arg(long, env = "GRAPEVINE_CALL", value_name = "NUMBER", hide = true)]
     pub call: Option<u64>,
@@ -334,7 +337,12 @@ pub enum Command {
     Services(ClientArgs),
     /// Call an action on a member that offers it, and print the result as JSON.
     Act(Box<ActArgs>),
-    /// Send a message to every member that offers an action for it, and print their number.
+    /// Call every handler of an action, and print the answer of each.
+    ///
+    /// Each line has the name of a member, and a result as JSON or an error. The exit status is 1 if
+    /// any handler has failed.
+    ActAll(Box<CallArgs>),
+    /// Send a message to every handler of an action, and print their number.
     TellAll(Box<CallArgs>),
     /// Print the health of the agent, and exit with status 0 if it is ready.
     ///

@@ -1,4 +1,4 @@
-//! `act` and `tell_all`: calls that clients of the agent make.
+//! `act`, `act_all` and `tell_all`: calls that clients of the agent make.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,6 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum CallKind {
     Act,
+    ActAll,
     TellAll,
 }
 
@@ -46,6 +47,7 @@ impl CallKind {
     pub fn of(request: &str) -> Option<CallKind> {
         match request {
             "act" => Some(CallKind::Act),
+            "act_all" => Some(CallKind::ActAll),
             "tell_all" => Some(CallKind::TellAll),
             _ => None,
         }
@@ -126,6 +128,7 @@ impl Act {
         }
         match self.kind {
             CallKind::Act => Ok(Reply::Result { result: call.send()? }),
+            CallKind::ActAll => Ok(Reply::Answers { answers: call.send_all()? }),
             CallKind::TellAll => Ok(Reply::Sent { sent: call.tell_all()? }),
         }
     }

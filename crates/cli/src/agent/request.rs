@@ -12,7 +12,8 @@ use crate::protocol::{Fields, Problem};
 /// The names of all requests.
 pub const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
                          wait_joined, services, stats, health, metrics, subscribe, watch, act, \
-                         tell_all, wait_for, serve, withdraw, reply, resume, restore, known, \
+                         act_all, tell_all, wait_for, serve, withdraw, reply, \
+                         resume, restore, known, \
                          forget, keyring, keyring_add, keyring_use, keyring_remove, \
                          keyring_encryption, keyring_off and leave";
 

@@ -63,6 +63,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Watch { prefix, client } => watch(prefix.as_deref(), &client),
         Command::Services(args) => show(&args, "services", &[], services::list),
         Command::Act(args) => services::act(&args),
+        Command::ActAll(args) => services::act_all(&args),
         Command::TellAll(args) => services::tell_all(&args),
         Command::Health(args) => health(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),

@@ -38,21 +38,40 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
         ("shard", args.shard.as_deref().into()),
         ("to", args.to.as_deref().into()),
     ];
-    call("act", &args.call, &options, "result")
+    let reply = call("act", &args.call, &options)?;
+    print_field(&args.call, reply, "result")
 }
 
-/// Sends a message to all providers of an action, and prints their number.
+/// Calls every handler of an action, and prints one line for each answer.
+pub fn act_all(args: &CallArgs) -> Result<(), Failure> {
+    let reply = call("act_all", args, &[])?;
+    let answers = reply.get("answers").and_then(Value::as_array).cloned().unwrap_or_default();
+    print(&args.client, reply, failure, |_| aligned(&Vec::from_iter(answers.iter().map(answer))))?;
+    match answers.iter().filter(|answer| answer.get("error").is_some()).count() {
+        0 => Ok(()),
+        failed => Err(Failure::Failed(format!("{failed} of {} handlers failed", answers.len()))),
+    }
+}
+
+fn answer(answer: &Value) -> Vec<Cell> {
+    let outcome = match answer.get("error") {
+        Some(error) => format!("error: {}", printable(&error_text(error))),
+        None => shown_json(answer["result"].clone()),
+    };
+    vec![Cell::left(printable(answer["name"].as_str().unwrap_or_default())), Cell::left(outcome)]
+}
+
+/// Sends a message to every handler of an action, and prints their number.
 pub fn tell_all(args: &CallArgs) -> Result<(), Failure> {
-    call("tell_all", args, &[], "sent")
+    print_field(args, call("tell_all", args, &[])?, "sent")
 }
 
-/// Sends a request that makes a call, and prints one field of the reply.
+/// Sends a request that makes a call, and returns the reply.
 fn call(
     request: &str,
     args: &CallArgs,
     options: &[(&'static str, Value)],
-    field: &str,
-) -> Result<(), Failure> {
+) -> Result<Map<String, Value>, Failure> {
     let message = message(&args.pattern, args.message.as_deref())?;
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let own = message["timeout$"]
@@ -68,17 +87,25 @@ fn call(
         ),
         ("for_call", args.call.into()),
         ("prior", args.prior.into()),
+        ("detached", args.detached.into()),
     ];
-    let reply = client.exchange(request, &[&fields, options].concat())?;
+    client.exchange(request, &[&fields, options].concat())
+}
+
+fn print_field(args: &CallArgs, reply: Map<String, Value>, field: &str) -> Result<(), Failure> {
     print(&args.client, reply, failure, |reply| {
         vec![shown_json(reply.get(field).cloned().unwrap_or_default())]
     })
 }
 
 fn failure(error: &Value) -> Failure {
+    let shown = error_text(error);
+    if error["code"] == "invalid_message" { Failure::Usage(shown) } else { Failure::Failed(shown) }
+}
+
+fn error_text(error: &Value) -> String {
     let text = |field: &str| error[field].as_str().unwrap_or_default();
-    let shown = format!("{} ({})", text("message"), text("code"));
-    if text("code") == "invalid_message" { Failure::Usage(shown) } else { Failure::Failed(shown) }
+    format!("{} ({})", text("message"), text("code"))
 }
 
 /// Combines both parts of the message. If they share a key, the value in the pattern is used.
@@ -111,7 +138,7 @@ pub fn stats(stats: &Value) -> Vec<String> {
     let providers = stats["providers"].as_array().into_iter().flatten();
     let mut rows = vec![heading(
         &["PROVIDER"],
-        &["CALLS", "UNANSWERED", "IN FLIGHT", "CONNECTIONS", "BACKOFF"],
+        &["CALLS", "UNANSWERED", "IN FLIGHT", "CONNECTIONS", "BACKOFF", "EJECTED FOR"],
     )];
     rows.extend(providers.map(provider));
     if rows.len() > 1 {
@@ -146,5 +173,7 @@ fn provider(provider: &Value) -> Vec<Cell> {
             .map(|field| Cell::right(number(field).to_string())),
     );
     cells.push(Cell::right(backoff));
+    let ejected = provider["ejected"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    cells.push(Cell::right(printable(&Vec::from_iter(ejected).join(" "))));
     cells
 }

@@ -101,7 +101,10 @@ pub enum Reply {
     Result {
         result: Box<RawValue>,
     },
-    /// The number of members to which a message was sent.
+    Answers {
+        answers: Vec<grapevine_service::Answer<Box<RawValue>>>,
+    },
+    /// The number of handlers that have accepted a message.
     Sent {
         sent: usize,
     },

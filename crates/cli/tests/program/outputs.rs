@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 21] = [
+const COMMANDS: [&str; 22] = [
     "health",
     "join",
     "wait-joined",
@@ -30,6 +30,7 @@ const COMMANDS: [&str; 21] = [
     "watch",
     "services",
     "act",
+    "act-all",
     "tell-all",
     "stats",
     "forget",

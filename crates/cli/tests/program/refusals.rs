@@ -20,7 +20,8 @@ fn bad_request_names_the_problem() {
             json!({}),
             "missing field `do`; the requests are set, update, delete, get, find, keys, state, \
              members, owners, ping, join, wait_joined, services, stats, health, metrics, \
-             subscribe, watch, act, tell_all, wait_for, serve, withdraw, reply, resume, restore, \
+             subscribe, watch, act, act_all, tell_all, wait_for, serve, withdraw, reply, \
+             resume, restore, \
              known, forget, keyring, keyring_add, keyring_use, keyring_remove, \
              keyring_encryption, keyring_off and leave",
         ),

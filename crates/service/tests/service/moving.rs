@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    Fake, Gate, Unresponsive, alert, by, echo, finds_offers, first, join, plain_addr, refusing,
-    server, until, with_others,
+    Fake, Gate, LONG, Unresponsive, alert, by, echo, finds, finds_offers, first, join, plain_addr,
+    refusing, server, until, with_others,
 };
 
 /// Starts a caller without other members.

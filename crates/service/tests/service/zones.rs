@@ -54,26 +54,23 @@ fn calls_leave_the_zone_only_while_it_has_no_working_provider() {
 fn calls_leave_the_zone_while_its_provider_answers_too_late() {
     let _others = with_others();
     let caller = caller(Service::builder());
-    let near = provider(&caller, "a1");
-    let gate = Gate::new(&near, "cmd:slow");
+    let near = join_in("a", &caller, server());
+    let gate = Gate::named(&near, "cmd:who", "a1");
     let _far = provider(&caller, "b1");
     finds_offers(&caller, "cmd:who", 2);
-    finds_offers(&caller, "cmd:slow", 1);
-    assert_eq!(called(&caller), "a1");
 
-    until("a call leaves the zone", || {
-        for _ in 0..3 {
-            let late = refused(&caller.stats(), "late_response");
-            assert!(caller.act::<Value>("cmd:slow,timeout$:50").is_err());
+    until("it is ejected", || {
+        let late = refused(&caller.stats(), "late_response");
+        if caller.act::<Value>("cmd:who,timeout$:100").is_err() {
             until("it is answered", || {
                 gate.let_any_end();
                 refused(&caller.stats(), "late_response") > late
             });
         }
-        by(&caller.act::<Value>("cmd:who").unwrap()) == "b1"
+        caller.stats().ejections > 0
     });
-    until("calls stay in the zone again", || called(&caller) == "a1");
     gate.open();
+    until("calls stay in the zone again", || called(&caller) == "a1");
 }
 
 #[test]

@@ -131,3 +131,23 @@ fn message_to_all_reaches_every_provider() {
     }
     talk.refused("act_not_found", json!({"do": "tell_all", "message": "cache:other"}));
 }
+
+#[test]
+fn act_all_prints_the_answer_of_each_handler() {
+    let working = serving(&[r#"a:1=echo '{"up": true}'"#], &[]);
+    assert_eq!(
+        working.run(&["act-all", "a:1"]).done(),
+        format!("{}  {{\"up\":true}}\n", working.peer)
+    );
+
+    let broken = serving_with(&working, &["a:1=exit 3"], &["a:1"]);
+    knows(&working, &broken.peer, &["a:1"]);
+    let ran = working.run(&["act-all", "a:1"]);
+    let out = String::from_utf8_lossy(&ran.out);
+    assert_eq!((ran.status, out.lines().count()), (Some(1), 2));
+    assert!(out.contains("(command_failed)") && ran.err.contains("1 of 2"), "{out}{}", ran.err);
+    let answers =
+        working.connect().done(json!({"do": "act_all", "message": "a:1"}))["answers"].take();
+    assert_eq!(answers[0]["result"], json!({"up": true}));
+    assert_eq!(answers[1]["error"]["details"], json!({"status": 3}));
+}
