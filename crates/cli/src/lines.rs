@@ -44,7 +44,7 @@ impl<R: Read> Lines<R> {
         self.next_within(|_| true)
     }
 
-    /// Like [`Lines::next`], but also skips the line if `has_room` refuses a length that it reaches.
+    /// Like [`Lines::next`], but also skips the line if `has_room` refuses its length so far.
     pub fn next_within(
         &mut self,
         mut has_room: impl FnMut(usize) -> bool,

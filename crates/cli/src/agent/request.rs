@@ -61,9 +61,12 @@ impl<'a> Request<'a> {
     /// replies to is left waiting.
     fn unreadable(start: &'a [u8], problem: Problem) -> Request<'a> {
         let mut fields = Fields::new();
-        // This fails where the line is cut off or invalid.
-        let _ =
-            serde_json::Deserializer::from_slice(start).deserialize_map(FirstFields(&mut fields));
+        // The error for any other value would contain a copy of it, and it may be a key.
+        if start.trim_ascii_start().starts_with(b"{") {
+            let mut reader = serde_json::Deserializer::from_slice(start);
+            // This fails where the line is cut off or invalid.
+            let _ = reader.deserialize_map(FirstFields(&mut fields));
+        }
         Request { fields: Err(problem), ..Request::of(fields) }
     }
 }

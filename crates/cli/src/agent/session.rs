@@ -275,8 +275,8 @@ impl Session {
         })
     }
 
-    /// Does some work on a new thread, so that other requests don't wait, and then replies. A client
-    /// that doesn't read its replies keeps `share`, and so only runs into its own limits.
+    /// Does some work on a new thread, so that other requests don't wait, and then replies. A
+    /// client that doesn't read its replies keeps `share`, and so only runs into its own limits.
     fn reply_later(
         &self,
         thread_name: &str,

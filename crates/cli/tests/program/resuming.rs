@@ -9,6 +9,10 @@ fn value(talk: &mut Conversation, key: &str) -> Value {
     talk.ask(json!({"do": "get", "key": key}))["value"].take()
 }
 
+fn entry(peer: &str, name: &str, key: &str, value: Value) -> Value {
+    json!({"peer": peer, "name": name, "key": key, "value": value, "version": 9})
+}
+
 #[test]
 fn restore_sets_only_missing_keys() {
     let agent = Agent::start(&["--set", "newer=2"]);
@@ -38,7 +42,6 @@ fn restore_sets_only_missing_keys() {
 fn resumed_watch_reports_what_differs_once_the_agent_has_joined() {
     let seed = free_address();
     let agent = Agent::start(&["--seed", &seed, "--name", "new"]);
-    let entry = |peer: &str, name: &str, key: &str, value: Value| json!({"peer": peer, "name": name, "key": key, "value": value, "version": 9});
     let mut talk = agent.connect();
     let entries = [
         entry(&seed, "seed", "k/same", json!({"b": 1, "a": [2]})),

@@ -386,7 +386,7 @@ fn calls_are_counted() {
     assert!(crate::harness::has(&calls, &wanted), "{calls}");
     let provider = json!({
         "addr": listen(&server), "calls": 5, "unanswered": 0, "in_flight": 0, "connections": 1,
-        "backoff_ms": 0
+        "backoff_ms": 0, "ejected": []
     });
     assert_eq!(calls["providers"], json!([provider]));
     let times = ["p50", "p90", "p99", "max"].map(|name| calls["call_us"][name].as_u64().unwrap());
