@@ -403,7 +403,17 @@ fn calls_are_counted() {
     for line in [
         &["service", "calls", "6"][..],
         &["service", "call_errors", "2"],
-        &["PROVIDER", "CALLS", "UNANSWERED", "IN", "FLIGHT", "CONNECTIONS", "BACKOFF"],
+        &[
+            "PROVIDER",
+            "CALLS",
+            "UNANSWERED",
+            "IN",
+            "FLIGHT",
+            "CONNECTIONS",
+            "BACKOFF",
+            "EJECTED",
+            "FOR",
+        ],
         &[listen(&server), "5", "0", "0", "1"],
     ] {
         assert!(lines.iter().any(|found| found == line), "{line:?}\n{out}");

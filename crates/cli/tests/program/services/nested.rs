@@ -101,10 +101,10 @@ fn program_passes_a_call_on() {
     program.done(json!({"do": "reply", "call": number, "result": prior["result"]}));
     assert_eq!(talk.reply()["result"], json!(["a"]));
     // The call with this number has ended.
-    let refused = talk.refused(
-        "invalid_message",
-        json!({"do": "act", "message": "cmd:a", "for_call": number, "prior": true}),
-    );
+    let late = json!({"do": "act", "message": "cmd:a", "for_call": number, "prior": true});
+    talk.refused("action_timeout", late);
+    let refused =
+        talk.refused("invalid_message", json!({"do": "act", "message": "cmd:a", "prior": true}));
     assert!(refused.contains("`prior` passes a call on"), "{refused}");
 }
 
