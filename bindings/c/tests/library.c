@@ -326,6 +326,11 @@ static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
     CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"timeout_ms\": 30000}", 20) && strstr(gv_error(), "ms"));
     CHECK(gv_tell_all(second, "cmd:outer", NULL, NULL, LONG) == 1);
     CHECK(gv_tell_all(second, "cmd:none", NULL, NULL, LONG) == -1 && fails_with("act_not_found"));
+    /* Nobody reads the offer, so its answer is an error. */
+    char *answers = gv_act_all(second, "cmd:outer", NULL, NULL, 200);
+    CHECK(answers && answers[0] == '[' && strstr(answers, "\"code\":\"action_timeout\""));
+    CHECK(!gv_act_all(second, "cmd:none", NULL, NULL, LONG) && fails_with("act_not_found"));
+    gv_free(answers);
     gv_free(call);
     gv_free(prior);
     gv_abandon(pending);

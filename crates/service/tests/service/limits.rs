@@ -211,6 +211,7 @@ fn a_client_that_does_not_read_its_answers_is_disconnected() {
             service.stats().connections == 1
         });
         while unread.line_or_part().is_some() {}
+        until("its requests have run", || service.stats().queue == 0);
     }
     assert_eq!(refused(&service.stats(), "answers_not_read"), 2);
 }
