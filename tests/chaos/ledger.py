@@ -1,0 +1,103 @@
+"""What has happened: the lines that the workers write, and the signals that the driver sends."""
+
+import collections
+import json
+import math
+import time
+from dataclasses import dataclass, field
+from typing import NamedTuple, Optional
+
+from plan import WORKERS, Call
+
+
+class Line(NamedTuple):
+    time: float
+    worker: str
+    event: str
+    data: dict
+
+
+@dataclass
+class Account:
+    """Everything that is known about one call."""
+
+    call: Call
+    parent: Optional["Account"] = None
+    nested: Optional["Account"] = None
+    # A probe asks whether a worker is back, so it may fail.
+    is_probe: bool = False
+    opened: float = field(default_factory=time.time)
+    lines: list = field(default_factory=list)
+
+    def all(self, event):
+        return [line for line in self.lines if line.event == event]
+
+    def first(self, event):
+        return next(iter(self.all(event)), None)
+
+    def inherits_deadline(self):
+        return self.parent is not None and self.call.option != "detached"
+
+    def deadline(self):
+        issued = self.first("issued")
+        own = (issued.time if issued else self.opened) + self.call.timeout / 1000
+        return min(own, self.parent.deadline()) if self.inherits_deadline() else own
+
+
+@dataclass
+class Outage:
+    """The time from a signal (kill, stop or term) until the unit is back in service."""
+
+    unit: str
+    kind: str
+    start: float = field(default_factory=time.time)
+    end: float = math.inf
+
+
+class Ledger:
+    def __init__(self, path):
+        path.touch()
+        self.file = path.open(errors="replace")
+        self.partial = ""
+        self.accounts = {}
+        self.ready = set()
+        self.strays = []
+        self.outages = collections.deque(maxlen=100)
+        # When the driver woke up late, and by how much. The workers were probably starved, too.
+        self.stalls = collections.deque(maxlen=2000)
+
+    def open(self, call, parent=None, is_probe=False):
+        account = self.accounts[str(call.id)] = Account(call, parent, is_probe=is_probe)
+        if call.nested:
+            account.nested = self.open(call.nested, account)
+        return account
+
+    def read(self):
+        *lines, self.partial = (self.partial + self.file.read()).split("\n")
+        for text in lines:
+            when, worker, event, id, data = text.split(" ", 4)
+            if event == "ready":
+                self.ready.add(worker)
+            elif id in self.accounts:
+                self.accounts[id].lines.append(Line(float(when), worker, event, parse(data)))
+            elif event != "finished":
+                self.strays.append((worker, text))
+
+    def begin_outage(self, unit, kind):
+        self.outages.append(Outage(unit, kind))
+        return self.outages[-1]
+
+    def outages_of(self, workers, start, end):
+        """Returns the outages of these workers and their agents in a period."""
+        units = {*workers, *(WORKERS[name].agent for name in workers)}
+        return [o for o in self.outages if o.unit in units and o.start <= end and start <= o.end]
+
+    def stalled(self, start, end):
+        return sum(length for when, length in self.stalls if start <= when <= end + length)
+
+
+def parse(text):
+    try:
+        return json.loads(text)
+    except ValueError:
+        return {"error": {"code": "unreadable", "message": text[:300]}}

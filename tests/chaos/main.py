@@ -1,0 +1,326 @@
+"""Runs the chaos test. Start it with .ci/chaos; README.md explains it."""
+
+import argparse
+import asyncio
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import raw_clients
+from ledger import Ledger
+from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, WORKERS
+from plan import Call, Plan
+from rules import Audit, Report, check_ejection, is_due
+from units import GRAPEVINE, Unit, Usage
+
+# The time for a unit to start, to shut down, to be back in service, or to release its resources.
+PATIENCE = 30
+EPOCH_SECONDS = 300
+FULL_LENGTH = 60
+TICK = 0.02
+# Growth that is not a leak: a second connection to and from some members, and allocators' reserves.
+ALLOWANCE = Usage(megabytes=48, threads=16, descriptors=16)
+
+
+class GaveUp(Exception):
+    """The deployment is too broken to go on."""
+
+
+class Driver:
+    def __init__(self, options, directory):
+        self.options = options
+        self.directory = directory
+        self.plan = Plan(options.seed, options.without)
+        self.ledger = Ledger(directory / "ledger")
+        self.report = Report(options.seed)
+        self.units = {}
+        # The workers that have been sent a signal, and get no commands until they are back.
+        self.away = set()
+        self.round_start = 0
+
+    async def run(self):
+        watcher = asyncio.create_task(self.follow_ledger())
+        await self.deploy()
+        rounds = self.plan.rounds()
+        is_full_length = self.options.seconds >= FULL_LENGTH
+        played = 0
+        epochs = max(1, round(self.options.seconds / EPOCH_SECONDS))
+        for epoch in range(epochs):
+            self.plan.spare(epoch)
+            end = time.time() + self.options.seconds / epochs
+            while time.time() < end or (is_full_length and played < CYCLE):
+                await self.play(next(rounds))
+                played += 1
+                if watcher.done():
+                    watcher.result()
+            await self.check_resources()
+        if is_full_length:
+            self.check_coverage()
+
+    async def deploy(self):
+        # Handshakes are slow in an unoptimized build.
+        settings = {"service.connect_timeout": "5s"}
+        if self.plan.has_keys:
+            settings["key_file"] = self.directory / "keys"
+            keygen = [GRAPEVINE, "keygen", "--output", settings["key_file"]]
+            subprocess.run(keygen, check=True, capture_output=True)
+        self.units["seed"] = Unit("seed", self.directory, settings)
+        await self.start("seed")
+        members = await asyncio.to_thread(self.units["seed"].ask, "members")
+        settings = {**settings, "seed": members["members"][0]["peer"]}
+        for names in (AGENTS, WORKERS):
+            for name in names:
+                self.units[name] = Unit(name, self.directory, settings, self.options.without)
+            await asyncio.gather(*map(self.start, names))
+        for caller in WORKERS:
+            for _, worker in await self.unreachable([(caller, name) for name in WORKERS]):
+                raise GaveUp(f"{caller} cannot call {worker}")
+        for unit in self.units.values():
+            unit.baseline = unit.usage()
+
+    async def start(self, name):
+        unit = self.units[name]
+        unit.destroy()
+        self.ledger.ready.discard(name)
+        unit.start()
+        end = time.time() + PATIENCE
+        while not (name in self.ledger.ready or await self.has_joined(unit)):
+            if unit.has_ended() or time.time() > end:
+                raise GaveUp("\n".join([f"{name} does not start", *unit.last_words()]))
+            await asyncio.sleep(0.05)
+
+    async def has_joined(self, unit):
+        return unit.name not in WORKERS and await asyncio.to_thread(unit.ask, "wait-joined")
+
+    async def follow_ledger(self):
+        while True:
+            before = time.time()
+            await asyncio.sleep(TICK)
+            delay = time.time() - before - TICK
+            if delay > 0.05:
+                self.ledger.stalls.append((time.time(), delay))
+            self.ledger.read()
+
+    async def play(self, round):
+        if self.options.verbose:
+            print(f"{time.time():.3f}", round.signal, round.unit, round.trouble, round.agent)
+        self.round_start = time.time()
+        tasks = [self.make_calls(round)]
+        if round.signal:
+            tasks.append(self.disturb(round))
+        if round.agent:
+            tasks.append(self.abuse(round))
+        accounts, *_ = await asyncio.gather(*tasks)
+        await self.repair()
+        if round.outlier_calls:
+            check_ejection([accounts[call.id] for call in round.outlier_calls], self.report)
+        self.report.coverage["mischief"].update({round.signal, round.trouble} - {None, "exit"})
+        self.audit()
+
+    async def make_calls(self, round):
+        start = self.round_start
+        accounts = {}
+        for call in round.calls:
+            if start + call.at > time.time():
+                await asyncio.sleep(start + call.at - time.time())
+            if call.caller not in self.away and call.behavior != "exit":
+                accounts[call.id] = self.issue(call)
+        return accounts
+
+    def issue(self, call, is_probe=False):
+        account = self.ledger.open(call, is_probe=is_probe)
+        self.units[call.caller].send(call.command())
+        return account
+
+    async def disturb(self, round):
+        await asyncio.sleep(round.signal_at)
+        unit = self.units[round.unit]
+        kind = round.signal.removesuffix("-agent")
+        outage = self.ledger.begin_outage(unit.name, "kill" if kind == "exit" else kind)
+        if kind == "stop":
+            unit.signal(signal.SIGSTOP)
+            await asyncio.sleep(round.stop_seconds)
+            unit.signal(signal.SIGCONT)
+        else:
+            if kind == "term":
+                unit.signal(signal.SIGTERM)
+                await asyncio.sleep(DRAIN_SECONDS / 2)
+            self.away.add(unit.name)
+            if kind == "exit":
+                self.issue(next(call for call in round.calls if call.behavior == "exit"))
+                await until(unit.has_ended, 4)
+            elif kind == "term":
+                await self.expect_clean_exit(unit)
+            await self.start(unit.name)
+            self.away.remove(unit.name)
+        await self.end_outage(outage)
+
+    async def expect_clean_exit(self, unit):
+        await until(unit.has_ended, PATIENCE)
+        if unit.process.returncode != 0:
+            problem = f"its exit status after SIGTERM is {unit.process.returncode}"
+            self.report.fail("graceful-shutdown", unit.name, problem, unit.last_words())
+
+    async def end_outage(self, outage):
+        """Waits until the unit can call and be called, and its previous self is gone."""
+        workers = [w.name for w in WORKERS.values() if outage.unit in (w.name, w.agent)]
+        for caller, worker in await self.unreachable(pairs_with(workers), "canary"):
+            if self.units[caller].has_ended() or self.units[worker].has_ended():
+                continue
+            self.report.fail("recovers", worker, f"{caller} cannot call it after {outage}")
+        end = time.time() + PATIENCE
+        while await self.lists_the_dead():
+            if time.time() > end:
+                raise GaveUp(f"a member is still listed after {outage}")
+            await asyncio.sleep(0.2)
+        # The other members hear about it a moment after the seed.
+        outage.end = time.time() + 0.5
+
+    async def lists_the_dead(self):
+        reply = await asyncio.to_thread(self.units["seed"].ask, "services")
+        names = [service["name"].rsplit("-", 1)[0] for service in reply["services"]]
+        return len(names) != len(set(names))
+
+    async def abuse(self, round):
+        agent = self.units[round.agent]
+        reply = await asyncio.to_thread(agent.ask, "services")
+        host, port = next(s["addr"] for s in reply["services"] if s.get("self")).split(":")
+        client = getattr(raw_clients, round.trouble)
+        arguments = (str(agent.control()), (host, int(port)), random.Random(self.options.seed))
+        sockets = await asyncio.to_thread(client, *arguments)
+        await asyncio.sleep(ROUND_SECONDS - 0.5)
+        for socket in sockets:
+            socket.close()
+
+    async def repair(self):
+        """Reports and restarts the units that the mischief has ended or disabled."""
+        for name, unit in self.units.items():
+            if unit.has_ended():
+                problem = f"it has ended with the status {unit.process.returncode}"
+                self.report.fail("survives", name, problem, unit.last_words())
+                await self.replace(name)
+        for _, name in await self.unreachable([("rust", name) for name in WORKERS]):
+            problem = "its action no longer answers"
+            self.report.fail("survives", name, problem, self.units[name].last_words())
+            await self.replace(name)
+
+    async def replace(self, name):
+        outage = self.ledger.begin_outage(name, "kill")
+        # This is reported once, and not again for each call that it has cost.
+        outage.start = self.round_start
+        await self.start(name)
+        await self.end_outage(outage)
+
+    async def unreachable(self, pairs, action="work"):
+        """Makes calls until each has succeeded, and returns the pairs for which none has."""
+
+        async def probe(caller, worker):
+            end = time.time() + PATIENCE / 2
+            while time.time() < end and not self.units[caller].has_ended():
+                account = self.issue(Call(caller, action, worker), is_probe=True)
+                await until(lambda: account.first("ended"), 4)
+                if any("result" in line.data for line in account.all("ended")):
+                    return True
+                if self.units[worker].has_ended():
+                    break
+                await asyncio.sleep(0.25)
+            return False
+
+        results = await asyncio.gather(*(probe(*pair) for pair in pairs))
+        return [pair for pair, is_reachable in zip(pairs, results) if not is_reachable]
+
+    def audit(self):
+        self.ledger.read()
+        now = time.time()
+        due = [id for id, account in self.ledger.accounts.items() if is_due(account, now)]
+        for id in due:
+            Audit(self.ledger.accounts.pop(id), self.ledger, self.report).check()
+        for worker, line in self.ledger.strays:
+            self.report.fail("ends-once", worker, "a call went on long after its end", [line])
+        self.ledger.strays.clear()
+
+    async def check_resources(self):
+        """Lets the deployment come to rest, and compares each unit with its first measurement."""
+        while self.ledger.accounts:
+            await asyncio.sleep(1)
+            self.audit()
+        measured = [unit for unit in self.units.values() if unit.baseline]
+        await until(lambda: not any(map(has_grown, measured)), PATIENCE, interval=0.5)
+        for unit in measured:
+            problem = f"it has grown from {unit.baseline} to {unit.usage()}"
+            self.report.coverage["resources of"][unit.name] += 1
+            if has_grown(unit):
+                self.report.fail("resources-return", unit.name, problem)
+            elif self.options.verbose:
+                print(unit.name, problem)
+        for unit in self.units.values():
+            unit.baseline = unit.baseline or unit.usage()
+
+    def check_coverage(self):
+        front_ends = {worker.front_end for worker in WORKERS.values()}
+        mischief = set(MISCHIEF) - set(self.options.without)
+        expected = {"calls by": front_ends, "runs in": front_ends, "mischief": mischief}
+        for title, kinds in expected.items():
+            for kind in kinds - set(self.report.coverage[title]):
+                self.report.fail("coverage", kind, f"it is missing from `{title}`")
+
+
+def pairs_with(workers):
+    return [(a, b) for a in WORKERS for b in WORKERS if a != b and (a in workers or b in workers)]
+
+
+def has_grown(unit):
+    return any(now > then + more for now, then, more in zip(unit.usage(), unit.baseline, ALLOWANCE))
+
+
+async def until(condition, seconds, interval=TICK):
+    end = time.time() + seconds
+    while not condition() and time.time() < end:
+        await asyncio.sleep(interval)
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(prog=".ci/chaos", description="See tests/chaos/README.md.")
+    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
+    parser.add_argument("--seconds", type=float, default=FULL_LENGTH, help="default: %(default)s")
+    parser.add_argument(
+        "--without",
+        type=lambda text: text.split(","),
+        default=[],
+        metavar="KIND,...",
+        help=f"mischief to leave out: {', '.join(OPTIONAL)}",
+    )
+    parser.add_argument("--verbose", action="store_true", help="print each round and measurement")
+    options = parser.parse_args()
+    for kind in set(options.without) - set(OPTIONAL):
+        parser.error(f"`{kind}` is not a kind of mischief; --help lists them")
+    return options
+
+
+def main():
+    options = parse_options()
+    sys.stdout.reconfigure(line_buffering=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    directory = Path(tempfile.mkdtemp(prefix="chaos-"))
+    driver = Driver(options, directory)
+    print(f"seed {options.seed}, {'with' if driver.plan.has_keys else 'without'} keys")
+    try:
+        asyncio.run(driver.run())
+    except GaveUp as problem:
+        driver.report.fail("recovers", "cluster", problem)
+    finally:
+        for unit in driver.units.values():
+            unit.destroy()
+    driver.report.print()
+    if driver.report.violations:
+        sys.exit(f"seed {options.seed} has failed; the ledger and the logs are in {directory}")
+    shutil.rmtree(directory, ignore_errors=True)
+    print("all calls are accounted for")
+
+
+main()

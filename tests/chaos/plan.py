@@ -1,0 +1,300 @@
+"""The deployment, and what happens to it. Everything here depends only on the seed."""
+
+import itertools
+import random
+from dataclasses import dataclass, field
+from typing import Optional
+
+
+@dataclass(frozen=True)
+class Worker:
+    name: str
+    front_end: str
+    half: str
+    # The agent that it attaches to, which is a unit of its own.
+    agent: Optional[str] = None
+
+
+WORKERS = {
+    worker.name: worker
+    for worker in [
+        Worker("rust", "rust", "east"),
+        Worker("python", "python", "east"),
+        Worker("seneca", "seneca", "east"),
+        Worker("python-east", "python-attached", "east", "agent-east"),
+        Worker("asyncio-east", "asyncio-attached", "east", "agent-east"),
+        Worker("node-east", "node-attached", "east", "agent-east"),
+        Worker("c", "c", "west"),
+        Worker("asyncio", "asyncio", "west"),
+        Worker("node", "node", "west"),
+        Worker("shell", "shell", "west", "agent-shell"),
+        Worker("python-west", "python-attached", "west", "agent-west"),
+        Worker("node-west", "node-attached", "west", "agent-west"),
+    ]
+}
+AGENTS = ["agent-east", "agent-west", "agent-shell"]
+# The workers that offer each pool. A handler in the caller's own process or agent is preferred, so
+# calls cross the network only because no pool includes everybody.
+POOLS = {name: [name] for name in WORKERS}
+for worker in WORKERS.values():
+    POOLS.setdefault(worker.half, []).append(worker.name)
+POOLS["agent-east"] = [name for name in WORKERS if WORKERS[name].agent == "agent-east"]
+
+BEHAVIORS = "ok sleep fail refuse throw late hang unencodable large oversized".split()
+OPTIONS = "idempotent shard cancel".split()
+STYLES = "tell-all act-all nest detached".split()
+SIGNALS = "kill exit stop term kill-agent stop-agent term-agent".split()
+LOADS = "storm burst jam flood".split()
+RAW_CLIENTS = "deaf hog garbage".split()
+OUTLIERS = "fail-on hang-on".split()
+MISCHIEF = BEHAVIORS + OPTIONS + STYLES + SIGNALS + LOADS + RAW_CLIENTS + OUTLIERS
+# Without "async", the workers that would use asyncio use threads.
+OPTIONAL = [*MISCHIEF, "async"]
+
+ROUND_SECONDS = 2.5
+# A worker carries on for this long after SIGTERM, and then leaves.
+DRAIN_SECONDS = 1
+# After this many rounds, every kind of mischief has had its turn.
+CYCLE = len(SIGNALS) + len(OUTLIERS) + 1
+
+
+def patterns(name):
+    """Returns what a worker offers. Mischief goes to `work`, and never to `canary`."""
+    half = WORKERS[name].half
+    offers = [("outlier", pool) for pool in (half, "agent-east") if name in POOLS[pool]]
+    offers += [("all", half), ("work", half), ("canary", half), ("canary", name), ("work", name)]
+    return [f"chaos:{action},pool:{pool}" for action, pool in offers]
+
+
+@dataclass
+class Call:
+    """A call to make. Times are milliseconds, except for `at`: seconds into the round."""
+
+    caller: str
+    action: str
+    pool: str
+    behavior: str = "ok"
+    number: int = 0
+    timeout: int = 3000
+    verb: str = "act"
+    option: str = "plain"
+    victim: str = "-"
+    nested: Optional["Call"] = None
+    at: float = 0
+    id: int = field(default_factory=itertools.count(1).__next__)
+
+    def command(self):
+        rest = self.nested.command() if self.nested else self.victim
+        plan = f"{self.id} {self.behavior} {self.number} {rest}"
+        return f"{self.verb} {self.timeout} {self.option} {self.action} {self.pool} {plan}"
+
+
+@dataclass
+class Round:
+    calls: list
+    # One of SIGNALS, and the unit that it hits.
+    signal: Optional[str] = None
+    unit: Optional[str] = None
+    signal_at: float = 0
+    stop_seconds: float = 0
+    # One of LOADS, RAW_CLIENTS and OUTLIERS, and the agent that a raw client connects to.
+    trouble: Optional[str] = None
+    agent: Optional[str] = None
+    outlier_calls: list = field(default_factory=list)
+
+
+class Plan:
+    def __init__(self, seed, without):
+        self.random = random.Random(seed)
+        self.without = set(without)
+        self.has_keys = self.random.random() < 0.5
+        self.decks = {}
+        self.spared = []
+        self.units = [name for name in WORKERS if name != "shell"] + AGENTS
+        self.random.shuffle(self.units)
+
+    def spare(self, epoch):
+        """Picks the units that are not restarted in this epoch, so that their leaks add up."""
+        self.spared = self.units[epoch % 3 :: 3]
+
+    def rounds(self):
+        while True:
+            troubles = self.random.sample(LOADS + RAW_CLIENTS, len(SIGNALS))
+            cycle = [*zip(SIGNALS, troubles), *((None, kind) for kind in OUTLIERS), (None, None)]
+            self.random.shuffle(cycle)
+            for kinds in cycle:
+                yield self.round(*(None if kind in self.without else kind for kind in kinds))
+
+    def round(self, signal, trouble):
+        round = Round(self.background(), signal=signal, trouble=trouble)
+        if signal:
+            self.add_signal(round)
+        if trouble in LOADS:
+            round.calls += getattr(self, trouble)()
+        if trouble in RAW_CLIENTS:
+            round.agent = self.draw("agents", [name for name in AGENTS if name != round.unit])
+        if trouble in OUTLIERS:
+            round.outlier_calls = self.outlier(trouble)
+            round.calls += round.outlier_calls
+        round.calls.sort(key=lambda call: call.at)
+        return round
+
+    def draw(self, name, cards):
+        """Draws from a shuffled deck, so that even a short run covers every card."""
+        deck = self.decks.setdefault((name, tuple(cards)), [])
+        if not deck:
+            deck += self.random.sample(list(cards), len(cards))
+        return deck.pop()
+
+    def allowed(self, kinds):
+        return [kind for kind in kinds if kind not in self.without]
+
+    def moment(self):
+        return self.random.uniform(0, ROUND_SECONDS)
+
+    def caller(self, pool, unable=()):
+        # Seneca runs its own actions without involving Grapevine.
+        unable = {*unable, *({"seneca"} & set(POOLS[pool]))}
+        return self.draw("callers", [name for name in WORKERS if name not in unable])
+
+    def background(self):
+        calls = [self.canary() for _ in range(36)]
+        light = self.allowed([kind for kind in BEHAVIORS if kind not in ("large", "oversized")])
+        for _ in range(30):
+            behavior = self.draw("behaviors", light)
+            calls.append(self.work(behavior, self.draw(behavior, list(POOLS)[:-1])))
+        for behavior in self.allowed(["large", "oversized"]):
+            calls.append(self.work(behavior, self.draw(behavior, WORKERS)))
+        for style in self.allowed(STYLES) * 3:
+            if style.endswith("-all"):
+                calls.append(self.to_all(style, self.draw(style, ["east", "west"])))
+            else:
+                calls.append(self.nest(style))
+        for call in calls:
+            call.at = self.moment()
+        return calls
+
+    def canary(self):
+        pool = self.draw("canaries", [*WORKERS, *["east", "west"] * 6])
+        option = self.random.choice(["plain", *self.allowed(["idempotent", "shard"])])
+        time = self.random.choice([0, 0, 100])
+        return Call(self.caller(pool), "canary", pool, "sleep", time, 8000, option=option)
+
+    def work(self, behavior, pool):
+        option = self.random.choice(["plain", *self.allowed(OPTIONS)])
+        unable = ["rust", "seneca"] if option == "cancel" else []
+        call = Call(self.caller(pool, unable), "work", pool, behavior, option=option)
+        if behavior in ("throw", "unencodable"):
+            call.number = self.draw(behavior + pool, range(24))
+        elif behavior == "sleep":
+            call.number = self.random.randrange(400)
+        elif behavior == "late":
+            call.timeout = self.random.randrange(1, 400)
+            call.number = max(0, call.timeout + self.random.randrange(-10, 100))
+        elif behavior == "hang":
+            call.timeout = 400
+            call.number = 2500
+        elif behavior in ("large", "oversized"):
+            call.timeout = 6000
+            call.number = 2_000_000 if behavior == "large" else 9_000_000
+        return call
+
+    def to_all(self, verb, pool):
+        behavior = self.random.choice(["ok", *self.allowed(["sleep", "fail", "throw"])])
+        call = Call(self.caller(pool, ["seneca"]), "all", pool, behavior, verb=verb)
+        call.number = self.random.randrange(300)
+        return call
+
+    def nest(self, style, worker=None):
+        """Returns a call whose handler makes a call that would outlast it."""
+        able = [name for name in WORKERS if style == "nest" or name != "seneca"]
+        worker = worker or self.draw(style, able)
+        pool = self.random.choice([name for name in WORKERS if name != worker])
+        option = "detached" if style == "detached" else "plain"
+        time = self.random.choice([0, 1800])
+        inner = Call(worker, "work", pool, "sleep", time, 5000, option=option)
+        # Sometimes no time is left for the nested call.
+        delay = self.random.choice([0, 0, 0, 600])
+        return Call(self.caller(worker), "work", worker, "nest", delay, 500, nested=inner)
+
+    def add_signal(self, round):
+        hits_agent = round.signal.endswith("-agent")
+        units = [name for name in self.units if (name in AGENTS) == hits_agent]
+        unspared = [name for name in units if name not in self.spared]
+        round.unit = self.draw(round.signal, unspared or units)
+        round.signal_at = self.random.uniform(0.7, 1.5)
+        round.stop_seconds = self.random.uniform(1, 4)
+        if round.signal == "exit":
+            call = Call(self.caller(round.unit), "work", round.unit, "exit", at=round.signal_at)
+            round.calls.append(call)
+        # Make sure that the signal finds calls of every kind under way.
+        for worker in WORKERS.values():
+            if round.unit not in (worker.name, worker.agent):
+                continue
+            name = worker.name
+            calls = [Call(self.caller(name), "canary", name, "sleep", 600, 8000) for _ in range(3)]
+            if round.signal.startswith("term"):
+                # This outlasts the time that an agent gives its calls by default.
+                calls[0].number = 4000
+            if "nest" not in self.without:
+                calls.append(self.nest("nest", name))
+                calls[-1].number = 600
+                calls[-1].timeout = 5000
+                calls[-1].nested.number = 0
+            if "tell-all" not in self.without:
+                tells = [self.to_all("tell-all", worker.half) for _ in range(6)]
+                for tell in tells:
+                    tell.behavior = "sleep"
+                calls += tells
+            leaves_at = round.signal_at + (DRAIN_SECONDS if round.signal == "term" else 0)
+            for call in calls:
+                call.at = leaves_at - self.random.uniform(0, 0.4)
+            others = [other for other in WORKERS if other != name]
+            for other in self.random.sample(others, 3):
+                calls.append(Call(name, "canary", other, timeout=8000, at=round.signal_at + 0.3))
+            round.calls += calls
+
+    def storm(self):
+        """Every handler throws everything, more often than it has threads."""
+        return [
+            Call(self.caller(name, ["shell"]), "work", name, "throw", number, at=self.moment())
+            for name in WORKERS
+            for number in range(16)
+        ]
+
+    def burst(self):
+        """One caller makes more calls at once than any queue holds."""
+        pool = self.draw("burst", [name for name in POOLS if name not in ("shell", "west")][:-1])
+        caller = self.caller(pool, ["shell"])
+        return [Call(caller, "work", pool, "sleep", 10, at=0.5) for _ in range(300)]
+
+    def jam(self):
+        """Slow calls occupy all threads, so that others expire while they wait."""
+        calls = []
+        for name in {self.draw("jam", WORKERS): None for _ in range(6)}:
+            caller = self.caller(name, ["shell"])
+            calls += [Call(caller, "work", name, "sleep", 2000, 400, at=0.2) for _ in range(20)]
+        return calls
+
+    def flood(self):
+        """More messages to all than the handlers can take."""
+        caller = self.caller("east", ["shell"])
+        return [
+            Call(caller, "all", "east", "sleep", 50, 6000, verb="tell-all", at=0.3)
+            for _ in range(200)
+        ]
+
+    def outlier(self, behavior):
+        """One worker is broken. The caller has no handler of its own that it could prefer."""
+        victim = self.draw("outliers", WORKERS)
+        worker = WORKERS[victim]
+        # Behind an agent, the worker competes with the agent's other workers.
+        pool = "agent-east" if worker.agent == "agent-east" else worker.half
+        if worker.agent == "agent-west":
+            victim = self.random.choice(["c", "asyncio", "node"])
+        outsiders = POOLS["east" if pool == "west" else "west"]
+        caller = self.random.choice([name for name in outsiders if name != "shell"])
+        return [
+            Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim, at=index / 60)
+            for index in range(240)
+        ]

@@ -1,0 +1,137 @@
+"""The processes. As under systemd, a unit is a process together with its children."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+from plan import WORKERS, patterns
+
+SOURCES = Path(__file__).resolve().parent / "workers"
+SENECA = SOURCES.parents[1] / "seneca/node_modules/seneca-3"
+GRAPEVINE = os.environ["GRAPEVINE"]
+
+
+class Usage(NamedTuple):
+    megabytes: int
+    threads: int
+    descriptors: int
+
+
+class Unit:
+    def __init__(self, name, directory, settings, without=()):
+        self.name = name
+        self.directory = directory
+        self.settings = settings
+        self.without = without
+        self.log = directory / f"{name}.log"
+        self.process = None
+        self.starts = 0
+        self.baseline = None
+
+    def start(self):
+        self.starts += 1
+        self.baseline = None
+        # Each start has new ports, and a name is taken until its last owner is known to be gone.
+        settings = {"name": f"{self.name}-{self.starts}", "listen": "127.0.0.1:0", **self.settings}
+        worker = WORKERS.get(self.name)
+        environment = {
+            **{key: value for key, value in os.environ.items() if not key.startswith("GRAPEVINE_")},
+            "CHAOS_WORKER": self.name if worker else "shell",
+            "CHAOS_LEDGER": str(self.directory / "ledger"),
+            "CHAOS_SETTINGS": " ".join(f"{key}={value}" for key, value in settings.items()),
+            # Otherwise glibc keeps what was freed, which would look like a leak.
+            "MALLOC_ARENA_MAX": "2",
+            "MALLOC_MMAP_THRESHOLD_": "131072",
+            "RUST_BACKTRACE": "0",
+            "TMPDIR": str(self.directory),
+        }
+        if worker:
+            command = worker_command(worker) + patterns(self.name)
+            if worker.agent:
+                environment["CHAOS_CONTROL"] = str(self.directory / f"{worker.agent}.sock")
+            if worker.front_end.startswith("asyncio") and "async" not in self.without:
+                environment["CHAOS_ASYNC"] = "1"
+            if worker.front_end == "seneca":
+                environment["CHAOS_SENECA"] = str(SENECA)
+        else:
+            command = self.agent_command(settings)
+        with self.log.open("a") as log:
+            self.process = subprocess.Popen(
+                command,
+                env=environment,
+                stdin=subprocess.PIPE,
+                stdout=log if worker else subprocess.DEVNULL,
+                stderr=log,
+                bufsize=0,
+                start_new_session=True,
+            )
+        os.set_blocking(self.process.stdin.fileno(), False)
+
+    def agent_command(self, settings):
+        command = [GRAPEVINE, "agent", f"--control={self.control()}", "--leave-time=15s"]
+        command += [f"--{re.sub('[._]', '-', key)}={value}" for key, value in settings.items()]
+        if self.name == "agent-shell":
+            handler = f"exec '{SOURCES}/worker.sh' handle"
+            command += [f"--serve={pattern}={handler}" for pattern in patterns("shell")]
+        return command
+
+    def control(self):
+        return self.directory / f"{self.name}.sock"
+
+    def ask(self, *arguments):
+        """Runs a command of the CLI against this agent. Returns None if that fails."""
+        command = [GRAPEVINE, *arguments, "--json", f"--control={self.control()}"]
+        done = subprocess.run(command, capture_output=True, timeout=30)
+        return json.loads(done.stdout) if done.returncode == 0 else None
+
+    def send(self, command):
+        with contextlib.suppress(BrokenPipeError):
+            self.process.stdin.write(f"{command}\n".encode())
+
+    def signal(self, number):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def has_ended(self):
+        return self.process.poll() is not None
+
+    def destroy(self):
+        if self.process:
+            self.signal(signal.SIGKILL)
+            self.process.wait()
+            self.process.stdin.close()
+            self.process = None
+
+    def last_words(self):
+        return self.log.read_text(errors="replace").splitlines()[-15:]
+
+    def usage(self):
+        """Adds up the process and its own agent, if it has one."""
+        pages = threads = descriptors = 0
+        pids = [self.process.pid]
+        for pid in pids:
+            with contextlib.suppress(OSError):
+                process = Path(f"/proc/{pid}")
+                pages += int((process / "statm").read_text().split()[1])
+                threads += len(os.listdir(process / "task"))
+                descriptors += len(os.listdir(process / "fd"))
+                pids += (process / f"task/{pid}/children").read_text().split()
+        return Usage(pages * os.sysconf("SC_PAGESIZE") >> 20, threads, descriptors)
+
+
+def worker_command(worker):
+    language = worker.front_end.removesuffix("-attached")
+    if language in ("python", "asyncio"):
+        return [sys.executable, str(SOURCES / "worker.py")]
+    if language in ("node", "seneca"):
+        # The limit turns a leak on the heap into a crash, and makes V8 collect its garbage.
+        return ["node", "--max-old-space-size=128", str(SOURCES / "worker.js")]
+    if language == "shell":
+        return [str(SOURCES / "worker.sh")]
+    return [os.environ[f"CHAOS_{language.upper()}_WORKER"]]

@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# The shell worker of the chaos test. ../README.md describes what every worker does.
+# With the argument `handle` it is the command of `--serve`, and otherwise it reads commands.
+export LC_ALL=C
+
+record() { # EVENT ID [JSON]
+  echo "$EPOCHREALTIME $CHAOS_WORKER $1 $2 ${3:-"{}"}" >> "$CHAOS_LEDGER"
+}
+
+seconds() { printf '%d.%03d' $(($1 / 1000)) $(($1 % 1000)); } # MILLISECONDS
+
+call() { # VERB TIMEOUT OPTION ACTION POOL PLAN...
+  local id=$6 report status
+  local command=("$GRAPEVINE" "$1" --json --timeout "$2ms" "chaos:$4,pool:$5")
+  command+=("{\"plan\":\"${*:6}\"}")
+  case $3 in
+    idempotent | detached) command+=("--$3") ;;
+    shard) command+=(--shard "$id") ;;
+    cancel) command=(timeout 0.05 "${command[@]}") ;;
+  esac
+  record issued "$id"
+  report=$("${command[@]}" 2> /dev/null | sed 's/,"padding":"x*"//'; exit "${PIPESTATUS[0]}")
+  status=$?
+  if [ "$status" = 124 ]; then report='{"canceled":true}'; fi
+  record ended "$id" "${report//$'\n'/ }"
+  return "$status"
+}
+
+handle() {
+  local message id behavior number rest
+  read -r message
+  message=${message#*'"plan":"'}
+  read -r id behavior number rest <<< "${message%%'"'*}"
+  record started "$id"
+  trap "record finished $id" EXIT
+  case $behavior in
+    sleep | late | hang) sleep "$(seconds "$number")" ;;
+    fail | refuse) exit 1 ;;
+    fail-on) if [ "$rest" = "$CHAOS_WORKER" ]; then exit 1; else sleep 0.02; fi ;;
+    hang-on)
+      if [ "$rest" != "$CHAOS_WORKER" ]; then number=20; fi
+      sleep "$(seconds "$number")"
+      ;;
+    throw)
+      record finished "$id"
+      printf '\xff\0' >&2
+      kill -KILL $$
+      ;;
+    large | oversized)
+      printf '{"id":"%s","by":"%s","padding":"' "$id" "$CHAOS_WORKER"
+      head -c "$number" /dev/zero | tr '\0' x
+      echo '"}'
+      return
+      ;;
+    unencodable) printf '\xff' ;;
+    nest)
+      sleep "$(seconds "$number")"
+      call $rest || exit 1
+      ;;
+  esac
+  echo "{\"id\":\"$id\",\"by\":\"$CHAOS_WORKER\"}"
+}
+
+if [ "$1" = handle ]; then
+  handle
+else
+  export GRAPEVINE_CONTROL=$CHAOS_CONTROL
+  record ready -
+  while read -r command; do call $command & done
+fi
