@@ -6,25 +6,27 @@ const { EventEmitter } = require('node:events')
 const { connect } = require('node:net')
 const { PassThrough } = require('node:stream')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { GrapevineError, refused } = require('./errors')
+const { attempt, describe } = require('./calls')
+const { runFor } = require('./context')
+const { GrapevineError, aborted, errorOf, refused } = require('./errors')
+const { onAbort, startTimer } = require('./waiting')
 
-// The agent answers a longer line with an error without the id of the request.
-const MAX_LINE_BYTES = 1 << 20
-// Results have up to 8 MiB. Longer lines are skipped, to limit the memory.
-const MAX_INPUT_BYTES = 64 << 20
+/** The requests that run an action. */
+const CALL_REQUESTS = new Set(['act', 'act_all', 'tell_all'])
+// Limits the memory for one line, in both directions. The agent has its own limit for messages.
+const MAX_LINE_BYTES = 64 << 20
+// Long lists of entries are sent in parts. A character takes up to three bytes.
+const PART_CHARS = 300_000
+// The agent reports a timeout with more detail than we can, so it gets this long to do so.
+const GRACE_MS = 500
+// An agent that is silent for this long, although it was asked something, counts as hung.
+const SILENCE_MS = 2000
 // The length of the agent's latest log that is kept, to explain why the agent has ended.
 const MAX_LOG_CHARS = 1000
 // Without confirmations, an agent leaves after one interval, but at least 5 s and at most 30 s.
 const LEAVE_MS = 35_000
 // A program that could not be started for one of these reasons may start later.
 const SHORTAGES = new Set(['EAGAIN', 'EMFILE', 'ENFILE', 'ENOMEM'])
-// Calls have the time-out of their caller, so a pattern needs none of its own.
-const SERVE_TIMEOUT_MS = 86_400_000
-// After the last process has withdrawn a pattern, calls wait this long for the next process.
-const LINGER_MS = 5000
-// The longest wait for running handlers after a withdrawal, and the time between two checks.
-const DRAIN_MS = 30_000
-const DRAIN_CHECK_MS = 20
 // The time for pending replies when a connection to a control socket is closed.
 const DETACH_MS = 1000
 // The time between two checks of the address of an agent that is still joining.
@@ -33,27 +35,34 @@ const ADDRESS_CHECK_MS = 250
 class Agent {
   #transport
   #lastId = 0
-  #replies = new Map()
+  // The requests that wait for a reply, by id.
+  #pending = new Map()
+  // The lines that the agent has no room for yet, by id. They can still be taken back.
+  #unsent = new Map()
+  #chunksRead = 0
+  #isProbing = false
   #problem
   #hasServed = false
-  // The numbers of the calls that this connection has received and not answered yet.
-  #unanswered = new Set()
 
   /**
-   * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event.
-   * `onEnd` receives an error once the agent has ended, or if it cannot be reached.
+   * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event and
+   * its line. `onEnd` receives an error once the agent has ended, or if it cannot be reached.
    */
   constructor(transport, onEvent, onEnd = () => {}) {
     this.#transport = transport
-    transport.input.on(
-      'data',
-      splitLines((line) => this.#take(line, onEvent)),
+    const read = splitLines(
+      (line) => this.#take(line, onEvent),
+      (start) => this.#skip(start),
     )
+    transport.input.on('data', (chunk) => {
+      this.#chunksRead++
+      // A connection that a handler has opened doesn't belong to that handler's call.
+      runFor(undefined, read, chunk)
+    })
+    transport.output.on('drain', () => this.#flush())
     this.ended = transport.ended.then((problem) => {
       this.#problem = problem
-      for (const { reject } of this.#replies.values()) reject(problem)
-      this.#replies.clear()
-      this.#unanswered.clear()
+      for (const id of this.#pending.keys()) this.#remove(id).reject(problem)
       onEnd(problem)
       return problem
     })
@@ -64,30 +73,39 @@ class Agent {
     return this.#problem
   }
 
-  /** Sends a request. Resolves to the reply; rejects with the agent's error. */
-  request(name, fields) {
-    if (this.#problem) return Promise.reject(this.#problem)
+  /**
+   * Sends a request. Resolves to the reply; rejects with the agent's error. With a `Deadline`, it
+   * also rejects if the agent doesn't reply in time.
+   */
+  request(name, fields, deadline) {
     const id = ++this.#lastId
     let line
     try {
-      line = JSON.stringify({ id, do: name, ...fields }) + '\n'
+      line = JSON.stringify({ id, do: name, ...fields })
     } catch (error) {
-      return Promise.reject(refused('invalid_message', `it cannot be written as JSON: ${error.message}`))
+      const text = `it cannot be written as JSON: ${describe(error).message}`
+      return Promise.reject(refused('invalid_message', text))
     }
-    const length = Buffer.byteLength(line)
-    if (length > MAX_LINE_BYTES) {
-      const text = `it has ${length} bytes as JSON; at most ${MAX_LINE_BYTES} can be sent, so split it`
-      return Promise.reject(refused('message_too_large', text))
+    return this.#send(id, name, line, deadline)
+  }
+
+  /** Sends `entries`, which are JSON already, in several requests. Resolves to the replies. */
+  async requestInParts(name, entries) {
+    const parts = []
+    for (const entry of entries) {
+      const fits = parts.length > 0 && parts.at(-1).length + entry.length < PART_CHARS
+      parts.push(fits ? `${parts.pop()},${entry}` : entry)
     }
-    return new Promise((resolve, reject) => {
-      this.#replies.set(id, { resolve, reject })
-      this.#transport.output.write(line)
-    })
+    const send = (part) => {
+      const id = ++this.#lastId
+      return this.#send(id, name, `{"id":${id},"do":"${name}","entries":[${part}]}`)
+    }
+    return Promise.all(parts.map(send))
   }
 
   /** Resolves to the current `addr` and `name` of the agent. */
-  async identity() {
-    const { members } = await this.request('members')
+  async identity(deadline) {
+    const { members } = await this.request('members', {}, deadline)
     const { peer, name } = members.find((member) => member.self)
     return { addr: peer, name }
   }
@@ -110,42 +128,38 @@ class Agent {
   }
 
   /** Offers a pattern, given as an object. Its calls arrive as events. */
-  serve(pattern) {
+  serve(pattern, deadline) {
     this.#hasServed = true
-    return this.request('serve', { pattern: JSON.stringify(pattern), timeout_ms: SERVE_TIMEOUT_MS })
+    return this.request('serve', { pattern: JSON.stringify(pattern) }, deadline)
   }
 
-  /** Answers a call with `{result}` or `{error}`. Never rejects. */
-  async answer(call, answer) {
-    try {
-      await this.request('reply', { call, ...answer })
-    } catch ({ code, message }) {
-      // The caller waits until it gets an answer, unless its call is unknown to the agent.
-      if (code === 'unknown_call') return
-      // An error whose details cannot be sent keeps its code.
-      const error = answer.error
-        ? { ...answer.error, message: answer.error.message.slice(0, MAX_LOG_CHARS), details: undefined }
-        : { code: 'result_not_objarr', message: `the result cannot be sent: ${message}` }
-      await this.request('reply', { call, error }).catch(() => {})
-    } finally {
-      this.#unanswered.delete(call)
-    }
+  /** Answers a call with `{result}` or `{error}`. Never throws. */
+  answer(call, { result, error }) {
+    // JSON would leave out a function or a symbol. The agent refuses a string in its place.
+    const isOmitted = typeof result === 'function' || typeof result === 'symbol'
+    const answer = error ? { error } : { result: isOmitted ? typeof result : (result ?? null) }
+    this.request('reply', { call, ...answer }).catch(({ message, notRun }) => {
+      // The agent ends the call if it cannot use a reply, but it hasn't seen this one.
+      if (!notRun) return
+      const error = { code: 'result_not_objarr', message: `the result cannot be sent: ${message}` }
+      this.request('reply', { call, error }).catch(() => {})
+    })
   }
 
-  /** Withdraws all patterns, and waits until the calls that have arrived are answered. */
-  async withdraw() {
+  /**
+   * Withdraws one pattern or all, and waits until their calls are answered or the deadline has
+   * passed. Rejects only if the deadline's signal is aborted.
+   */
+  async withdraw({ pattern, linger, deadline }) {
     if (!this.#hasServed) return
-    // An agent that hangs must not keep this process from ending.
-    const timer = setTimeout(() => this.#transport.close(), DRAIN_MS)
-    try {
-      // `waiting` includes calls that are still on their way to this process.
-      const withdraw = () => this.request('withdraw', { linger_ms: LINGER_MS })
-      while ((await withdraw()).waiting > 0 || this.#unanswered.size > 0) await sleep(DRAIN_CHECK_MS)
-    } catch {
-      // The connection has ended, so no call can be answered any more.
-    } finally {
-      clearTimeout(timer)
+    const fields = {
+      pattern: pattern && JSON.stringify(pattern),
+      linger_ms: linger,
+      timeout_ms: deadline.left,
     }
+    await this.request('withdraw', fields, deadline).catch((error) => {
+      if (error.name === 'AbortError') throw error
+    })
   }
 
   /** Stops or resumes reading. The agent limits what waits for a slow reader. */
@@ -160,32 +174,102 @@ class Agent {
    */
   async close() {
     this.setPaused(false)
+    for (const line of this.#unsent.values()) this.#transport.output.write(line)
+    this.#unsent.clear()
     this.#transport.close()
     await this.ended
   }
 
-  #take(line, onEvent) {
-    let message
-    try {
-      message = JSON.parse(line)
-    } catch {
-      return
+  #send(id, name, line, deadline) {
+    return new Promise((resolve, reject) => {
+      deadline?.throwIfAborted()
+      if (this.#problem) throw this.#problem
+      if (line.length > MAX_LINE_BYTES) {
+        throw refused('message_too_large', `it is over ${MAX_LINE_BYTES} bytes long as JSON`)
+      }
+      const request = { name, resolve, reject, deadline, timer: undefined, unlisten: undefined }
+      this.#pending.set(id, request)
+      if (deadline) {
+        request.timer = startTimer(deadline.left + GRACE_MS, () => this.#onOverdue(id))
+        request.unlisten = onAbort(deadline.signal, () => {
+          const notRun = this.#unsent.has(id)
+          this.#remove(id).reject(aborted(deadline.signal, { notRun }))
+        })
+      }
+      this.#unsent.set(id, line + '\n')
+      this.#flush()
+    })
+  }
+
+  #flush() {
+    const { output } = this.#transport
+    if (output.writableNeedDrain) return
+    for (const [id, line] of this.#unsent) {
+      this.#unsent.delete(id)
+      if (!output.write(line)) return
     }
-    if (message?.event === 'call') this.#unanswered.add(message.call)
-    if (typeof message?.event === 'string') return onEvent(message)
-    const waiting = this.#replies.get(message?.id)
-    if (!waiting) return
-    this.#replies.delete(message.id)
-    if (!message.error) return waiting.resolve(message)
-    const { code, message: text, details, not_run } = message.error
-    waiting.reject(new GrapevineError(code, text, { details, notRun: not_run === true }))
+  }
+
+  /** Fails a request, unless its deadline is only an estimate and the agent is still responsive. */
+  #onOverdue(id, chunksBefore) {
+    // If this process was blocked, the reply may be waiting. Node.js runs timers before it reads.
+    setImmediate(() => {
+      const request = this.#pending.get(id)
+      if (!request) return
+      const chunks = this.#chunksRead
+      if (request.deadline.isEstimate && chunks !== chunksBefore) {
+        this.#probe()
+        request.timer = startTimer(SILENCE_MS, () => this.#onOverdue(id, chunks))
+        return
+      }
+      const code = CALL_REQUESTS.has(request.name) ? 'action_timeout' : 'no_agent'
+      const text = 'the Grapevine agent did not reply in time; it may be paused or overloaded'
+      const notRun = this.#unsent.has(id)
+      this.#remove(id).reject(new GrapevineError(code, text, { notRun }))
+    })
+  }
+
+  async #probe() {
+    if (this.#isProbing) return
+    this.#isProbing = true
+    await this.request('health').catch(() => {})
+    this.#isProbing = false
+  }
+
+  /** Forgets a request. Returns it, or undefined if it has ended already. */
+  #remove(id) {
+    const request = this.#pending.get(id)
+    this.#pending.delete(id)
+    this.#unsent.delete(id)
+    clearTimeout(request?.timer)
+    request?.unlisten?.()
+    return request
+  }
+
+  #take(line, onEvent) {
+    const message = attempt(() => JSON.parse(line))
+    if (typeof message?.event === 'string') return onEvent(message, line)
+    const request = this.#remove(message?.id)
+    if (!request) return
+    if (message.error) request.reject(errorOf(message.error))
+    else request.resolve(message)
+  }
+
+  #skip(start) {
+    const id = Number(/^\{"id":(\d+)/.exec(start)?.[1])
+    const text = `the reply is over ${MAX_LINE_BYTES} bytes long; ask for less at a time`
+    this.#remove(id)?.reject(new GrapevineError('message_too_large', text))
   }
 }
 
-/** Starts an agent as a child process. */
+/**
+ * Starts an agent as a child process. It ignores the signals that a terminal or systemd sends to
+ * all processes of a service, because this process still needs it while it shuts down.
+ */
 function spawnAgent(program, args, env) {
   let log = ''
-  const child = spawnOrFail(program, ['agent', '--stdio', ...args], { env, stdio: 'pipe' })
+  const command = ['agent', '--stdio', '--follow-parent', ...args]
+  const child = spawnOrFail(program, command, { env, stdio: 'pipe' })
   const ended = new Promise((resolve) => {
     child.on('error', (error) => {
       // An error can also come from `kill`, while the process runs.
@@ -203,7 +287,11 @@ function spawnAgent(program, args, env) {
     })
   })
   // A child that could not be started may have no streams.
-  const { stdin = new PassThrough(), stdout = new PassThrough(), stderr = new PassThrough() } = child
+  const {
+    stdin = new PassThrough(),
+    stdout = new PassThrough(),
+    stderr = new PassThrough(),
+  } = child
   // Ignore errors of the pipes, because `ended` has the reason.
   for (const stream of [stdin, stdout, stderr]) stream.on('error', () => {})
   stderr.on('data', (chunk) => {
@@ -233,7 +321,10 @@ function spawnOrFail(...args) {
 /** Connects to the control socket of an agent. */
 function connectAgent(control) {
   const socket = connect(control)
-  let problem = new GrapevineError('agent_ended', `the Grapevine agent at ${control} has closed the connection`)
+  let problem = new GrapevineError(
+    'agent_ended',
+    `the Grapevine agent at ${control} has closed the connection`,
+  )
   socket.on('error', ({ syscall, code, message }) => {
     if (syscall !== 'connect') return
     problem = refused('no_agent', `cannot reach a Grapevine agent: ${message}`, { cause: code })
@@ -247,8 +338,8 @@ function connectAgent(control) {
   return { input: socket, output: socket, ended, close }
 }
 
-/** Calls `onLine` with each line, without its end. */
-function splitLines(onLine) {
+/** Calls `onLine` with each line, without its end, or `onTooLong` with its first bytes. */
+function splitLines(onLine, onTooLong) {
   let parts = []
   let length = 0
   return (chunk) => {
@@ -256,10 +347,10 @@ function splitLines(onLine) {
       const end = chunk.indexOf(10, start)
       const part = chunk.subarray(start, end < 0 ? chunk.length : end)
       length += part.length
-      if (length <= MAX_INPUT_BYTES) parts.push(part)
-      else parts = []
+      if (length <= MAX_LINE_BYTES) parts.push(part)
       if (end < 0) return
-      if (length <= MAX_INPUT_BYTES) onLine(Buffer.concat(parts).toString())
+      if (length > MAX_LINE_BYTES) onTooLong(Buffer.concat(parts, 32).toString())
+      else onLine((parts.length === 1 ? part : Buffer.concat(parts)).toString())
       parts = []
       length = 0
       start = end + 1
@@ -281,8 +372,9 @@ function endedWith(status, signal, log) {
   const lines = log.trim().split('\n')
   // After wrong options (status 2) the first line has the reason, and the others explain the usage.
   const why = status === 2 ? lines[0] : lines.pop()
-  const text = `the Grapevine agent has ended with ${signal ?? `status ${status}`}${why && `: ${why}`}`
+  const cause = signal ?? `status ${status}`
+  const text = `the Grapevine agent has ended with ${cause}${why && `: ${why}`}`
   return new GrapevineError('agent_ended', text, { details: { status } })
 }
 
-module.exports = { Agent, connectAgent, spawnAgent }
+module.exports = { Agent, CALL_REQUESTS, connectAgent, spawnAgent }

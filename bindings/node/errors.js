@@ -11,9 +11,41 @@ class GrapevineError extends Error {
 }
 GrapevineError.prototype.name = 'GrapevineError'
 
+/** The error for the `error` of a reply. */
+function errorOf({ code, message, details, not_run }) {
+  return new GrapevineError(code, message, { details, notRun: not_run === true })
+}
+
 /** The error for a request that had no effect. */
 function refused(code, message, details) {
   return new GrapevineError(code, message, { details, notRun: true })
+}
+
+/** The error for a wait that a signal has ended. It has the name and code that Node.js uses. */
+function aborted(signal, { notRun = true } = {}) {
+  const error = new GrapevineError('ABORT_ERR', 'the operation was aborted', { notRun })
+  return Object.assign(error, { name: 'AbortError', cause: signal.reason })
+}
+
+/**
+ * Runs `task`, and gives its error the stack of the current caller. The error's own stack would
+ * only show the code that reads from the agent.
+ */
+async function traced(task) {
+  const origin = new Error()
+  try {
+    return await task()
+  } catch (error) {
+    if (!(error instanceof GrapevineError)) throw error
+    const copy = copyOf(error)
+    copy.stack = String(origin.stack).replace(/^.*/, () => `${copy.name}: ${copy.message}`)
+    throw copy
+  }
+}
+
+/** An equal error with the current stack. Many requests can fail with the same object. */
+function copyOf(error) {
+  return Object.assign(new GrapevineError(error.code, error.message), error)
 }
 
 /** Returns `options`. Throws a TypeError unless it is an object that has only these names. */
@@ -22,15 +54,29 @@ function checkOptions(options, names) {
     throw new TypeError(`the options must be an object with any of: ${names.join(', ')}`)
   }
   const unknown = Object.keys(options).find((name) => !names.includes(name))
-  if (unknown !== undefined) throw new TypeError(`unknown option ${unknown}; there are: ${names.join(', ')}`)
+  if (unknown !== undefined)
+    throw new TypeError(`unknown option ${unknown}; there are: ${names.join(', ')}`)
+  if (options.signal !== undefined && typeof options.signal?.addEventListener !== 'function') {
+    throw new TypeError('signal must be an AbortSignal')
+  }
   return options
 }
 
 /** Rounds a time up to whole milliseconds. Throws a TypeError unless it is a time or undefined. */
 function milliseconds(name, time) {
   if (time === undefined) return undefined
-  if (!Number.isFinite(time) || time < 0) throw new TypeError(`${name} must be a number of milliseconds, 0 or more`)
+  if (!Number.isFinite(time) || time < 0)
+    throw new TypeError(`${name} must be a number of milliseconds, 0 or more`)
   return Math.ceil(time)
 }
 
-module.exports = { GrapevineError, checkOptions, milliseconds, refused }
+module.exports = {
+  GrapevineError,
+  aborted,
+  checkOptions,
+  copyOf,
+  errorOf,
+  milliseconds,
+  refused,
+  traced,
+}

@@ -1,5 +1,9 @@
 // All times are milliseconds. Results keep the field names of the line protocol.
 
+/// <reference types="node" />
+
+import { EventEmitter } from 'node:events'
+
 /** Creates the member for a Seneca 3 or 4 instance. See SENECA.md. */
 declare function Gossip(seneca: object): Gossip.SenecaMember
 
@@ -8,7 +12,7 @@ declare namespace Gossip {
   function Gossip(seneca: object): SenecaMember
 
   /** Starts an own node. Resolves once its sockets are bound; it may not have joined yet. */
-  function start(settings?: Settings): Promise<Node>
+  function start(settings?: Settings & Abortable): Promise<Node>
 
   /** Attaches to the agent of this host. The node reconnects when the agent restarts. */
   function attach(options?: AttachOptions): Promise<Node>
@@ -18,7 +22,7 @@ declare namespace Gossip {
    * on entries, `get` of a peer and calls that need other members wait for up to 10 s, and then
    * reject with `not_joined`.
    */
-  class Node {
+  class Node extends EventEmitter {
     private constructor()
     /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
     readonly addr: string
@@ -29,51 +33,76 @@ declare namespace Gossip {
      * Waits until this member has joined its cluster, and resolves to the number of live members.
      * Rejects with `not_joined` after `timeout` (10000).
      */
-    waitJoined(options?: { timeout?: number }): Promise<number>
+    waitJoined(options?: WaitOptions): Promise<number>
     /** Joins the cluster of these seeds, at least one, and waits as `waitJoined` does. Two clusters merge. */
-    join(seeds: List<string>, options?: { timeout?: number }): Promise<number>
+    join(seeds: List<string>, options?: WaitOptions): Promise<number>
     /** Lists this member and its peers, with their values for `keys`. */
     members(options?: MemberFilter & { states?: State[]; keys?: string[] }): Promise<Member[]>
     /** The first `count` (1) live members for any text, its owner first. `spread` takes one of each zone first. */
     owners(key: string, options?: MemberFilter & { count?: number; spread?: boolean }): Promise<Member[]>
     /** The round trip of one datagram to a member. Rejects with `no_answer` after `timeout` (2000). */
-    ping(member: string, options?: { timeout?: number }): Promise<number>
+    ping(member: string, options?: WaitOptions): Promise<number>
 
     /** Sets a key of this member. Resolves to its version. */
-    set(key: string, value: unknown, options?: { ttl?: number }): Promise<number>
+    set(key: string, value: unknown, options?: Abortable & { ttl?: number }): Promise<number>
     /** A value of this member, or of `member` (a name or address). Undefined if the key is not set. */
-    get<T = unknown>(key: string, options?: { member?: string }): Promise<T | undefined>
+    get<T = unknown>(key: string, options?: Abortable & { member?: string }): Promise<T | undefined>
     /** Sets and deletes small keys. No member sees only some of the changes. */
-    update(changes: { set?: Record<string, unknown>; delete?: string[] }): Promise<void>
+    update(changes: { set?: Record<string, unknown>; delete?: string[] }, options?: Abortable): Promise<void>
     /** Deletes a key of this member. */
-    delete(key: string): Promise<void>
+    delete(key: string, options?: Abortable): Promise<void>
     /** The entries of live members with this key prefix. */
-    find<T = unknown>(prefix?: string): Promise<Entry<T>[]>
+    find<T = unknown>(prefix?: string, options?: Abortable): Promise<Entry<T>[]>
     /** The entries of live members with exactly this key, so at most one per member. */
-    findKey<T = unknown>(key: string): Promise<Entry<T>[]>
+    findKey<T = unknown>(key: string, options?: Abortable): Promise<Entry<T>[]>
     /** The entries that `find` returns, and their changes. A slow reader gets the latest value. */
-    watch<T = unknown>(prefix?: string): Stream<Change<T>>
+    watch<T = unknown>(prefix?: string, options?: Abortable): Stream<Change<T>>
     /** The current state, and then events. `missed` reports a gap, also after a reconnection. */
-    subscribe(prefix?: string): Stream<Event>
+    subscribe(prefix?: string, options?: Abortable): Stream<Event>
 
     /** Calls an action. If both have a key, `pattern` wins, so put input from users in `data`. */
     act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
-    /** Sends the message to every member that offers an action for it. Resolves to their number. */
-    tellAll(pattern: Pattern, data?: object | null, options?: Omit<ActOptions, 'shard' | 'to'>): Promise<number>
+    /** Calls every handler for the message. Resolves by the deadline, with each one's result or error. */
+    actAll<T = unknown>(pattern: Pattern, data?: object | null, options?: AllOptions): Promise<Answer<T>[]>
+    /**
+     * Hands the message to every handler, and resolves to their number without waiting for them to
+     * finish. Rejects with `incomplete` if only some accept it; `details` lists the others.
+     */
+    tellAll(pattern: Pattern, data?: object | null, options?: AllOptions): Promise<number>
+    /** The members that offer actions, with their patterns. */
+    services(options?: Abortable): Promise<Service[]>
     /** Resolves to true once an action for the message is offered, or to false after `timeout` (10000). */
-    waitFor(message: Pattern, options?: { timeout?: number }): Promise<boolean>
+    waitFor(message: Pattern, options?: WaitOptions): Promise<boolean>
     /** Answers matching calls. Other members can call only if the agent has `listen`. */
-    serve<M = Record<string, unknown>>(pattern: Pattern, handler: Handler<M>): Promise<void>
+    serve<M = Record<string, unknown>>(pattern: Pattern, handler: Handler<M>, options?: Abortable): Promise<void>
+    /**
+     * Stops serving a pattern. Resolves once its calls are answered, or after `timeout` (30000), so
+     * its own handler must not await this.
+     */
+    withdraw(pattern: Pattern, options?: WaitOptions): Promise<void>
 
-    stats(): Promise<Stats>
-    health(): Promise<{ health: 'joining' | 'joined' | 'alone' | 'isolated' | 'leaving'; ready: boolean }>
+    stats(options?: Abortable): Promise<Stats>
+    health(options?: Abortable): Promise<{ health: Health; ready: boolean }>
     /** The metrics in the text format of Prometheus. */
-    metrics(): Promise<string>
+    metrics(options?: Abortable): Promise<string>
 
-    /** Answers running calls, and ends all streams. An own node leaves; an attached one detaches. */
-    leave(): Promise<void>
+    /**
+     * Listens for one kind of the events of `subscribe`. The first listener starts a subscription,
+     * which begins with the current state, and removing the last one ends it.
+     */
+    on<K extends keyof Events>(event: K, listener: (...args: Events[K]) => void): this
+    once<K extends keyof Events>(event: K, listener: (...args: Events[K]) => void): this
+    off<K extends keyof Events>(event: K, listener: (...args: Events[K]) => void): this
+
+    /**
+     * Withdraws all patterns, and waits for running handlers and outgoing calls until `timeout`
+     * (30000) or `signal` cuts that short. Then it ends all streams; an own node leaves the cluster,
+     * and an attached one detaches. A handler must not await this.
+     */
+    leave(options?: WaitOptions): Promise<void>
     /** The same as `leave`. */
-    close(): Promise<void>
+    close(options?: WaitOptions): Promise<void>
+    [Symbol.asyncDispose](): Promise<void>
   }
 
   /** The class of the original `grapevine` package. docs/MIGRATING.md lists the differences. */
@@ -168,7 +197,7 @@ declare namespace Gossip {
 
   class GrapevineError extends Error {
     private constructor()
-    /** A code of the line protocol or of a handler, `no_agent` or `agent_ended`. */
+    /** A code of the line protocol or of a handler, `no_agent`, `agent_ended` or `ABORT_ERR`. */
     code: string
     details: unknown
     /** True if no action was run, so that the call can be repeated. */
@@ -180,6 +209,7 @@ declare namespace Gossip {
   type Duration = number | string
   /** A text such as `role:api,cmd:add`, or an object. */
   type Pattern = string | object
+  type Health = 'joining' | 'joined' | 'alone' | 'isolated' | 'leaving'
   type State = 'joining' | 'alive' | 'failed' | 'left'
 
   /**
@@ -188,8 +218,20 @@ declare namespace Gossip {
    */
   type Handler<M> = (message: M, call: Call) => object | null | void | Promise<object | null | void>
 
+  interface Abortable {
+    /**
+     * Stops waiting, with an `AbortError` whose `cause` is the signal's reason. A request that was
+     * sent already still takes effect.
+     */
+    signal?: AbortSignal
+  }
+
+  interface WaitOptions extends Abortable {
+    timeout?: number
+  }
+
   /** Selects members. A member has to meet all conditions. */
-  interface MemberFilter {
+  interface MemberFilter extends Abortable {
     zone?: string
     /** The member has these keys, with any value. */
     withKeys?: string[]
@@ -203,13 +245,38 @@ declare namespace Gossip {
     readonly pattern: string
     readonly custom?: Record<string, unknown>
     readonly transaction: string
-    /** The time for which the caller waits, from the arrival of the call. */
+    /** The time that was left when the handler started. */
     readonly timeout: number
+    /** When the caller stops waiting, comparable to `Date.now()`. */
+    readonly deadline: number
+    /** Aborted at the deadline, unless the handler has answered by then. */
+    readonly signal: AbortSignal
   }
 
-  interface ActOptions {
-    /** Default: the setting `service.timeout` of the agent, 22222. */
+  type AllOptions = Omit<ActOptions, 'shard' | 'to'>
+
+  /** What one handler has answered to `actAll`. A service outside of the cluster has no `peer`. */
+  type Answer<T = unknown> = { peer?: string; name: string } & (
+    | { result: T; error?: undefined }
+    | { result?: undefined; error: GrapevineError }
+  )
+
+  interface Service {
+    peer?: string
+    name?: string
+    addr: string
+    patterns: string[]
+    self: boolean
+  }
+
+  interface ActOptions extends Abortable {
+    /**
+     * Default: the setting `service.timeout` of the agent, 22222. A call that a handler makes gets
+     * at most the time that the handler has left.
+     */
     timeout?: number
+    /** In a handler, gives the call its full `timeout`, whatever the handler's deadline is. */
+    detached?: boolean
     /** The action may run twice. The call then survives a failed provider or a restarted agent. */
     idempotent?: boolean
     /** Calls with the same value go to the same member. */
@@ -218,13 +285,16 @@ declare namespace Gossip {
     to?: string
     /** Data for the handler, and for those that it calls. */
     custom?: object
-    /** Passes the call of `context` on to the next best action. */
+    /** In a handler, passes its call on to the next best action. */
     prior?: boolean
-    /** The call that the handler answers. The new call shares its `custom` data and transaction. */
+    /**
+     * The call whose deadline, transaction and `custom` data the new call shares. It is found
+     * automatically, except in callbacks of libraries that lose the async context.
+     */
     context?: Call
   }
 
-  interface AttachOptions {
+  interface AttachOptions extends Abortable {
     /** The control socket. Default: the one that `grapevine members` uses. */
     control?: string
     /** How long `attach` and each request wait for the agent. Default: 10000. */
@@ -289,6 +359,7 @@ declare namespace Gossip {
    */
   interface Stream<T> extends AsyncIterableIterator<T> {
     return(): Promise<IteratorResult<T>>
+    [Symbol.asyncDispose](): Promise<void>
   }
 
   interface Member {
@@ -338,6 +409,34 @@ declare namespace Gossip {
     [field: string]: unknown
   }
 
+  type PeerEvent = Event & { peer: string; name: string }
+
+  /** The arguments of a node's listeners, by event. */
+  interface Events {
+    new_peer: [Event]
+    peer_alive: [PeerEvent]
+    peer_failed: [PeerEvent]
+    peer_left: [PeerEvent]
+    peer_forgotten: [PeerEvent]
+    update: [PeerEvent & Entry]
+    delete: [PeerEvent & { key: string }]
+    expire: [PeerEvent & Entry]
+    service_offered: [Event & { patterns: string[] }]
+    service_changed: [Event & { patterns: string[] }]
+    service_withdrawn: [Event & { patterns: string[] }]
+    isolated: [Event]
+    reconnected: [Event]
+    paused: [Event & { duration_ms: number }]
+    address_conflict: [Event]
+    name_conflict: [PeerEvent]
+    wrong_cluster: [Event]
+    /** Events were lost, for example while the agent restarted. The current state follows. */
+    missed: [Event & { count: number }]
+    stopped: [Event]
+    /** The node has ended: after `leave`, or with an error because its own agent is gone. */
+    close: [error: GrapevineError | undefined]
+  }
+
   /** docs/PROGRAM.md lists all counters. */
   interface Stats {
     peers: number
@@ -367,6 +466,7 @@ declare namespace Gossip {
     readonly addr: string | undefined
     start(options?: SenecaOptions, done?: (error: Error | null, member?: SenecaMember) => void): Promise<this>
     close(done?: () => void): Promise<void>
+    [Symbol.asyncDispose](): Promise<void>
   }
 }
 

@@ -4,12 +4,12 @@
 const MIN_PRUNE_SIZE = 1024
 
 class OwnKeys {
-  // For each key its value as JSON, the end of its TTL, and the `update` that has set it.
+  // For each key its value as JSON, the end of its TTL, and the number of its `update`.
   #entries = new Map()
   #pruneSize = MIN_PRUNE_SIZE
 
-  set(key, json, ttl, update) {
-    this.#entries.set(key, { json, expiry: performance.now() + (ttl ?? Infinity), update })
+  set(key, json, ttl, group) {
+    this.#entries.set(key, { json, expiry: performance.now() + (ttl ?? Infinity), group })
     if (this.#entries.size >= this.#pruneSize) this.#prune()
   }
 
@@ -17,21 +17,18 @@ class OwnKeys {
     this.#entries.delete(key)
   }
 
-  /** Sets the keys that the agent lacks. `onError` receives the error of each refused request. */
-  async restore(agent, onError) {
-    this.#prune()
-    const present = new Set((await agent.request('keys')).keys)
-    const send = (name, fields) => agent.request(name, fields).catch(onError)
-    // Keys of one `update` are set together again, so that no member sees only some of them.
-    const updates = new Map()
-    for (const [key, { json, expiry, update }] of this.#entries) {
-      if (present.has(key)) continue
-      const value = JSON.parse(json)
-      const ttl = Math.ceil(expiry - performance.now())
-      if (update) updates.set(update, { ...updates.get(update), [key]: value })
-      else if (ttl > 0) await send('set', { key, value, ttl_ms: ttl === Infinity ? undefined : ttl })
+  /** The keys as JSON for `restore`. The keys of one `update` form one item, to stay together. */
+  toRestore() {
+    const now = performance.now()
+    const items = new Map()
+    for (const [key, { json, expiry, group }] of this.#entries) {
+      if (expiry <= now) continue
+      const ttl_ms = expiry === Infinity ? undefined : Math.ceil(expiry - now)
+      const entry = JSON.stringify({ key, value: JSON.parse(json), ttl_ms, group })
+      const earlier = items.get(group)
+      items.set(group ?? key, earlier ? `${earlier},${entry}` : entry)
     }
-    for (const set of updates.values()) await send('update', { set })
+    return items.values()
   }
 
   #prune() {

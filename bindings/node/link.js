@@ -1,9 +1,9 @@
 'use strict'
 // A connection to an agent that is opened again when the agent restarts.
 
-const { Agent } = require('./agent')
+const { Agent, CALL_REQUESTS } = require('./agent')
 const { GrapevineError, refused } = require('./errors')
-const { Waiters, countdown } = require('./waiting')
+const { Deadline, Waiters } = require('./waiting')
 
 const RECONNECT_MS = 100
 
@@ -22,7 +22,8 @@ class Link {
 
   /**
    * `open()` resolves to a transport. `setUp(agent)` prepares each connection before requests use
-   * it. `onEvent(event, agent)` receives events. `reconnects(problem)` decides about a new attempt.
+   * it. `onEvent(event, agent, line)` receives events. `reconnects(problem)` decides about a new
+   * attempt. `timeout` is the longest time that a request waits for a connection.
    */
   constructor(options) {
     this.#options = options
@@ -34,11 +35,11 @@ class Link {
     return this.#agent?.problem ? undefined : this.#agent
   }
 
-  /** Resolves to a connection other than `previous`. Waits for it up to `ms`. */
-  async connected(ms, previous) {
-    const timeLeft = countdown(ms)
+  /** Resolves to a connection other than `previous`. */
+  async connected(deadline, previous) {
+    const limit = deadline.within(this.#options.timeout)
     while (!this.agent || this.agent === previous) {
-      if (this.#hasEnded || this.#isClosed || !(await this.#waiters.wait(timeLeft()))) {
+      if (this.#hasEnded || this.#isClosed || !(await this.#waiters.wait(limit))) {
         const { code, message, details } = this.#problem
         throw refused(code, message, details)
       }
@@ -48,26 +49,26 @@ class Link {
 
   /**
    * Sends a request, and sends it again to the next agent if that is safe. `fields` may be a
-   * function of the connection. Waits for a connection up to `ms` in all.
+   * function of the connection.
    */
-  async request(name, fields, ms, isIdempotent = true) {
-    const timeLeft = countdown(ms)
-    let agent = this.agent ?? (await this.connected(ms))
+  async request(name, fields, deadline, { isIdempotent = true } = {}) {
+    const isCall = CALL_REQUESTS.has(name)
+    let agent = this.agent ?? (await this.connected(deadline))
     let mayHaveRun = false
     for (;;) {
       try {
-        return await agent.request(name, typeof fields === 'function' ? fields(agent) : fields)
+        const current = typeof fields === 'function' ? fields(agent) : fields
+        return await agent.request(name, current, deadline)
       } catch (error) {
         const isLost = error === agent.problem
-        const isCall = name === 'act' || name === 'tell_all'
         const isRefused = error.code === 'stopped' && (!isCall || error.notRun)
         mayHaveRun ||= isLost && isCall
-        const lost = () => new GrapevineError('connection_lost', `the call may have run: ${error.message}`)
-        if (isLost && !isIdempotent) throw lost()
-        if (!isLost && !isRefused) throw error
-        agent = await this.connected(timeLeft(), agent).catch((problem) => {
-          throw mayHaveRun ? lost() : problem
-        })
+        const fail = (problem) => {
+          throw mayHaveRun ? afterLoss(problem) : problem
+        }
+        if (isLost && !isIdempotent) throw lost(error)
+        if (!isLost && !isRefused) fail(error)
+        agent = await this.connected(deadline, agent).catch(fail)
       }
     }
   }
@@ -87,7 +88,7 @@ class Link {
       if (this.#isClosed) break
       this.#problem = problem
       if (!this.#options.reconnects(problem)) break
-      await this.#pause.wait(RECONNECT_MS)
+      await this.#pause.wait(new Deadline(RECONNECT_MS))
     }
     this.#hasEnded = true
     this.#waiters.wakeAll()
@@ -97,7 +98,7 @@ class Link {
   /** Runs one connection until it ends. Resolves or rejects with the reason. */
   async #connect() {
     const { open, setUp, onEvent } = this.#options
-    const agent = new Agent(await open(), (event) => onEvent(event, agent))
+    const agent = new Agent(await open(), (event, line) => onEvent(event, agent, line))
     this.#opened = agent
     try {
       if (this.#isClosed) return
@@ -110,6 +111,16 @@ class Link {
       if (!agent.problem) await agent.close()
     }
   }
+}
+
+function lost({ message }) {
+  return new GrapevineError('connection_lost', `the call may have run: ${message}`)
+}
+
+/** The error of a repeated call. It cannot be `notRun`, because the first try may have run. */
+function afterLoss(error) {
+  if (error.name === 'AbortError') return Object.assign(error, { notRun: false })
+  return error.notRun ? lost(error) : error
 }
 
 module.exports = { Link }

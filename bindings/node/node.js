@@ -1,42 +1,38 @@
 'use strict'
 // A member of a cluster: an own agent in a child process, or the running agent of this host.
 
+const { EventEmitter } = require('node:events')
 const { mkdtempSync, rmSync } = require('node:fs')
 const { tmpdir } = require('node:os')
 const { join, resolve } = require('node:path')
-const { setTimeout: sleep } = require('node:timers/promises')
-const { inspect } = require('node:util')
+const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
-const { GrapevineError, checkOptions, milliseconds, refused } = require('./errors')
+const { Calls, DRAIN_MS, LINGER_MS, OutgoingCall } = require('./calls')
+const { currentCall, runFor } = require('./context')
+const { checkOptions, errorOf, milliseconds, refused, traced } = require('./errors')
 const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram } = require('./locate')
 const { parsePattern } = require('./pattern')
-const { argumentsOf, environment } = require('./settings')
-const { EventQueue, Stream, View } = require('./streams')
-const { CALLS, CALLS_OF_HANDLER, Slots, countdown, isOverloaded, notSent, repeat } = require('./waiting')
+const { argumentsOf, environment, findUnknown } = require('./settings')
+const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
+const { Deadline, repeatIfOverloaded } = require('./waiting')
 
 const START_MS = 60_000
 const ATTACH_MS = 10_000
 const WAIT_MS = 10_000
-const CALL_MS = 22_222
-// After a restart of the agent, calls wait this long for their action to be offered again.
-const SETTLE_MS = 5000
-// Requests wait this long for a restarted agent to join, or half of their time-out.
-const REJOIN_MS = 2000
-const HEALTH_CHECK_MS = 50
 const FILTER_OPTIONS = ['zone', 'withKeys', 'withValues', 'withoutSelf']
-const ACT_OPTIONS = ['timeout', 'idempotent', 'shard', 'to', 'custom', 'prior', 'context']
-const TELL_OPTIONS = ['timeout', 'idempotent', 'custom', 'prior', 'context']
+const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'context', 'detached']
+const ACT_OPTIONS = [...ALL_OPTIONS, 'shard', 'to']
+// The events that don't come from the agent, and so need no subscription.
+const LOCAL_EVENTS = new Set(['close', 'error', 'newListener', 'removeListener'])
 
-/** For each call that a handler has received: its connection, its number, and its slots. */
-const contexts = new WeakMap()
 /** The folders with the control sockets of own agents. */
 const folders = new Set()
 process.on('exit', () => folders.forEach(removeFolder))
 
-class Node {
-  /** The gossip address of the member, as a seed for others. It can change until the member has joined. */
+class Node extends EventEmitter {
+  /** The gossip address, as a seed for others. It can change until the member has joined. */
   addr
   /** The name of the member, or its address if it has none. */
   name
@@ -45,32 +41,42 @@ class Node {
   #timeout
   #isAttached
   #keys
-  // The pattern and the handler of each action, by the id of the pattern.
-  #actions = new Map()
-  #slots = new Slots(CALLS)
+  #updates = 0
+  #calls = new Calls()
+  #actions = new Actions(this.#calls)
+  // The latest connection. It can receive calls before the link uses it for requests.
+  #agent
   #streams = new Set()
-  #reconnectedAt = -Infinity
+  // The stream that feeds the listeners, while there are any.
+  #events
   #leaving
+  #isDrained = false
 
   /** Use `start` or `attach`. */
   constructor({ open, connect, timeout, isAttached }) {
+    super()
     this.#connect = connect
     this.#timeout = timeout
     this.#isAttached = isAttached
     this.#keys = isAttached ? new OwnKeys() : undefined
     this.#link = new Link({
       open,
+      timeout,
       setUp: (agent) => this.#setUp(agent),
-      onEvent: (event, agent) => event.event === 'call' && this.#answer(event, agent),
+      onEvent: (event, agent) => event.event === 'call' && this.#actions.run(event, agent),
       // Waiting does not help a user who may not use the socket.
-      reconnects: ({ details }) => isAttached && (this.addr !== undefined || details?.cause !== 'EACCES'),
+      reconnects: ({ details }) =>
+        isAttached && (this.addr !== undefined || details?.cause !== 'EACCES'),
     })
+    this.#link.ended.then((problem) => this.#emit('close', this.#leaving ? undefined : problem))
   }
 
-  static async open(options) {
-    const node = new Node(options)
+  static async open({ signal, ...options }) {
+    const deadline = new Deadline(options.timeout, signal)
+    deadline.throwIfAborted()
+    const node = runFor(undefined, () => new Node(options))
     try {
-      await node.#link.connected(options.timeout)
+      await node.#link.connected(deadline)
     } catch (error) {
       await node.#link.close()
       throw error
@@ -81,89 +87,92 @@ class Node {
   // Members
 
   async waitJoined(options = {}) {
-    return this.#waitForJoin('wait_joined', { timeout_ms: waitTime(options) })
+    return this.#waitForJoin('wait_joined', {}, options)
   }
 
   async join(seeds, options = {}) {
     const list = [].concat(seeds ?? [])
     if (list.length === 0 || list.some((seed) => typeof seed !== 'string')) {
-      throw new TypeError("join needs at least one seed, as a string; waitJoined waits for the node's own join")
+      throw new TypeError(
+        "join needs at least one seed, as a string; waitJoined waits for the node's own join",
+      )
     }
-    return this.#waitForJoin('join', { seeds: list, timeout_ms: waitTime(options) })
+    return this.#waitForJoin('join', { seeds: list }, options)
   }
 
-  async #waitForJoin(name, fields) {
-    const { alive } = await this.#request(name, fields)
+  async #waitForJoin(name, fields, options) {
+    const { alive } = await this.#wait(name, fields, options)
     // The address is final now. If the agent has just ended, the next connection asks for it.
-    Object.assign(this, await this.#link.agent?.identity().catch(() => {}))
+    const identity = this.#link.agent?.identity(this.#deadline(options.signal))
+    Object.assign(this, await identity?.catch(() => {}))
     return alive
   }
 
   async members(options = {}) {
-    const { keys } = checkOptions(options, ['states', ...FILTER_OPTIONS, 'keys'])
-    return (await this.#request('members', { filter: filterOf(options), keys })).members
+    const { keys, signal } = checkOptions(options, ['states', ...FILTER_OPTIONS, 'keys', 'signal'])
+    return (await this.#request('members', { filter: filterOf(options), keys }, signal)).members
   }
 
   async owners(key, options = {}) {
-    const { count, spread } = checkOptions(options, ['count', 'spread', ...FILTER_OPTIONS])
-    return (await this.#request('owners', { key, count, spread, filter: filterOf(options) })).members
+    checkOptions(options, ['count', 'spread', ...FILTER_OPTIONS, 'signal'])
+    const { count, spread, signal } = options
+    const fields = { key, count, spread, filter: filterOf(options) }
+    return (await this.#request('owners', fields, signal)).members
   }
 
   async ping(member, options = {}) {
-    const timeout = milliseconds('timeout', checkOptions(options, ['timeout']).timeout)
-    return (await this.#request('ping', { peer: member, timeout_ms: timeout })).round_trip_ms
+    const { timeout, signal } = checkOptions(options, ['timeout', 'signal'])
+    const fields = { peer: member, timeout_ms: milliseconds('timeout', timeout) }
+    return (await this.#request('ping', fields, signal)).round_trip_ms
   }
 
   // Keys
 
   async set(key, value, options = {}) {
-    const ttl = milliseconds('ttl', checkOptions(options, ['ttl']).ttl)
+    const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
-    const { version } = await this.#request('set', { key, value: JSON.parse(json), ttl_ms: ttl })
+    const fields = { key, value: JSON.parse(json), ttl_ms: ttl }
+    const { version } = await this.#request('set', fields, options.signal)
     this.#keys?.set(key, json, ttl)
     return version
   }
 
-  async update(changes) {
+  async update(changes, options = {}) {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = Object.fromEntries(entries.map(([key, json]) => [key, JSON.parse(json)]))
-    await this.#request('update', { set: copy, delete: deleted })
-    const update = Symbol()
-    for (const [key, json] of entries) this.#keys?.set(key, json, undefined, update)
+    await this.#request('update', { set: copy, delete: deleted }, signalOf(options))
+    const group = ++this.#updates
     for (const key of deleted) this.#keys?.delete(key)
+    for (const [key, json] of entries) this.#keys?.set(key, json, undefined, group)
   }
 
-  async delete(key) {
-    await this.#request('delete', { key }).catch(unless('not_found'))
+  async delete(key, options = {}) {
+    await this.#request('delete', { key }, signalOf(options)).catch(unless('not_found'))
     this.#keys?.delete(key)
   }
 
   async get(key, options = {}) {
-    const { member } = checkOptions(options, ['member'])
-    return (await this.#request('get', { key, peer: member }).catch(unless('not_found')))?.value
+    const { member, signal } = checkOptions(options, ['member', 'signal'])
+    const reply = this.#request('get', { key, peer: member }, signal)
+    return (await reply.catch(unless('not_found')))?.value
   }
 
-  async find(prefix = '') {
-    return (await this.#request('find', { prefix })).found
+  async find(prefix = '', options = {}) {
+    return (await this.#request('find', { prefix }, signalOf(options))).found
   }
 
-  async findKey(key) {
+  async findKey(key, options = {}) {
     if (typeof key !== 'string') throw new TypeError('the key must be a string')
-    return (await this.#request('find', { key })).found
+    return (await this.#request('find', { key }, signalOf(options))).found
   }
 
-  watch(prefix = '') {
-    const joined = async (agent) => {
-      // The keys of this node are set again before its own link is ready.
-      await this.#link.connected(this.#timeout).catch(() => {})
-      await untilJoined(agent, Infinity)
-    }
-    return this.#stream(prefix, new View(prefix, joined))
+  watch(prefix = '', options = {}) {
+    return this.#stream(prefix, new View(prefix), signalOf(options))
   }
 
-  subscribe(prefix = '') {
-    return this.#stream(prefix, new EventQueue(prefix, (agent) => untilJoined(agent, Infinity)))
+  subscribe(prefix = '', options = {}) {
+    return this.#stream(prefix, new EventQueue(prefix), signalOf(options))
   }
 
   // Calls
@@ -173,107 +182,193 @@ class Node {
     return reply.result
   }
 
+  async actAll(message, data, options = {}) {
+    const reply = await this.#call('act_all', message, data, checkOptions(options, ALL_OPTIONS))
+    return reply.answers.map(answerOf)
+  }
+
   async tellAll(message, data, options = {}) {
-    const reply = await this.#call('tell_all', message, data, checkOptions(options, TELL_OPTIONS))
+    const reply = await this.#call('tell_all', message, data, checkOptions(options, ALL_OPTIONS))
     return reply.sent
   }
 
-  async #call(name, message, data, { timeout, context, custom, ...fields }) {
+  #call(name, message, data, { timeout, signal, context, detached, custom, ...fields }) {
     if (typeof fields.shard === 'number') fields.shard = String(fields.shard)
-    if (context !== undefined && !contexts.has(context)) {
-      throw new TypeError('context must be the second argument of a handler')
-    }
-    const handled = contexts.get(context)
-    const timeLeft = countdown(milliseconds('timeout', timeout) ?? CALL_MS)
+    const call = new OutgoingCall({
+      timeout: milliseconds('timeout', timeout),
+      signal,
+      parent: context === undefined ? currentCall() : Call.unanswered(context),
+      detached: Boolean(detached),
+    })
     const fieldsFor = (agent) => {
-      // The agent knows a call only until it is answered, and a restarted agent not at all.
-      const for_call = handled?.agent === agent ? handled.number : undefined
-      if (fields.prior && for_call === undefined) {
-        throw refused('invalid_message', 'prior needs the context of a call that is not answered yet')
+      const own = call.fieldsFor(agent)
+      const isNested = own.for_call !== undefined
+      if (fields.prior && !isNested) {
+        throw refused('invalid_message', 'prior works only in a handler that has not answered yet')
       }
-      if (timeLeft() === 0) throw notSent()
-      return {
-        ...fields,
-        message,
-        data: data ?? undefined,
-        for_call,
-        custom: custom ?? (for_call === undefined ? context?.custom : undefined),
-        // Without the option, the agent's setting `service.timeout` applies.
-        timeout_ms: timeout === undefined ? undefined : timeLeft(),
-      }
+      const inherited = isNested ? undefined : context?.custom
+      return { ...fields, ...own, message, data: data ?? undefined, custom: custom ?? inherited }
     }
-    const send = () => {
-      return this.#link.request(name, fieldsFor, Math.min(this.#timeout, timeLeft()), fields.idempotent === true)
+    const isIdempotent = fields.idempotent === true
+    const send = () => this.#link.request(name, fieldsFor, call.deadline, { isIdempotent })
+    // A shutdown finishes the work that has begun, even if it needs this node's own actions.
+    const hasBegun = !this.#leaving || call.parent !== undefined
+    const sendWhileLeaving = () => {
+      const linger = this.#isAttached ? LINGER_MS : 0
+      return this.#actions.offerDuring(send, { agent: this.#link.agent, message, data, linger })
     }
-    const mayRepeat = (error) => isOverloaded(error) || (!fields.prior && this.#mayBeOfferedSoon(error))
-    const slots = handled?.agent ? handled.slots : this.#slots
-    return slots.run(timeLeft(), () => repeat(send, timeLeft, mayRepeat))
+    const attempt = () => {
+      if (this.#leaving) return hasBegun ? sendWhileLeaving() : send()
+      return send().catch((error) => {
+        const isMissing = error.notRun && ['act_not_found', 'withdrawn'].includes(error.code)
+        if (this.#leaving && isMissing) return sendWhileLeaving()
+        throw error
+      })
+    }
+    return traced(() => this.#calls.send(call, attempt))
   }
 
   async waitFor(message, options = {}) {
-    const timeLeft = countdown(waitTime(options))
-    const send = () => this.#request('wait_for', () => ({ message, timeout_ms: timeLeft() }))
-    return (await repeat(send, timeLeft, isOverloaded)).found
+    const text = typeof message === 'string' ? message : JSON.stringify(message)
+    return (await this.#wait('wait_for', { message: text }, options)).found
   }
 
-  async serve(pattern, handler) {
+  async services(options = {}) {
+    return (await this.#request('services', {}, signalOf(options))).services
+  }
+
+  async serve(pattern, handler, options = {}) {
     if (typeof handler !== 'function') throw new TypeError('the handler must be a function')
-    const { id, fields } = parsePattern(pattern)
-    const agent = await this.#link.connected(this.#timeout)
-    if (this.#leaving) throw refused('stopped', 'the node was closed')
-    if (this.#actions.has(id)) throw refused('already_served', `this node serves ${JSON.stringify(fields)} already`)
-    this.#actions.set(id, { fields, handler })
-    try {
-      await agent.serve(fields).catch((error) => {
-        // The next connection serves all patterns.
-        if (error !== agent.problem && error.code !== 'stopped') throw error
-        return this.#link.connected(this.#timeout, agent)
-      })
-    } catch (error) {
-      this.#actions.delete(id)
-      throw error
-    }
+    const parsed = parsePattern(pattern)
+    const deadline = this.#deadline(signalOf(options))
+    await traced(async () => {
+      const agent = this.#link.agent ?? (await this.#link.connected(deadline))
+      if (this.#leaving) throw refused('stopped', 'the node was closed')
+      this.#actions.add(parsed, handler)
+      try {
+        await agent.serve(parsed.fields, deadline).catch((error) => {
+          // The next connection serves all patterns.
+          if (error !== agent.problem && error.code !== 'stopped') throw error
+          return this.#link.connected(deadline, agent)
+        })
+      } catch (error) {
+        // If we have only stopped waiting, the agent still carries out the request.
+        this.#actions.withdraw(parsed, this.#agent, new Deadline(DRAIN_MS))
+        throw error
+      }
+    })
+  }
+
+  async withdraw(pattern, options = {}) {
+    const parsed = parsePattern(pattern)
+    const deadline = drainDeadline(options)
+    await traced(() => this.#actions.withdraw(parsed, this.#agent, deadline))
   }
 
   // Monitoring
 
-  async stats() {
-    return (await this.#request('stats')).stats
+  async stats(options = {}) {
+    return (await this.#request('stats', {}, signalOf(options))).stats
   }
 
-  async health() {
-    const { health, ready } = await this.#request('health')
+  async health(options = {}) {
+    const { health, ready } = await this.#request('health', {}, signalOf(options))
     return { health, ready }
   }
 
-  async metrics() {
-    return (await this.#request('metrics')).metrics
+  async metrics(options = {}) {
+    return (await this.#request('metrics', {}, signalOf(options))).metrics
+  }
+
+  // Events
+
+  static {
+    // A listener for `newListener` would be simpler, but `removeAllListeners` would remove it.
+    const adding = ['on', 'addListener', 'prependListener']
+    for (const name of [...adding, 'off', 'removeListener', 'removeAllListeners']) {
+      this.prototype[name] = function (...args) {
+        EventEmitter.prototype[name].apply(this, args)
+        // A loop around `once` adds its next listener a moment later, and keeps the subscription.
+        if (adding.includes(name)) this.#updateSubscription()
+        else setImmediate(() => this.#updateSubscription())
+        return this
+      }
+    }
+  }
+
+  #updateSubscription() {
+    const isAgentEvent = (name) => typeof name === 'string' && !LOCAL_EVENTS.has(name)
+    if (!this.eventNames().some(isAgentEvent)) {
+      this.#events?.return()
+      this.#events = undefined
+    } else if (!this.#events && !this.#isDrained) {
+      this.#events = this.subscribe()
+      runFor(undefined, () => this.#emitAll(this.#events))
+    }
+  }
+
+  async #emitAll(events) {
+    try {
+      for await (const event of events) this.#emit(event.event, event)
+    } catch {
+      // The agent has ended for good, which `close` reports.
+    }
+  }
+
+  #emit(name, argument) {
+    try {
+      this.emit(name, argument)
+    } catch (error) {
+      // As with any emitter, this is an uncaught exception. Later events are still delivered.
+      process.nextTick(() => {
+        throw error
+      })
+    }
   }
 
   // The end
 
-  leave() {
-    return (this.#leaving ??= this.#leave())
+  async leave(options = {}) {
+    const deadline = drainDeadline(options)
+    await (this.#leaving ??= this.#leave(deadline))
   }
 
-  close() {
+  close(options) {
+    return this.leave(options)
+  }
+
+  [ASYNC_DISPOSE]() {
     return this.leave()
   }
 
-  async #leave() {
+  async #leave(deadline) {
+    await this.#calls.drain(this.#agent, { isShared: this.#isAttached, deadline })
+    this.#isDrained = true
     await Promise.all([...this.#streams].map((stream) => stream.return()))
-    const agent = this.#link.agent
-    // An own agent waits for running handlers when it leaves. They can still make requests.
-    if (this.#isAttached) await agent?.withdraw()
-    else await agent?.close()
     await this.#link.close()
   }
 
-  #request(name, fields) {
-    return this.#link.request(name, fields, this.#timeout)
+  /** The deadline of a request that is not a call. The agent may be waiting for its join. */
+  #deadline(signal) {
+    return new Deadline(this.#timeout, signal, { isEstimate: true })
+  }
+
+  #request(name, fields, signal) {
+    return traced(() => this.#link.request(name, fields, this.#deadline(signal)))
+  }
+
+  /** Sends a request that waits in the agent for up to the option `timeout`. */
+  #wait(name, fields, options) {
+    const { timeout, signal } = checkOptions(options, ['timeout', 'signal'])
+    const ms = milliseconds('timeout', timeout) ?? WAIT_MS
+    const deadline = new Deadline(ms, signal, { isEstimate: true })
+    const fieldsFor = () => ({ ...fields, timeout_ms: deadline.left })
+    const send = () => this.#link.request(name, fieldsFor, deadline)
+    return traced(() => repeatIfOverloaded(deadline, send))
   }
 
   async #setUp(agent) {
+    this.#agent = agent
     // An own agent writes all events to its output. A prefix without keys leaves out most of them.
     if (!this.#isAttached) await agent.request('subscribe', { prefix: 'grapevine/none' })
     const identity = await agent.identity()
@@ -282,72 +377,71 @@ class Node {
     agent.followIdentity((current) => Object.assign(this, current))
   }
 
+  /** Repeats to a restarted agent what this node had asked of the previous one. */
   async #restore(agent) {
-    const warn = (error) => {
+    const warn = (what, error) => {
       if (error === agent.problem || error.code === 'stopped') throw error
-      process.emitWarning(`cannot restore a key or pattern at the restarted Grapevine agent: ${error.message}`)
+      process.emitWarning(
+        `cannot restore ${what} at the restarted Grapevine agent: ${error.message}`,
+      )
     }
-    await this.#keys.restore(agent, warn)
-    // Without a ready link, `leave` could not wait for handlers. So serve as the last step.
-    await untilJoined(agent, Math.min(REJOIN_MS, this.#timeout / 2))
+    await agent.request('resume')
+    const restored = agent.requestInParts('restore', this.#keys.toRestore())
+    const replies = (await restored.catch((error) => warn('the keys', error))) ?? []
+    for (const { key, error } of replies.flatMap(({ failed }) => failed))
+      warn(`the key ${key}`, error)
     if (this.#leaving) return
-    await Promise.all([...this.#actions.values()].map(({ fields }) => agent.serve(fields).catch(warn)))
-    this.#reconnectedAt = performance.now()
+    const serve = ({ fields }) =>
+      agent.serve(fields).catch((error) => warn(JSON.stringify(fields), error))
+    await Promise.all(this.#actions.served.map(serve))
   }
 
-  #mayBeOfferedSoon({ code, notRun }) {
-    return code === 'act_not_found' && notRun && performance.now() - this.#reconnectedAt < SETTLE_MS
-  }
-
-  #stream(prefix, source) {
+  #stream(prefix, source, signal) {
     if (typeof prefix !== 'string') throw new TypeError('the prefix must be a string')
-    if (this.#leaving) throw refused('stopped', 'the node was closed')
-    const stream = new Stream(source, { open: this.#connect, reconnects: () => this.#isAttached })
+    if (this.#isDrained) throw refused('stopped', 'the node was closed')
+    const reconnects = () => this.#isAttached
+    const stream = new Stream(source, { open: this.#connect, reconnects, signal })
     this.#streams.add(stream)
     stream.ended.then(() => this.#streams.delete(stream))
     return stream
   }
-
-  async #answer({ call: number, pattern, message, custom, transaction, timeout_ms }, agent) {
-    const call = { pattern, custom, transaction, timeout: timeout_ms }
-    const handled = { agent, number, slots: new Slots(CALLS_OF_HANDLER) }
-    contexts.set(call, handled)
-    let answer
-    try {
-      const action = this.#actions.get(parsePattern(pattern).id)
-      if (!action) throw refused('act_not_found', `no handler for ${pattern}`)
-      answer = { result: (await action.handler.call(undefined, message, call)) ?? null }
-    } catch (error) {
-      answer = { error: describe(error) }
-    }
-    handled.agent = undefined
-    await agent.answer(number, answer)
-  }
 }
 
 /** Starts an own node. Resolves once its sockets are bound; it may not have joined yet. */
-async function start({ program, ...settings } = {}) {
-  const { control: chosen, ...others } = settings
-  const args = argumentsOf(others)
-  const folder = chosen ? undefined : mkdtempSync(join(tmpdir(), 'grapevine-node-'))
-  if (folder) folders.add(folder)
-  const control = resolve(chosen || join(folder, 'control.sock'))
+async function start({ program, signal, control, ...settings } = {}) {
+  signalOf({ signal })
+  return traced(async () => {
+    try {
+      return await spawnNode(findProgram(program), argumentsOf(settings), { control, signal })
+    } catch (error) {
+      // The program ends with status 2 if its options are invalid.
+      if (error.code !== 'config' && error.details?.status !== 2) throw error
+      throw (await findUnknown(settings, findProgram(program))) ?? refused('config', error.message)
+    }
+  })
+}
+
+function spawnNode(program, args, { control, signal }) {
+  let path
   const open = () => {
-    const transport = spawnAgent(findProgram(program), [`--control=${control}`, ...args], environment())
-    if (folder) transport.ended.then(() => removeFolder(folder))
+    const folder = control ? undefined : mkdtempSync(join(tmpdir(), 'grapevine-node-'))
+    path = resolve(control || join(folder, 'control.sock'))
+    const transport = spawnAgent(program, [`--control=${path}`, ...args], environment())
+    if (folder) {
+      folders.add(folder)
+      transport.ended.then(() => removeFolder(folder))
+    }
     return transport
   }
-  try {
-    return await Node.open({ open, connect: () => connectAgent(control), timeout: START_MS, isAttached: false })
-  } catch (error) {
-    // The program ends with status 2 if its options are invalid.
-    throw error.details?.status === 2 ? refused('config', error.message) : error
-  }
+  const connect = () => connectAgent(path)
+  return Node.open({ open, connect, signal, timeout: START_MS, isAttached: false })
 }
 
 /** Attaches to the agent of this host. Waits for it up to `timeout`. */
 async function attach(options = {}) {
-  const { control = process.env.GRAPEVINE_CONTROL, timeout = ATTACH_MS } = checkOptions(options, ['control', 'timeout'])
+  checkOptions(options, ['control', 'timeout', 'signal'])
+  const { control = process.env.GRAPEVINE_CONTROL, signal } = options
+  const timeout = milliseconds('timeout', options.timeout) ?? ATTACH_MS
   // The path must stay valid if the process changes its working directory.
   let path = control ? resolve(control) : undefined
   let node
@@ -355,20 +449,29 @@ async function attach(options = {}) {
     // Once attached, stay with this agent: another one may belong to another cluster.
     if (!control && !node) path = await defaultControl()
     if (path) return connectAgent(path)
-    throw refused('no_agent', 'no Grapevine agent runs; start `grapevine agent`, or set GRAPEVINE_CONTROL')
+    throw refused(
+      'no_agent',
+      'no Grapevine agent runs; start `grapevine agent`, or set GRAPEVINE_CONTROL',
+    )
   }
-  node = await Node.open({ open, connect: open, timeout: milliseconds('timeout', timeout), isAttached: true })
+  node = await traced(() => Node.open({ open, connect: open, signal, timeout, isAttached: true }))
   return node
 }
 
-async function untilJoined(agent, ms) {
-  const timeLeft = countdown(ms)
-  while ((await agent.request('health')).health === 'joining' && timeLeft() > 0) await sleep(HEALTH_CHECK_MS)
+/** The signal in the options of a method that has no others. */
+function signalOf(options) {
+  return checkOptions(options, ['signal']).signal
 }
 
-/** The timeout in the options of a method that waits. */
-function waitTime(options) {
-  return milliseconds('timeout', checkOptions(options, ['timeout']).timeout) ?? WAIT_MS
+/** The deadline in the options of `withdraw` or `leave`. */
+function drainDeadline(options) {
+  const { timeout, signal } = checkOptions(options, ['timeout', 'signal'])
+  return new Deadline(milliseconds('timeout', timeout) ?? DRAIN_MS, signal)
+}
+
+/** An item of the result of `actAll`. Its error is one that `act` could have thrown. */
+function answerOf({ error, ...answer }) {
+  return error ? { ...answer, error: errorOf(error) } : { result: null, ...answer }
 }
 
 /** The `filter` of a request, from the options of `members` or `owners`. */
@@ -376,10 +479,16 @@ function filterOf({ states, zone, withKeys, withValues, withoutSelf }) {
   // JSON would drop an undefined value, and the filter would then select too many members.
   for (const [key, value] of entriesOf('withValues', withValues ?? {})) jsonOf(key, value)
   const list = (items) => (typeof items === 'string' ? [items] : items)
-  return { states: list(states), zone, with_keys: list(withKeys), with_values: withValues, without_self: withoutSelf }
+  return {
+    states: list(states),
+    zone,
+    with_keys: list(withKeys),
+    with_values: withValues,
+    without_self: withoutSelf,
+  }
 }
 
-/** The entries of a plain object. JSON would turn anything else, such as a Map, into an empty one. */
+/** The entries of a plain object. JSON would turn anything else, such as a Map, into `{}`. */
 function entriesOf(name, object) {
   if (Object.prototype.toString.call(object) !== '[object Object]') {
     throw new TypeError(`${name} must be a plain object; for a Map, use Object.fromEntries`)
@@ -402,18 +511,6 @@ function jsonOf(key, value) {
 function unless(code) {
   return (error) => {
     if (error.code !== code) throw error
-  }
-}
-
-/** The error of a handler, for its caller. */
-function describe(error) {
-  const { code, message, details, notRun } = Object(error)
-  return {
-    code: typeof code === 'string' ? code : 'act_execute',
-    message: typeof message === 'string' ? message : inspect(error),
-    details,
-    // If a call of the handler was not run, the handler itself has run all the same.
-    ...(notRun === true && !(error instanceof GrapevineError) && { not_run: true }),
   }
 }
 

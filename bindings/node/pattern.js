@@ -6,7 +6,10 @@ const { refused } = require('./errors')
 
 const QUOTED = String.raw`"(?:[^"\\]|\\.)*"|'[^'\\]*'`
 const PLAIN = String.raw`[^\s,:"'{}[\]][^\s,:{}[\]]*`
-const PAIR = new RegExp(String.raw`\s*(${QUOTED}|${PLAIN})\s*:\s*(${QUOTED}|${PLAIN})(?:\s*,\s*|\s+|$)`, 'gy')
+const PAIR = new RegExp(
+  String.raw`\s*(${QUOTED}|${PLAIN})\s*:\s*(${QUOTED}|${PLAIN})(?:\s*,\s*|\s+|$)`,
+  'gy',
+)
 const NUMBER = /^-?(0|[1-9]\d*)\.\d+$/
 
 /** Returns a pattern as an object of strings, and an `id` that is the same for equal patterns. */
@@ -19,13 +22,33 @@ function parsePattern(pattern) {
   return { fields, id: JSON.stringify(Object.entries(fields).sort(([a], [b]) => (a < b ? -1 : 1))) }
 }
 
+/** False if a message cannot match a pattern. The agent has the exact rules. */
+function mayMatch(fields, message, data) {
+  try {
+    const given = typeof message === 'string' ? Object.fromEntries(pairsOf(message)) : message
+    const values = { ...data, ...given }
+    return Object.entries(fields).every(([key, value]) => {
+      return key in values && (/[*?]/.test(value) || String(values[key]) === value)
+    })
+  } catch {
+    // The text of a message can have nested values, which that of a pattern cannot.
+    return true
+  }
+}
+
 function pairsOf(text) {
   const inner = text.trim().replace(/^\{(.*)\}$/s, '$1')
   const matches = [...inner.matchAll(PAIR)]
   if (matches.map(([match]) => match).join('') !== inner) {
-    throw refused('bad_request', `invalid pattern ${text}; write it like role:api,cmd:add, or as an object`)
+    throw refused(
+      'bad_request',
+      `invalid pattern ${text}; write it like role:api,cmd:add, or as an object`,
+    )
   }
-  return matches.map(([, key, value]) => [unquote(key), NUMBER.test(value) ? Number(value) : unquote(value)])
+  return matches.map(([, key, value]) => [
+    unquote(key),
+    NUMBER.test(value) ? Number(value) : unquote(value),
+  ])
 }
 
 function unquote(text) {
@@ -33,4 +56,4 @@ function unquote(text) {
   return text.startsWith("'") ? text.slice(1, -1) : text
 }
 
-module.exports = { parsePattern }
+module.exports = { mayMatch, parsePattern }

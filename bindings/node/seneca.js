@@ -2,9 +2,13 @@
 // Offers the actions of a Seneca instance to a cluster, and adds those of other members to its
 // router.
 
+const { setImmediate: nextTurn } = require('node:timers/promises')
 const { Agent, connectAgent, spawnAgent } = require('./agent')
+const { Calls, OutgoingCall, TOO_LATE, attempt, describe } = require('./calls')
+const { currentCall, runFor } = require('./context')
 const { findProgram, runningControl } = require('./locate')
-const { CALLS, CALLS_OF_HANDLER, MAX_WAITING, Slots, isOverloaded, repeat } = require('./waiting')
+const { ASYNC_DISPOSE } = require('./streams')
+const { MAX_WAITING } = require('./waiting')
 
 const WAIT_MS = 5000
 const MIN_BACK_OFF_MS = 1000
@@ -13,19 +17,16 @@ const OBSERVED = 'seneca/observe/'
 // The agent's own patterns. They change if another process uses the same agent.
 const OFFERED = 'grapevine/service'
 // Events after which other members may offer other actions.
-const CHANGES = new Set(
-  'service_offered service_changed service_withdrawn missed update delete peer_failed peer_left'.split(' '),
-)
+const CHANGES = setOf(`
+  service_offered service_changed service_withdrawn missed update delete peer_failed peer_left`)
 // Errors of the cluster keep their codes. Seneca wraps all others as act_execute, as it does for a
 // local action.
-const CODES = new Set(
-  (
-    'act_not_found action_timeout agent_ended bad_request connection_lost invalid_message ' +
-    'message_too_large no_agent not_joined overloaded result_not_objarr stopped unreachable withdrawn'
-  ).split(' '),
-)
+const CODES = setOf(`
+  act_not_found action_timeout agent_ended bad_request connection_lost incomplete invalid_message
+  message_too_large no_agent not_joined overloaded result_not_objarr stopped unreachable withdrawn`)
 // Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
-const ADDED_TO_ERRORS = new Set('callpoint code details eraro message meta$ msg orig package seneca stack'.split(' '))
+const ADDED_TO_ERRORS = setOf(`
+  callpoint code details eraro message meta$ msg orig package seneca stack`)
 
 class Member {
   /** The gossip address of this member, as a seed for others. Set once `start()` has resolved. */
@@ -40,6 +41,8 @@ class Member {
   #problem
   // While this is true, calls whose action no member offers are held.
   #isJoining = false
+  // Set once `close` was called. Calls are still made and answered until `#isClosed`.
+  #closing
   #isClosed = false
   #timer
   #backOff = MIN_BACK_OFF_MS
@@ -54,17 +57,13 @@ class Member {
   #elsewhere
   #next
   #held = new Set()
-  #slots = new Slots(CALLS)
-  // Calls from other members that run here, by number. Messages that their handlers send have this
-  // number in `call$`. Each item has the agent's number of the call, and the slots for these
-  // messages.
-  #answering = new Map()
-  #lastAnswering = 0
+  #calls = new Calls()
   #refreshing = false
   #isStale = false
 
   constructor(seneca) {
-    if (!seneca?.private$?.actrouter) throw new TypeError('Gossip(seneca) needs an instance of Seneca 3 or 4')
+    if (!seneca?.private$?.actrouter)
+      throw new TypeError('Gossip(seneca) needs an instance of Seneca 3 or 4')
     this.#seneca = seneca.root
   }
 
@@ -74,12 +73,17 @@ class Member {
    */
   start(options = {}, done) {
     const { type = 'tcp', model = 'consume' } = options
-    if (this.#options) throw new Error('start() was called already; use another Seneca instance for another member')
-    if (type !== 'tcp') throw new Error(`type is ${type}; members call each other over TCP, so use type: 'tcp'`)
-    if (!['consume', 'observe'].includes(model)) throw new Error(`model is ${model}; it can be 'consume' or 'observe'`)
+    if (this.#options)
+      throw new Error('start() was called already; use another Seneca instance for another member')
+    if (type !== 'tcp')
+      throw new Error(`type is ${type}; members call each other over TCP, so use type: 'tcp'`)
+    if (!['consume', 'observe'].includes(model))
+      throw new Error(`model is ${model}; it can be 'consume' or 'observe'`)
     this.#control = options.control || process.env.GRAPEVINE_CONTROL
     if (model === 'observe' && this.#control) {
-      throw new Error("model: 'observe' needs an agent of its own, so leave out `control` and GRAPEVINE_CONTROL")
+      throw new Error(
+        "model: 'observe' needs an agent of its own, so leave out `control` and GRAPEVINE_CONTROL",
+      )
     }
     this.#options = options
     this.#pins = this.#pinsOf(options.pin ?? options.pins)
@@ -92,19 +96,28 @@ class Member {
   }
 
   /**
-   * Leaves the cluster. Resolves once the agent has ended. An agent that was not started here
-   * continues without the actions of this process, once its running calls are answered.
+   * Finishes the calls under way, and leaves the cluster. Resolves once the agent has ended. An
+   * agent that was not started here continues without the actions of this process.
    * `seneca.close()` calls this. `done`, if given, is called at the end.
    */
   async close(done) {
+    await (this.#closing ??= this.#close())
+    if (typeof done === 'function') process.nextTick(done)
+  }
+
+  [ASYNC_DISPOSE]() {
+    return this.close()
+  }
+
+  async #close() {
+    // Seneca starts the messages that it has just been given in the next turn of the event loop.
+    await nextTurn()
+    await this.#calls.drain(this.#agent, { isShared: Boolean(this.#control) })
     this.#isClosed = true
     clearTimeout(this.#timer)
-    // Running handlers may still call other members, so their actions stay in the router meanwhile.
-    if (this.#control) await this.#agent?.withdraw()
     this.#others.clear()
     this.#endJoining()
     await this.#agent?.close()
-    if (typeof done === 'function') process.nextTick(done)
   }
 
   // The agent
@@ -116,10 +129,13 @@ class Member {
     this.#agent = undefined
     const { port, model, program } = this.#options
     // If an agent already runs on this port, use only that one, also after it restarts.
-    if (!this.#control && Number(port) && model !== 'observe') this.#control = await runningControl(Number(port) + 1)
-    if (this.#isClosed) throw coded('agent_ended', 'this Seneca instance was closed')
+    if (!this.#control && Number(port) && model !== 'observe')
+      this.#control = await runningControl(Number(port) + 1)
+    if (this.#closing) throw coded('agent_ended', 'this Seneca instance was closed')
     const agent = new Agent(
-      this.#control ? connectAgent(this.#control) : spawnAgent(findProgram(program), this.#arguments(), environment()),
+      this.#control
+        ? connectAgent(this.#control)
+        : spawnAgent(findProgram(program), this.#arguments(), environment()),
       (event) => this.#onEvent(event),
       (problem) => this.#onEnd(problem),
     )
@@ -151,9 +167,13 @@ class Member {
   }
 
   #warnOfOptions() {
-    const ignored = ['seeds', 'cluster', 'keyFile', 'args'].filter((name) => this.#options[name] !== undefined)
+    const ignored = ['seeds', 'cluster', 'keyFile', 'args'].filter(
+      (name) => this.#options[name] !== undefined,
+    )
     if (ignored.length === 0) return
-    this.#seneca.log.warn(`ignoring ${ignored.join(', ')}: the running agent at ${this.#control} has its own`)
+    this.#seneca.log.warn(
+      `ignoring ${ignored.join(', ')}: the running agent at ${this.#control} has its own`,
+    )
   }
 
   #onEvent(event) {
@@ -170,10 +190,10 @@ class Member {
     if (this.#isClosed) return
     this.#problem = problem
     this.#others.clear()
-    this.#answering.clear()
     this.#releaseHeld()
-    // Do not retry after a missing program, invalid options (status 2), or Ctrl-C and `grapevine
-    // leave` (status 0). An agent that was not started here may be restarted.
+    if (this.#closing) return
+    // Do not retry after a missing program, invalid options (status 2), or `grapevine leave`
+    // (status 0). An agent that was not started here may be restarted.
     const { status, isTemporary } = problem.details ?? {}
     const isMissing = problem.code === 'no_agent' && !isTemporary
     if (!this.#control && (isMissing || status === 2 || status === 0)) {
@@ -196,20 +216,25 @@ class Member {
 
   #report(error) {
     // `#onEnd` reports why there is no agent.
-    if (!this.#problem && !this.#isClosed) this.#seneca.log.error(`cannot offer all actions: ${error.message}`)
+    if (!this.#problem && !this.#closing)
+      this.#seneca.log.error(`cannot offer all actions: ${error.message}`)
   }
 
   // Local actions
 
   #pinsOf(pin) {
-    const pins = [].concat(pin ?? []).flatMap((pin) => (typeof pin === 'string' ? pin.split(';') : pin))
+    const pins = []
+      .concat(pin ?? [])
+      .flatMap((pin) => (typeof pin === 'string' ? pin.split(';') : pin))
     return pins.map((pin) => this.#patternOf(pin)).filter((pin) => Object.keys(pin).length > 0)
   }
 
   #patternOf(pattern) {
     const { Jsonic, clean } = this.#seneca.util
     const pairs = Object.entries(clean(typeof pattern === 'string' ? Jsonic(pattern) : pattern))
-    return Object.fromEntries(pairs.filter(([, value]) => value != null).map(([key, value]) => [key, String(value)]))
+    return Object.fromEntries(
+      pairs.filter(([, value]) => value != null).map(([key, value]) => [key, String(value)]),
+    )
   }
 
   /**
@@ -218,13 +243,16 @@ class Member {
    */
   #ownPatterns() {
     return this.#pins.flatMap((pin) => {
-      const matching = this.#seneca.list(pin).filter((pattern) => Object.keys(pin).every((key) => key in pattern))
+      const matching = this.#seneca
+        .list(pin)
+        .filter((pattern) => Object.keys(pin).every((key) => key in pattern))
       const own = matching.filter((pattern) => this.#isOwn(this.#exact(pattern)))
       return this.#isOwn(this.#router.find(pin)) ? [...own, pin] : own
     })
   }
 
   async #offer() {
+    if (this.#closing) return
     const agent = this.#agent
     const isObserver = this.#options.model === 'observe'
     const requests = []
@@ -239,40 +267,57 @@ class Member {
     if (!this.#control || requests.length === 0) return
     const { services } = await agent.request('services', { partial: true })
     if (services.some((service) => service.self)) return
-    throw new Error(`other members cannot call the agent at ${this.#control}; start it with the option --listen`)
+    throw new Error(
+      `other members cannot call the agent at ${this.#control}; start it with the option --listen`,
+    )
   }
 
-  #answer({ call, pattern, message, custom, transaction, timeout_ms }) {
-    const { clean } = this.#seneca.util
-    // The number is that of this agent. Another one, started later, may use it for another call.
-    const agent = this.#agent
-    const id = ++this.#lastAnswering
-    this.#answering.set(id, { call, slots: new Slots(CALLS_OF_HANDLER) })
-    const isObserver = this.#options.model === 'observe'
-    if (isObserver) agent.answer(call, { result: null })
-    const done = (error, result) => {
-      this.#answering.delete(id)
-      if (!isObserver) agent.answer(call, error ? { error: describe(error) } : { result: result ?? null })
+  #answer(event) {
+    const call = this.#calls.receive(event, this.#agent)
+    if (!call) return
+    let release
+    if (this.#options.model === 'observe') {
+      // The caller doesn't wait for an observer, but a shutdown does.
+      release = this.#calls.hold()
+      call.answer({ result: null })
     }
+    const done = (error, result) => {
+      if (error && call.isExpired) timedOut.add(call)
+      call.answer(error ? { error: describeFailure(error) } : { result })
+      release?.()
+      release = undefined
+    }
+    try {
+      runFor(call, () => this.#runAction(event, call, done))
+    } catch (error) {
+      done(error)
+    }
+  }
+
+  #runAction({ pattern, message, custom, transaction }, call, done) {
+    const { clean } = this.#seneca.util
     const options = {
       ...(custom && { custom$: custom }),
       ...(transaction && { tx$: transaction }),
-      ...(timeout_ms && { timeout$: timeout_ms }),
-      // Calls that are running are answered while this instance closes.
-      ...(this.#isClosed && { closing$: true }),
+      timeout$: call.deadline.left,
     }
     const found = this.#router.find(clean(message))
     if (!this.#isOwn(found) || !this.#offered.has(found.pattern)) {
       // Other members can call only actions that match a pin, and their calls are not passed on to
       // a third member. So run the action of the pattern that was called.
       const offered = this.#router.find(this.#patternOf(pattern))
-      if (!this.#isOwn(offered)) return done(coded('act_not_found', `no action found for ${pattern}`))
+      if (!this.#isOwn(offered))
+        return done(coded('act_not_found', `no action found for ${pattern}`))
       options.prior$ = offered.id
     }
+    // The handler's own messages inherit these fields, so they still run while Seneca closes.
+    // `call$` is a function so that it stays out of logs and results.
+    const inherited = { call$: () => call, closing$: true }
+    starting = { call, done }
     try {
-      this.#seneca.delegate({ call$: id }).act({ ...clean(message), ...options }, done)
-    } catch (error) {
-      done(error)
+      this.#seneca.delegate(inherited).act({ ...clean(message), ...options }, done)
+    } finally {
+      starting = undefined
     }
   }
 
@@ -287,7 +332,9 @@ class Member {
       while (this.#isStale && !this.#isClosed) {
         this.#isStale = false
         // `start` must not wait for the seeds, and events report the actions that arrive later.
-        const { services, joining = false } = await this.#agent.request('services', { partial: true })
+        const { services, joining = false } = await this.#agent.request('services', {
+          partial: true,
+        })
         const { found } = await this.#agent.request('find', { prefix: OBSERVED, partial: true })
         this.#isPartial = joining
         this.#others = new Set(services.flatMap((service) => service.patterns))
@@ -296,7 +343,8 @@ class Member {
       }
     } catch (error) {
       // `#run` reads them again after a restart of the agent.
-      if (!this.#problem && !this.#isClosed) this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
+      if (!this.#problem && !this.#isClosed)
+        this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
     } finally {
       this.#refreshing = false
     }
@@ -342,42 +390,41 @@ class Member {
   }
 
   #forward(text, name, seneca, msg, reply, meta) {
-    if (this.#isJoining && !this.#problem && !this.#others.has(text)) return this.#hold(seneca, msg, reply, meta)
+    if (this.#isJoining && !this.#problem && !this.#others.has(text))
+      return this.#hold(seneca, msg, reply, meta)
     settle(this.#act(msg, meta, {}, this.#observed.has(name) ? 'tell_all' : 'act'), reply)
   }
 
   async #act(msg, meta, fields, request = 'act') {
-    const { slots = this.#slots } = this.#answering.get(msg.call$) ?? {}
-    // Another agent may have been started meanwhile, which does not know the call.
-    const send = () => this.#send(request, msg, meta, { for_call: this.#answering.get(msg.call$)?.call, ...fields })
-    const left = () => timeLeft(meta)
+    const call = new OutgoingCall({
+      timeout: timeLeft(meta),
+      parent: parentOf(msg),
+      detached: Boolean(msg.detached$),
+    })
     try {
-      return await slots.run(left(), () => repeat(send, left, isOverloaded))
+      return await this.#calls.send(call, () => this.#send(request, call, msg, meta, fields))
     } catch (problem) {
       // Seneca modifies the errors that it receives, and several calls may share this one.
       const { code, message, details } = problem
-      const error = CODES.has(code)
-        ? Object.assign(coded(code, message), { seneca: true })
-        : coded(code, message, details)
+      const error = coded(code, message, details)
+      if (CODES.has(code)) error.seneca = true
       if (problem.notRun) notRun.add(error)
       throw error
     }
   }
 
-  async #send(request, msg, meta, fields) {
+  async #send(request, call, msg, meta, fields) {
     if (this.#problem) throw this.#problem
-    const timeout = timeLeft(meta)
-    // Seneca has already reported the time-out to the caller.
-    if (timeout <= 0) throw coded('action_timeout', 'the call timed out before it could be sent')
-    const { result } = await this.#agent.request(request, {
+    const all = {
       message: this.#seneca.util.clean(msg),
-      timeout_ms: timeout,
+      ...call.fieldsFor(this.#agent),
       ...(msg.idempotent$ && { idempotent: true }),
       // Every observer gets the message, so there is no member to select.
       ...(msg.shard$ !== undefined && request === 'act' && { shard: String(msg.shard$) }),
       ...(Object.keys(meta.custom ?? {}).length > 0 && { custom: meta.custom }),
       ...fields,
-    })
+    }
+    const { result } = await this.#agent.request(request, all, call.deadline)
     return result ?? null
   }
 
@@ -421,7 +468,8 @@ class Member {
     // For messages without a matching action while this member joins.
     this.#elsewhere = make('elsewhere', function elsewhere(msg, reply, meta) {
       // Seneca starts its own plugins with local messages, and processes no others meanwhile.
-      if (meta.local) reply(meta.dflt ? null : coded('act_not_found', 'no local action found'), meta.dflt)
+      if (meta.local)
+        reply(meta.dflt ? null : coded('act_not_found', 'no local action found'), meta.dflt)
       else member.#hold(this, msg, reply, meta)
     })
     // The prior of local actions that have no local one. It passes the call on to the agent.
@@ -439,11 +487,13 @@ class Member {
     for (const pattern of this.#seneca.list()) adopt(this.#exact(pattern))
     this.#seneca.private$.action_modifiers.push((action) => {
       adopt(action)
-      if (this.#agent && !this.#problem && !this.#isClosed) {
+      if (this.#agent && !this.#problem) {
         this.#offer().catch((error) => this.#report(error))
       }
     })
-    const closing = parseInt(this.#seneca.version) >= 4 ? 'sys:seneca,cmd:close' : 'role:seneca,cmd:close'
+    keepContexts(this.#seneca.private$.ge)
+    const closing =
+      parseInt(this.#seneca.version) >= 4 ? 'sys:seneca,cmd:close' : 'role:seneca,cmd:close'
     this.#seneca.add(closing, function close(msg, reply) {
       settle(member.close(), () => this.prior(msg, reply))
     })
@@ -451,7 +501,9 @@ class Member {
 
   #passOn(msg, reply, meta) {
     const nothing = meta.dflt ?? null
-    if (!this.#answering.has(msg.call$)) return reply(null, nothing)
+    // Only the agent that has delivered the call knows which action is next.
+    const call = msg.call$?.()
+    if (!call || call.isAnswered || call.agent !== this.#agent) return reply(null, nothing)
     settle(this.#act(msg, meta, { prior: true }), (error, result) => {
       if (error?.code === 'act_not_found' && notRun.has(error)) reply(null, nothing)
       else reply(error, result)
@@ -461,20 +513,30 @@ class Member {
   #hold(seneca, msg, reply, meta) {
     const { code, message } = this.#problem ?? {}
     if (code) return reply(Object.assign(coded(code, message), { seneca: true }))
-    if (this.#held.size >= MAX_WAITING) return reply(coded('overloaded', `${MAX_WAITING} calls wait already`))
-    this.#held.add({ seneca, msg, reply, meta })
+    if (this.#held.size >= MAX_WAITING)
+      return reply(coded('overloaded', `${MAX_WAITING} calls wait already`))
+    const release = this.#calls.hold()
+    this.#held.add({ seneca, msg, reply, meta, release, parent: currentCall() })
   }
 
   /** Returns held calls to Seneca: those whose action is offered now, or all after joining. */
   #releaseHeld() {
-    const offered = [...this.#remote].filter(([text]) => this.#others.has(text)).map(([, { action }]) => action)
+    const offered = [...this.#remote]
+      .filter(([text]) => this.#others.has(text))
+      .map(([, { action }]) => action)
     const isKnown = new Set(offered)
     for (const call of this.#held) {
-      const { seneca, msg, reply, meta } = call
+      const { seneca, msg, reply, meta, release, parent } = call
       const action = this.#router.find(this.#seneca.util.clean(msg))
-      if (this.#isJoining && !this.#problem && !isKnown.has(action) && !this.#isOwn(action)) continue
+      if (this.#isJoining && !this.#problem && !isKnown.has(action) && !this.#isOwn(action))
+        continue
       this.#held.delete(call)
-      seneca.act({ ...msg, timeout$: Math.max(1, timeLeft(meta)), ...(meta.dflt && { default$: meta.dflt }) }, reply)
+      const timeout$ = timeLeft(meta)
+      const message = { ...msg, timeout$, ...(meta.dflt && { default$: meta.dflt }) }
+      // Without time left, Seneca reports the timeout.
+      if (timeout$ > 0) runFor(parent, () => seneca.act(message, reply))
+      // By then, Seneca has started the message.
+      setImmediate(release)
     }
   }
 
@@ -491,6 +553,61 @@ const remotes = new WeakSet()
 
 /** The errors of calls for which no action was run. */
 const notRun = new WeakSet()
+
+/** The incoming calls that Seneca has given up on. Their handlers may still be running. */
+const timedOut = new WeakSet()
+
+/** The executors that `keepContexts` has changed. */
+const executors = new WeakSet()
+
+/** The incoming `call` that is being handed to Seneca at this moment, and its callback `done`. */
+let starting
+
+/**
+ * Seneca queues all messages, and runs them in the async context of whichever came first. This
+ * makes each action run in the context of its own sender instead.
+ */
+function keepContexts(executor) {
+  if (executors.has(executor)) return executor
+  executors.add(executor)
+  const { add, gate } = executor
+  executor.gate = () => keepContexts(gate())
+  executor.add = (work) => {
+    const call = currentCall()
+    const { fn, ontm } = work
+    const run = starting ? guarded(starting, fn) : fn
+    work.fn = (complete) => runFor(call, run, complete)
+    if (ontm) work.ontm = (...args) => runFor(call, ontm, ...args)
+    return add(work)
+  }
+  return executor
+}
+
+/** Wraps the task of Seneca that runs the action for an incoming call. */
+function guarded({ call, done }, task) {
+  return (complete) => {
+    // Other actions may have blocked the process while this one was queued.
+    if (call.isExpired) {
+      call.answer(TOO_LATE)
+      done()
+      return complete()
+    }
+    try {
+      task(complete)
+    } catch (error) {
+      // Seneca itself throws if it cannot inspect what an action has thrown.
+      done(error || new Error('the action has failed'))
+      complete()
+    }
+  }
+}
+
+/** The incoming call on whose behalf a message is sent, if any. */
+function parentOf(msg) {
+  const call = msg.call$?.()
+  if (!call) return currentCall()
+  return !call.isAnswered || timedOut.has(call) ? call : undefined
+}
 
 /** An error with a code, and with the fields of `details` as its own, as Seneca expects it. */
 function coded(code, message, details) {
@@ -517,17 +634,19 @@ function settle(promise, done) {
 }
 
 /** The error for the calling member: the handler's own error, with its fields as details. */
-function describe(error) {
-  const origin = (error.code === 'act_execute' && error.orig) || error
-  const fields = Object.entries(origin).filter(([key]) => !ADDED_TO_ERRORS.has(key))
-  let details
-  try {
-    details = JSON.parse(JSON.stringify(Object.fromEntries(fields)))
-  } catch {
-    // Omit the fields if they cannot be written as JSON.
-  }
-  const code = typeof origin.code === 'string' ? origin.code : 'act_execute'
-  return { code, message: String(origin.message), ...(fields.length && details && { details }) }
+function describeFailure(error) {
+  const origin = attempt(() => error.code === 'act_execute' && error.orig) || error
+  const { code, message } = describe(origin)
+  const fields = attempt(() => Object.entries(origin).filter(([key]) => !ADDED_TO_ERRORS.has(key)))
+  return describe({
+    code,
+    message,
+    details: fields?.length ? Object.fromEntries(fields) : undefined,
+  })
+}
+
+function setOf(words) {
+  return new Set(words.trim().split(/\s+/))
 }
 
 /** The environment for a new agent, without variables that would change its addresses. */

@@ -1,6 +1,8 @@
 'use strict'
 // Turns settings into options of `grapevine agent`, which checks their names and values.
 
+const { execFile } = require('node:child_process')
+const { promisify } = require('node:util')
 const { milliseconds, refused } = require('./errors')
 
 const DURATIONS = new Set([
@@ -15,30 +17,81 @@ const DURATIONS = new Set([
 const BOOLEANS = new Set(['service.prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])
 // Options of the program that are no settings.
-const FLAGS = new Set(['help', 'version', 'json', 'stdio'])
+const FLAGS = new Set(['help', 'version', 'json', 'stdio', 'follow_parent'])
+// The settings in these groups have a dot in their names, like `service.workers`.
+const GROUP = /^(service|limits|detector)_/
+const HELP_MS = 10_000
 
 function argumentsOf(settings) {
   const given = Object.entries(settings).filter(([, value]) => value !== undefined)
   // The default of the program is a fixed port.
-  if (settings.bind === undefined && settings.listen === undefined) given.push(['bind', '127.0.0.1:0'])
+  if (settings.bind === undefined && settings.listen === undefined)
+    given.push(['bind', '127.0.0.1:0'])
   return given.flatMap(([name, value]) => {
-    if (FLAGS.has(name) || !/^[a-z]+([._][a-z]+)*$/.test(name)) throw refused('config', `unknown setting ${name}`)
-    return textsOf(name, value).map((text) => `--${name.replace(/[._]/g, '-')}=${text}`)
+    if (FLAGS.has(name) || !/^[a-z]+([._][a-z]+)*$/.test(name)) throw unknown(name)
+    return textsOf(name, value).map((text) => `${optionOf(name)}=${text}`)
   })
+}
+
+/** Returns the error for the first setting that the program doesn't have, if there is one. */
+async function findUnknown(settings, program) {
+  const options = { env: environment(), timeout: HELP_MS }
+  const help = await promisify(execFile)(program, ['agent', '--help'], options).catch(() => {})
+  const known = [...(help?.stdout ?? '').matchAll(/^ {2,6}(?:-\w, )?--([a-z-]+)/gm)]
+    .map(([, option]) => option.replaceAll('-', '_').replace(GROUP, '$1.'))
+    .filter((name) => !FLAGS.has(name))
+  const isKnown = (name) => known.some((other) => optionOf(other) === optionOf(name))
+  const isMisspelled = (name) => !isKnown(name) || /[A-Z-]/.test(name)
+  const name = Object.keys(settings).find(
+    (name) => settings[name] !== undefined && isMisspelled(name),
+  )
+  if (name === undefined || known.length === 0) return undefined
+  return unknown(
+    name,
+    known.filter((other) => isSimilar(name, other)),
+  )
+}
+
+function unknown(name, similar = []) {
+  const advice = similar.length
+    ? `did you mean ${similar.map((other) => `\`${other}\``).join(' or ')}?`
+    : 'the type `Settings` in index.d.ts lists all settings'
+  return refused('config', `unknown setting \`${name}\`; ${advice}`)
+}
+
+/** Whether `typed` is `name`, with or without its group, apart from punctuation and one typo. */
+function isSimilar(typed, name) {
+  const letters = (text) => text.toLowerCase().replace(/[^a-z]/g, '')
+  const shortened = (text) => [
+    text,
+    ...[...text].map((_, at) => text.slice(0, at) + text.slice(at + 1)),
+  ]
+  const variants = new Set(shortened(letters(typed)))
+  const spellings = [name, name.split('.').pop()].map(letters)
+  return spellings.flatMap(shortened).some((variant) => variants.has(variant))
+}
+
+function optionOf(name) {
+  return `--${name.replace(/[._]/g, '-')}`
 }
 
 function textsOf(name, value) {
   if (LISTS.has(name) && Array.isArray(value)) return value.flatMap((item) => textsOf(name, item))
   if (typeof value === 'string') return [value]
   if (typeof value === 'boolean' && BOOLEANS.has(name)) return [String(value)]
-  if (typeof value === 'number') return [DURATIONS.has(name) ? `${milliseconds(name, value)}ms` : String(value)]
+  if (typeof value === 'number')
+    return [DURATIONS.has(name) ? `${milliseconds(name, value)}ms` : String(value)]
   if (name !== 'set' || value === null || typeof value !== 'object') {
     throw refused('config', `${name} is no setting that takes ${JSON.stringify(value)}`)
   }
   return Object.entries(value).map(([key, item]) => {
     const json = JSON.stringify(item)
-    if (json === undefined) throw refused('config', `set: the value of ${key} cannot be written as JSON`)
-    if (key.includes('=')) throw refused('config', `set: the key ${key} contains "="; set it after the start`)
+    if (json === undefined) {
+      throw refused('config', `set: the value of ${key} cannot be written as JSON`)
+    }
+    if (key.includes('=')) {
+      throw refused('config', `set: the key ${key} contains "="; set it after the start`)
+    }
     return `${key}:=${json}`
   })
 }
@@ -49,4 +102,4 @@ function environment() {
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }
 }
 
-module.exports = { argumentsOf, environment }
+module.exports = { argumentsOf, environment, findUnknown }

@@ -1,13 +1,14 @@
 'use strict'
 // `watch` and `subscribe` as async iterators. Each has its own connection to the agent.
 
-const { setTimeout: sleep } = require('node:timers/promises')
+const { aborted, copyOf } = require('./errors')
 const { Link } = require('./link')
+const { onAbort } = require('./waiting')
 
 // With so many unread events, reading stops. The agent then drops events, and reports `missed`.
 const MAX_EVENTS = 512
-// The time that other processes have to set their keys again at a restarted agent.
-const RESTORE_MS = 1000
+// Node.js defines the symbol in this way from version 18.18 on.
+const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('nodejs.asyncDispose')
 
 /** An async iterator over the items of a source: a `View` or an `EventQueue`. */
 class Stream {
@@ -17,23 +18,29 @@ class Stream {
   #wake = () => {}
   #isClosed = false
   #problem
+  #signal
 
   /** `open` and `reconnects` are those of a `Link`. */
-  constructor(source, { open, reconnects }) {
+  constructor(source, { open, reconnects, signal }) {
     this.#source = source
+    this.#signal = signal
     this.#link = new Link({
       open,
       reconnects,
-      setUp: async (agent) => {
-        await source.follow(agent)
-        this.#wake()
-      },
-      onEvent: (event, agent) => {
-        source.add(event, agent)
+      setUp: (agent) => source.follow(agent),
+      onEvent: (event, agent, line) => {
+        source.add(event, agent, line)
         this.#wake()
       },
     })
+    const abort = () => {
+      this.#wake()
+      this.#link.close()
+    }
+    const unlisten = onAbort(signal, abort)
+    if (signal?.aborted) abort()
     this.ended = this.#link.ended.then((problem) => {
+      unlisten()
       this.#problem = problem
       this.#wake()
     })
@@ -55,11 +62,16 @@ class Stream {
     return this
   }
 
+  async [ASYNC_DISPOSE]() {
+    await this.return()
+  }
+
   async *#read() {
     while (!this.#isClosed) {
+      if (this.#signal?.aborted) throw aborted(this.#signal)
       const item = this.#source.take()
       if (item) yield item
-      else if (this.#problem) throw this.#problem
+      else if (this.#problem) throw copyOf(this.#problem)
       else await new Promise((resolve) => (this.#wake = resolve))
     }
   }
@@ -68,89 +80,60 @@ class Stream {
 /** The live view. It keeps one pending change for each entry, however slow the reader is. */
 class View {
   #prefix
-  #joined
-  // The entries as the reader knows them, and the newer ones: `undefined` stands for a removal.
-  #reported = new Map()
+  #hasFollowed = false
+  // The agent's last line about each entry. A restarted agent reports what differs from them.
+  #known = new Map()
   #pending = new Map()
-  // Entries from an earlier connection that the current one has not mentioned yet.
-  #unconfirmed = new Set()
 
-  /** `joined(agent)` resolves once a restarted agent knows the cluster. */
-  constructor(prefix, joined) {
+  constructor(prefix) {
     this.#prefix = prefix
-    this.#joined = joined
   }
 
   async follow(agent) {
-    this.#unconfirmed = new Set([...this.#reported.keys(), ...this.#pending.keys()])
-    await agent.request('watch', { prefix: this.#prefix })
-    if (this.#unconfirmed.size === 0) return
-    await this.#joined(agent)
-    await sleep(RESTORE_MS, undefined, { ref: false })
-    // A watch does not mark the end of its first entries, so ask which ones exist.
-    const { found } = await agent.request('find', { prefix: this.#prefix })
-    const existing = new Set(found.map(idOf))
-    for (const id of this.#unconfirmed) if (!existing.has(id)) this.#remove(id)
-    // The others count as confirmed, because the watch reports them.
-    this.#unconfirmed.clear()
+    const resume = this.#hasFollowed
+    this.#hasFollowed = true
+    await agent.requestInParts('known', this.#known.values())
+    await agent.request('watch', { prefix: this.#prefix, resume })
   }
 
-  add({ event, change, ...entry }) {
+  add({ event, ...entry }, _agent, line) {
     if (event !== 'change') return
-    const id = idOf(entry)
-    this.#unconfirmed.delete(id)
-    const known = this.#reported.get(id)
-    if (change === 'removed') this.#remove(id)
-    else if (change === 'added' && known?.json === JSON.stringify(entry.value)) this.#pending.delete(id)
-    else this.#pending.set(id, entry)
+    const id = `${entry.peer} ${entry.key}`
+    const isRemoved = entry.change === 'removed'
+    if (isRemoved) this.#known.delete(id)
+    else this.#known.set(id, line)
+    const isNewToReader = (this.#pending.get(id) ?? entry).change === 'added'
+    if (isRemoved && isNewToReader) this.#pending.delete(id)
+    else if (isRemoved) this.#pending.set(id, entry)
+    else this.#pending.set(id, { ...entry, change: isNewToReader ? 'added' : 'updated' })
   }
 
   take() {
     const [first] = this.#pending
     if (!first) return undefined
     const [id, entry] = first
-    const known = this.#reported.get(id)
     this.#pending.delete(id)
-    if (!entry) {
-      this.#reported.delete(id)
-      return { change: 'removed', ...known.entry }
-    }
-    this.#reported.set(id, { entry, json: JSON.stringify(entry.value) })
-    return { change: known ? 'updated' : 'added', ...entry }
+    return entry
   }
-
-  #remove(id) {
-    if (this.#reported.has(id)) this.#pending.set(id, undefined)
-    else this.#pending.delete(id)
-  }
-}
-
-function idOf({ peer, key }) {
-  return `${peer} ${key}`
 }
 
 /** The current state as events, and all events from then on. */
 class EventQueue {
   #prefix
-  #joined
   #agent
   #events = []
 
-  /** `joined(agent)` resolves once a restarted agent knows the cluster. */
-  constructor(prefix, joined) {
+  constructor(prefix) {
     this.#prefix = prefix
-    this.#joined = joined
   }
 
   async follow(agent) {
-    // `missed` tells the reader to replace what it knows with the state that follows.
-    if (this.#agent) await this.#joined(agent)
-    await agent.request('subscribe', { prefix: this.#prefix })
-    this.#use(agent)
+    const resume = this.#agent !== undefined
+    this.#agent = agent
+    await agent.request('subscribe', { prefix: this.#prefix, resume })
   }
 
   add(event, agent) {
-    this.#use(agent)
     this.#events.push(event)
     if (this.#events.length >= MAX_EVENTS) agent.setPaused(true)
   }
@@ -159,12 +142,6 @@ class EventQueue {
     if (this.#events.length <= 1) this.#agent?.setPaused(false)
     return this.#events.shift()
   }
-
-  #use(agent) {
-    // The number of events between two connections is unknown.
-    if (this.#agent && this.#agent !== agent) this.#events.push({ event: 'missed', count: 0 })
-    this.#agent = agent
-  }
 }
 
-module.exports = { EventQueue, Stream, View }
+module.exports = { ASYNC_DISPOSE, EventQueue, Stream, View }

@@ -1,46 +1,76 @@
 'use strict'
-// Bounded queues and retries, for requests that cannot be sent at once.
+// Deadlines, bounded queues and retries, for requests that cannot be sent at once.
 
-const { setTimeout: sleep } = require('node:timers/promises')
-const { refused } = require('./errors')
+const { aborted, refused } = require('./errors')
 
-// The agent's limits on simultaneous calls: for a program, without those of its handlers, and for
-// each handler.
-const CALLS = 64
-const CALLS_OF_HANDLER = 16
 const MAX_WAITING = 10_000
 const RETRY_MS = 20
 const MAX_RETRY_MS = 1000
 // Node.js runs a longer timer at once.
 const MAX_TIMER_MS = 2 ** 31 - 1
 
+/** The callbacks of each signal. They share a listener, because Node.js warns of more than ten. */
+const abortCallbacks = new WeakMap()
+
+/** The end of a wait: after some time, or when a signal is aborted. */
+class Deadline {
+  #end
+
+  /** `isEstimate` means that only the agent knows the real timeout, and so may take longer. */
+  constructor(ms, signal, { isEstimate = false } = {}) {
+    this.#end = performance.now() + ms
+    this.signal = signal
+    this.isEstimate = isEstimate
+  }
+
+  /** The remaining time, in whole milliseconds. */
+  get left() {
+    return Math.max(0, Math.ceil(this.#end - performance.now()))
+  }
+
+  /** This deadline, but at most `ms` from now. */
+  within(ms) {
+    return new Deadline(Math.min(ms, this.left), this.signal)
+  }
+
+  throwIfAborted() {
+    if (this.signal?.aborted) throw aborted(this.signal)
+  }
+}
+
 /** A bounded queue of waiting tasks. */
 class Waiters {
   #waiting = new Set()
 
-  /** Resolves to true when woken, or to false after `ms`. Rejects if the queue is full. */
-  async wait(ms) {
-    if (this.#waiting.size >= MAX_WAITING) throw refused('overloaded', `${MAX_WAITING} requests wait already`)
-    return new Promise((resolve) => {
-      const end = (isWoken) => {
+  /** Resolves to true when woken, or to false at the deadline. Rejects if the queue is full. */
+  async wait(deadline) {
+    deadline.throwIfAborted()
+    if (this.#waiting.size >= MAX_WAITING) {
+      throw refused('overloaded', `${MAX_WAITING} requests are waiting already`)
+    }
+    return new Promise((resolve, reject) => {
+      const end = (settle, outcome) => {
         clearTimeout(timer)
-        this.#waiting.delete(end)
-        resolve(isWoken)
+        unlisten()
+        this.#waiting.delete(wake)
+        settle(outcome)
       }
-      const timer = setTimeout(end, Math.max(0, Math.min(ms, MAX_TIMER_MS)), false)
-      this.#waiting.add(end)
+      const wake = () => end(resolve, true)
+      const timer = startTimer(deadline.left, () => end(resolve, false))
+      const unlisten = onAbort(deadline.signal, () => end(reject, aborted(deadline.signal)))
+      this.#waiting.add(wake)
     })
   }
 
   /** Wakes the oldest task. Returns false if there is none. */
   wakeOne() {
-    const [end] = this.#waiting
-    end?.(true)
-    return end !== undefined
+    const [wake] = this.#waiting
+    wake?.()
+    return wake !== undefined
   }
 
   wakeAll() {
-    for (const end of this.#waiting) end(true)
+    for (const wake of this.#waiting) wake()
   }
 }
 
@@ -53,43 +83,89 @@ class Slots {
     this.#free = limit
   }
 
-  /** Runs `task` once a slot is free. Rejects if none is free within `ms`. */
-  async run(ms, task) {
-    if (this.#free > 0) this.#free--
-    else if (!(await this.#waiters.wait(ms))) throw notSent()
-    try {
-      return await task()
-    } finally {
-      if (!this.#waiters.wakeOne()) this.#free++
-    }
+  /** Takes a slot if one is free. */
+  tryTake() {
+    if (this.#free === 0) return false
+    this.#free--
+    return true
+  }
+
+  /** Waits until `release` hands over a slot. */
+  async wait(deadline) {
+    if (!(await this.#waiters.wait(deadline))) throw notSent()
+  }
+
+  release() {
+    if (!this.#waiters.wakeOne()) this.#free++
   }
 }
 
-/** Calls `send` with back-off while `mayRepeat` accepts its error and `timeLeft()` suffices. */
-async function repeat(send, timeLeft, mayRepeat) {
+/** Counts the work that a shutdown has to wait for. */
+class Tasks {
+  #count = 0
+  #waiters = new Waiters()
+
+  begin() {
+    this.#count++
+  }
+
+  end() {
+    if (--this.#count === 0) this.#waiters.wakeAll()
+  }
+
+  /** Resolves once no task is left, or at the deadline. */
+  async finished(deadline) {
+    if (this.#count > 0) await this.#waiters.wait(deadline)
+  }
+}
+
+/** Calls `send` with backoff, for as long as it is refused as overloaded and there is time. */
+async function repeatIfOverloaded(deadline, send) {
   for (let pause = RETRY_MS; ; pause = Math.min(pause * 2, MAX_RETRY_MS)) {
     try {
       return await send()
     } catch (error) {
-      if (!mayRepeat(error) || pause >= timeLeft()) throw error
-      await sleep(pause)
+      // A handler that has run may have failed with the same code.
+      const isRefused = error.code === 'overloaded' && error.notRun
+      if (!isRefused || pause >= deadline.left) throw error
+      await new Waiters().wait(deadline.within(pause))
     }
   }
 }
 
-function isOverloaded(error) {
-  // A handler that has run may have failed with the same code.
-  return error.code === 'overloaded' && error.notRun
+/** Calls `callback` when `signal`, if any, is aborted. Returns a function that cancels this. */
+function onAbort(signal, callback) {
+  if (!signal) return () => {}
+  if (!abortCallbacks.has(signal)) abortCallbacks.set(signal, new Set())
+  const callbacks = abortCallbacks.get(signal)
+  if (callbacks.size === 0) signal.addEventListener('abort', runAbortCallbacks)
+  callbacks.add(callback)
+  return () => {
+    callbacks.delete(callback)
+    if (callbacks.size === 0) signal.removeEventListener('abort', runAbortCallbacks)
+  }
+}
+
+function runAbortCallbacks() {
+  for (const callback of abortCallbacks.get(this)) callback()
+}
+
+function startTimer(ms, callback) {
+  return setTimeout(callback, Math.min(ms, MAX_TIMER_MS))
 }
 
 function notSent() {
   return refused('action_timeout', 'the call timed out before it could be sent')
 }
 
-/** Returns a function that gives the rest of `ms`, in whole milliseconds. */
-function countdown(ms) {
-  const deadline = performance.now() + ms
-  return () => Math.max(0, Math.ceil(deadline - performance.now()))
+module.exports = {
+  Deadline,
+  MAX_WAITING,
+  Slots,
+  Tasks,
+  Waiters,
+  notSent,
+  onAbort,
+  repeatIfOverloaded,
+  startTimer,
 }
-
-module.exports = { CALLS, CALLS_OF_HANDLER, MAX_WAITING, Slots, Waiters, countdown, isOverloaded, notSent, repeat }

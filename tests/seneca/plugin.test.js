@@ -5,6 +5,7 @@
 //     npm ci --prefix tests/seneca
 //     GRAPEVINE=target/debug/grapevine node --test tests/seneca/plugin.test.js
 
+const { AsyncResource } = require('node:async_hooks')
 const { spawn } = require('node:child_process')
 const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
@@ -271,8 +272,8 @@ test('texts of all kinds arrive, and too long ones are refused', async () => {
   assert.equal(await echo('a\ud83db'), 'a\ufffdb')
   assert.deepEqual(await client.act({ role: 'api', cmd: 'length', text: 'x'.repeat(900_000) }), [900_000])
   assert.equal(await client.act('role:api,cmd:nothing'), null)
-  await fails(client.act({ role: 'api', cmd: 'echo', text: 'x'.repeat(1 << 20) }), 'message_too_large')
-  await fails(client.act({ role: 'api', cmd: 'fill', length: 1 << 20 }), 'result_not_objarr')
+  await fails(client.act({ role: 'api', cmd: 'echo', text: 'x'.repeat(9 << 20) }), 'message_too_large')
+  await fails(client.act({ role: 'api', cmd: 'fill', length: 9 << 20 }), 'result_not_objarr')
   await fails(client.act('role:api,cmd:circle'), 'result_not_objarr')
   const circle = {}
   circle.circle = circle
@@ -461,14 +462,89 @@ test('a handler and its own calls share custom data and the transaction', async 
   assert(timeout <= 50_000)
 })
 
+test('deadlines propagate through actions, but not to other calls or to later work', async () => {
+  const first = await member({ pin: 'role:b' }, { 'role:b': (_, __, { timeout }) => ({ timeout }) })
+  let later
+  let unrelated
+  const second = await member(
+    { pin: 'role:a', seeds: [first.addr], wait: TIMEOUT_MS },
+    {
+      'role:local': () => second.act('role:b'),
+      'role:a': async (_, instance) => {
+        const calls = [act(instance, 'role:b'), second.act('role:local'), act(instance, 'role:b,detached$:true')]
+        // Seneca queues this message together with those of the handler.
+        unrelated = outside.runInAsyncScope(() => second.act('role:b'))
+        const results = await Promise.all(calls)
+        later = sleep(20).then(() => Promise.all([act(instance, 'role:b'), second.act('role:b')]))
+        return results
+      },
+    },
+  )
+  const outside = new AsyncResource('test')
+  await second.act('role:b')
+  await until('it is offered', () => first.act('role:a,timeout$:20000').then(Boolean, () => false))
+  const results = [...(await first.act('role:a,timeout$:20000')), await unrelated, ...(await later)]
+  const isLimited = results.map(({ timeout }) => timeout <= 20_000)
+  assert.deepEqual(isLimited, [true, true, false, false, false, false])
+})
+
+test('the caller hears of whatever an action throws', async () => {
+  const fail = () => {
+    throw new Error('inspected')
+  }
+  const revoked = Proxy.revocable({}, {})
+  revoked.revoke()
+  const circle = new Error('circle')
+  circle.circle = circle
+  const getter = Object.defineProperty(new Error('getter'), 'code', { get: fail, enumerable: true })
+  const thrown = [undefined, null, 7n, revoked.proxy, circle, getter, Object.assign(new Error(), { big: 1n })]
+  const { server, client } = await pair('role:api', { 'role:api,cmd:fine': () => ({}) })
+  await client.act('role:api,cmd:fine')
+  server.instance.add('role:api,cmd:throw', ({ index }) => {
+    throw thrown[index]
+  })
+  for (const index of thrown.keys()) {
+    await fails(client.act({ role: 'api', cmd: 'throw', index }), 'act_execute')
+  }
+  await client.act('role:api,cmd:fine')
+})
+
+test('closing waits for outgoing calls and for observers', async () => {
+  let observed = 0
+  const slow = () => sleep(300).then(() => ({ done: true }))
+  const { server, client } = await pair('role:api', { 'role:api': slow })
+  const observe = async (_, instance) => {
+    observed = 1
+    await sleep(300)
+    await act(instance, 'role:api')
+    observed = 2
+  }
+  const observer = await member({ pin: 'role:log', model: 'observe', seeds: [server.addr] }, { 'role:log': observe })
+  await Promise.all([observer.act('role:api'), client.act('role:api')])
+  await until('it is offered', () => client.act('role:log').then(() => true, () => false))
+  await until('it runs', () => observed > 0)
+  const call = client.act('role:api')
+  await Promise.all([client.joined.close(), observer.joined.close()])
+  assert.deepEqual([await call, observed], [{ done: true }, 2])
+})
+
+test('an agent keeps working after a signal that was meant for its process', async () => {
+  const pid = join(folder, 'signal.pid')
+  const program = script('signal', `echo $$ > '${pid}'; exec "\${GRAPEVINE:-grapevine}" "$@"`)
+  const server = await member({ pin: 'role:api' }, { 'role:api': () => sleep(300).then(() => ({})) })
+  const client = await member({ program, seeds: [server.addr] })
+  process.kill(Number(readFileSync(pid, 'utf8')), 'SIGTERM')
+  for (let i = 0; i < 3; i++) await client.act('role:api')
+})
+
 test('a handler can make more simultaneous calls than the agent accepts', async () => {
-  const calls = Array.from({ length: 100 })
+  const calls = Array.from({ length: 300 })
   const first = await member(
     { pin: 'role:a' },
     { 'role:a': (_, instance) => Promise.all(calls.map(() => act(instance, 'role:b'))) },
   )
   const second = await member({ pin: 'role:b', seeds: [first.addr] }, { 'role:b': () => ({}) })
-  assert.equal((await second.act('role:a')).length, 100)
+  assert.equal((await second.act('role:a')).length, 300)
 })
 
 test('running calls are answered when their provider leaves', async () => {

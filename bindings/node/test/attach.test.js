@@ -3,7 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { describe, test } = require('node:test')
-const { TIMEOUT_MS, attach, collect, gate, start, startAgent, until } = require('./support')
+const { TIMEOUT_MS, attach, collect, defer, gate, start, startAgent, until } = require('./support')
 
 describe('an attached node', { concurrency: 4 }, () => {
   for (const signal of ['SIGKILL', 'SIGTERM']) {
@@ -24,6 +24,42 @@ describe('an attached node', { concurrency: 4 }, () => {
       assert.deepEqual(await node.act('cmd:ping'), ['pong'])
     })
   }
+
+  test('keeps its listeners and withdrawals across a restart', async (t) => {
+    const { control, stop } = await startAgent(t)
+    const node = await attach(t, { control })
+    const seen = []
+    node.on('update', ({ key }) => seen.push(key)).on('missed', () => seen.push('missed'))
+    await node.serve('cmd:old', () => {})
+    await node.withdraw('cmd:old')
+    await node.set('k', 1)
+    await until('the key is reported', () => seen.includes('k'))
+    await stop()
+    seen.length = 0
+    await startAgent(t, { control })
+    await until('the key is reported again', () => seen.includes('missed') && seen.at(-1) === 'k')
+    assert.equal(await node.waitFor('cmd:old', { timeout: 0 }), false)
+  })
+
+  test('ends its requests while the agent is stopped, and none starts late', async (t) => {
+    const { control, child } = await startAgent(t)
+    const node = await attach(t, { control })
+    const impatient = await attach(t, { control })
+    const runs = []
+    await node.serve('cmd:work', ({ n }) => void runs.push(n))
+    child.kill('SIGSTOP')
+    defer(t, () => child.kill('SIGCONT'))
+    const call = (data) => node.act('cmd:work', data, { timeout: 100 }).catch((error) => error)
+    // The second message fills the socket, so the third one never leaves this process.
+    const calls = [call({ n: 1 }), call({ n: 2, text: 'x'.repeat(2_000_000) }), call({ n: 3 })]
+    const outcomes = (await Promise.all(calls)).map(({ code, notRun }) => `${code} ${notRun}`)
+    assert.deepEqual(outcomes, ['action_timeout false', 'action_timeout false', 'action_timeout true'])
+    await assert.rejects(impatient.waitJoined({ timeout: 0 }), { code: 'no_agent' })
+    child.kill('SIGCONT')
+    await node.act('cmd:work', { n: 4 })
+    await node.leave()
+    assert.deepEqual(runs, [4])
+  })
 
   test('repeats only idempotent calls after a restart', async (t) => {
     const other = await start(t, { listen: '127.0.0.1:0', leave_time: 100 })

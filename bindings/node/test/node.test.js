@@ -162,7 +162,6 @@ for (const [kind, open] of Object.entries(KINDS)) {
         return [context.transaction, await node.act(message, null, { context, prior: true })]
       })
       await node.waitFor('role:shop', { timeout: TIMEOUT_MS })
-      // These are more calls than the agent accepts at once.
       const calls = Array.from({ length: 200 }, (_, n) => node.act('role:shop,cmd:price', {}, { custom: { n } }))
       for (const [n, [transaction, inner]] of (await Promise.all(calls)).entries()) {
         assert.deepEqual(inner, { custom: { n }, transaction })

@@ -40,15 +40,28 @@ test('settings take numbers, arrays and objects, and none comes from the environ
   await assert.rejects(start(t, { program: '/nowhere' }), { code: 'no_agent' })
 })
 
+test('an unknown setting is reported with a suggestion', async (t) => {
+  for (const [settings, message] of [
+    [{ workers: 4 }, 'unknown setting `workers`; did you mean `service.workers`?'],
+    [{ seeds: ['127.0.0.1:1'] }, 'unknown setting `seeds`; did you mean `seed`?'],
+    [{ keyFile: 'keys' }, 'unknown setting `keyFile`; did you mean `key_file`?'],
+    [{ nonsense: 1 }, /^unknown setting `nonsense`; the type `Settings`/],
+  ]) {
+    await assert.rejects(start(t, settings), { code: 'config', message })
+  }
+})
+
 test('an own node whose agent is killed reports that, and leaves no files', async (t) => {
   const [program, temporary] = [join(folder(), 'program'), folder()]
   writeFileSync(program, `#!/bin/sh\nexec '${PROGRAM}' "$@" --set pid=$$\n`, { mode: 0o700 })
   setVariables(t, { TMPDIR: temporary })
   const node = await start(t, { program })
   const watch = node.watch('pid')
+  const closed = new Promise((resolve) => node.once('close', resolve))
   process.kill((await watch.next()).value.value, 'SIGKILL')
   await assert.rejects(watch.next(), { code: 'agent_ended' })
   await assert.rejects(node.get('pid'), { code: 'agent_ended', message: /SIGKILL/ })
+  assert.equal((await closed).code, 'agent_ended')
   assert.deepEqual(readdirSync(temporary), [])
 })
 

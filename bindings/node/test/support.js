@@ -60,7 +60,7 @@ async function startAgent(t, { control = join(folder(), 'control'), args = [] } 
   const stop = (signal = 'SIGKILL') => (child.kill(signal), exited)
   defer(t, () => stop('SIGTERM'))
   const { value } = await createInterface({ input: child.stdout })[Symbol.asyncIterator]().next()
-  return { ...JSON.parse(value), control, stop }
+  return { ...JSON.parse(value), control, stop, child }
 }
 
 async function until(what, condition) {

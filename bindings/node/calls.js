@@ -1,0 +1,209 @@
+'use strict'
+// The incoming and outgoing calls of a node or of a Seneca instance.
+
+const { inspect } = require('node:util')
+const { GrapevineError, refused } = require('./errors')
+const { Deadline, Slots, Tasks, notSent, repeatIfOverloaded, startTimer } = require('./waiting')
+
+// The agent's limit on the simultaneous calls of a connection, without those of its handlers.
+const CALLS = 1024
+// The handlers share a limit of the same size, which one of them must not use up.
+const CALLS_OF_HANDLER = 256
+// The default of the setting `service.timeout`.
+const CALL_MS = 22_222
+// By default, a shutdown waits this long for the calls under way.
+const DRAIN_MS = 30_000
+// After the last process has withdrawn a pattern, calls wait this long for the next process.
+const LINGER_MS = 5000
+// An error is shortened to these lengths, so that it always reaches the caller.
+const MAX_TEXT_CHARS = 16_384
+const MAX_DETAILS_CHARS = 1 << 20
+/** The answer to a call that has expired while it was waiting. */
+const TOO_LATE = {
+  error: { code: 'action_timeout', message: 'the call expired before it started', not_run: true },
+}
+
+class Calls {
+  #slots = new Slots(CALLS)
+  #incoming = new Tasks()
+  #outgoing = new Tasks()
+  #isClosed = false
+
+  /** Accepts a `call` event. Returns undefined if it is too late to start the handler. */
+  receive(event, agent) {
+    const ms = event.deadline_ms - Date.now()
+    if (ms > 0) return new IncomingCall(agent, event.call, ms, this.#incoming)
+    agent.answer(event.call, TOO_LATE)
+    return undefined
+  }
+
+  /** Calls `send` for an `OutgoingCall` once the agent has room for it. */
+  async send(call, send) {
+    if (this.#isClosed) throw refused('stopped', 'the node was closed')
+    // Handlers have their own slots. Otherwise, services that call each other could deadlock.
+    const slots = call.parent?.slots ?? this.#slots
+    this.#outgoing.begin()
+    try {
+      if (!slots.tryTake()) await slots.wait(call.deadline)
+      try {
+        return await repeatIfOverloaded(call.deadline, () => call.attempt(send))
+      } finally {
+        slots.release()
+      }
+    } finally {
+      this.#outgoing.end()
+    }
+  }
+
+  /** Makes `drain` wait for other work, until the returned function is called. */
+  hold() {
+    this.#incoming.begin()
+    return () => this.#incoming.end()
+  }
+
+  /**
+   * Withdraws all patterns, and waits for the running handlers and then for the outgoing calls.
+   * `isShared` means that the agent stays, so that another process may take over. Never rejects.
+   */
+  async drain(agent, { isShared, deadline = new Deadline(DRAIN_MS) }) {
+    try {
+      await agent?.withdraw({ linger: isShared ? LINGER_MS : 0, deadline })
+      await this.#incoming.finished(deadline)
+      this.#isClosed = true
+      await this.#outgoing.finished(deadline)
+    } catch {
+      // The signal was aborted.
+    }
+    this.#isClosed = true
+  }
+}
+
+/** A call that a handler in this process answers. */
+class IncomingCall {
+  isAnswered = false
+  #tasks
+  #timer
+  #isExpired = false
+  #controller
+  #slots
+
+  constructor(agent, number, ms, tasks) {
+    this.agent = agent
+    // Only this agent knows the number. One that is started later may use it for another call.
+    this.number = number
+    this.deadline = new Deadline(ms)
+    this.#tasks = tasks
+    this.#timer = startTimer(ms, () => this.#expire()).unref()
+    tasks.begin()
+  }
+
+  get isExpired() {
+    return this.#isExpired || this.deadline.left === 0
+  }
+
+  get slots() {
+    return (this.#slots ??= new Slots(CALLS_OF_HANDLER))
+  }
+
+  /** Created on demand, because few handlers use it. */
+  get signal() {
+    this.#controller ??= new AbortController()
+    if (this.#isExpired) this.#abort()
+    return this.#controller.signal
+  }
+
+  /** Sends `{result}` or `{error}` to the caller. Only the first answer counts. */
+  answer(answer) {
+    if (this.isAnswered) return
+    this.isAnswered = true
+    this.agent.answer(this.number, answer)
+    clearTimeout(this.#timer)
+    if (!this.#isExpired) this.#tasks.end()
+  }
+
+  #expire() {
+    this.#isExpired = true
+    // Nobody waits for the answer any more, so a shutdown doesn't either.
+    this.#tasks.end()
+    this.#abort()
+  }
+
+  #abort() {
+    this.#controller?.abort(new DOMException('the deadline of the call has passed', 'TimeoutError'))
+  }
+}
+
+/** The deadline and the context of a call that this process makes. */
+class OutgoingCall {
+  #isDetached
+  #usesDefaultTimeout
+
+  /** `parent` is the `IncomingCall` on whose behalf the call is made, if there is one. */
+  constructor({ timeout, signal, parent, detached = false }) {
+    const own = timeout ?? CALL_MS
+    const inherited = parent && !detached ? parent.deadline.left : Infinity
+    const isEstimate = timeout === undefined && own < inherited
+    this.parent = parent
+    this.deadline = new Deadline(Math.min(own, inherited), signal, { isEstimate })
+    this.#isDetached = detached
+    this.#usesDefaultTimeout = timeout === undefined
+  }
+
+  /** Calls `send`, and once more if the handler that made the call has answered in the meantime. */
+  async attempt(send) {
+    const wasNested = this.parent?.isAnswered === false
+    try {
+      return await send()
+    } catch (error) {
+      // A handler need not wait for its calls, but the agent refuses those for an answered call.
+      const isRefused = error.code === 'action_timeout' && error.notRun
+      const isOrphan = wasNested && this.parent.isAnswered && this.deadline.left > 0
+      if (isRefused && isOrphan) return send()
+      throw error
+    }
+  }
+
+  /** The fields of a request to this agent. Throws if no time is left. */
+  fieldsFor(agent) {
+    const { left, isEstimate } = this.deadline
+    if (left === 0) throw notSent()
+    const isNested = this.parent?.agent === agent && !this.parent.isAnswered
+    const agentDecides = isEstimate || (isNested && this.#usesDefaultTimeout)
+    return {
+      for_call: isNested ? this.parent.number : undefined,
+      detached: (isNested && this.#isDetached) || undefined,
+      timeout_ms: agentDecides ? undefined : left,
+      // An agent that is paused reads the request late, and must not start the call then.
+      deadline_ms: isEstimate ? undefined : Date.now() + left,
+    }
+  }
+}
+
+/** Turns whatever a handler has thrown into the `error` of a reply. Never throws. */
+function describe(thrown) {
+  const text = (name) => {
+    const value = attempt(() => thrown[name])
+    return typeof value === 'string' ? value : undefined
+  }
+  const message = text('message') ?? attempt(() => inspect(thrown)) ?? 'the handler has failed'
+  const details = attempt(() => JSON.stringify(thrown.details))
+  // If a call that the handler made was not run, the handler itself has run all the same.
+  const isRefusal = attempt(() => thrown.notRun === true && !(thrown instanceof GrapevineError))
+  return {
+    code: (text('code') || 'act_execute').slice(0, MAX_TEXT_CHARS),
+    message: message.slice(0, MAX_TEXT_CHARS),
+    details: details?.length <= MAX_DETAILS_CHARS ? JSON.parse(details) : undefined,
+    not_run: isRefusal || undefined,
+  }
+}
+
+/** The result of `read`, or undefined if it throws, as any getter or proxy may. */
+function attempt(read) {
+  try {
+    return read()
+  } catch {
+    return undefined
+  }
+}
+
+module.exports = { Calls, DRAIN_MS, LINGER_MS, OutgoingCall, TOO_LATE, attempt, describe }
