@@ -1,7 +1,7 @@
 //! `act`, `act_all` and `tell_all`: calls that clients of the agent make.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use grapevine_service::{self as service, CallOptions, Context, Message};
 use serde::Deserialize;
@@ -28,6 +28,8 @@ pub struct Act {
     kind: CallKind,
     message: Message,
     options: CallOptions,
+    /// When the client stops waiting, as the time since 1970.
+    deadline: Option<Duration>,
     /// The size of the request.
     pub bytes: usize,
     /// Whether the client has outlived an earlier agent.
@@ -40,6 +42,7 @@ struct Subject {
     message: Box<RawValue>,
     /// Further fields of the message.
     data: Option<Box<RawValue>>,
+    deadline_ms: Option<u64>,
 }
 
 impl CallKind {
@@ -57,14 +60,16 @@ impl CallKind {
 impl Act {
     pub fn new(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, Problem> {
         let bytes = fields.values().map(|value| value.get().len()).sum();
-        let is_subject = |(name, _): &(String, _)| ["message", "data"].contains(&&**name);
+        let is_subject =
+            |(name, _): &(String, _)| ["message", "data", "deadline_ms"].contains(&&**name);
         let (subject, options) = fields.into_iter().partition(is_subject);
-        let Subject { message, data } = fields_of(request, subject)?;
+        let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
         let options = fields_of(request, options)?;
         let pattern: String =
             serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
         let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;
-        Ok(Act { kind, message, options, bytes, is_resumed: false })
+        let deadline = deadline_ms.map(Duration::from_millis);
+        Ok(Act { kind, message, options, deadline, bytes, is_resumed: false })
     }
 
     /// Whether a handler makes this call.
@@ -74,6 +79,16 @@ impl Act {
 
     /// Makes the call, and waits for its outcome.
     pub fn call(mut self, agent: &Agent) -> Result<Reply, Problem> {
+        // A timeout counts from now, however long the request has waited for a paused agent.
+        if let Some(deadline) = self.deadline {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let time_left = deadline.saturating_sub(now);
+            if time_left.is_zero() {
+                let text = "the deadline of the call had passed when the agent read it";
+                return Err(Problem { not_run: true, ..Problem::new("action_timeout", text) });
+            }
+            self.options.timeout = Some(self.own_timeout(agent).min(time_left));
+        }
         // The service finds the calls that programs answer, but not those of commands.
         let Some(command) = self.options.for_call.and_then(|id| agent.commands.running(id)) else {
             return self.send_when_ready(agent, None);
@@ -172,14 +187,18 @@ impl Act {
 
     /// The time that the service would give this call.
     fn timeout(&self, agent: &Agent, context: Option<&Context>) -> Duration {
-        let in_message = self.message.get("timeout$").and_then(serde_json::Value::as_f64);
-        let in_message = in_message.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
-        let own = self.options.timeout.into_iter().chain(in_message).min();
-        let own = own.unwrap_or(agent.call_timeout);
+        let own = self.own_timeout(agent);
         if self.options.detached {
             return own;
         }
         let outer = context.cloned().or_else(|| agent.service.context(self.options.for_call?));
         outer.map_or(own, |outer| own.min(outer.time_left()))
+    }
+
+    /// The timeout of this call, without regard to the call that it is made for.
+    fn own_timeout(&self, agent: &Agent) -> Duration {
+        let in_message = self.message.get("timeout$").and_then(serde_json::Value::as_f64);
+        let in_message = in_message.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+        self.options.timeout.into_iter().chain(in_message).min().unwrap_or(agent.call_timeout)
     }
 }

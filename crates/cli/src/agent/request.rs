@@ -29,16 +29,16 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Parses a line. `too_long` explains why the line was cut off, if it was.
-    pub fn parse(line: Line<'a>, too_long: impl FnOnce() -> Problem) -> Request<'a> {
+    /// Parses a line. If it was cut off, `too_long` gets the request's name and explains why.
+    pub fn parse(line: Line<'a>, too_long: impl FnOnce(&str) -> Problem) -> Request<'a> {
         let bytes = match line {
             Line::Bytes(bytes) => bytes,
-            Line::TooLong { start } => return Request::unreadable(start, too_long()),
+            Line::TooLong { start } => return Request::unreadable(start, too_long),
         };
         let bytes: &[u8] = json::repair(bytes);
         match object(bytes) {
             Ok(fields) => Request::of(fields),
-            Err(problem) => Request::unreadable(bytes, problem),
+            Err(problem) => Request::unreadable(bytes, |_| problem),
         }
     }
 
@@ -59,7 +59,7 @@ impl<'a> Request<'a> {
 
     /// Salvages the first fields, so that neither the client nor the caller of the call that it
     /// replies to is left waiting.
-    fn unreadable(start: &'a [u8], problem: Problem) -> Request<'a> {
+    fn unreadable(start: &'a [u8], problem: impl FnOnce(&str) -> Problem) -> Request<'a> {
         let mut fields = Fields::new();
         // The error for any other value would contain a copy of it, and it may be a key.
         if start.trim_ascii_start().starts_with(b"{") {
@@ -67,7 +67,8 @@ impl<'a> Request<'a> {
             // This fails where the line is cut off or invalid.
             let _ = reader.deserialize_map(FirstFields(&mut fields));
         }
-        Request { fields: Err(problem), ..Request::of(fields) }
+        let request = Request::of(fields);
+        Request { fields: Err(problem(&request.name)), ..request }
     }
 }
 

@@ -177,9 +177,12 @@ impl Session {
         };
         let Some(line) = lines.next_within(has_room)? else { return Ok(false) };
         let limit = self.agent.max_line_bytes;
-        let too_long =
-            || Problem::new("bad_request", format!("the line is longer than {limit} bytes"));
-        match self.answer(Request::parse(line, || refusal.unwrap_or_else(too_long))) {
+        let too_long = |name: &str| {
+            let code =
+                if CallKind::of(name).is_some() { "message_too_large" } else { "bad_request" };
+            Problem::new(code, format!("the line is longer than {limit} bytes"))
+        };
+        match self.answer(Request::parse(line, |name| refusal.unwrap_or_else(|| too_long(name)))) {
             Err(error) if !has_disconnected(&error) => Err(error),
             // A client may disconnect without reading replies. The requests that it sent count.
             _ => Ok(true),
