@@ -202,7 +202,8 @@ pub fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked,
         }
         "health" => {
             let (Nothing {}, health) = (fields_of(name, fields)?, node.health());
-            Reply::Health { health, ready: health.is_ready() }
+            let call_timeout_ms = grapevine_embed::whole_milliseconds(agent.call_timeout);
+            Reply::Health { health, ready: health.is_ready(), call_timeout_ms }
         }
         "metrics" => {
             fields_of::<Nothing>(name, fields)?;

@@ -114,6 +114,8 @@ pub enum Reply {
     Health {
         health: Health,
         ready: bool,
+        /// Lets a client end a call on time even if the agent hangs.
+        call_timeout_ms: u64,
     },
     Metrics {
         metrics: String,
