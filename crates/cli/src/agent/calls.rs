@@ -30,6 +30,8 @@ pub struct Act {
     options: CallOptions,
     /// When the client stops waiting, as the time since 1970.
     deadline: Option<Duration>,
+    /// The call that `for_call` named when the request was read.
+    context: Option<Context>,
     /// The size of the request.
     pub bytes: usize,
     /// Whether the client has outlived an earlier agent.
@@ -69,12 +71,18 @@ impl Act {
             serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
         let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;
         let deadline = deadline_ms.map(Duration::from_millis);
-        Ok(Act { kind, message, options, deadline, bytes, is_resumed: false })
+        Ok(Act { kind, message, options, deadline, context: None, bytes, is_resumed: false })
     }
 
     /// Whether a handler makes this call.
     pub fn is_nested(&self) -> bool {
         self.options.for_call.is_some()
+    }
+
+    /// Looks up `for_call` in the order of the requests, because the client's reply to that call
+    /// may be read before the thread of this one has started.
+    pub fn find_context(&mut self, agent: &Agent) {
+        self.context = self.options.for_call.and_then(|id| agent.service.context(id));
     }
 
     /// Makes the call, and waits for its outcome.
@@ -88,6 +96,10 @@ impl Act {
                 return Err(Problem { not_run: true, ..Problem::new("action_timeout", text) });
             }
             self.options.timeout = Some(self.own_timeout(agent).min(time_left));
+        }
+        if let Some(context) = self.context.take() {
+            self.options.for_call = None;
+            return self.send_when_ready(agent, Some(&context));
         }
         // The service finds the calls that programs answer, but not those of commands.
         let Some(command) = self.options.for_call.and_then(|id| agent.commands.running(id)) else {
@@ -191,8 +203,7 @@ impl Act {
         if self.options.detached {
             return own;
         }
-        let outer = context.cloned().or_else(|| agent.service.context(self.options.for_call?));
-        outer.map_or(own, |outer| own.min(outer.time_left()))
+        context.map_or(own, |outer| own.min(outer.time_left()))
     }
 
     /// The timeout of this call, without regard to the call that it is made for.
