@@ -30,7 +30,10 @@ def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
                 while call := calls.next():
                     call.answer({"seconds": int(time.time())})
         except KeyboardInterrupt:
-            pass
+            # Answer the calls that have arrived, so that none is lost.
+            while calls.withdraw():
+                if call := calls.next(0.1):
+                    call.answer({"seconds": int(time.time())})
 
 
 main(*sys.argv[1:])

@@ -34,7 +34,12 @@ impl From<grapevine::Error> for Problem {
 impl From<ActError> for Problem {
     fn from(error: ActError) -> Problem {
         let (details, not_run) = (error.details().map(ToString::to_string), error.is_not_run());
-        Problem { details, not_run, ..Problem::new(error.code(), &error) }
+        // The same text as from an agent, which doesn't repeat the code.
+        let text = match &error {
+            ActError::Failed(failure) => failure.message().to_owned(),
+            other => other.to_string(),
+        };
+        Problem { details, not_run, ..Problem::new(error.code(), text) }
     }
 }
 

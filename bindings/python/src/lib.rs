@@ -15,6 +15,7 @@ mod member;
 mod owned;
 mod source;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -22,14 +23,20 @@ use grapevine_embed::settings::Setting;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
-use convert::{Problem, Result};
+use convert::{Problem, Result, plain};
 use member::Member;
 use source::{Kind, Source};
 
-/// Whether a number for this setting is a time.
+/// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
-fn is_duration(setting: &str) -> bool {
-    Setting::named(setting).is_ok_and(|setting| setting.form == "DURATION")
+fn settings() -> BTreeMap<String, &'static str> {
+    Setting::ALL.iter().map(|setting| (setting.name.replace('.', "_"), setting.form)).collect()
+}
+
+/// The message that a pattern and its data make up.
+#[pyfunction]
+fn message(py: Python<'_>, pattern: &str, data: Option<&str>) -> PyResult<Py<PyAny>> {
+    plain(py, &grapevine_service::message(pattern, data).map_err(Problem::from)?)
 }
 
 #[pyfunction]
@@ -56,5 +63,5 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 #[pymodule]
 mod _native {
     #[pymodule_export]
-    use super::{Member, Source, default_control, is_duration, main, take_log};
+    use super::{Member, Source, default_control, main, message, settings, take_log};
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 use grapevine::{EventFilter, KeyFileWatch, Name, SetOptions, Update};
 use grapevine_embed::settings::Settings;
 use grapevine_embed::{Filter, value_from_json};
-use grapevine_service::{self as service, ActError, CallOptions, Service, json};
+use grapevine_service::{self as service, ActError, CallOptions, Service, ServiceInfo, json};
 use pyo3::prelude::*;
+use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::convert::{self, Result, plain};
@@ -116,6 +117,19 @@ impl Member {
         plain(py, &owners)
     }
 
+    fn services(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        #[derive(Serialize)]
+        struct Line {
+            #[serde(flatten)]
+            info: ServiceInfo,
+            #[serde(rename = "self")]
+            is_self: bool,
+        }
+        let own = self.with(|it| it.node().addr())?;
+        let line = |info: ServiceInfo| Line { is_self: info.peer == Some(own), info };
+        plain(py, &self.with(Service::services)?.into_iter().map(line).collect::<Vec<_>>())
+    }
+
     fn stats(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         plain(py, &self.with(grapevine_embed::all_stats)?)
     }
@@ -149,21 +163,35 @@ impl Member {
         Ok(Source::new(Kind::Calls(inbox)))
     }
 
-    fn act(&self, pattern: &str, data: Option<&str>, options: &str) -> Result<Source> {
+    /// `kind` is `act`, `act_all` or `tell_all`. `parent` is the call whose handler makes this one.
+    fn call(
+        &self,
+        kind: String,
+        pattern: &str,
+        data: Option<&str>,
+        options: &str,
+        parent: Option<u64>,
+    ) -> Result<Source> {
         let message = service::message(pattern, data)?;
-        let options: CallOptions = json::from_slice(&mut Vec::from(options))?;
-        self.soon(|service| {
-            let result: Box<RawValue> = service.call(message).options(options).send()?;
-            Ok(format!("{{\"result\":{result}}}"))
-        })
-    }
-
-    fn tell_all(&self, pattern: &str, data: Option<&str>, options: &str) -> Result<Source> {
-        let message = service::message(pattern, data)?;
-        let options: CallOptions = json::from_slice(&mut Vec::from(options))?;
-        self.soon(|service| {
-            let sent = service.call(message).options(options).tell_all()?;
-            Ok(format!("{{\"sent\":{sent}}}"))
+        let mut options: CallOptions = json::from_slice(&mut Vec::from(options))?;
+        // Look it up now, because the handler may answer before the thread has started.
+        let context = self.with(|it| it.context(parent?))?;
+        if context.is_none() {
+            options.for_call = parent;
+        }
+        self.soon(move |service| {
+            let mut call = service.call(message).options(options);
+            if let Some(context) = &context {
+                call = call.context(context);
+            }
+            Ok(match &*kind {
+                "tell_all" => format!("{{\"sent\":{}}}", call.tell_all()?),
+                "act_all" => {
+                    let answers = call.send_all::<Box<RawValue>>()?;
+                    format!("{{\"answers\":{}}}", serde_json::to_string(&answers)?)
+                }
+                _ => format!("{{\"result\":{}}}", call.send::<Box<RawValue>>()?),
+            })
         })
     }
 

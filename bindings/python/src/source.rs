@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine::{Pollable, RecvTimeoutError, Subscription, Watch};
 use grapevine_embed::host::{LogLine, Task};
-use grapevine_service::{Failure, Inbox, json};
+use grapevine_service::{Failure, Inbox, IncomingCall, json};
 use pyo3::prelude::*;
 
 use crate::convert::{Problem, Result, loads, plain};
@@ -59,7 +59,10 @@ impl Source {
         let item = match &*self.0.get()? {
             Kind::Events(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
             Kind::Changes(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
-            Kind::Calls(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Calls(inbox) => match inbox.recv_timeout(now) {
+                Ok(call) => return Ok(read_or_refuse(py, inbox, &call)),
+                Err(error) => Err(error),
+            },
             Kind::Log(source) => {
                 source.recv_timeout(now).map(|it| plain(py, &(it.level.as_str(), it.text)))
             }
@@ -93,15 +96,27 @@ impl Source {
         self.with_inbox(|inbox| _ = inbox.answer(call, Err(failure)))
     }
 
-    /// Takes no further calls. Returns the number of those that wait for an answer.
-    fn withdraw(&self) -> Result<usize> {
-        self.with_inbox(|inbox| {
-            inbox.withdraw(None, Duration::ZERO);
-            inbox.waiting()
-        })
+    /// Takes no further calls. Unlike with an agent, there is no reply to wait for.
+    fn withdraw(&self, _timeout: u64) -> Result<()> {
+        self.with_inbox(|inbox| inbox.withdraw(None, Duration::ZERO))
+    }
+
+    /// The number of calls that wait for an answer, read or not.
+    fn waiting(&self) -> Result<usize> {
+        self.with_inbox(Inbox::waiting)
     }
 
     fn close(&self) {
         self.0.close();
     }
+}
+
+/// A message that Python can't parse must not end the thread that reads the calls.
+fn read_or_refuse(py: Python<'_>, inbox: &Inbox, call: &IncomingCall) -> Option<Py<PyAny>> {
+    let form = plain(py, call);
+    if let Err(error) = &form {
+        let text = format!("Python cannot read this JSON: {error}");
+        inbox.answer(call.context.id(), Err(Failure::new("invalid_message", text).not_run()));
+    }
+    form.ok()
 }

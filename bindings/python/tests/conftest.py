@@ -1,9 +1,11 @@
+import os
 import pathlib
 import socket
 import subprocess
 import sys
 import tempfile
 import textwrap
+import threading
 import time
 
 import pytest
@@ -27,6 +29,17 @@ def until(condition):
 
 def states(node):
     return {member.peer: member.state for member in node.members()}
+
+
+def resources():
+    """The number of threads of Python, and of open descriptors."""
+    return threading.active_count(), len(os.listdir("/dev/fd"))
+
+
+def code_of(work, *arguments, **options):
+    with pytest.raises(grapevine.Error) as raised:
+        work(*arguments, **options)
+    return raised.value.code
 
 
 def free_address(kind=socket.SOCK_DGRAM):

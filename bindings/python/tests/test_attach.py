@@ -1,6 +1,7 @@
 """Workers that share the agent of their host."""
 
 import concurrent.futures
+import contextlib
 import json
 import os
 import pathlib
@@ -12,7 +13,7 @@ import threading
 import urllib.request
 
 import pytest
-from conftest import LONG, ROOT, free_address, until
+from conftest import LONG, ROOT, free_address, resources, until
 
 from grapevine import Error, attach
 
@@ -67,7 +68,7 @@ def test_answers_about_the_cluster_fail_while_the_agent_is_joining(agent):
             assert raised.value.code == "not_joined"
 
 
-def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent, other, caplog):
+def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent, other):
     other["k/same"] = 1
     with attach(agent.control, LONG) as node:
         assert node.wait_joined(LONG)
@@ -77,8 +78,8 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
         # At a new address, so that the other member cannot find the agent either.
         agent.bind, agent.seed = free_address(), "127.0.0.1:1"
         agent.start()
-        until(lambda: "cannot join the cluster" in caplog.text)
-        assert watch.next(0.1) is None and events.next(0.1) is None
+        assert node.health() == "joining"
+        assert watch.next(2) is None and events.next(0.1) is None
         assert node.join([other.addr], LONG)
         other["k/new"] = 1
         change, entry = watch.next(LONG)
@@ -109,6 +110,133 @@ def test_offer_ends_with_its_process_although_a_child_lives(agent, program):
     with attach(agent.control) as node:
         until(lambda: not node.wait_for("cmd:parent", 0))
     host.stdin.close()
+
+
+def test_burst_of_calls_shares_one_connection(agent, other):
+    offers = [other.offer(f"cmd:slow,part:{part}") for part in range(4)]
+    with attach(agent.control, LONG) as node:
+        assert node.wait_for("cmd:slow,part:3", LONG)
+        before = resources()
+        pending = [node.act_soon("cmd:slow", {"part": n % 4, "n": n}) for n in range(400)]
+        # No call is answered before all have arrived.
+        arrived = [calls.next(LONG) for calls in offers for _ in range(100)]
+        threads, descriptors = resources()
+        assert threads <= before[0] and descriptors < before[1] + 20
+        for call in arrived:
+            call.answer([call.message["n"]])
+        assert [it.result(LONG) for it in pending] == [[n] for n in range(400)]
+
+
+def test_call_ends_while_the_agent_is_stopped_and_does_not_start_late(agent, other):
+    with attach(agent.control, LONG) as node, other.offer("cmd:work") as calls:
+        assert node.wait_for("cmd:work", LONG)
+        agent.process.send_signal(signal.SIGSTOP)
+        os.waitpid(agent.process.pid, os.WUNTRACED)
+        # The second call fills the socket, so the third one never leaves this process.
+        messages = [{"timeout$": 300}, {"timeout$": 300, "text": "a" * 900_000}, {"timeout$": 300}]
+        errors = []
+        for pending in [node.act_soon("cmd:work", message) for message in messages]:
+            with pytest.raises(Error) as raised:
+                pending.result(LONG)
+            errors.append((raised.value.code, raised.value.not_run))
+        assert errors == [("action_timeout", False)] * 2 + [("action_timeout", True)]
+        agent.process.send_signal(signal.SIGCONT)
+        node.act_soon("cmd:work,last:true")
+        call = calls.next(LONG)
+        assert call.message.get("last") and calls.next(0.2) is None
+        call.answer(None)
+
+
+def test_call_without_an_agent_ends_by_its_own_timeout(agent):
+    with attach(agent.control, 10 * LONG) as node:
+        agent.crash()
+        with pytest.raises(Error):
+            node.act("cmd:first", timeout=0.1)
+        with pytest.raises(Error) as raised:
+            node.act_soon("cmd:work", timeout=0.1).result(LONG)
+        assert (raised.value.code, raised.value.not_run) == ("no_agent", True)
+
+
+def test_restart_repeats_only_idempotent_calls_and_keeps_their_deadline(agent, other):
+    with attach(agent.control, LONG) as node, other.offer("cmd:work") as calls:
+        assert node.wait_for("cmd:work", LONG)
+        once = node.act_soon("cmd:work", timeout=LONG)
+        lost = calls.next(LONG)
+        twice = node.act_soon("cmd:work", timeout=LONG, idempotent=True)
+        first = calls.next(LONG)
+        agent.crash()
+        with pytest.raises(Error) as raised:
+            once.result(LONG)
+        assert (raised.value.code, raised.value.not_run) == ("connection_lost", False)
+        assert twice.done() is False and calls.next(1) is None
+        agent.start()
+        second = calls.next(LONG)
+        assert second.deadline < first.deadline + 0.9
+        for call in lost, first, second:
+            call.answer([call is second])
+        assert twice.result(LONG) == [True]
+
+
+def test_late_answer_does_not_reach_a_call_of_the_next_agent(agent):
+    with attach(agent.control, LONG) as node, node.offer("cmd:work") as calls:
+        node.act_soon("cmd:work")
+        old = calls.next(LONG)
+        agent.crash()
+        agent.start()
+        assert node.wait_for("cmd:work", LONG)
+        pending = node.act_soon("cmd:work")
+        new = calls.next(LONG)
+        old.answer(["old"])
+        new.answer(["new"])
+        assert pending.result(LONG) == ["new"]
+
+
+def test_fastapi_with_four_workers(agent, other):
+    address = free_address(socket.SOCK_STREAM)
+    command = [sys.executable, "-m", "uvicorn", "--workers", "4", "--port", address.split(":")[1]]
+    server = subprocess.Popen(
+        [*command, "--log-level", "warning", "api:app"],
+        cwd=ROOT / "examples/python",
+        env={**os.environ, "GRAPEVINE_CONTROL": agent.control},
+        start_new_session=True,
+    )
+
+    def http(path, method="GET"):
+        request = urllib.request.Request(f"http://{address}{path}", method=method)
+        with urllib.request.urlopen(request, timeout=LONG) as response:
+            return json.load(response)
+
+    def load():
+        """Calls until the last worker has gone. Every call before that must succeed."""
+        while True:
+            try:
+                results.append(other.act("role:shop,cmd:price,item:tea", timeout=LONG))
+            except Error as error:
+                return error
+
+    results = []
+    with server, concurrent.futures.ThreadPoolExecutor(17) as threads:
+        try:
+            assert other.wait_for("role:shop,cmd:cache", LONG)
+            until(lambda: len(other.act_all("role:shop,cmd:cache")) == 4)
+            assert http("/prices/tea") == {"price": 3}
+            other.act_all("role:shop,cmd:price,item:tea")
+            assert list(http("/caches").values()) == [["tea"]] * 4
+            assert http("/prices/tea", "DELETE") == {"workers": 4}
+            until(lambda: list(http("/caches").values()) == [[]] * 4)
+
+            loads = [threads.submit(load) for _ in range(16)]
+            until(lambda: len(results) > 200)
+            # Each worker has a slow call under way when the signal comes.
+            slow = threads.submit(other.act_all, "role:shop,cmd:price,item:coffee")
+            until(lambda: all("coffee" in it for it in http("/caches").values()))
+            server.terminate()
+            assert [(it.result, it.error) for it in slow.result(LONG)] == [({"price": 6}, None)] * 4
+            assert server.wait(LONG) in (0, -signal.SIGTERM)
+            assert [it.result(LONG).not_run for it in loads] == [True] * 16
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(server.pid, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]])

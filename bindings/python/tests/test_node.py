@@ -3,21 +3,19 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import datetime
 import logging
 import pickle
 import select
+import subprocess
+import sys
 import threading
+import uuid
 
 import pytest
-from conftest import LOCAL, LONG, free_address, states, until
+from conftest import LOCAL, LONG, code_of, free_address, states, until
 
-from grapevine import Error, Node
-
-
-def code_of(work, *arguments, **options):
-    with pytest.raises(Error) as raised:
-        work(*arguments, **options)
-    return raised.value.code
+from grapevine import Error, Node, Settings, _native, attach
 
 
 def test_keys(node, other):
@@ -230,6 +228,44 @@ def test_settings_take_python_values(other):
         assert states(node)[other.addr] == "alive"
     with pytest.raises(Error, match="5ms"):
         Node(interval=0.005)
+
+
+def test_settings_type_matches_the_library():
+    declared = {name: repr(kind) for name, kind in Settings.__annotations__.items()}
+    assert declared.keys() == _native.settings().keys()
+    for name, form in _native.settings().items():
+        assert ("Duration" in declared[name]) == (form == "DURATION"), name
+
+
+def test_misspelled_names_are_caught(tmp_path):
+    with pytest.raises(Error, match="did you mean `interval`"):
+        Node(intervall=1)
+    lines = [
+        "from grapevine import Node",
+        "Node(interval=1, seed=['a'], set={'a': 1}).act('a:1', shard=1)",
+        "Node(intervall=1)",
+        "Node().act('a:1', shrad=1)",
+    ]
+    command = [sys.executable, "-m", "mypy", "--strict", "-c", "\n".join(lines)]
+    report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
+    assert [line.split(":")[1] for line in report.splitlines() if ": error" in line] == ["3", "4"]
+
+
+def test_common_types_are_encoded(node):
+    values = [datetime.datetime(2030, 1, 2, 3, 4), uuid.UUID(int=1), b"\xff"]
+    texts = ["2030-01-02T03:04:00", "00000000-0000-0000-0000-000000000001", "/w=="]
+    node["k"] = values
+    node.serve("cmd:echo", lambda call: [call.message["values"], values])
+    assert node["k"] == texts and node.act("cmd:echo", {"values": values}) == [texts, texts]
+    with pytest.raises(TypeError, match="encoder"):
+        node["k"] = {1}
+
+
+def test_encoder_comes_before_the_default(agent):
+    for node in Node(encoder=sorted), attach(agent.control, LONG, encoder=sorted):
+        with node:
+            node["k"] = [{2, 1}, b"a", datetime.date(2030, 1, 2)]
+            assert node["k"] == [[1, 2], [97], "2030-01-02"]
 
 
 def test_library_uses_logging(caplog):

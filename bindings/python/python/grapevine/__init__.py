@@ -8,15 +8,20 @@
             print(change, entry.name, entry.key, entry.value)
 
 `Node()` runs a member in this process. `attach()` uses the agent of this host instead.
-Values are anything that JSON can express. Times are seconds.
+Values are anything that JSON can express. Times are seconds. Each method that waits for the
+cluster has a form for asyncio, such as `await node.act_async(...)`.
 """
 
 from ._node import Node, attach
-from ._streams import Call, Calls, Events, Pending, Watch
-from ._types import Entry, Error, Event, Member
+from ._options import CallOptions, SendOptions, Settings
+from ._serving import Call, Calls
+from ._streams import Events, Pending, Watch
+from ._types import Answer, Entry, Error, Event, Member, Service
 
 __all__ = [
+    "Answer",
     "Call",
+    "CallOptions",
     "Calls",
     "Entry",
     "Error",
@@ -25,6 +30,9 @@ __all__ = [
     "Member",
     "Node",
     "Pending",
+    "SendOptions",
+    "Service",
+    "Settings",
     "Watch",
     "attach",
 ]

@@ -1,108 +1,102 @@
-"""The client of an agent, with the methods of `_native.Member`. docs/PROGRAM.md has the protocol."""
+"""The client of an agent, with the methods of `_native.Member`.
+
+All requests of a process share one link, and each stream and offer has a link of its own. After a
+restart of the agent, a link only repeats what it had asked for: the agent works out the rest.
+"""
 
 from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import json
 import math
 import os
 import socket
 import threading
 import time
-import weakref
-from collections.abc import Sequence
-from typing import Any, Callable
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Callable, NamedTuple
 
 from . import _native
-from ._types import Entry, Error, dumps, entry_of, log, milliseconds
+from ._link import Connection, Link, Request, ended, fields, not_for_children
+from ._types import Entry, Error, dumps, entry_of, milliseconds
+from ._waiting import Reply, take
 
-RETRY = 0.05
-IDLE_CONNECTIONS = 8
 # The most items that wait for a reader here. Further ones wait in the agent, which limits them.
 WAITING = 1024
 # How long a pattern stays offered after its last worker, for the next one.
 LINGER_MS = 5000
-# The time between two warnings while a stream waits for a restarted agent to join.
-JOIN_WAIT = 10
-# The time that the agent has to report that a wait for its join has timed out.
-REPLY_TIME = 1
-
-# Connections and mailboxes. A child that kept them would keep its parent's offers alive.
-_not_for_children: weakref.WeakSet[Connection | Mailbox] = weakref.WeakSet()
-
-
-def close_inherited() -> None:
-    for inherited in list(_not_for_children):
-        inherited.abandon()
+# The time that the agent has to report a timeout itself. It knows more about the reason.
+REPLY_TIME = 0.5
+# The longest timeout of a call, in seconds.
+MAX_TIMEOUT = 86_400
+# The size at which `restore` and `known` are split into several requests.
+PART_BYTES = 1 << 19
 
 
-def request(do: str, raw: dict[str, str | None] | None = None, **fields: Any) -> bytes:
-    """Formats a request. The values of `raw` are JSON already. Fields with None are left out."""
-    pairs = {name: dumps(it) for name, it in {"do": do, **fields}.items() if it is not None}
-    pairs.update((name, it) for name, it in (raw or {}).items() if it is not None)
-    return ("{" + ",".join(f'"{name}":{it}' for name, it in pairs.items()) + "}\n").encode()
+class Ticket(NamedTuple):
+    """Names an incoming call. The next agent uses the same numbers for other calls."""
+
+    connection: Connection
+    number: int
+    # In seconds since 1970.
+    deadline: float
 
 
-def checked(reply: Any) -> Any:
-    if error := reply.get("error"):
-        raise Error(error["code"], error["message"], error.get("details"), "not_run" in error)
-    return reply
+class OwnKey(NamedTuple):
+    value: str
+    expires: float
+    # The same for all keys that one `update` has set.
+    group: int | None
 
 
-def start(work: Callable[[], None]) -> None:
-    threading.Thread(target=work, name="grapevine", daemon=True).start()
+class CallRequest(Request):
+    """A call. However often it is sent, it keeps its first deadline."""
+
+    def __init__(self, text: str, timeout: float, idempotent: bool, parent: Ticket | None) -> None:
+        super().__init__(text, timeout + REPLY_TIME)
+        self.is_repeatable = idempotent
+        self.parent = parent
+        self._timeout = timeout
+
+    def format(self) -> str | None:
+        left = self.expires - REPLY_TIME - time.monotonic()
+        if left <= 0:
+            return None
+        # An agent that was stopped reads the request late, so it needs the time of day as well.
+        deadline = milliseconds(time.time() + left)
+        text = f'{self.text},"timeout_ms":{milliseconds(left)},"deadline_ms":{deadline}'
+        if self.parent and self.parent.connection.is_open:
+            text += f',"for_call":{self.parent.number}'
+        return text
+
+    def is_for_next_agent(self, error: Error) -> bool:
+        # A handler may pass on this code as well, but then its action has run.
+        return error.code == "stopped" and error.not_run
+
+    def timeout_error(self) -> Error:
+        text = f"no result within {self._timeout:.3g} s"
+        return Error("action_timeout", text, not_run=self.not_run)
 
 
-class Connection:
-    def __init__(self, path: str) -> None:
-        self.socket, self._buffer = socket.socket(socket.AF_UNIX), bytearray()
-        _not_for_children.add(self)
-        try:
-            self.socket.settimeout(None)
-            self.socket.connect(path)
-        except BaseException:
-            self.socket.close()
-            raise
+class Feed:
+    """The events that follow a request, behind a descriptor that is readable while some wait."""
 
-    def read(self) -> Any:
-        searched = 0
-        while (end := self._buffer.find(b"\n", searched)) < 0:
-            searched, more = len(self._buffer), self.socket.recv(65536)
-            if not more:
-                raise ConnectionResetError("the agent has closed the connection")
-            self._buffer += more
-        line = self._buffer[:end]
-        del self._buffer[: end + 1]
-        return json.loads(line)
-
-    def close(self) -> None:
-        """Also wakes a thread that reads."""
-        with contextlib.suppress(OSError):
-            self.socket.shutdown(socket.SHUT_RDWR)
-        self.socket.close()
-
-    def abandon(self) -> None:
-        self.socket.close()
-
-
-class Mailbox:
-    """Items from a thread, behind a descriptor that is readable while some wait."""
-
-    def __init__(self) -> None:
-        self._reader, self._writer = socket.socketpair()
+    def __init__(self, agent: Agent, request: str) -> None:
+        self._request = request
         self._items: collections.deque[Any] = collections.deque()
         self._changed = threading.Condition()
         self._ended: str | None = None
-        _not_for_children.add(self)
-
-    def put(self, item: Any) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._ended or len(self._items) < WAITING)
-            if not self._ended:
-                self._items.append(item)
-                if len(self._items) == 1:
-                    self._writer.send(b"1")
+        self._is_confirmed = False
+        self._reader, self._writer = socket.socketpair()
+        not_for_children.add(self)
+        self._link = Link(agent.control, agent.timeout, self._greet, self._receive)
+        try:
+            take(self._link.submit(Request(request, agent.reply_time, self._confirm)))
+        except BaseException:
+            self.close()
+            raise
 
     def fileno(self) -> int:
         with self._changed:
@@ -118,289 +112,188 @@ class Mailbox:
             if not self._items:
                 self._reader.recv(1)
             self._changed.notify_all()
-        if isinstance(item, Exception):
-            raise item
-        return item
+            return item
+
+    def close(self) -> None:
+        self._link.close()
+        self._close_queue("closed")
+
+    def abandon(self) -> None:
+        self._changed = threading.Condition()
+        self._close_queue("forked")
+
+    def _confirm(self, _reply: Any) -> None:
+        self._is_confirmed = True
+
+    def _greet(self) -> Iterable[str]:
+        # Until the first request has its reply, the link repeats that one.
+        return self._resume() if self._is_confirmed else ()
+
+    def _resume(self) -> Iterable[str]:
+        return [self._request + ',"resume":true']
+
+    def _receive(self, event: Any, connection: Connection) -> None:
+        raise NotImplementedError
+
+    def _put(self, item: Any) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._ended or len(self._items) < WAITING)
+            if not self._ended:
+                self._items.append(item)
+                if len(self._items) == 1:
+                    self._writer.send(b"1")
 
     def _check(self) -> None:
         if self._ended:
-            why = "belongs to the parent process" if self._ended == "forked" else "was closed"
-            raise Error(self._ended, f"it {why}, and cannot be used here any more")
+            raise ended(self._ended)
 
-    def close(self) -> None:
+    def _close_queue(self, code: str) -> None:
         with self._changed:
-            self._ended = self._ended or "closed"
+            self._ended = self._ended or code
             self._writer.close()
             self._reader.close()
             self._changed.notify_all()
 
-    def abandon(self) -> None:
-        self._changed, self._ended = threading.Condition(), "forked"
-        Mailbox.close(self)
-
-
-class Feed(Mailbox):
-    """What follows a request on a connection of its own. A restarted agent gets it again."""
-
-    def __init__(self, agent: Agent, line: bytes) -> None:
-        self._agent, self._line = agent, line
-        self._connection = agent.exchange(line)[0]
-        super().__init__()
-        start(self._follow)
-
-    def _follow(self) -> None:
-        while not self._ended:
-            with contextlib.suppress(OSError), contextlib.closing(self._connection):
-                while not self._ended:
-                    self._received(self._connection.read())
-            while not self._ended:
-                time.sleep(RETRY)
-                try:
-                    self._reconnect()
-                    break
-                except Error as error:
-                    if not self._ended:
-                        log.warning("%s", error)
-                        time.sleep(1)
-        self._connection.close()
-
-    def _reconnect(self) -> None:
-        self._connection = self._agent.exchange(self._line)[0]
-
-    def _received(self, line: Any) -> None:
-        self.put(line)
-
-    def close(self) -> None:
-        super().close()
-        self._connection.close()
-
 
 class EventFeed(Feed):
-    def _received(self, line: Any) -> None:
-        if not line["event"].startswith(("service_", "stopped")):
-            self.put(line)
-
-    def _reconnect(self) -> None:
-        # "missed" tells the reader to replace what it knows with the state that follows.
-        self._agent.check_joined()
-        super()._reconnect()
-        self.put({"event": "missed"})
+    def _receive(self, event: Any, connection: Connection) -> None:
+        if not event["event"].startswith(("service_", "stopped")):
+            self._put(event)
 
 
 class ChangeFeed(Feed):
-    """After a restart of the agent, it reports only what differs from the last view."""
+    def __init__(self, agent: Agent, request: str) -> None:
+        self._known: dict[tuple[str, str], Any] = {}
+        super().__init__(agent, request)
 
-    def __init__(self, agent: Agent, prefix: str) -> None:
-        self._prefix = prefix
-        self._view: dict[tuple[str, str], Any] = {}
-        self._repeated: set[tuple[str, str]] = set()
-        super().__init__(agent, request("watch", prefix=prefix))
+    def _receive(self, event: Any, connection: Connection) -> None:
+        place = event["peer"], event["key"]
+        if event["change"] == "removed":
+            self._known.pop(place, None)
+        else:
+            # As text, because the reader may modify the value.
+            entry = {name: it for name, it in event.items() if name not in ("event", "change")}
+            self._known[place] = dumps(entry)
+        self._put(event)
 
-    def _received(self, line: Any) -> None:
-        place = line["peer"], line["key"]
-        before, is_repeated = self._view.pop(place, None), place in self._repeated
-        self._repeated.discard(place)
-        if line["change"] != "removed":
-            self._view[place] = line
-            line["change"] = "updated" if before else "added"
-            if not (is_repeated and before and before["value"] == line["value"]):
-                self.put(line)
-        elif before:
-            self.put(line)
-
-    def _reconnect(self) -> None:
-        # Until the agent has joined, it would report all entries of others as gone.
-        self._agent.check_joined()
-        self._agent.restore()
-        super()._reconnect()
-        try:
-            self._repeated = {(entry.peer, entry.key) for entry in self._agent.find(self._prefix)}
-        except Error:
-            self._connection.close()
-            raise
-        for place in self._view.keys() - self._repeated:
-            self.put({**self._view.pop(place), "change": "removed"})
+    def _resume(self) -> Iterable[str]:
+        return [*_in_parts("known", self._known.values()), *super()._resume()]
 
 
 class CallFeed(Feed):
-    def __init__(self, agent: Agent, pattern: str) -> None:
-        self._sending = threading.Lock()
-        self._waiting: int | None = None
+    def __init__(self, agent: Agent, request: str) -> None:
+        self._agent = agent
         self._is_withdrawn = False
-        # Only the caller limits the time of a call.
-        super().__init__(agent, request("serve", pattern=pattern, timeout_ms=86_400_000))
+        # The calls that have no answer yet, read or not.
+        self._unanswered: set[Ticket] = set()
+        super().__init__(agent, request)
 
-    def _received(self, line: Any) -> None:
-        if "call" in line:
-            self.put(line)
-        elif "waiting" in line:
-            with self._changed:
-                self._waiting = line["waiting"]
-                self._changed.notify_all()
-        elif "error" in line and line["error"]["code"] != "unknown_call":
-            log.warning("the agent has refused an answer: %s", line["error"]["message"])
+    def answer(self, call: Ticket, result: str) -> None:
+        self._reply(call, fields("reply", {"result": result}, call=call.number))
 
-    def _reconnect(self) -> None:
-        if not self._is_withdrawn:
-            super()._reconnect()
-
-    def _send(self, line: bytes) -> bool:
-        self._check()
-        with contextlib.suppress(OSError), self._sending:
-            self._connection.socket.sendall(line)
-            return True
-        return False
-
-    def answer(self, call: int, result: str) -> None:
-        self._send(request("reply", {"result": result}, call=call))
-
-    def refuse(self, call: int, code: str, text: str, details: str, not_run: bool) -> None:
+    def refuse(self, call: Ticket, code: str, text: str, details: str, not_run: bool) -> None:
         error = {"code": code, "message": text, "details": json.loads(details), "not_run": not_run}
-        self._send(request("reply", call=call, error=error))
+        self._reply(call, fields("reply", call=call.number, error=error))
 
-    def withdraw(self) -> int:
-        self._is_withdrawn, self._waiting = True, None
-        if not self._send(request("withdraw", linger_ms=LINGER_MS)):
-            return 0
+    def withdraw(self, timeout: int) -> Reply | None:
+        """Takes no further calls. The reply comes when the agent has all answers."""
+        self._is_withdrawn = True
+        connection = self._link.connection
+        if not connection:
+            return None
+        text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
+        request = Request(text, timeout / 1000 + REPLY_TIME)
+        request.is_repeatable = False
+        return self._link.submit(request)
+
+    def waiting(self) -> int:
+        """Also counts calls from an agent that has gone, because accepted messages must run."""
+        self._check()
+        now = time.time()
+        return len([call for call in self._unanswered.copy() if call.deadline > now])
+
+    def close(self) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._waiting is not None, 1)
-            return 1 if self._waiting is None else self._waiting
+            unread = () if self._ended else self._items.copy()
+            for call in unread:
+                text = "the program has withdrawn this pattern; the action was not run"
+                self.refuse(call["ticket"], "withdrawn", text, "null", True)
+            super().close()
+        self._link.join()
+
+    def _resume(self) -> Iterable[str]:
+        return () if self._is_withdrawn else [self._request]
+
+    def _receive(self, event: Any, connection: Connection) -> None:
+        ticket = Ticket(connection, event["call"], event["deadline_ms"] / 1000)
+        event["ticket"] = ticket
+        if len(self._unanswered) >= WAITING:
+            self._forget_expired()
+        # The link must not wait for room, because it also sends the answers.
+        if len(self._items) >= WAITING:
+            with contextlib.suppress(Error):
+                text = "too many calls wait for the program"
+                self.refuse(ticket, "overloaded", text, "null", True)
+            return
+        self._unanswered.add(ticket)
+        self._put(event)
+
+    def _forget_expired(self) -> None:
+        now = time.time()
+        self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
+        with self._changed:
+            # The last one stays, so that the descriptor stays right.
+            for call in list(self._items)[:-1]:
+                if call["ticket"].deadline <= now:
+                    self._items.remove(call)
+
+    def _reply(self, call: Ticket, text: str) -> None:
+        def send() -> None:
+            self._link.note(call.connection, text)
+            self._unanswered.discard(call)
+
+        self._check()
+        self._agent.after_calls_for(call, send)
 
 
 class Agent:
     def __init__(self, control: str | os.PathLike[str] | None, timeout: float) -> None:
-        control = control or os.environ.get("GRAPEVINE_CONTROL")
-        self._control, self._timeout = control and os.path.abspath(control), timeout
+        control = control or os.environ.get("GRAPEVINE_CONTROL") or _native.default_control()
+        self.control = os.path.abspath(control)
+        self.timeout = timeout
+        self.reply_time = max(timeout, 1)
         self._is_closed = False
         self.forget_parent()
-        self.health()
+        try:
+            self._call_timeout = self._ask(fields("health"))["call_timeout_ms"] / 1000
+        except BaseException:
+            self.close()
+            raise
 
     def forget_parent(self) -> None:
-        self._idle: collections.deque[Connection] = collections.deque()
-        # The keys that this process has set: JSON, and when they expire.
-        self._own: dict[str, tuple[str, float]] = {}
+        self._links: list[Link] = []
+        # Only the thread of the link uses these.
+        self._own: dict[str, OwnKey] = {}
+        self._groups = itertools.count()
         self._prune_at = WAITING
-        self._writing = threading.RLock()
-        self._keeper: Feed | None = None
-
-    def exchange(
-        self, line: bytes, wait: float | None = 0, repeatable: bool = True
-    ) -> tuple[Connection, Any]:
-        """Sends a request that takes up to `wait`. Tries again while the agent restarts."""
-        end = time.monotonic() + self._timeout
-        while not self._is_closed:
-            path, connection, is_sent = self._control or str(_native.default_control()), None, False
-            try:
-                try:
-                    connection = self._idle.pop()
-                except IndexError:
-                    connection = Connection(path)
-                connection.socket.settimeout(None if wait is None else wait + max(self._timeout, 1))
-                connection.socket.sendall(line)
-                is_sent = True
-                # A call can arrive before the reply to `serve`.
-                early = b""
-                while "event" in (reply := connection.read()):
-                    early += dumps(reply).encode() + b"\n"
-                connection._buffer[:0] = early
-                connection.socket.settimeout(None)
-                done, connection = (connection, checked(reply)), None
-                return done
-            except Error as error:
-                if error.code != "stopped" or not (repeatable or error.not_run):
-                    raise
-                problem = str(error)
-            except OSError as error:
-                problem = error.strerror or str(error)
-                if is_sent and not repeatable:
-                    raise Error("connection_lost", f"{problem}; the action may have run") from None
-            finally:
-                if connection:
-                    connection.close()
-            if time.monotonic() >= end:
-                text = f"no agent answers at {path}: {problem}; start one with `grapevine agent`"
-                raise Error("no_agent", text, not_run=not is_sent)
-            time.sleep(RETRY)
-        raise Error("closed", "the node was closed, and cannot be used any more")
-
-    def ask(self, line: bytes, wait: float | None = 0, repeatable: bool = True) -> Any:
-        connection, reply = self.exchange(line, wait, repeatable)
-        if len(self._idle) < IDLE_CONNECTIONS and not self._is_closed:
-            self._idle.append(connection)
-        else:
-            connection.close()
-        return reply
-
-    def _soon(self, line: bytes, wait: float | None, repeatable: bool = True) -> Mailbox:
-        def work() -> None:
-            try:
-                mailbox.put(self.ask(line, wait, repeatable))
-            except Exception as error:
-                mailbox.put(error)
-
-        mailbox = Mailbox()
-        start(work)
-        return mailbox
-
-    def _query(self, do: str, raw: dict[str, str | None] | None = None, **fields: Any) -> Any:
-        """Sends a request that the agent may hold back until it has joined."""
-        line = request(do, raw, timeout_ms=milliseconds(self._timeout), **fields)
-        return self.ask(line, REPLY_TIME)
-
-    def check_joined(self) -> None:
-        """Waits for the agent to join, and fails with "not_joined" if that takes too long."""
-        self.ask(request("wait_joined", timeout_ms=milliseconds(JOIN_WAIT)), JOIN_WAIT)
-
-    def _unless_missing(self, ask: Callable[[], Any]) -> Any:
-        try:
-            return ask()
-        except Error as error:
-            if error.code not in ("not_found", "unknown_peer"):
-                raise
-
-    def _remember(self, key: str, value: str | None, ttl: int | None = None) -> None:
-        now = time.monotonic()
-        if value is None:
-            self._own.pop(key, None)
-            return
-        self._own[key] = value, math.inf if ttl is None else now + ttl / 1000
-        if len(self._own) > self._prune_at:
-            self._own = {key: own for key, own in self._own.items() if own[1] > now}
-            self._prune_at = max(2 * len(self._own), WAITING)
-        self._keeper = self._keeper or Keeper(self, request("health"))
-
-    def restore(self) -> None:
-        """Gives a restarted agent the keys of this process, unless it has them."""
-        with self._writing:
-            for key, (value, end) in list(self._own.items()):
-                left = end - time.monotonic()
-                if left > 0 and self.get(key, None) is None:
-                    self.set(key, value, None if end == math.inf else milliseconds(left))
 
     def identity(self) -> tuple[str, str]:
         own = self.members("{}")[0]
         return own["peer"], own["name"]
 
     def set(self, key: str, value: str, ttl: int | None) -> None:
-        with self._writing:
-            self.ask(request("set", {"value": value}, key=key, ttl_ms=ttl))
-            self._remember(key, value, ttl)
+        self._write(fields("set", {"value": value}, key=key, ttl_ms=ttl), [(key, value)], ttl)
 
     def update(self, changes: Sequence[tuple[str, str | None]]) -> None:
         values = ",".join(f"{dumps(key)}:{value}" for key, value in changes if value)
         deleted = [key for key, value in changes if not value]
-        with self._writing:
-            self.ask(request("update", {"set": "{" + values + "}"}, delete=deleted))
-            for key, value in changes:
-                self._remember(key, value)
+        self._write(fields("update", {"set": "{" + values + "}"}, delete=deleted), changes)
 
     def delete(self, key: str) -> bool:
-        with self._writing:
-            self._remember(key, None)
-            return bool(self._unless_missing(lambda: self.ask(request("delete", key=key))))
+        return bool(_unless_missing(lambda: self._write(fields("delete", key=key), [(key, None)])))
 
     def get(self, key: str, member: str | None) -> Entry | None:
-        form = self._unless_missing(lambda: self._query("get", key=key, peer=member))
+        form = _unless_missing(lambda: self._query("get", key=key, peer=member))
         return entry_of(form) if form else None
 
     def find(self, prefix: str) -> list[Entry]:
@@ -416,62 +309,165 @@ class Agent:
         reply = self._query("owners", {"filter": filter}, key=key, count=count, spread=spread)
         return reply["members"]
 
+    def services(self) -> Any:
+        return self._query("services")["services"]
+
     def stats(self) -> Any:
-        return self.ask(request("stats"))["stats"]
+        return self._ask(fields("stats"))["stats"]
 
     def health(self) -> tuple[str, bool]:
-        reply = self.ask(request("health"))
+        reply = self._ask(fields("health"))
         return reply["health"], reply["ready"]
 
     def metrics(self) -> str:
-        return str(self.ask(request("metrics"))["metrics"])
+        return str(self._ask(fields("metrics"))["metrics"])
 
     def watch(self, prefix: str) -> Feed:
-        return ChangeFeed(self, prefix)
+        return self._follow(ChangeFeed, fields("watch", prefix=prefix))
 
     def subscribe(self, prefix: str) -> Feed:
-        return EventFeed(self, request("subscribe", prefix=prefix))
+        return self._follow(EventFeed, fields("subscribe", prefix=prefix))
 
     def offer(self, pattern: str) -> Feed:
-        return CallFeed(self, pattern)
+        return self._follow(CallFeed, fields("serve", pattern=pattern))
 
-    def act(self, pattern: str, data: str | None, options: str) -> Mailbox:
-        return self._call("act", pattern, data, options)
+    def call(
+        self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
+    ) -> Reply:
+        chosen = json.loads(options)
+        has_directives = "$" in pattern or '$":' in (data or "")
+        directives = _native.message(pattern, data) if has_directives else {}
+        limits = chosen.pop("timeout_ms", None), directives.get("timeout$")
+        timeouts = [it / 1000 for it in limits if isinstance(it, (int, float))]
+        timeout = min(min(timeouts, default=self._call_timeout), MAX_TIMEOUT)
+        if parent and not chosen.get("detached"):
+            timeout = min(timeout, parent.deadline - time.time())
+        idempotent = chosen.get("idempotent") or directives.get("idempotent$") is True
+        text = fields(kind, {"data": data}, message=pattern, **chosen)
+        return self._link().submit(CallRequest(text, timeout, idempotent, parent))
 
-    def tell_all(self, pattern: str, data: str | None, options: str) -> Mailbox:
-        return self._call("tell_all", pattern, data, options)
+    def calls_under_way(self) -> list[CallRequest]:
+        requests = self._links[0].requests() if self._links else []
+        return [request for request in requests if isinstance(request, CallRequest)]
 
-    def _call(self, name: str, pattern: str, data: str | None, options: str) -> Mailbox:
-        fields = json.loads(options)
-        line = request(name, {"data": data}, message=pattern, **fields)
-        wait = min(fields["timeout_ms"] / 1000, 86_400) if "timeout_ms" in fields else None
-        return self._soon(line, wait, fields.get("idempotent", False))
+    def after_calls_for(self, parent: Ticket, answer: Callable[[], None]) -> None:
+        """Holds an answer back until the agent has seen the calls that its handler has started.
 
-    def wait_for(self, pattern: str, timeout: int) -> Mailbox:
-        return self._soon(request("wait_for", message=pattern, timeout_ms=timeout), timeout / 1000)
+        They travel over another connection, and would fail if the answer overtook them.
+        """
+        if any(request.parent == parent for request in self.calls_under_way()):
+            self._link().submit(Request(fields("health"), self.reply_time)).listen(answer)
+        else:
+            answer()
 
-    def wait_joined(self, timeout: int) -> Mailbox:
-        return self._soon(request("wait_joined", timeout_ms=timeout), timeout / 1000)
+    def wait_for(self, pattern: str, timeout: int) -> Reply:
+        return self._soon(fields("wait_for", message=pattern, timeout_ms=timeout), timeout)
 
-    def join(self, seeds: Sequence[str], timeout: int) -> Mailbox:
-        return self._soon(request("join", seeds=seeds, timeout_ms=timeout), timeout / 1000)
+    def wait_joined(self, timeout: int) -> Reply:
+        return self._soon(fields("wait_joined", timeout_ms=timeout), timeout)
 
-    def ping(self, member: str, timeout: int) -> Mailbox:
+    def join(self, seeds: Sequence[str], timeout: int) -> Reply:
+        return self._soon(fields("join", seeds=seeds, timeout_ms=timeout), timeout)
+
+    def ping(self, member: str, timeout: int) -> Reply:
         # The agent may wait for its join first, and then for the answer.
-        return self._soon(request("ping", peer=member, timeout_ms=timeout), 2 * timeout / 1000)
+        return self._soon(fields("ping", peer=member, timeout_ms=timeout), 2 * timeout)
 
     def close(self) -> None:
         self._is_closed = True
-        if self._keeper:
-            self._keeper.close()
-        with contextlib.suppress(IndexError):
-            while True:
-                self._idle.pop().close()
+        for link in self._links:
+            link.close()
+            link.join()
+
+    def _link(self) -> Link:
+        """Starts the link when it is first used, so that a forked child gets its own."""
+        if not self._links and not self._is_closed:
+            link = Link(self.control, self.timeout, self._greet)
+            self._links.append(link)
+            if self._is_closed or self._links[0] is not link:
+                link.close()
+        if self._is_closed:
+            raise Error("closed", "the node was closed, and cannot be used any more", not_run=True)
+        return self._links[0]
+
+    def _follow(self, kind: type[Feed], request: str) -> Feed:
+        # Handlers need the link while the program exits, when no thread can be started any more.
+        self._link()
+        return kind(self, request)
+
+    def _soon(self, text: str, wait_ms: int) -> Reply:
+        return self._link().submit(Request(text, wait_ms / 1000 + self.reply_time))
+
+    def _ask(self, text: str) -> Any:
+        return take(self._soon(text, 0))
+
+    def _query(self, do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> Any:
+        """Sends a request that the agent may hold back until it has joined."""
+        timeout = milliseconds(self.timeout)
+        return take(self._soon(fields(do, raw, timeout_ms=timeout, **plain), timeout))
+
+    def _write(
+        self, text: str, changes: Sequence[tuple[str, str | None]], ttl: int | None = None
+    ) -> Any:
+        def remember(reply: Any) -> None:
+            if "error" not in reply or reply["error"]["code"] == "not_found":
+                self._remember(changes, ttl)
+
+        return take(self._link().submit(Request(text, self.reply_time, remember)))
+
+    def _remember(self, changes: Sequence[tuple[str, str | None]], ttl: int | None) -> None:
+        now = time.monotonic()
+        expires = math.inf if ttl is None else now + ttl / 1000
+        group = next(self._groups) if len(changes) > 1 else None
+        for key, value in changes:
+            # Each key moves to the end, which keeps a group together.
+            self._own.pop(key, None)
+            if value is not None:
+                self._own[key] = OwnKey(value, expires, group)
+        if len(self._own) > self._prune_at:
+            self._own = {key: own for key, own in self._own.items() if own.expires > now}
+            self._prune_at = max(2 * len(self._own), WAITING)
+
+    def _greet(self) -> Iterable[str]:
+        return [fields("resume"), *_in_parts("restore", self._own_entries())]
+
+    def _own_entries(self) -> Iterator[str]:
+        """The keys of this process. Those of a group are one item, so that no part splits them."""
+        now = time.monotonic()
+
+        def entry(key: str, own: OwnKey) -> str:
+            ttl = "" if own.expires == math.inf else f',"ttl_ms":{milliseconds(own.expires - now)}'
+            group = "" if own.group is None else f',"group":{own.group}'
+            return f'{{"key":{dumps(key)},"value":{own.value}{ttl}{group}}}'
+
+        alive = [(key, own) for key, own in self._own.items() if own.expires > now]
+        for group, keys in itertools.groupby(alive, lambda pair: pair[1].group):
+            entries = [entry(key, own) for key, own in keys]
+            yield from entries if group is None else [",".join(entries)]
 
 
-class Keeper(Feed):
-    """An idle connection, whose end tells that the agent restarts."""
+def close_inherited() -> None:
+    for inherited in list(not_for_children):
+        inherited.abandon()
 
-    def _reconnect(self) -> None:
-        self._agent.restore()
-        super()._reconnect()
+
+def _in_parts(do: str, entries: Iterable[str]) -> Iterator[str]:
+    part: list[str] = []
+    size = 0
+    for entry in entries:
+        if part and size + len(entry) > PART_BYTES:
+            yield fields(do, {"entries": f"[{','.join(part)}]"})
+            part = []
+            size = 0
+        part.append(entry)
+        size += len(entry)
+    if part:
+        yield fields(do, {"entries": f"[{','.join(part)}]"})
+
+
+def _unless_missing(ask: Callable[[], Any]) -> Any:
+    try:
+        return ask()
+    except Error as error:
+        if error.code not in ("not_found", "unknown_peer"):
+            raise

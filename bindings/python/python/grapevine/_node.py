@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import difflib
 import logging
 import math
 import os
@@ -12,16 +13,26 @@ import threading
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Callable, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from . import _agent, _native
-from ._streams import Call, Calls, Events, Pending, Waitable, Watch
-from ._streams import current_call, reply, suppress_end, take
-from ._types import Entry, Error, Member, dumps, log, member_of, milliseconds
+from ._options import CallOptions, SendOptions, Settings
+from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
+from ._streams import Events, Pending, Waitable, Watch
+from ._types import Answer, Encoder, Entry, Error, Member, Service
+from ._types import answer_of, dumps_with, log, member_of, milliseconds, service_of
+from ._waiting import Steps, run, run_async, suppress_end, take
 
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+Pattern = Union[str, Mapping[str, Any]]
+Message = Union[Mapping[str, Any], None]
 Opened = TypeVar("Opened", bound=Waitable)
 
 LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO}
+# Long waits are divided into steps of so many seconds, so that an abandoned one soon ends.
+WAIT_STEP = 5
 
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
@@ -31,19 +42,24 @@ _log: _native.Source | None = None
 class Node:
     """A member of the cluster. All threads may use it.
 
-    Settings are those of docs/SETTINGS.md, with `_` for `.`. A time is a number of seconds, or a
-    text like "500ms". A setting that can be repeated takes a list, and `set` a dict.
+    `Settings` lists the settings. A time is a number of seconds, or a text like "500ms". A setting
+    that can be repeated takes a list, and `set` a dict.
 
-    The node leaves the cluster at the end of a `with` block, and when the program ends normally.
+    `encoder` converts values that JSON can't express, like `default` of `json.dumps`. If there is
+    none or it raises `TypeError`, dates and times become ISO 8601 text, `UUID` and `Decimal` become
+    text, and `bytes` become Base64.
+
+    The node leaves the cluster at the end of `with` or `async with`, and on a normal exit.
     In a forked child it fails with the code "forked", and so does a new one: use `attach` there.
     """
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, *, encoder: Encoder | None = None, **settings: Unpack[Settings]) -> None:
         _forward_log()
-        self._start(_native.Member(list(_texts(settings))))
+        self._start(_native.Member(list(_texts(settings, dumps_with(encoder)))), encoder)
 
-    def _start(self, member: _native.Member | _agent.Agent) -> None:
+    def _start(self, member: _native.Member | _agent.Agent, encoder: Encoder | None) -> None:
         self._member = member
+        self._dumps = dumps_with(encoder)
         self._opened: weakref.WeakSet[Waitable] = weakref.WeakSet()
         _open.add(self)
         _leave_at_exit_of_worker()
@@ -70,7 +86,11 @@ class Node:
         After the timeout, it logs what happened at each seed and returns False. The node keeps
         trying.
         """
-        return _has_joined(self._member.wait_joined, timeout)
+        return run(_has_joined(self._member.wait_joined, timeout))
+
+    async def wait_joined_async(self, timeout: float | None = None) -> bool:
+        """`wait_joined` for asyncio."""
+        return await run_async(_has_joined(self._member.wait_joined, timeout))
 
     def join(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
         """Joins the cluster of these seeds, and returns like `wait_joined`.
@@ -78,6 +98,13 @@ class Node:
         A seed is "HOST" or "HOST:PORT", and is contacted only until the call returns, although a
         late answer still takes effect. If this node already has peers, the two clusters merge.
         """
+        return run(self._join(seeds, timeout))
+
+    async def join_async(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
+        """`join` for asyncio."""
+        return await run_async(self._join(seeds, timeout))
+
+    def _join(self, seeds: Sequence[str], timeout: float | None) -> Steps[bool]:
         if not seeds:
             raise ValueError("`seeds` is empty; to wait for the configured seeds, use wait_joined")
         return _has_joined(lambda step: self._member.join(_list(seeds), step), timeout)
@@ -106,7 +133,7 @@ class Node:
             with_values=dict(with_values or {}),
             without_self=without_self,
         )
-        return [member_of(form) for form in self._member.members(selected)]
+        return [member_of(form) for form in self._member.members(self._dumps(selected))]
 
     def owners(
         self,
@@ -130,14 +157,22 @@ class Node:
             with_values=dict(with_values or {}),
             without_self=without_self,
         )
-        return [member_of(form) for form in self._member.owners(key, count, selected, spread)]
+        owners = self._member.owners(key, count, self._dumps(selected), spread)
+        return [member_of(form) for form in owners]
 
     def ping(self, member: str, timeout: float = 2) -> float:
         """The round trip to the member with this name or address, in seconds.
 
         Sends a single datagram, and fails with the code "no_answer" after the timeout.
         """
-        answer = reply(self._member.ping(member, milliseconds(timeout)))
+        return run(self._ping(member, timeout))
+
+    async def ping_async(self, member: str, timeout: float = 2) -> float:
+        """`ping` for asyncio."""
+        return await run_async(self._ping(member, timeout))
+
+    def _ping(self, member: str, timeout: float) -> Steps[float]:
+        answer = yield self._member.ping(member, milliseconds(timeout))
         return float(answer["round_trip_ms"]) / 1000
 
     def subscribe(self, prefix: str = "") -> Events:
@@ -148,11 +183,12 @@ class Node:
 
     def set(self, key: str, value: Any, ttl: float | None = None) -> None:
         """Sets a key of this member, which expires after `ttl`."""
-        self._member.set(key, dumps(value), None if ttl is None else milliseconds(ttl))
+        self._member.set(key, self._dumps(value), None if ttl is None else milliseconds(ttl))
 
     def update(self, values: Mapping[str, Any], delete: Sequence[str] = ()) -> None:
         """Sets and deletes keys, 800 bytes in all: no member sees only some of the changes."""
-        changes = {**dict.fromkeys(_list(delete)), **{key: dumps(values[key]) for key in values}}
+        changes: dict[str, str | None] = dict.fromkeys(_list(delete))
+        changes.update((key, self._dumps(values[key])) for key in values)
         self._member.update(list(changes.items()))
 
     def get(self, key: str, member: str | None = None) -> Entry | None:
@@ -160,7 +196,7 @@ class Node:
         return self._member.get(key, member)
 
     def __setitem__(self, key: str, value: Any) -> None:
-        self._member.set(key, dumps(value), None)
+        self._member.set(key, self._dumps(value), None)
 
     def __getitem__(self, key: str) -> Any:
         entry = self._member.get(key, None)
@@ -191,70 +227,143 @@ class Node:
 
     def act(
         self,
-        pattern: str | Mapping[str, Any],
-        message: Mapping[str, Any] | None = None,
+        pattern: Pattern,
+        message: Message = None,
         timeout: float | None = None,
-        **options: Any,
+        **options: Unpack[CallOptions],
     ) -> Any:
         """Calls an action of any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`.
 
-        If both have a key, that of the pattern is used. `act_soon` describes the options.
+        If both have a key, that of the pattern is used. `timeout` defaults to the message's
+        "timeout$" in milliseconds, or to `service_timeout`. `CallOptions` describes the options.
         """
-        with self.act_soon(pattern, message, timeout, **options) as pending:
-            return pending.result()
+        return run(self._call("act", pattern, message, timeout, options)).get("result")
+
+    async def act_async(
+        self,
+        pattern: Pattern,
+        message: Message = None,
+        timeout: float | None = None,
+        **options: Unpack[CallOptions],
+    ) -> Any:
+        """`act` for asyncio. Canceling it drops the result, but the action may still run."""
+        reply = await run_async(self._call("act", pattern, message, timeout, options))
+        return reply.get("result")
 
     def act_soon(
         self,
-        pattern: str | Mapping[str, Any],
-        message: Mapping[str, Any] | None = None,
+        pattern: Pattern,
+        message: Message = None,
         timeout: float | None = None,
-        *,
-        idempotent: bool = False,
-        shard: str | int | None = None,
-        to: str | None = None,
-        custom: Mapping[str, Any] | None = None,
-        context: Call | None = None,
-        prior: bool = False,
+        **options: Unpack[CallOptions],
     ) -> Pending:
-        """Starts a call, for event loops. Each call takes a thread until it has ended.
+        """Starts a call like `act`, and returns at once. For `select` and for parallel calls."""
+        return Pending(self._start_call("act", pattern, message, timeout, options))
 
-        timeout: defaults to the message's "timeout$" in milliseconds, or to `service_timeout`.
-        idempotent: the action may run twice, so the call fails over even after it was sent.
-        shard: calls with the same one go to the same member.
-        to: the name or address of the only member that may get the call.
-        custom: data for `Call.custom` of this call, and of those that it leads to.
-        context: the call that this one helps to answer. In a handler of `serve`, its own.
-        prior: passes that call on to the next best action.
+    def act_all(
+        self,
+        pattern: Pattern,
+        message: Message = None,
+        timeout: float | None = None,
+        **options: Unpack[SendOptions],
+    ) -> list[Answer]:
+        """Calls every handler of an action, including each worker behind an agent.
+
+        Returns one answer per handler, by the timeout. It fails only if nobody offers the action
+        or the message is invalid. `SendOptions` describes the options.
         """
-        key = None if shard is None else str(shard)
-        options = _call_options(
-            timeout, context, idempotent=idempotent, shard=key, to=to, custom=custom, prior=prior
-        )
-        data = None if message is None else dumps(message)
-        return Pending(self._member.act(_pattern(pattern), data, options))
+        reply = run(self._call("act_all", pattern, message, timeout, options))
+        return [answer_of(form) for form in reply["answers"]]
+
+    async def act_all_async(
+        self,
+        pattern: Pattern,
+        message: Message = None,
+        timeout: float | None = None,
+        **options: Unpack[SendOptions],
+    ) -> list[Answer]:
+        """`act_all` for asyncio."""
+        reply = await run_async(self._call("act_all", pattern, message, timeout, options))
+        return [answer_of(form) for form in reply["answers"]]
 
     def tell_all(
         self,
-        pattern: str | Mapping[str, Any],
-        message: Mapping[str, Any] | None = None,
+        pattern: Pattern,
+        message: Message = None,
         timeout: float | None = None,
-        *,
-        custom: Mapping[str, Any] | None = None,
-        context: Call | None = None,
-        prior: bool = False,
+        **options: Unpack[SendOptions],
     ) -> int:
-        """Sends a message to every member that offers an action for it, and returns their number.
+        """Hands a message to every handler of an action, and returns their number.
 
-        It doesn't wait for results. `act_soon` describes the options.
+        It waits until each has accepted the message, but not for results. If only some do, it
+        fails with "incomplete", and `details` has the number "sent" and the list "failed".
         """
-        options = _call_options(timeout, context, custom=custom, prior=prior)
-        data = None if message is None else dumps(message)
-        return int(reply(self._member.tell_all(_pattern(pattern), data, options))["sent"])
+        return int(run(self._call("tell_all", pattern, message, timeout, options))["sent"])
 
-    def wait_for(self, pattern: str | Mapping[str, Any], timeout: float | None = None) -> bool:
+    async def tell_all_async(
+        self,
+        pattern: Pattern,
+        message: Message = None,
+        timeout: float | None = None,
+        **options: Unpack[SendOptions],
+    ) -> int:
+        """`tell_all` for asyncio."""
+        reply = await run_async(self._call("tell_all", pattern, message, timeout, options))
+        return int(reply["sent"])
+
+    def _call(self, *arguments: Any) -> Steps[Any]:
+        return (yield self._start_call(*arguments))
+
+    def _start_call(
+        self,
+        kind: str,
+        pattern: Pattern,
+        message: Message,
+        timeout: float | None,
+        options: Mapping[str, Any],
+    ) -> Any:
+        known = (CallOptions if kind == "act" else SendOptions).__annotations__
+        for name in options.keys() - known.keys():
+            raise TypeError(f"{kind}() has no option `{name}`; it has {', '.join(known)}")
+        chosen = {name: value for name, value in options.items() if value is not None}
+        if "shard" in chosen:
+            chosen["shard"] = str(chosen["shard"])
+        context = chosen.pop("context", None) or current_call.get()
+        parent = None
+        # Work that outlives its handler is on its own.
+        if context and not context._is_answered:
+            if context._calls in self._opened:
+                parent = context._ticket
+                context._calls._makes_calls = True
+            elif not chosen.get("detached"):
+                # Only the node that has the call knows its deadline.
+                timeout = min(context.time_left(), math.inf if timeout is None else timeout)
+        if timeout is not None:
+            chosen["timeout_ms"] = milliseconds(timeout)
+        data = None if message is None else self._dumps(message)
+        return self._member.call(kind, self._pattern(pattern), data, self._dumps(chosen), parent)
+
+    def _pattern(self, pattern: Pattern) -> str:
+        return pattern if isinstance(pattern, str) else self._dumps(pattern)
+
+    def wait_for(self, pattern: Pattern, timeout: float | None = None) -> bool:
         """Waits until a live member offers an action. Returns False after the timeout."""
-        text = _pattern(pattern)
-        return any(reply(self._member.wait_for(text, step))["found"] for step in _steps(timeout, 5))
+        return run(self._wait_for(pattern, timeout))
+
+    async def wait_for_async(self, pattern: Pattern, timeout: float | None = None) -> bool:
+        """`wait_for` for asyncio."""
+        return await run_async(self._wait_for(pattern, timeout))
+
+    def _wait_for(self, pattern: Pattern, timeout: float | None) -> Steps[bool]:
+        for step in _steps(timeout):
+            reply = yield self._member.wait_for(self._pattern(pattern), step)
+            if reply["found"]:
+                return True
+        return False
+
+    def services(self) -> list[Service]:
+        """The patterns that each live member offers, including this one."""
+        return [service_of(form) for form in self._member.services()]
 
     def offer(self, pattern: str) -> Calls:
         """Offers an action. Read its calls, and answer each of them.
@@ -262,17 +371,23 @@ class Node:
         Other members can call it if the node has the setting `listen`. If a pattern is offered
         several times, by one process or by all that are attached, the least busy one gets a call.
         """
-        return self._keep(Calls(self._member.offer(pattern)))
+        return self._keep(Calls(self._member.offer(pattern), self._dumps))
 
-    def serve(self, pattern: str, handler: Callable[[Call], Any], threads: int = 4) -> Calls:
-        """Offers an action, and answers its calls with the results of `handler`, on `threads`.
+    def serve(
+        self, pattern: str, handler: Callable[[Call], Any], threads: int = 4, *, tasks: int = 100
+    ) -> Calls:
+        """Offers an action, and answers its calls with the results of `handler`.
+
+        A plain function runs on one of `threads`. An `async def`, and any awaitable that a function
+        returns, runs on the event loop that called `serve`, or else on a dedicated one. Up to
+        `tasks` of those run at once, and each is canceled at the deadline of its call.
 
         The caller gets an `Error` that the handler raises, and "act_execute" for other exceptions.
         """
-        if threads < 1:
-            raise ValueError(f"`threads` must be 1 or more, and is {threads}")
+        if threads < 1 or tasks < 1:
+            raise ValueError(f"`threads` and `tasks` must be 1 or more, not {threads} and {tasks}")
         calls = self.offer(pattern)
-        calls._serve(handler, threads)
+        calls._serve(handler, threads, tasks)
         return calls
 
     # What is wrong
@@ -286,7 +401,7 @@ class Node:
         return self._member.health()[1]
 
     def stats(self) -> dict[str, Any]:
-        """The counters that docs/PROGRAM.md describes."""
+        """The counters that `grapevine stats` prints."""
         return dict(self._member.stats())
 
     def metrics(self) -> str:
@@ -302,34 +417,55 @@ class Node:
         anyway.
         An attached node only withdraws its own offers, and is closed. The agent stays a member.
         """
+        warn_if_blocking(self._offers())
+        run(self._leave(timeout))
+
+    async def leave_async(self, timeout: float = 5) -> None:
+        """`leave` for asyncio. The loop keeps running, so that async handlers can finish."""
+        await run_async(self._leave(timeout))
+
+    def _leave(self, timeout: float) -> Steps[None]:
         if isinstance(self._member, _native.Member):
-            reply(self._member.leave(milliseconds(timeout)))
-        else:
-            self._close(timeout)
+            yield self._member.leave(milliseconds(timeout))
+            return
+        end = time.monotonic() + timeout
+        try:
+            yield from drain(self._offers(), timeout)
+            while self._member.calls_under_way() and time.monotonic() < end:
+                yield DRAIN_STEP
+        finally:
+            self.close()
+
+    def _offers(self) -> list[Calls]:
+        return [calls for calls in list(self._opened) if isinstance(calls, Calls)]
 
     def close(self) -> None:
         """Stops the node, and closes its streams. Without `leave`, others report it as failed."""
-        self._close(0)
-
-    def _close(self, timeout: float) -> None:
-        end, opened = time.monotonic() + timeout, list(self._opened)
-        offers = [calls for calls in opened if isinstance(calls, Calls)]
-        for calls in offers:
-            with contextlib.suppress(Error):
-                calls._source.withdraw()
-        for calls in offers:
-            calls.close(end - time.monotonic())
+        for calls in self._offers():
+            calls._close_now()
         self._member.close()
-        for stream in opened:
-            stream.close()
+        for stream in list(self._opened):
+            stream._source.close()
         _open.discard(self)
 
     def __enter__(self) -> Node:
         return self
 
     def __exit__(self, *_: object) -> None:
-        try:
+        with self._closing():
             self.leave()
+
+    async def __aenter__(self) -> Node:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        with self._closing():
+            await self.leave_async()
+
+    @contextlib.contextmanager
+    def _closing(self) -> Iterator[None]:
+        try:
+            yield
         except Error as error:
             if error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
@@ -337,12 +473,18 @@ class Node:
             self.close()
 
 
-def attach(control: str | os.PathLike[str] | None = None, timeout: float = 10) -> Node:
+def attach(
+    control: str | os.PathLike[str] | None = None,
+    timeout: float = 10,
+    *,
+    encoder: Encoder | None = None,
+) -> Node:
     """Returns a node that stands for the agent of this host, so that processes share one member.
 
     `control` is the agent's socket. The default is $GRAPEVINE_CONTROL, or else the socket that the
     program would use. Each method waits up to `timeout` for an agent that starts or restarts, and
-    then fails with "no_agent".
+    then fails with "no_agent". A call never waits longer than its own timeout. `Node` describes
+    `encoder`.
 
     While the agent is joining, `find`, `find_key`, `owners`, `members` with a filter and `get` of
     another member wait up to `timeout` as well, and then fail with "not_joined". A call that needs
@@ -353,12 +495,18 @@ def attach(control: str | os.PathLike[str] | None = None, timeout: float = 10) -
     node, but not its parent's streams.
     """
     node = Node.__new__(Node)
-    node._start(_agent.Agent(control, timeout))
+    node._start(_agent.Agent(control, timeout), encoder)
     return node
 
 
-def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator[tuple[str, str]]:
+    forms = _native.settings()
     for name, value in settings.items():
+        form = forms.get(name.replace(".", "_").replace("-", "_"))
+        if form is None:
+            similar = difflib.get_close_matches(name, forms, 1)
+            advice = f"did you mean `{similar[0]}`?" if similar else "see help(grapevine.Settings)"
+            raise Error("config", f"unknown setting `{name}`; {advice}")
         if isinstance(value, Mapping):
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the start")
@@ -367,7 +515,7 @@ def _texts(settings: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
             else:
                 value = [f"{key}={it}" for key, it in value.items()]
         for item in value if isinstance(value, (list, tuple)) else [value]:
-            if isinstance(item, (int, float)) and _native.is_duration(name):
+            if isinstance(item, (int, float)) and form == "DURATION":
                 yield name, f"{milliseconds(item)}ms"
             elif item is not None:
                 yield name, str(item)
@@ -377,44 +525,35 @@ def _list(texts: Sequence[str]) -> list[str]:
     return [texts] if isinstance(texts, str) else list(texts)
 
 
-def _filter(zone: str | None, **conditions: Any) -> str:
-    """A member filter as JSON, without the conditions that select everything."""
+def _filter(zone: str | None, **conditions: Any) -> dict[str, Any]:
+    """A member filter, without the conditions that select everything."""
     given = {name: value for name, value in conditions.items() if value}
     if zone is not None:
         given["zone"] = zone
-    return dumps(given)
+    return given
 
 
-def _has_joined(start: Callable[[int], Any], timeout: float | None) -> bool:
+def _has_joined(start: Callable[[int], Any], timeout: float | None) -> Steps[bool]:
     """Waits for a join. `start` begins one step of the wait, and takes its milliseconds."""
-    for step in _steps(timeout, 3600):
+    problem = None
+    for step in _steps(timeout):
         try:
-            return reply(start(step)) is not None
+            yield start(step)
+            return True
         except Error as error:
             if error.code != "not_joined":
                 raise
-            log.warning("%s", error)
+            problem = error.text
+    log.warning("%s", problem)
     return False
 
 
-def _call_options(timeout: float | None, context: Call | None, **options: Any) -> str:
-    """The options of a call as JSON."""
-    context = context or current_call.get()
-    options["timeout_ms"] = None if timeout is None else milliseconds(timeout)
-    options["for_call"] = context and context.id
-    return dumps({name: value for name, value in options.items() if value is not None})
-
-
-def _pattern(pattern: str | Mapping[str, Any]) -> str:
-    return pattern if isinstance(pattern, str) else dumps(pattern)
-
-
-def _steps(timeout: float | None, longest: float) -> Iterator[int]:
-    """Divides a wait into milliseconds, so that the thread of an interrupted one ends."""
+def _steps(timeout: float | None) -> Iterator[int]:
+    """Divides a wait into steps, in milliseconds."""
     left = math.inf if timeout is None else timeout
-    while left > longest:
-        yield milliseconds(longest)
-        left -= longest
+    while left > WAIT_STEP:
+        yield milliseconds(WAIT_STEP)
+        left -= WAIT_STEP
     yield milliseconds(left)
 
 

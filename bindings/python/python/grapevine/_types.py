@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import base64
+import datetime
+import decimal
 import json
 import logging
 import math
-from typing import Any, NamedTuple
+import uuid
+from collections.abc import Mapping
+from typing import Any, Callable, NamedTuple
+
+Encoder = Callable[[Any], Any]
 
 log = logging.getLogger("grapevine")
-dumps = json.JSONEncoder(allow_nan=False, separators=(",", ":")).encode
 
 
 class Error(Exception):
@@ -57,7 +63,7 @@ class Member(NamedTuple):
 
 
 class Event(NamedTuple):
-    """`kind` is a word such as "update" or "peer_failed"; docs/PROGRAM.md lists them.
+    """`kind` is a word such as "update" or "peer_failed", as `grapevine events` prints it.
 
     `peer` and `name` are the address and the name of the member that the event is about.
     `number` is the version of a key, the count of "missed", or the seconds of "paused".
@@ -69,6 +75,38 @@ class Event(NamedTuple):
     value: Any
     number: float
     name: str | None
+
+
+class Service(NamedTuple):
+    """The patterns that are offered at `addr`. Only members have a `peer` and a `name`."""
+
+    peer: str | None
+    name: str | None
+    addr: str
+    patterns: list[str]
+    is_self: bool
+
+
+class Answer(NamedTuple):
+    """What one handler made of `act_all`: a `result`, unless there is an `error`."""
+
+    peer: str | None
+    name: str
+    result: Any
+    error: Error | None
+
+
+def error_of(form: Any) -> Error:
+    return Error(form["code"], form["message"], form.get("details"), form.get("not_run", False))
+
+
+def service_of(form: Any) -> Service:
+    return Service(form.get("peer"), form.get("name"), form["addr"], form["patterns"], form["self"])
+
+
+def answer_of(form: Any) -> Answer:
+    error = error_of(form["error"]) if "error" in form else None
+    return Answer(form.get("peer"), form["name"], form.get("result"), error)
 
 
 def entry_of(form: Any) -> Entry:
@@ -94,3 +132,33 @@ def milliseconds(seconds: float) -> int:
     if not seconds >= 0:
         raise ValueError(f"a time must be 0 or more seconds, and is {seconds}")
     return math.ceil(round(min(seconds, 1e15) * 1000, 6))
+
+
+def dumps_with(encoder: Encoder | None) -> Callable[[Any], str]:
+    """Returns a function that writes JSON, and asks `encoder` first about other types."""
+
+    def default(value: Any) -> Any:
+        if encoder:
+            try:
+                return encoder(value)
+            except TypeError:
+                pass
+        return _encode_common(value)
+
+    return json.JSONEncoder(allow_nan=False, separators=(",", ":"), default=default).encode
+
+
+def _encode_common(value: Any) -> Any:
+    if isinstance(value, (datetime.date, datetime.time)):
+        return value.isoformat()
+    if isinstance(value, (uuid.UUID, decimal.Decimal)):
+        return str(value)
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return base64.b64encode(value).decode()
+    if isinstance(value, Mapping):
+        return dict(value)
+    advice = "convert it, or pass an `encoder` to `Node` or `attach`"
+    raise TypeError(f"JSON cannot express a {type(value).__name__}; {advice}")
+
+
+dumps = dumps_with(None)

@@ -1,0 +1,91 @@
+"""The keyword arguments of `Node` and of calls, so that type checkers catch a misspelled one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypedDict, Union
+
+if TYPE_CHECKING:
+    from ._serving import Call
+
+# Seconds, or a text like "500ms".
+Duration = Union[float, str, None]
+File = Union[str, "os.PathLike[str]", None]
+Texts = Union[str, Sequence[str], None]
+
+
+class Settings(TypedDict, total=False):
+    """The settings of `Node`. `grapevine agent --help` describes them. None is the default."""
+
+    name: str | None
+    zone: str | None
+    bind: str | None
+    advertise: str | None
+    interface: str | None
+    seed: Texts
+    remember: File
+    cluster: str | None
+    key_file: File
+    set: Mapping[str, Any] | Texts
+    interval: Duration
+    batch_period: Duration
+    fanout: int | None
+    grace: Duration
+    max_datagram: int | None
+    rumor_bytes: int | None
+    detector_threshold: float | None
+    detector_tolerance: float | None
+    detector_isolation: float | None
+    limits_peers: int | None
+    limits_keys: int | None
+    limits_key_bytes: int | None
+    limits_value_bytes: int | None
+    limits_map_bytes: int | None
+    limits_total_bytes: int | None
+    limits_transfer_datagrams: int | None
+    limits_events: int | None
+    listen: str | None
+    service_advertise: str | None
+    listen_plain: str | None
+    pin: Texts
+    client: Mapping[str, str] | Texts
+    service_timeout: Duration
+    service_prefer_zone: bool | None
+    service_workers: int | None
+    service_queue: int | None
+    service_line_bytes: int | None
+    service_buffered_bytes: int | None
+    service_line_time: Duration
+    service_connections: int | None
+    service_connections_per_provider: int | None
+    service_connect_timeout: Duration
+
+
+class SendOptions(TypedDict, total=False):
+    """The options of `tell_all` and `act_all`.
+
+    custom: data for `Call.custom` of this call, and of those that it leads to.
+    context: the call that this one helps to answer. In a handler of `serve`, its own. The new call
+        gets its transaction, its custom data, and no more time than it has left.
+    detached: the call gets its full timeout, even if `context` has less time left.
+    prior: passes `context` on to the next best action.
+    """
+
+    custom: Mapping[str, Any] | None
+    context: Call | None
+    detached: bool
+    prior: bool
+
+
+class CallOptions(SendOptions, total=False):
+    """The options of `act`: those of `SendOptions`, and these.
+
+    idempotent: the action may run twice, so the call fails over even after it was sent.
+    shard: calls with the same one go to the same member.
+    to: the name or address of the only member that may get the call.
+    """
+
+    idempotent: bool
+    shard: str | int | None
+    to: str | None

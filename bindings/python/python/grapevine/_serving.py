@@ -1,0 +1,387 @@
+"""Incoming calls: reading them, running handlers on threads and event loops, and draining."""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import inspect
+import math
+import signal
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Sequence
+from typing import TYPE_CHECKING, Any, Callable
+
+from ._streams import Stream
+from ._types import Error, log, milliseconds
+from ._waiting import STEP, Steps, run, run_async, suppress_end
+
+if TYPE_CHECKING:
+    import asyncio
+
+# The time between two checks whether all calls are answered.
+DRAIN_STEP = 0.01
+# The most characters of an exception's text that its caller gets.
+MAX_TEXT = 4096
+
+# The call that a handler of `serve` answers. Tasks that the handler creates inherit it.
+current_call: contextvars.ContextVar[Call | None] = contextvars.ContextVar("call", default=None)
+
+
+class Call:
+    """A call of an action.
+
+    `deadline` is the `time.time()` at which its caller gives up, and `timeout` the time that was
+    left when it arrived. Only the first answer counts.
+    """
+
+    def __init__(self, calls: Calls, form: Any) -> None:
+        self._calls = calls
+        self._ticket = form.get("ticket", form["call"])
+        self._is_answered = False
+        self.id: int = form["call"]
+        self.message: dict[str, Any] = form["message"]
+        self.timeout: float = form["timeout_ms"] / 1000
+        self.deadline: float = form["deadline_ms"] / 1000
+        self.custom: dict[str, Any] = form.get("custom", {})
+        self.transaction: str = form["transaction"]
+
+    def time_left(self) -> float:
+        """The seconds until the deadline, or 0 once it has passed."""
+        return max(self.deadline - time.time(), 0)
+
+    def answer(self, result: dict[str, Any] | list[Any] | None) -> None:
+        """Sends the result. It is dropped if the caller has given up."""
+        text = self._calls._dumps(result)
+        if text[0] not in "{[n":
+            raise TypeError(f"a result is a dict, a list or None, not {type(result).__name__}")
+        self._send(self._calls._source.answer, text)
+
+    def refuse(self, code: str, text: str, details: Any = None, not_run: bool = False) -> None:
+        """Answers with an error. With `not_run`, the call fails over to another provider."""
+        encoded = self._calls._dumps(details)
+        refuse = self._calls._source.refuse
+        self._send(refuse, _printable(code), _printable(text), encoded, bool(not_run))
+
+    def _send(self, send: Callable[..., None], *answer: Any) -> None:
+        if self._is_answered:
+            return
+        # This comes first, so that no call made from now on names one that has ended.
+        self._is_answered = True
+        try:
+            with suppress_end():
+                send(self._ticket, *answer)
+        except BaseException:
+            self._is_answered = False
+            raise
+
+    def _refuse_if_late(self) -> bool:
+        is_late = self.time_left() == 0
+        if is_late:
+            text = "the deadline passed before a handler was free"
+            self.refuse("action_timeout", text, not_run=True)
+        return is_late
+
+    def _fail(self, error: BaseException) -> None:
+        """Answers with whatever a handler has raised."""
+        # Nothing about the exception can be trusted, down to its attributes.
+        if isinstance(error, Error):
+            # `not_run` of a call that the handler has made does not mean that the handler has not.
+            with contextlib.suppress(BaseException):
+                return self.refuse(error.code, error.text, error.details)
+            with contextlib.suppress(BaseException):
+                self.refuse(error.code, error.text)
+                return log.warning("the details of the error %s are not JSON", error.code)
+        with contextlib.suppress(BaseException):
+            log.error("the handler of a call has failed", exc_info=error)
+        with contextlib.suppress(Error):
+            self.refuse("act_execute", f"{type(error).__name__}: {_printable(error)}")
+
+
+class Calls(Stream[Call]):
+    """The calls of an action that this program offers. Calls past their deadline are skipped."""
+
+    def __init__(self, source: Any, dumps: Callable[[Any], str]) -> None:
+        super().__init__(source)
+        self._dumps = dumps
+        self._tasks: Tasks | None = None
+        self._makes_calls = False
+
+    def next(self, timeout: float | None = 0) -> Call | None:
+        end = math.inf if timeout is None else time.monotonic() + timeout
+        while (call := super().next(end - time.monotonic())) and call._refuse_if_late():
+            pass
+        return call
+
+    async def __aiter__(self) -> AsyncIterator[Call]:
+        async for call in super().__aiter__():
+            if not call._refuse_if_late():
+                yield call
+
+    def withdraw(self) -> int:
+        """Takes no further calls, and returns the number of those that still need an answer.
+
+        A program with a single thread answers them before it closes the offer:
+
+            while calls.withdraw():
+                if call := calls.next(0.1):
+                    call.answer(...)
+        """
+        return run(self._withdraw(0))
+
+    def close(self, timeout: float = 5) -> None:
+        """Withdraws the offer, and waits up to `timeout` for the answers to what has arrived."""
+        warn_if_blocking([self])
+        run(self._close(timeout))
+
+    async def close_async(self, timeout: float = 5) -> None:
+        """`close` for asyncio. The loop keeps running, so that async handlers can finish."""
+        await run_async(self._close(timeout))
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close_async()
+
+    def _convert(self, form: Any) -> Call:
+        return Call(self, form)
+
+    def _withdraw(self, timeout: float) -> Steps[int]:
+        at_agent = 0
+        with contextlib.suppress(Error):
+            if reply := self._source.withdraw(milliseconds(max(timeout, 0))):
+                at_agent = (yield reply)["waiting"]
+        return max(at_agent, self._waiting())
+
+    def _waiting(self) -> int:
+        with contextlib.suppress(Error):
+            return int(self._source.waiting())
+        return 0
+
+    def _is_own_handler(self) -> bool:
+        call = current_call.get()
+        return call is not None and call._calls is self and not call._is_answered
+
+    def _close(self, timeout: float) -> Steps[None]:
+        try:
+            if timeout > 0:
+                yield from drain([self], timeout)
+        finally:
+            self._close_now()
+
+    def _close_now(self) -> None:
+        with contextlib.suppress(Error):
+            self._source.withdraw(0)
+        self._source.close()
+        if self._tasks:
+            self._tasks.close()
+
+    def _serve(self, handler: Callable[[Call], Any], threads: int, tasks: int) -> None:
+        is_async = inspect.iscoroutinefunction(handler)
+        self._tasks = Tasks(self, tasks, is_async)
+        # For an `async def`, a thread only hands the calls to the loop.
+        for _ in range(1 if is_async else threads):
+            _start(self._answer_all, handler, self._tasks)
+
+    def _answer_all(self, handler: Callable[[Call], Any], tasks: Tasks) -> None:
+        # Under gevent this goes on in a forked child, where the source fails.
+        with contextlib.suppress(Error):
+            for call in self:
+                # A context per call, so that a handler's variables don't reach the next one.
+                contextvars.Context().run(_answer, call, handler, tasks)
+        tasks.close()
+
+
+class Tasks:
+    """Runs the awaitables of one handler on an event loop."""
+
+    def __init__(self, calls: Calls, limit: int, is_async: bool) -> None:
+        self.loop = _running_loop()
+        self._calls = calls
+        # Calling an `async def` runs none of its code. Another handler has run once it returns.
+        self._is_async = is_async
+        self._slots = threading.Semaphore(limit)
+        self._running: set[asyncio.Task[None]] = set()
+        self._starting = threading.Lock()
+        self._closing: asyncio.Future[None] | None = None
+        self._is_closed = False
+        if is_async:
+            self._get_loop()
+
+    def start(self, call: Call, awaitable: Awaitable[Any]) -> None:
+        """Waits until fewer tasks than the limit are running, and then starts one."""
+        while not self._slots.acquire(timeout=STEP):
+            if self._is_closed:
+                return self._drop(call, awaitable)
+        try:
+            self._get_loop().call_soon_threadsafe(self._begin, call, awaitable)
+        except RuntimeError:
+            self._slots.release()
+            self._drop(call, awaitable)
+            if not self._is_closed:
+                log.warning("an action is withdrawn, because the loop of its handler was closed")
+                self._calls._close_now()
+
+    def close(self) -> None:
+        """Cancels the handlers that still run, and ends a dedicated loop."""
+        self._is_closed = True
+        if self.loop:
+            with contextlib.suppress(RuntimeError):
+                self.loop.call_soon_threadsafe(self._cancel_all)
+
+    def _get_loop(self) -> asyncio.AbstractEventLoop:
+        import asyncio
+
+        with self._starting:
+            if not self.loop:
+                if self._is_closed:
+                    raise RuntimeError("the offer was closed")
+                self.loop = asyncio.new_event_loop()
+                self._closing = self.loop.create_future()
+                _start(_run_dedicated, self.loop, self._closing)
+            return self.loop
+
+    def _cancel_all(self) -> None:
+        for task in self._running:
+            task.cancel()
+        if self._closing and not self._closing.done():
+            self._closing.set_result(None)
+
+    def _drop(self, call: Call, awaitable: Awaitable[Any]) -> None:
+        """Answers a call whose awaitable will never run."""
+        if inspect.iscoroutine(awaitable):
+            awaitable.close()
+        code = "withdrawn" if call.time_left() else "action_timeout"
+        with contextlib.suppress(Error):
+            call.refuse(code, "the event loop did not start the handler", None, self._is_async)
+
+    def _begin(self, call: Call, awaitable: Awaitable[Any]) -> None:
+        import asyncio
+
+        is_expired = False
+
+        def finish(task: asyncio.Task[None]) -> None:
+            timer.cancel()
+            self._running.discard(task)
+            self._slots.release()
+            if not call._is_answered:
+                self._drop(call, awaitable)
+
+        def expire() -> None:
+            nonlocal is_expired
+            is_expired = True
+            task.cancel()
+
+        async def answer() -> None:
+            if self._is_closed or (self._is_async and call.time_left() == 0):
+                return
+            try:
+                call.answer(await awaitable)
+            except BaseException as error:
+                if is_expired and isinstance(error, asyncio.CancelledError):
+                    call._fail(Error("action_timeout", "the handler was canceled at its deadline"))
+                else:
+                    call._fail(error)
+                if _may_be_ctrl_c(error):
+                    raise
+
+        loop = asyncio.get_running_loop()
+        task = loop.create_task(answer())
+        timer = loop.call_later(call.time_left(), expire)
+        self._running.add(task)
+        task.add_done_callback(finish)
+
+
+def drain(offers: Sequence[Calls], timeout: float) -> Steps[None]:
+    """Withdraws offers, and waits until the calls that they have accepted are answered.
+
+    A handler may need another action of this process to finish. So offers that make calls go
+    first, then those that are busy, and the idle ones last.
+    """
+    start = time.monotonic()
+    callers = [calls for calls in offers if calls._makes_calls]
+    busy = [calls for calls in offers if calls._makes_calls or calls._waiting()]
+    for group in callers, busy:
+        if len(group) < len(offers):
+            # A handler that hangs must leave some time for the others.
+            yield from _drain_until(group, start + timeout * 0.75)
+    if left := (yield from _drain_until(offers, start + timeout)):
+        log.warning("%d calls have no answer after %g s; allow more time to leave", left, timeout)
+
+
+def warn_if_blocking(offers: Sequence[Calls]) -> None:
+    loop = _running_loop()
+    for calls in offers:
+        tasks = calls._tasks
+        if tasks and tasks.loop is loop and tasks._running:
+            advice = "use `async with`, `leave_async` or `close_async`"
+            log.warning("async handlers cannot finish while their loop is blocked; %s", advice)
+
+
+def _drain_until(offers: Sequence[Calls], end: float) -> Steps[int]:
+    """Returns the number of calls that are left."""
+    for calls in offers:
+        with contextlib.suppress(Error):
+            calls._source.withdraw(0)
+    left = 0
+    for calls in offers:
+        # A handler that closes its own offer can't wait for itself.
+        own = 1 if calls._is_own_handler() else 0
+        yield from calls._withdraw(0 if own else end - time.monotonic())
+        while calls._waiting() > own and time.monotonic() < end:
+            yield DRAIN_STEP
+        left += max(calls._waiting() - own, 0)
+    return left
+
+
+def _answer(call: Call, handler: Callable[[Call], Any], tasks: Tasks) -> None:
+    current_call.set(call)
+    try:
+        result = handler(call)
+        if inspect.isawaitable(result):
+            tasks.start(call, result)
+        else:
+            call.answer(result)
+    except BaseException as error:
+        call._fail(error)
+
+
+def _run_dedicated(loop: asyncio.AbstractEventLoop, closing: asyncio.Future[None]) -> None:
+    import asyncio
+
+    while not closing.done():
+        # These two pass through the loop, even from a task that a handler has left behind.
+        with contextlib.suppress(SystemExit, KeyboardInterrupt, RuntimeError):
+            loop.run_until_complete(closing)
+    with contextlib.closing(loop):
+        if left := asyncio.all_tasks(loop):
+            for task in left:
+                task.cancel()
+            loop.run_until_complete(asyncio.wait(left, timeout=STEP))
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    # Importing asyncio takes a while, and a program without it has no loop.
+    if "asyncio" in sys.modules:
+        import asyncio
+
+        with contextlib.suppress(RuntimeError):
+            return asyncio.get_running_loop()
+    return None
+
+
+def _may_be_ctrl_c(error: BaseException) -> bool:
+    """Whether the exception may come from a signal that happened to interrupt a handler."""
+    is_main_thread = threading.current_thread() is threading.main_thread()
+    raises_on_signal = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    return isinstance(error, KeyboardInterrupt) and is_main_thread and raises_on_signal
+
+
+def _printable(value: object) -> str:
+    try:
+        return str(value)[:MAX_TEXT].encode(errors="backslashreplace").decode()
+    except BaseException:
+        return "(its text cannot be shown)"
+
+
+def _start(work: Callable[..., None], *arguments: Any) -> None:
+    threading.Thread(target=work, args=arguments, name="grapevine", daemon=True).start()

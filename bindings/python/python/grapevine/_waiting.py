@@ -1,0 +1,176 @@
+"""How a program waits, on a thread or in an event loop.
+
+A *source* has `take`, which never blocks, `fileno` and `close`. Threads wait for it with
+`select.poll`, which releases the GIL, ends on a signal, has no limit on descriptors, and is
+replaced by gevent.
+
+An operation that waits is written once, as a generator of `Steps`. It yields a source to get its
+only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import select
+import socket
+import threading
+import time
+from collections.abc import Generator, Iterator
+from typing import Any, Callable, TypeVar
+
+from ._types import Error
+
+Result = TypeVar("Result")
+Steps = Generator[Any, Any, Result]
+
+# The longest time until a waiting thread notices that another one has closed its source.
+STEP = 1.0
+ENDED = ("stopped", "closed")
+
+
+class Reply:
+    """A source with one item from another thread. It needs no descriptor unless asked for one."""
+
+    def __init__(self) -> None:
+        # Only the first outcome counts. Appending to a list needs no lock.
+        self._outcomes: list[Any] = []
+        self._listeners: list[Callable[[], object]] = []
+        self._reader: socket.socket | None = None
+
+    def finish(self, outcome: Any) -> None:
+        self._outcomes.append(outcome)
+        for listener in self._listeners.copy():
+            listener()
+
+    def abandon(self, error: Error) -> None:
+        """Ends it in a forked child, where the threads that listened are gone."""
+        self._listeners = []
+        self._outcomes.append(error)
+
+    def listen(self, listener: Callable[[], object]) -> None:
+        """Calls `listener` at least once, as soon as there is an outcome."""
+        self._listeners.append(listener)
+        if self._outcomes:
+            listener()
+
+    @contextlib.contextmanager
+    def listening(self, listener: Callable[[], object]) -> Iterator[None]:
+        self.listen(listener)
+        try:
+            yield
+        finally:
+            with contextlib.suppress(ValueError):
+                self._listeners.remove(listener)
+
+    def take(self) -> Any:
+        if self._outcomes and isinstance(self._outcomes[0], Error):
+            raise self._outcomes[0]
+        return self._outcomes[0] if self._outcomes else None
+
+    def fileno(self) -> int:
+        if not self._reader:
+            self._reader, writer = socket.socketpair()
+            self.listen(writer.close)
+        return self._reader.fileno()
+
+    def close(self) -> None:
+        if self._reader:
+            self._reader.close()
+
+
+def take(source: Any, timeout: float | None = None) -> Any:
+    """Returns the next item of a source, or None after the timeout."""
+    end = math.inf if timeout is None else time.monotonic() + timeout
+    while (item := source.take()) is None and (left := end - time.monotonic()) > 0:
+        if isinstance(source, Reply):
+            done = threading.Event()
+            with source.listening(done.set):
+                done.wait(min(left, STEP))
+        else:
+            poll = select.poll()
+            poll.register(source.fileno(), select.POLLIN)
+            poll.poll(math.ceil(min(left, STEP) * 1000))
+    return item
+
+
+async def take_async(source: Any) -> Any:
+    import asyncio
+
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+
+    def wake() -> None:
+        with contextlib.suppress(RuntimeError):  # the loop was closed
+            loop.call_soon_threadsafe(ready.set)
+
+    while (item := source.take()) is None:
+        with contextlib.ExitStack() as waiting:
+            if isinstance(source, Reply):
+                waiting.enter_context(source.listening(wake))
+            else:
+                descriptor = source.fileno()
+                loop.add_reader(descriptor, ready.set)
+                waiting.callback(loop.remove_reader, descriptor)
+                waiting.callback(loop.call_later(STEP, ready.set).cancel)
+            await ready.wait()
+        ready.clear()
+    return item
+
+
+def run(steps: Steps[Result]) -> Result:
+    with contextlib.closing(steps):
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    item = _wait(step)
+                except Error as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(item)
+        except StopIteration as end:
+            result: Result = end.value
+            return result
+
+
+async def run_async(steps: Steps[Result]) -> Result:
+    with contextlib.closing(steps):
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    item = await _wait_async(step)
+                except Error as error:
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(item)
+        except StopIteration as end:
+            result: Result = end.value
+            return result
+
+
+@contextlib.contextmanager
+def suppress_end() -> Iterator[None]:
+    try:
+        yield
+    except Error as error:
+        if error.code not in ENDED:
+            raise
+
+
+def _wait(step: Any) -> Any:
+    if isinstance(step, float):
+        time.sleep(step)
+        return None
+    with contextlib.closing(step):
+        return take(step)
+
+
+async def _wait_async(step: Any) -> Any:
+    import asyncio
+
+    if isinstance(step, float):
+        return await asyncio.sleep(step)
+    with contextlib.closing(step):
+        return await take_async(step)
