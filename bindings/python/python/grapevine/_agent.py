@@ -86,7 +86,10 @@ class Feed:
     def __init__(self, agent: Agent, request: str) -> None:
         self._request = request
         self._items: collections.deque[Any] = collections.deque()
-        self._changed = threading.Condition()
+        self._create_locks()
+        # Whether the descriptor is in use, and whether it is readable.
+        self._is_polled = False
+        self._is_readable = False
         self._ended: str | None = None
         self._is_confirmed = False
         self._reader, self._writer = socket.socketpair()
@@ -101,7 +104,14 @@ class Feed:
     def fileno(self) -> int:
         with self._changed:
             self._check()
+            self._is_polled = True
+            self._update_descriptor()
             return self._reader.fileno()
+
+    def wait(self, timeout: float) -> None:
+        with self._arrived:
+            if not self._items and not self._ended:
+                self._arrived.wait(timeout)
 
     def take(self) -> Any:
         with self._changed:
@@ -109,8 +119,7 @@ class Feed:
             if not self._items:
                 return None
             item = self._items.popleft()
-            if not self._items:
-                self._reader.recv(1)
+            self._update_descriptor()
             self._changed.notify_all()
             return item
 
@@ -119,8 +128,13 @@ class Feed:
         self._close_queue("closed")
 
     def abandon(self) -> None:
-        self._changed = threading.Condition()
+        self._create_locks()
         self._close_queue("forked")
+
+    def _create_locks(self) -> None:
+        lock = threading.RLock()
+        self._changed = threading.Condition(lock)
+        self._arrived = threading.Condition(lock)
 
     def _confirm(self, _reply: Any) -> None:
         self._is_confirmed = True
@@ -140,8 +154,16 @@ class Feed:
             self._changed.wait_for(lambda: self._ended or len(self._items) < WAITING)
             if not self._ended:
                 self._items.append(item)
-                if len(self._items) == 1:
-                    self._writer.send(b"1")
+                self._update_descriptor()
+                self._arrived.notify()
+
+    def _update_descriptor(self) -> None:
+        if self._is_polled and self._is_readable != bool(self._items):
+            self._is_readable = not self._is_readable
+            if self._is_readable:
+                self._writer.send(b"1")
+            else:
+                self._reader.recv(1)
 
     def _check(self) -> None:
         if self._ended:
@@ -152,6 +174,7 @@ class Feed:
             self._ended = self._ended or code
             self._writer.close()
             self._reader.close()
+            self._arrived.notify_all()
             self._changed.notify_all()
 
 
@@ -242,10 +265,9 @@ class CallFeed(Feed):
         now = time.time()
         self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
         with self._changed:
-            # The last one stays, so that the descriptor stays right.
-            for call in list(self._items)[:-1]:
-                if call["ticket"].deadline <= now:
-                    self._items.remove(call)
+            self._items = collections.deque(it for it in self._items if it["ticket"].deadline > now)
+            if not self._ended:
+                self._update_descriptor()
 
     def _reply(self, call: Ticket, text: str) -> None:
         def send() -> None:

@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from typing import Any, Callable
 
 from ._types import Error, dumps, error_of, log
-from ._waiting import STEP, Reply
+from ._waiting import STEP, Reply, start_thread
 
 # The time between two attempts to connect.
 RETRY = 0.05
@@ -135,9 +135,8 @@ class Link:
         self._woken, self._waker = socket.socketpair()
         self._woken.setblocking(False)
         self._waker.setblocking(False)
-        self._thread = threading.Thread(target=self._run, name="grapevine", daemon=True)
         not_for_children.add(self)
-        self._thread.start()
+        self._thread = start_thread(self._run)
 
     def submit(self, request: Request) -> Request:
         if len(self._requests) + len(self._submitted) >= MAX_REQUESTS:

@@ -9,7 +9,6 @@ import logging
 import math
 import os
 import sys
-import threading
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +20,7 @@ from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_bloc
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Encoder, Entry, Error, Member, Service
 from ._types import answer_of, dumps_with, log, member_of, milliseconds, service_of
-from ._waiting import Steps, run, run_async, suppress_end, take
+from ._waiting import Steps, run, run_async, start_thread, suppress_end, take
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -562,7 +561,7 @@ def _forward_log() -> None:
     global _log
     if _log is None:
         _log = _native.take_log(log.isEnabledFor(logging.DEBUG))
-        threading.Thread(target=_write_log, args=[None], name="grapevine", daemon=True).start()
+        start_thread(_write_log, None)
 
 
 def _write_log(timeout: float | None) -> None:

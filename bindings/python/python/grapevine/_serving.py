@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable
 
 from ._streams import Stream
 from ._types import Error, log, milliseconds
-from ._waiting import STEP, Steps, run, run_async, suppress_end
+from ._waiting import STEP, Steps, run, run_async, start_thread, suppress_end
 
 if TYPE_CHECKING:
     import asyncio
@@ -180,7 +180,7 @@ class Calls(Stream[Call]):
         self._tasks = Tasks(self, tasks, is_async)
         # For an `async def`, a thread only hands the calls to the loop.
         for _ in range(1 if is_async else threads):
-            _start(self._answer_all, handler, self._tasks)
+            start_thread(self._answer_all, handler, self._tasks)
 
     def _answer_all(self, handler: Callable[[Call], Any], tasks: Tasks) -> None:
         # Under gevent this goes on in a forked child, where the source fails.
@@ -237,7 +237,7 @@ class Tasks:
                     raise RuntimeError("the offer was closed")
                 self.loop = asyncio.new_event_loop()
                 self._closing = self.loop.create_future()
-                _start(_run_dedicated, self.loop, self._closing)
+                start_thread(_run_dedicated, self.loop, self._closing)
             return self.loop
 
     def _cancel_all(self) -> None:
@@ -381,7 +381,3 @@ def _printable(value: object) -> str:
         return str(value)[:MAX_TEXT].encode(errors="backslashreplace").decode()
     except BaseException:
         return "(its text cannot be shown)"
-
-
-def _start(work: Callable[..., None], *arguments: Any) -> None:
-    threading.Thread(target=work, args=arguments, name="grapevine", daemon=True).start()

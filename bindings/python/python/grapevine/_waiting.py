@@ -2,7 +2,7 @@
 
 A *source* has `take`, which never blocks, `fileno` and `close`. Threads wait for it with
 `select.poll`, which releases the GIL, ends on a signal, has no limit on descriptors, and is
-replaced by gevent.
+replaced by gevent. A source that Python itself fills has a cheaper `wait` instead.
 
 An operation that waits is written once, as a generator of `Steps`. It yields a source to get its
 only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import select
 import socket
 import threading
@@ -63,6 +64,18 @@ class Reply:
             with contextlib.suppress(ValueError):
                 self._listeners.remove(listener)
 
+    def wait(self, timeout: float) -> None:
+        # A plain lock is the cheapest way to wake a thread.
+        done = threading.Lock()
+        done.acquire()
+
+        def wake() -> None:
+            with contextlib.suppress(RuntimeError):  # it was released already
+                done.release()
+
+        with self.listening(wake):
+            done.acquire(timeout=timeout)
+
     def take(self) -> Any:
         if self._outcomes and isinstance(self._outcomes[0], Error):
             raise self._outcomes[0]
@@ -83,10 +96,8 @@ def take(source: Any, timeout: float | None = None) -> Any:
     """Returns the next item of a source, or None after the timeout."""
     end = math.inf if timeout is None else time.monotonic() + timeout
     while (item := source.take()) is None and (left := end - time.monotonic()) > 0:
-        if isinstance(source, Reply):
-            done = threading.Event()
-            with source.listening(done.set):
-                done.wait(min(left, STEP))
+        if wait := getattr(source, "wait", None):
+            wait(min(left, STEP))
         else:
             poll = select.poll()
             poll.register(source.fileno(), select.POLLIN)
@@ -157,6 +168,19 @@ def suppress_end() -> Iterator[None]:
     except Error as error:
         if error.code not in ENDED:
             raise
+
+
+def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread:
+    def main() -> None:
+        process = os.getpid()
+        work(*arguments)
+        # Under gevent a thread goes on in a forked child, where ending it prints a KeyError.
+        if os.getpid() != process:
+            threading.Event().wait()
+
+    thread = threading.Thread(target=main, name="grapevine", daemon=True)
+    thread.start()
+    return thread
 
 
 def _wait(step: Any) -> Any:
