@@ -128,7 +128,7 @@ class Driver:
         for call in round.calls:
             if start + call.at > time.time():
                 await asyncio.sleep(start + call.at - time.time())
-            if call.caller not in self.away and call.behavior != "exit":
+            if call.caller not in self.away:
                 accounts[call.id] = self.issue(call)
         return accounts
 
@@ -152,7 +152,9 @@ class Driver:
                 await asyncio.sleep(DRAIN_SECONDS / 2)
             self.away.add(unit.name)
             if kind == "exit":
-                self.issue(next(call for call in round.calls if call.behavior == "exit"))
+                # The round's other mischief may have filled the queue of `work`.
+                caller = "c" if unit.name == "rust" else "rust"
+                self.issue(Call(caller, "canary", unit.name, "exit"))
                 await until(unit.has_ended, 4)
             elif kind == "term":
                 await self.expect_clean_exit(unit)

@@ -59,7 +59,7 @@ CYCLE = len(SIGNALS) + len(OUTLIERS) + 1
 
 
 def patterns(name):
-    """Returns what a worker offers. Mischief goes to `work`, and never to `canary`."""
+    """Returns what a worker offers. No handler of `canary` throws or hangs."""
     half = WORKERS[name].half
     offers = [("outlier", pool) for pool in (half, "agent-east") if name in POOLS[pool]]
     offers += [("all", half), ("work", half), ("canary", half), ("canary", name), ("work", name)]
@@ -224,9 +224,6 @@ class Plan:
         round.unit = self.draw(round.signal, unspared or units)
         round.signal_at = self.random.uniform(0.7, 1.5)
         round.stop_seconds = self.random.uniform(1, 4)
-        if round.signal == "exit":
-            call = Call(self.caller(round.unit), "work", round.unit, "exit", at=round.signal_at)
-            round.calls.append(call)
         # Make sure that the signal finds calls of every kind under way.
         for worker in WORKERS.values():
             if round.unit not in (worker.name, worker.agent):

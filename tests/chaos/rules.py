@@ -11,7 +11,9 @@ SLACK = 0.75
 TELL_SECONDS = 20
 EXAMPLES = 2
 NO_ANSWER = ("action_timeout", "connection_lost")
-FAILING = ("fail", "refuse", "throw", "oversized", "unencodable")
+FAILING = ("fail", "refuse", "throw", "unencodable")
+# The limit for results doesn't apply within a process.
+MAY_FAIL = (*FAILING, "oversized", "fail-on")
 
 
 class Report:
@@ -135,9 +137,8 @@ class Audit:
                 return
         if code == "connection_lost" and self.end + self.slack < self.deadline:
             self.fail(rule, self.provider(), "the connection was lost, but nobody was killed")
-        elif is_in_time and code and (code in NO_ANSWER or self.call.behavior not in FAILING):
-            if self.call.behavior != "fail-on":
-                self.fail(rule, self.provider(), f"the handler answered, but the caller got {code}")
+        elif is_in_time and code and (code in NO_ANSWER or self.call.behavior not in MAY_FAIL):
+            self.fail(rule, self.provider(), f"the handler answered, but the caller got {code}")
 
     def canary_succeeds(self):
         is_canary = self.call.action == "canary" and not self.account.is_probe
