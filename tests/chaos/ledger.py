@@ -63,7 +63,7 @@ class Ledger:
         self.ready = set()
         self.strays = []
         self.outages = collections.deque(maxlen=100)
-        # When the driver woke up late, and by how much. The workers were probably starved, too.
+        # When the machine was overloaded, and how much time that has cost a worker.
         self.stalls = collections.deque(maxlen=2000)
 
     def open(self, call, parent=None, is_probe=False):

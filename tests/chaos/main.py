@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import os
 import random
 import shutil
 import signal
@@ -101,9 +102,11 @@ class Driver:
         while True:
             before = time.time()
             await asyncio.sleep(TICK)
-            delay = time.time() - before - TICK
-            if delay > 0.05:
-                self.ledger.stalls.append((time.time(), delay))
+            elapsed = time.time() - before
+            lost = elapsed - TICK if elapsed > 4 * TICK else elapsed * overload()
+            if lost:
+                self.ledger.stalls.append((time.time(), lost))
+            self.report.coverage["seconds"].update(total=elapsed, stalled=lost)
             self.ledger.read()
 
     async def play(self, round):
@@ -116,6 +119,7 @@ class Driver:
         if round.agent:
             tasks.append(self.abuse(round))
         accounts, *_ = await asyncio.gather(*tasks)
+        await self.make_bulk_calls(round.bulk_calls)
         await self.repair()
         if round.outlier_calls:
             check_ejection([accounts[call.id] for call in round.outlier_calls], self.report)
@@ -131,6 +135,14 @@ class Driver:
             if call.caller not in self.away:
                 accounts[call.id] = self.issue(call)
         return accounts
+
+    async def make_bulk_calls(self, calls):
+        if calls:
+            # Let the short deadlines of the previous round pass.
+            await asyncio.sleep(1)
+        for call in calls:
+            account = self.issue(call)
+            await until(lambda: account.first("ended"), PATIENCE)
 
     def issue(self, call, is_probe=False):
         account = self.ledger.open(call, is_probe=is_probe)
@@ -270,6 +282,12 @@ class Driver:
         for title, kinds in expected.items():
             for kind in kinds - set(self.report.coverage[title]):
                 self.report.fail("coverage", kind, f"it is missing from `{title}`")
+
+
+def overload():
+    """Returns the share of time that a thread loses now, compared to two threads on each core."""
+    runnable = int(Path("/proc/loadavg").read_text().split()[3].split("/")[0])
+    return max(0, 1 - 2 * os.cpu_count() / max(1, runnable))
 
 
 def pairs_with(workers):

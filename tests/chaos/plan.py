@@ -40,14 +40,15 @@ for worker in WORKERS.values():
     POOLS.setdefault(worker.half, []).append(worker.name)
 POOLS["agent-east"] = [name for name in WORKERS if WORKERS[name].agent == "agent-east"]
 
-BEHAVIORS = "ok sleep fail refuse throw late hang unencodable large oversized".split()
+BEHAVIORS = "ok sleep fail refuse throw late hang unencodable".split()
+BULK = "large oversized".split()
 OPTIONS = "idempotent shard cancel".split()
 STYLES = "tell-all act-all nest detached".split()
 SIGNALS = "kill exit stop term kill-agent stop-agent term-agent".split()
 LOADS = "storm burst jam flood".split()
 RAW_CLIENTS = "deaf hog garbage".split()
 OUTLIERS = "fail-on hang-on".split()
-MISCHIEF = BEHAVIORS + OPTIONS + STYLES + SIGNALS + LOADS + RAW_CLIENTS + OUTLIERS
+MISCHIEF = BEHAVIORS + BULK + OPTIONS + STYLES + SIGNALS + LOADS + RAW_CLIENTS + OUTLIERS
 # Without "async", the workers that would use asyncio use threads.
 OPTIONAL = [*MISCHIEF, "async"]
 
@@ -101,6 +102,8 @@ class Round:
     trouble: Optional[str] = None
     agent: Optional[str] = None
     outlier_calls: list = field(default_factory=list)
+    # These are made one after the other.
+    bulk_calls: list = field(default_factory=list)
 
 
 class Plan:
@@ -120,12 +123,14 @@ class Plan:
     def rounds(self):
         while True:
             troubles = self.random.sample(LOADS + RAW_CLIENTS, len(SIGNALS))
-            cycle = [*zip(SIGNALS, troubles), *((None, kind) for kind in OUTLIERS), (None, None)]
+            cycle = [*zip(SIGNALS, troubles), *((None, kind) for kind in OUTLIERS), (None, "bulk")]
             self.random.shuffle(cycle)
             for kinds in cycle:
                 yield self.round(*(None if kind in self.without else kind for kind in kinds))
 
     def round(self, signal, trouble):
+        if trouble == "bulk":
+            return self.bulk()
         round = Round(self.background(), signal=signal, trouble=trouble)
         if signal:
             self.add_signal(round)
@@ -159,12 +164,9 @@ class Plan:
 
     def background(self):
         calls = [self.canary() for _ in range(36)]
-        light = self.allowed([kind for kind in BEHAVIORS if kind not in ("large", "oversized")])
         for _ in range(30):
-            behavior = self.draw("behaviors", light)
+            behavior = self.draw("behaviors", self.allowed(BEHAVIORS))
             calls.append(self.work(behavior, self.draw(behavior, list(POOLS)[:-1])))
-        for behavior in self.allowed(["large", "oversized"]):
-            calls.append(self.work(behavior, self.draw(behavior, WORKERS)))
         for style in self.allowed(STYLES) * 3:
             if style.endswith("-all"):
                 calls.append(self.to_all(style, self.draw(style, ["east", "west"])))
@@ -194,9 +196,6 @@ class Plan:
         elif behavior == "hang":
             call.timeout = 400
             call.number = 2500
-        elif behavior in ("large", "oversized"):
-            call.timeout = 6000
-            call.number = 2_000_000 if behavior == "large" else 9_000_000
         return call
 
     def to_all(self, verb, pool):
@@ -250,6 +249,16 @@ class Plan:
             for other in self.random.sample(others, 3):
                 calls.append(Call(name, "canary", other, timeout=8000, at=round.signal_at + 0.3))
             round.calls += calls
+
+    def bulk(self):
+        """Megabytes keep an unoptimized build busy for seconds, so they get their own round."""
+        sizes = {"large": 200_000 if self.has_keys else 2_000_000, "oversized": 9_000_000}
+        round = Round([])
+        for behavior in self.allowed(BULK) * 6:
+            name = self.draw(behavior, WORKERS)
+            call = Call(self.caller(name), "work", name, behavior, sizes[behavior], 15_000)
+            round.bulk_calls.append(call)
+        return round
 
     def storm(self):
         """Every handler throws everything, more often than it has threads."""

@@ -33,7 +33,8 @@ class Report:
     def print(self):
         for title, counts in [*sorted(self.coverage.items()), *sorted(self.violations.items())]:
             prefix = "VIOLATED " if title in self.violations else ""
-            print(f"{prefix}{title}:", ", ".join(f"{k} {n}" for k, n in sorted(counts.items())))
+            listed = ", ".join(f"{name} {count:.0f}" for name, count in sorted(counts.items()))
+            print(f"{prefix}{title}: {listed}")
 
 
 class Audit:
