@@ -160,7 +160,7 @@ class Driver:
             unit.signal(signal.SIGCONT)
         else:
             if kind == "term":
-                unit.signal(signal.SIGTERM)
+                unit.terminate()
                 await asyncio.sleep(DRAIN_SECONDS / 2)
             self.away.add(unit.name)
             if kind == "exit":

@@ -98,6 +98,14 @@ class Unit:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.process.pid, number)
 
+    def terminate(self):
+        """Sends SIGTERM as systemd does: by default to every process, but an agent's unit file
+        has KillMode=mixed, which spares the commands that it runs."""
+        if self.name in WORKERS:
+            self.signal(signal.SIGTERM)
+        else:
+            self.process.terminate()
+
     def has_ended(self):
         return self.process.poll() is not None
 
