@@ -1,11 +1,10 @@
 'use strict'
 // The patterns that a node serves, and their handlers.
 
-const { DRAIN_MS, describe } = require('./calls')
+const { describe } = require('./calls')
 const { runFor } = require('./context')
 const { refused } = require('./errors')
-const { mayMatch, parsePattern } = require('./pattern')
-const { Deadline } = require('./waiting')
+const { parsePattern } = require('./pattern')
 
 class Actions {
   #calls
@@ -25,7 +24,7 @@ class Actions {
     if (this.#actions.get(id)?.isWithdrawn === false) {
       throw refused('already_served', `this node already serves ${JSON.stringify(fields)}`)
     }
-    this.#actions.set(id, { fields, handler, isWithdrawn: false, borrowers: 0 })
+    this.#actions.set(id, { fields, handler, isWithdrawn: false })
   }
 
   /** Withdraws one pattern, and waits for its calls. */
@@ -36,31 +35,6 @@ class Actions {
     action.isWithdrawn = true
     await agent?.withdraw({ pattern: action.fields, deadline })
     if (this.#actions.get(id) === action) this.#actions.delete(id)
-  }
-
-  /**
-   * Offers the actions for a message again while `send` runs. A node that is leaving has withdrawn
-   * all patterns, but its last handlers may still depend on each other.
-   */
-  async offerDuring(send, { agent, message, data, linger }) {
-    const needed = this.served.filter(({ fields }) => mayMatch(fields, message, data))
-    if (!agent || needed.length === 0) return send()
-    const release = this.#calls.hold()
-    for (const action of needed) {
-      // The agent handles requests in order, and the call reports any problem.
-      if (action.borrowers++ === 0) agent.serve(action.fields).catch(() => {})
-    }
-    try {
-      return await send()
-    } finally {
-      const deadline = new Deadline(DRAIN_MS)
-      const withdrawals = []
-      for (const action of needed) {
-        if (--action.borrowers > 0) continue
-        withdrawals.push(agent.withdraw({ pattern: action.fields, linger, deadline }))
-      }
-      Promise.all(withdrawals).then(release)
-    }
   }
 
   /** Runs the handler for a `call` event, and answers. Never rejects. */

@@ -39,7 +39,9 @@ class Calls {
 
   /** Calls `send` for an `OutgoingCall` once the agent has room for it. */
   async send(call, send) {
-    if (this.#isClosed) throw refused('stopped', 'the node was closed')
+    // A shutdown may be waiting for a call to this process, whose handler makes further calls.
+    const isNested = call.parent?.isAnswered === false
+    if (this.#isClosed && !isNested) throw refused('stopped', 'the node was closed')
     // Handlers have their own slots. Otherwise, services that call each other could deadlock.
     const slots = call.parent?.slots ?? this.#slots
     this.#outgoing.begin()
@@ -206,4 +208,4 @@ function attempt(read) {
   }
 }
 
-module.exports = { Calls, DRAIN_MS, LINGER_MS, OutgoingCall, TOO_LATE, attempt, describe }
+module.exports = { Calls, DRAIN_MS, OutgoingCall, TOO_LATE, attempt, describe }

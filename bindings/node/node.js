@@ -7,7 +7,7 @@ const { tmpdir } = require('node:os')
 const { join, resolve } = require('node:path')
 const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
-const { Calls, DRAIN_MS, LINGER_MS, OutgoingCall } = require('./calls')
+const { Calls, DRAIN_MS, OutgoingCall } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const { checkOptions, errorOf, milliseconds, refused, traced } = require('./errors')
 const { OwnKeys } = require('./keys')
@@ -211,21 +211,7 @@ class Node extends EventEmitter {
     }
     const isIdempotent = fields.idempotent === true
     const send = () => this.#link.request(name, fieldsFor, call.deadline, { isIdempotent })
-    // A shutdown finishes the work that has begun, even if it needs this node's own actions.
-    const hasBegun = !this.#leaving || call.parent !== undefined
-    const sendWhileLeaving = () => {
-      const linger = this.#isAttached ? LINGER_MS : 0
-      return this.#actions.offerDuring(send, { agent: this.#link.agent, message, data, linger })
-    }
-    const attempt = () => {
-      if (this.#leaving) return hasBegun ? sendWhileLeaving() : send()
-      return send().catch((error) => {
-        const isMissing = error.notRun && ['act_not_found', 'withdrawn'].includes(error.code)
-        if (this.#leaving && isMissing) return sendWhileLeaving()
-        throw error
-      })
-    }
-    return traced(() => this.#calls.send(call, attempt))
+    return traced(() => this.#calls.send(call, send))
   }
 
   async waitFor(message, options = {}) {

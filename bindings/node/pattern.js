@@ -22,20 +22,6 @@ function parsePattern(pattern) {
   return { fields, id: JSON.stringify(Object.entries(fields).sort(([a], [b]) => (a < b ? -1 : 1))) }
 }
 
-/** False if a message cannot match a pattern. The agent has the exact rules. */
-function mayMatch(fields, message, data) {
-  try {
-    const given = typeof message === 'string' ? Object.fromEntries(pairsOf(message)) : message
-    const values = { ...data, ...given }
-    return Object.entries(fields).every(([key, value]) => {
-      return key in values && (/[*?]/.test(value) || String(values[key]) === value)
-    })
-  } catch {
-    // The text of a message can have nested values, which that of a pattern cannot.
-    return true
-  }
-}
-
 function pairsOf(text) {
   const inner = text.trim().replace(/^\{(.*)\}$/s, '$1')
   const matches = [...inner.matchAll(PAIR)]
@@ -56,4 +42,4 @@ function unquote(text) {
   return text.startsWith("'") ? text.slice(1, -1) : text
 }
 
-module.exports = { mayMatch, parsePattern }
+module.exports = { parsePattern }

@@ -222,6 +222,27 @@ for (const [kind, open] of Object.entries(KINDS)) {
       assert.deepEqual(await closed, [undefined])
     })
 
+    test('finishes a chain of its own actions when it leaves', async (t) => {
+      const { node, other } = await pair(t)
+      const finish = gate(t)
+      const done = []
+      await node.serve('cmd:third', () => ['third'])
+      await node.serve('cmd:second', async () => ['second', ...(await node.act('cmd:third'))])
+      await node.serve('cmd:first', async () => {
+        await finish
+        done.push(...(await node.act('cmd:second')))
+      })
+      await other.waitFor('cmd:first', { timeout: TIMEOUT_MS })
+      assert.equal(await other.tellAll('cmd:first'), 1)
+      const early = node.act('cmd:second')
+      const left = node.leave()
+      await sleep(100)
+      finish.open()
+      await left
+      assert.deepEqual(done, ['second', 'third'])
+      assert.deepEqual(await early, ['second', 'third'])
+    })
+
     test('finishes outgoing calls, nested calls and accepted messages when it leaves', async (t) => {
       const { node, other } = await pair(t)
       const finish = gate(t)

@@ -211,6 +211,22 @@ def test_leaving_runs_accepted_messages_and_their_nested_calls(node, other):
     assert done == [["remote", "local"]] * 10
 
 
+def test_leaving_finishes_a_chain_of_own_actions(node, other):
+    done = []
+
+    def first(call):
+        time.sleep(0.2)
+        done.append(node.act("cmd:second"))
+
+    node.serve("cmd:third", lambda call: ["third"])
+    node.serve("cmd:second", lambda call: ["second", *node.act("cmd:third")])
+    node.serve("cmd:first", first)
+    assert other.wait_for("cmd:first", LONG)
+    assert other.tell_all("cmd:first") == 1
+    node.leave(LONG)
+    assert done == [["second", "third"]]
+
+
 def test_leaving_waits_for_the_reader_of_an_offer(node, other):
     def answer():
         for call in calls:

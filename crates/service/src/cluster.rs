@@ -99,8 +99,11 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
     shared.directory.close();
 }
 
-fn publish_again(shared: &Shared) {
+pub(super) fn publish_again(shared: &Shared) {
     let _publishing = shared.publishing.lock();
+    if shared.is_closed() {
+        return;
+    }
     // The same patterns were published before, so this fails only if the node has stopped.
     let _ = publish(shared);
 }

@@ -193,7 +193,7 @@ impl Service {
         if shared.is_closed() {
             return Err(Error::Stopped);
         }
-        if if_served == IfServed::Refuse && shared.actions.patterns().contains(&pattern) {
+        if if_served == IfServed::Refuse && shared.actions.contains(&pattern) {
             return Err(Error::AlreadyServed(pattern.to_string()));
         }
         let replaced = shared.actions.add(pattern.clone(), action);

@@ -12,8 +12,9 @@ use grapevine::{Error, Pollable};
 use serde_json::value::RawValue;
 
 use crate::actions::Action;
-use crate::actions::group::Group;
+use crate::actions::group::{Group, Keep};
 use crate::actions::queue::{IncomingCall, Queue};
+use crate::cluster;
 use crate::config::config;
 use crate::context::Context;
 use crate::error::Failure;
@@ -51,6 +52,7 @@ const MAX_LINGER: Duration = Duration::from_secs(60);
 pub struct Inbox {
     service: Service,
     queue: Arc<Queue>,
+    /// The patterns in whose groups the inbox is, draining or not.
     patterns: Mutex<BTreeSet<Pattern>>,
 }
 
@@ -63,7 +65,20 @@ impl Service {
     /// does not count for `capacity` while it waits for a call that was made [with its
     /// context](crate::Call::context).
     pub fn inbox(&self, capacity: usize) -> Inbox {
-        let queue = Queue::new(capacity);
+        self.inbox_with(Queue::new(capacity, None))
+    }
+
+    /// Creates an [inbox](Service::inbox) for a worker, such as another process, whose handlers
+    /// may depend on each other. Several inboxes may belong to one worker.
+    ///
+    /// Once all its patterns are [withdrawn](Inbox::withdraw) at once, the inbox *drains* until it
+    /// is closed. It still gets the calls that name this [`worker`](crate::CallOptions::worker),
+    /// unless another inbox takes them. For all other calls, and for calls to all, it is gone.
+    pub fn worker_inbox(&self, capacity: usize, worker: u64) -> Inbox {
+        self.inbox_with(Queue::new(capacity, Some(worker)))
+    }
+
+    fn inbox_with(&self, queue: Arc<Queue>) -> Inbox {
         let mut inboxes = self.shared().inboxes.lock();
         inboxes.retain(|inbox| inbox.strong_count() > 0);
         inboxes.push(Arc::downgrade(&queue));
@@ -103,7 +118,14 @@ impl Inbox {
         }
         self.queue.set_withdrawn(false);
         match groups.entry(pattern.clone()) {
-            Entry::Occupied(group) => group.get().add(&self.queue, timeout),
+            Entry::Occupied(group) => {
+                let was_offered = group.get().is_offered_to(None);
+                group.get().add(&self.queue, timeout);
+                if !was_offered {
+                    cluster::publish_again(self.service.shared());
+                    self.service.shared().directory.notify_changed();
+                }
+            }
             Entry::Vacant(place) => {
                 let group = Arc::new(Group::default());
                 group.add(&self.queue, timeout);
@@ -118,25 +140,34 @@ impl Inbox {
     }
 
     /// Takes no further calls for a pattern, or for any if it is `None`. Those that have arrived
-    /// can still be read and answered.
+    /// can still be read and answered. A [`Service::worker_inbox`] drains if it is `None`.
     ///
     /// If no other inbox serves the pattern, it stays offered for `linger`, a minute at most. Calls
     /// then wait for the next inbox, so none fails while a server replaces its workers.
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
+        let drains = pattern.is_none() && self.queue.has_worker_id();
+        self.leave_groups(pattern, linger, if drains { Keep::OwnCalls } else { Keep::Nothing });
+    }
+
+    fn leave_groups(&self, pattern: Option<&Pattern>, linger: Duration, keep: Keep) {
         let mut patterns = self.patterns.lock();
         let withdrawn: Vec<Pattern> = match pattern {
             Some(pattern) => patterns.get(pattern).into_iter().cloned().collect(),
             None => patterns.iter().cloned().collect(),
         };
         for pattern in &withdrawn {
-            withdraw(self.service.shared(), pattern, &self.queue, linger.min(MAX_LINGER));
-            patterns.remove(pattern);
+            withdraw(self.service.shared(), pattern, &self.queue, linger.min(MAX_LINGER), keep);
+            if keep == Keep::Nothing {
+                patterns.remove(pattern);
+            }
         }
-        self.queue.set_withdrawn(patterns.is_empty());
+        if pattern.is_none() || patterns.is_empty() {
+            self.queue.set_withdrawn(true);
+        }
     }
 
     /// Returns the number of calls that wait for an answer, read or not. Once all patterns are
-    /// withdrawn and it is 0, closing the inbox harms no call.
+    /// withdrawn and it is 0, closing the inbox harms no call but those of its own worker.
     pub fn waiting(&self) -> usize {
         self.queue.len()
     }
@@ -167,7 +198,7 @@ impl Inbox {
 
     /// Withdraws the actions, as dropping the inbox does. Threads that wait for a call return.
     pub fn close(&self) {
-        self.withdraw(None, Duration::ZERO);
+        self.leave_groups(None, Duration::ZERO, Keep::Nothing);
         self.queue.close();
     }
 
@@ -183,9 +214,15 @@ impl Inbox {
     }
 }
 
-fn withdraw(shared: &Arc<Shared>, pattern: &Pattern, queue: &Arc<Queue>, linger: Duration) {
+fn withdraw(
+    shared: &Arc<Shared>,
+    pattern: &Pattern,
+    queue: &Arc<Queue>,
+    linger: Duration,
+    keep: Keep,
+) {
     let Some(group) = shared.groups.lock().get(pattern).cloned() else { return };
-    let needs_timer = group.remove(queue, linger);
+    let needs_timer = group.remove(queue, linger, keep);
     if needs_timer && start_linger_timer(shared.clone(), pattern.clone(), group.clone()).is_err() {
         group.stop_lingering();
     }
@@ -210,10 +247,14 @@ fn start_linger_timer(
 
 fn remove_if_unused(shared: &Shared, pattern: &Pattern) {
     let mut groups = shared.groups.lock();
-    if groups.get(pattern).is_some_and(|group| group.is_unused()) {
+    let Some(group) = groups.get(pattern) else { return };
+    if group.is_unused() {
         groups.remove(pattern);
         // A service that is closed offers nothing anyway.
         let _ = remove_action(shared, pattern);
+    } else if !group.is_offered_to(None) {
+        // Only draining inboxes are left, which other nodes can't call.
+        cluster::publish_again(shared);
     }
 }
 

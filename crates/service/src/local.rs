@@ -27,6 +27,8 @@ pub(crate) struct LocalCall<'a> {
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
     pub(crate) origin: Origin,
+    /// The [worker](crate::CallOptions::worker) that makes the call.
+    pub(crate) caller: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -60,6 +62,7 @@ impl LocalCall<'_> {
             mode: self.mode,
             deadline: self.deadline,
             origin: self.origin.clone(),
+            caller: self.caller,
             outcome: outcome.clone(),
             pending: Pending::begin(self.shared),
         };
@@ -95,6 +98,7 @@ struct Job {
     mode: Mode,
     deadline: Instant,
     origin: Origin,
+    caller: Option<u64>,
     outcome: Arc<Oneshot<Outcome>>,
     pending: Pending,
 }
@@ -136,6 +140,7 @@ impl Job {
         self.target.run(Delivery {
             message: &self.message,
             context: &self.context,
+            caller: self.caller,
             accept_by: self.deadline,
             on_accepted,
         })

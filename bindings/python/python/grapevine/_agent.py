@@ -293,6 +293,8 @@ class Agent:
             raise
 
     def forget_parent(self) -> None:
+        # Each offer has its own connection. This tells the agent that they belong together.
+        self._worker = int.from_bytes(os.urandom(6), "big")
         self._links: list[Link] = []
         # Only the thread of the link uses these.
         self._own: dict[str, OwnKey] = {}
@@ -351,7 +353,7 @@ class Agent:
         return self._follow(EventFeed, fields("subscribe", prefix=prefix))
 
     def offer(self, pattern: str) -> Feed:
-        return self._follow(CallFeed, fields("serve", pattern=pattern))
+        return self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
 
     def call(
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
@@ -365,6 +367,8 @@ class Agent:
         if parent and not chosen.get("detached"):
             timeout = min(timeout, parent.deadline - time.time())
         idempotent = chosen.get("idempotent") or directives.get("idempotent$") is True
+        if parent:
+            chosen["worker"] = self._worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
         return self._link().submit(CallRequest(text, timeout, idempotent, parent))
 

@@ -333,7 +333,6 @@ class Node:
         if context and not context._is_answered:
             if context._calls in self._opened:
                 parent = context._ticket
-                context._calls._makes_calls = True
             elif not chosen.get("detached"):
                 # Only the node that has the call knows its deadline.
                 timeout = min(context.time_left(), math.inf if timeout is None else timeout)

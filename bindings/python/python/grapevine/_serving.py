@@ -106,7 +106,6 @@ class Calls(Stream[Call]):
         super().__init__(source)
         self._dumps = dumps
         self._tasks: Tasks | None = None
-        self._makes_calls = False
 
     def next(self, timeout: float | None = 0) -> Call | None:
         end = math.inf if timeout is None else time.monotonic() + timeout
@@ -294,31 +293,10 @@ class Tasks:
 def drain(offers: Sequence[Calls], timeout: float) -> Steps[None]:
     """Withdraws offers, and waits until the calls that they have accepted are answered.
 
-    A handler may need another action of this process to finish. So offers that make calls go
-    first, then those that are busy, and the idle ones last.
+    Until the offers are closed, the agent still sends them the calls that this node's handlers
+    make. Whoever makes such a call waits for it, so one pass over the offers is enough.
     """
-    start = time.monotonic()
-    callers = [calls for calls in offers if calls._makes_calls]
-    busy = [calls for calls in offers if calls._makes_calls or calls._waiting()]
-    for group in callers, busy:
-        if len(group) < len(offers):
-            # A handler that hangs must leave some time for the others.
-            yield from _drain_until(group, start + timeout * 0.75)
-    if left := (yield from _drain_until(offers, start + timeout)):
-        log.warning("%d calls have no answer after %g s; allow more time to leave", left, timeout)
-
-
-def warn_if_blocking(offers: Sequence[Calls]) -> None:
-    loop = _running_loop()
-    for calls in offers:
-        tasks = calls._tasks
-        if tasks and tasks.loop is loop and tasks._running:
-            advice = "use `async with`, `leave_async` or `close_async`"
-            log.warning("async handlers cannot finish while their loop is blocked; %s", advice)
-
-
-def _drain_until(offers: Sequence[Calls], end: float) -> Steps[int]:
-    """Returns the number of calls that are left."""
+    end = time.monotonic() + timeout
     for calls in offers:
         with contextlib.suppress(Error):
             calls._source.withdraw(0)
@@ -330,7 +308,17 @@ def _drain_until(offers: Sequence[Calls], end: float) -> Steps[int]:
         while calls._waiting() > own and time.monotonic() < end:
             yield DRAIN_STEP
         left += max(calls._waiting() - own, 0)
-    return left
+    if left:
+        log.warning("%d calls have no answer after %g s; allow more time to leave", left, timeout)
+
+
+def warn_if_blocking(offers: Sequence[Calls]) -> None:
+    loop = _running_loop()
+    for calls in offers:
+        tasks = calls._tasks
+        if tasks and tasks.loop is loop and tasks._running:
+            advice = "use `async with`, `leave_async` or `close_async`"
+            log.warning("async handlers cannot finish while their loop is blocked; %s", advice)
 
 
 def _answer(call: Call, handler: Callable[[Call], Any], tasks: Tasks) -> None:

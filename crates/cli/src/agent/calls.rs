@@ -79,6 +79,11 @@ impl Act {
         self.options.for_call.is_some()
     }
 
+    /// Sets the worker that makes the call, unless the request names one.
+    pub fn set_default_worker(&mut self, worker: u64) {
+        self.options.worker.get_or_insert(worker);
+    }
+
     /// Looks up `for_call` in the order of the requests, because the client's reply to that call
     /// may be read before the thread of this one has started.
     pub fn find_context(&mut self, agent: &Agent) {

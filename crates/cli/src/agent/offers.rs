@@ -1,6 +1,7 @@
 //! `serve`: clients of the agent that answer calls. They are programs in any language.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -22,11 +23,15 @@ const TIMEOUT: std::ops::RangeInclusive<Duration> =
 /// The time between two checks whether a program has answered its last calls.
 const DRAIN_PERIOD: Duration = Duration::from_millis(5);
 
+/// The worker id of the next connection. The ids that clients choose are below this range.
+static NEXT_WORKER: AtomicU64 = AtomicU64::new(1 << 63);
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Serve {
     pattern: Pattern,
     timeout_ms: Option<u64>,
+    worker: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -70,15 +75,30 @@ pub struct Offers {
     writer: Writer,
     /// `None` until the program serves its first pattern.
     inbox: Option<Arc<Inbox>>,
+    worker: u64,
 }
 
 impl Offers {
     pub fn new(agent: &Arc<Agent>, writer: &Writer) -> Offers {
-        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None }
+        let worker = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
+        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None, worker }
+    }
+
+    /// The worker that this connection belongs to.
+    pub fn worker(&self) -> u64 {
+        self.worker
     }
 
     /// Serves a pattern: matching messages are sent to the program.
-    pub fn serve(&mut self, Serve { pattern, timeout_ms }: Serve) -> Result<Reply, Problem> {
+    pub fn serve(
+        &mut self,
+        Serve { pattern, timeout_ms, worker }: Serve,
+    ) -> Result<Reply, Problem> {
+        let worker = worker.unwrap_or(self.worker);
+        if self.inbox.is_some() && worker != self.worker {
+            let text = "serve: `worker` must be the same as in the first `serve` of a connection";
+            return Err(Problem::new("bad_request", text));
+        }
         let timeout = timeout_ms.map(Duration::from_millis);
         if let Some(timeout) = timeout.filter(|timeout| !TIMEOUT.contains(timeout)) {
             let text = format!(
@@ -90,7 +110,8 @@ impl Offers {
         let inbox = match &self.inbox {
             Some(inbox) => inbox,
             None => {
-                let inbox = Arc::new(self.agent.service.inbox(CALLS));
+                self.worker = worker;
+                let inbox = Arc::new(self.agent.service.worker_inbox(CALLS, worker));
                 let calls = inbox.clone();
                 let writer = self.writer.clone();
                 thread::Builder::new()
@@ -145,7 +166,8 @@ impl Offers {
         }
     }
 
-    /// Sends no further calls to the program. It can still answer those that it has.
+    /// Sends no further calls to the program. It can still answer those that it has, and if it
+    /// withdraws all patterns, it can still call them itself.
     pub fn withdraw(&self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Withdrawn {
         let Some(inbox) = self.inbox.clone() else {
             return Withdrawn::Done(Reply::Withdrawn { waiting: 0 });

@@ -254,6 +254,7 @@ impl Session {
         }
         let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
         act.is_resumed = self.is_resumed;
+        act.set_default_worker(self.offers.worker());
         act.find_context(&self.agent);
         self.reply_later("call", id, Some(share), move |agent| {
             let _memory = memory;

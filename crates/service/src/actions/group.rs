@@ -38,6 +38,14 @@ impl PartialEq for Worker {
     }
 }
 
+/// What an inbox still gets once it has left a group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keep {
+    Nothing,
+    /// The calls that its own worker makes, if no other inbox takes them.
+    OwnCalls,
+}
+
 #[derive(Default)]
 pub(crate) struct Group {
     state: Mutex<State>,
@@ -48,6 +56,8 @@ pub(crate) struct Group {
 struct State {
     /// In the order of their turns.
     workers: Vec<Worker>,
+    /// The inboxes that have left with [`Keep::OwnCalls`].
+    draining: Vec<Worker>,
     /// Until then, calls wait for an inbox if there is none. `None` unless a thread waits for that
     /// time, to remove the pattern.
     lingers_until: Option<Instant>,
@@ -62,10 +72,16 @@ impl Group {
     }
 
     /// Returns whether the caller has to start the thread that waits for the end of `linger`.
-    pub(crate) fn remove(&self, queue: &Arc<Queue>, linger: Duration) -> bool {
+    pub(crate) fn remove(&self, queue: &Arc<Queue>, linger: Duration, keep: Keep) -> bool {
         let mut state = self.state.lock();
-        state.remove(queue);
-        if linger.is_zero() {
+        let place = state.workers.iter().position(|worker| Arc::ptr_eq(&worker.queue, queue));
+        let removed = place.map(|place| state.workers.remove(place));
+        let was_serving = removed.is_some();
+        match keep {
+            Keep::Nothing => state.remove(queue),
+            Keep::OwnCalls => state.draining.extend(removed),
+        }
+        if linger.is_zero() || !was_serving {
             return false;
         }
         let has_timer = state.lingers_until.is_some();
@@ -91,10 +107,16 @@ impl Group {
         self.changed.notify_all();
     }
 
-    /// Whether there is no inbox, and none is expected.
+    /// Whether there is no inbox, not even a draining one, and none is expected.
     pub(crate) fn is_unused(&self) -> bool {
         let state = self.state.lock();
-        state.workers.is_empty() && state.lingers_until.is_none()
+        !state.is_offered() && state.draining.is_empty()
+    }
+
+    /// Whether the pattern exists for this caller. `None` stands for anyone.
+    pub(crate) fn is_offered_to(&self, caller: Option<u64>) -> bool {
+        let state = self.state.lock();
+        state.is_offered() || state.draining_of(caller).next().is_some()
     }
 
     pub(crate) fn workers(&self) -> Vec<Worker> {
@@ -105,7 +127,7 @@ impl Group {
     pub(crate) fn handle(&self, delivery: &mut Delivery<'_>) -> Outcome {
         let mut tried = Vec::new();
         let mut refusal = None;
-        while let Some(worker) = self.next(&tried, delivery.accept_by) {
+        while let Some(worker) = self.next(&tried, delivery) {
             let begun = sync::now();
             let outcome = worker.handle(delivery, IfFull::Refuse);
             self.record(&worker, &outcome, begun, delivery);
@@ -133,12 +155,12 @@ impl Group {
         }
     }
 
-    /// Returns the least busy inbox that was not tried yet. If the group is empty but lingers, this
-    /// waits for an inbox until `deadline`.
-    fn next(&self, tried: &[Worker], deadline: Instant) -> Option<Worker> {
+    /// Returns the least busy inbox that was not tried yet, or else a draining inbox of the caller.
+    /// If there is neither but the group lingers, this waits for an inbox.
+    fn next(&self, tried: &[Worker], call: &Delivery<'_>) -> Option<Worker> {
         let mut state = self.state.lock();
-        while state.workers.is_empty() {
-            let left = state.time_left().min(deadline.saturating_duration_since(sync::now()));
+        while state.workers.is_empty() && state.draining_of(call.caller).next().is_none() {
+            let left = state.time_left().min(call.accept_by.saturating_duration_since(sync::now()));
             if left.is_zero() {
                 return None;
             }
@@ -147,7 +169,9 @@ impl Group {
         let mut untried: Vec<&Worker> =
             state.workers.iter().filter(|worker| !tried.contains(worker)).collect();
         outliers::remove_ejected(&mut untried, |worker| &worker.health, sync::now());
-        let worker = untried.into_iter().min_by_key(|worker| worker.queue.len())?.clone();
+        let Some(worker) = untried.into_iter().min_by_key(|it| it.queue.len()).cloned() else {
+            return state.draining_of(call.caller).find(|worker| !tried.contains(worker)).cloned();
+        };
         // Move it to the end, so that equally busy inboxes take turns.
         state.remove(&worker.queue);
         state.workers.push(worker.clone());
@@ -158,6 +182,15 @@ impl Group {
 impl State {
     fn remove(&mut self, queue: &Arc<Queue>) {
         self.workers.retain(|worker| !Arc::ptr_eq(&worker.queue, queue));
+        self.draining.retain(|worker| !Arc::ptr_eq(&worker.queue, queue));
+    }
+
+    fn is_offered(&self) -> bool {
+        !self.workers.is_empty() || self.lingers_until.is_some()
+    }
+
+    fn draining_of(&self, caller: Option<u64>) -> impl Iterator<Item = &Worker> {
+        self.draining.iter().filter(move |worker| worker.queue.is_read_by(caller))
     }
 
     fn time_left(&self) -> Duration {

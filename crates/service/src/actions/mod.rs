@@ -57,6 +57,8 @@ pub(crate) struct Delivery<'a> {
     /// A JSON object.
     pub(crate) message: &'a str,
     pub(crate) context: &'a Context,
+    /// The [worker](crate::CallOptions::worker) that makes the call.
+    pub(crate) caller: Option<u64>,
     /// The sender's deadline. For a message, it is earlier than the deadline in the context.
     pub(crate) accept_by: Instant,
     /// Called when the handler starts, or when the call has entered an inbox.
@@ -99,6 +101,14 @@ impl Action {
         let pool = pools.add(config);
         let waiters = pools.add(config);
         Arc::new(Action { kind, pool, waiters, parsed_bytes, health: Arc::default() })
+    }
+
+    /// An action whose inboxes are all draining exists only for their own workers.
+    fn is_offered_to(&self, caller: Option<u64>) -> bool {
+        match &self.kind {
+            Kind::Handler(_) => true,
+            Kind::Inboxes(group) => group.is_offered_to(caller),
+        }
     }
 }
 
@@ -167,9 +177,26 @@ impl Actions {
 
     /// Finds the action for a message. Patterns in `passed` count as missing.
     pub(crate) fn find(&self, message: &impl Compared, passed: &[Pattern]) -> Option<Target> {
+        self.find_for(None, message, passed)
+    }
+
+    /// Like `find`, but includes the actions that only draining inboxes of `caller` serve.
+    pub(crate) fn find_for(
+        &self,
+        caller: Option<u64>,
+        message: &impl Compared,
+        passed: &[Pattern],
+    ) -> Option<Target> {
         let matcher = self.matcher.lock();
-        let (pattern, action) = matcher.find(message, passed)?;
-        Some(Target { pattern: pattern.clone(), action: action.clone(), worker: None })
+        let mut skipped = passed.to_vec();
+        loop {
+            let (pattern, action) = matcher.find(message, &skipped)?;
+            let pattern = pattern.clone();
+            if action.is_offered_to(caller) {
+                return Some(Target { pattern, action: action.clone(), worker: None });
+            }
+            skipped.push(pattern);
+        }
     }
 
     /// Finds the receivers of a call to all: the most specific handler, and every inbox, each by
@@ -197,9 +224,15 @@ impl Actions {
         self.matcher.lock().iter().count()
     }
 
+    pub(crate) fn contains(&self, pattern: &Pattern) -> bool {
+        self.matcher.lock().iter().any(|(known, _)| known == pattern)
+    }
+
+    /// Returns the patterns that are offered to every caller.
     pub(crate) fn patterns(&self) -> Vec<Pattern> {
-        let mut patterns: Vec<Pattern> =
-            self.matcher.lock().iter().map(|(pattern, _)| pattern.clone()).collect();
+        let matcher = self.matcher.lock();
+        let offered = matcher.iter().filter(|(_, action)| action.is_offered_to(None));
+        let mut patterns: Vec<Pattern> = offered.map(|(pattern, _)| pattern.clone()).collect();
         patterns.sort();
         patterns
     }

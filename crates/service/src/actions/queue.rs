@@ -75,6 +75,8 @@ pub(crate) enum IfFull {
 pub(crate) struct Queue {
     /// The number of calls that may wait for each pattern.
     capacity: usize,
+    /// The worker that reads the calls, if it has an id.
+    worker: Option<u64>,
     calls: Mutex<Calls>,
     changed: Condvar,
     has_room: Condvar,
@@ -89,7 +91,7 @@ struct Calls {
     /// The number of calls that wait for room.
     blocked: usize,
     is_closed: bool,
-    /// Whether the inbox serves no pattern. It refuses calls that were on their way to it.
+    /// Whether the inbox serves no pattern. It refuses others' calls that were on their way.
     is_withdrawn: bool,
     /// The last time at which the program read or answered a call.
     last_used: Option<Instant>,
@@ -101,14 +103,24 @@ struct Waiting {
 }
 
 impl Queue {
-    pub(crate) fn new(capacity: usize) -> Arc<Queue> {
+    pub(crate) fn new(capacity: usize, worker: Option<u64>) -> Arc<Queue> {
         Arc::new(Queue {
             capacity,
+            worker,
             calls: Mutex::default(),
             changed: Condvar::new(),
             has_room: Condvar::new(),
             readiness: OnceLock::new(),
         })
+    }
+
+    /// Whether a call comes from the worker that reads this queue.
+    pub(crate) fn is_read_by(&self, caller: Option<u64>) -> bool {
+        caller.is_some() && caller == self.worker
+    }
+
+    pub(crate) fn has_worker_id(&self) -> bool {
+        self.worker.is_some()
     }
 
     /// The number of calls without an answer.
@@ -188,7 +200,8 @@ impl Queue {
         let mut calls = self.calls.lock();
         let mut give_up_at = None;
         loop {
-            if calls.is_closed || calls.is_withdrawn {
+            let is_unwanted = calls.is_withdrawn && !self.is_read_by(delivery.caller);
+            if calls.is_closed || is_unwanted {
                 return Err(gone_before());
             }
             let Some(problem) = calls.why_full(delivery, self.capacity) else { return Ok(calls) };

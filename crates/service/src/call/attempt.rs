@@ -37,6 +37,8 @@ pub(crate) struct Attempt {
     pub(crate) metadata: Metadata,
     /// The context of the handler that makes the call, if any.
     pub(crate) context: Option<Context>,
+    /// The [worker](crate::CallOptions::worker) that makes the call.
+    pub(crate) caller: Option<u64>,
     pub(crate) timeout: Duration,
     pub(crate) deadline: Instant,
     pub(crate) mode: Mode,
@@ -168,7 +170,7 @@ impl Attempt {
 
     /// Finds the action of this program for the message.
     fn own_action(&self, fields: &Fields<'_>) -> Option<Target> {
-        self.shared.actions.find(fields, &self.skipped_here())
+        self.shared.actions.find_for(self.caller, fields, &self.skipped_here())
     }
 
     /// Returns the patterns of this program's actions that have passed the call on.
@@ -409,6 +411,7 @@ impl Attempt {
             timeout: self.timeout,
             deadline: self.deadline,
             origin: if self.context.is_some() { Origin::Handler } else { Origin::Application },
+            caller: self.caller,
         }
     }
 }

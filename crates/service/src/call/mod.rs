@@ -75,6 +75,9 @@ pub struct CallOptions {
     /// [`Inbox`](crate::Inbox). If that call has ended, this one times out at once, unless it is
     /// detached.
     pub for_call: Option<u64>,
+    /// The worker that makes the call, which can still reach its own
+    /// [inboxes](crate::Service::worker_inbox) while they drain.
+    pub worker: Option<u64>,
 }
 
 impl CallOptions {
@@ -366,6 +369,7 @@ impl<'a> Call<'a> {
             message: message.into(),
             metadata,
             context,
+            caller: options.worker,
             timeout,
             deadline: begun + timeout,
             mode,

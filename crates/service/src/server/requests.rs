@@ -345,6 +345,7 @@ impl Job {
         if let (Mode::Act, [target]) = (self.mode, targets.as_slice()) {
             let pattern = target.pattern.clone();
             return target.run(Delivery {
+                caller: None,
                 message: &self.message,
                 context: &Context::new(metadata, self.deadline, pattern, &self.action.pool),
                 accept_by: self.deadline,
@@ -359,6 +360,7 @@ impl Job {
             mode: self.mode,
             timeout: self.deadline - self.received,
             deadline: self.deadline,
+            caller: None,
             origin: Origin::Remote { _memory: Arc::new(self.reservation.split_off()) },
         };
         let mut started: Vec<_> = targets.into_iter().map(|target| call.start(target)).collect();

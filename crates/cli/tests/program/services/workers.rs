@@ -70,6 +70,32 @@ fn pattern_without_a_successor_is_withdrawn() {
 }
 
 #[test]
+fn draining_worker_gets_only_its_own_calls() {
+    let agent = Agent::start(&[]);
+    let mut program = agent.connect();
+    let mut caller = agent.connect();
+    program.done(json!({"do": "serve", "pattern": "a:1", "worker": 7}));
+    program.done(json!({"do": "withdraw"}));
+    assert!(!is_offered(&mut caller));
+    for request in ["act", "tell_all"] {
+        caller.send(format!("{}\n", json!({"do": request, "message": "a:1"})));
+        assert_eq!(caller.reply()["error"]["code"], "act_not_found");
+    }
+    let own_call = format!("{}\n", json!({"do": "act", "message": "a:1", "worker": 7}));
+    let mut answer_own_call = |program: &mut Conversation| {
+        caller.send(own_call.clone());
+        let id = next_call(program);
+        program.done(json!({"do": "reply", "call": id, "result": [1]}));
+        assert_eq!(caller.reply()["result"], json!([1]));
+    };
+    answer_own_call(&mut program);
+    let mut successor = worker(&agent);
+    answer_own_call(&mut successor);
+    successor.done(json!({"do": "withdraw", "linger_ms": 60_000}));
+    answer_own_call(&mut program);
+}
+
+#[test]
 fn withdraw_replies_once_the_calls_of_its_pattern_are_answered() {
     let agent = Agent::start(&[]);
     let mut program = worker(&agent);
