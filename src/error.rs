@@ -24,7 +24,7 @@ pub enum Error {
         problem: String,
     },
     /// No setting has this name.
-    #[error("unknown setting `{0}`; docs/SETTINGS.md lists all")]
+    #[error("unknown setting `{0}`; check its spelling against the list of settings")]
     #[strum(serialize = "config")]
     UnknownSetting(String),
     /// The socket could not be bound. The node was not started.

@@ -133,7 +133,9 @@ class Driver:
             if start + call.at > time.time():
                 await asyncio.sleep(start + call.at - time.time())
             if call.caller not in self.away:
-                accounts[call.id] = self.issue(call)
+                account = accounts[call.id] = self.issue(call)
+                if call.is_awaited:
+                    await until(lambda: account.first("ended"), PATIENCE)
         return accounts
 
     async def make_bulk_calls(self, calls):

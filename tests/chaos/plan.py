@@ -82,6 +82,8 @@ class Call:
     victim: str = "-"
     nested: Optional["Call"] = None
     at: float = 0
+    # The next call waits for this one.
+    is_awaited: bool = False
     id: int = field(default_factory=itertools.count(1).__next__)
 
     def command(self):
@@ -300,7 +302,8 @@ class Plan:
             victim = self.random.choice(["c", "asyncio", "node"])
         outsiders = POOLS["east" if pool == "west" else "west"]
         caller = self.random.choice([name for name in outsiders if name != "shell"])
+        # One call at a time, or else its pending calls would be enough to steer clear of the victim.
         return [
-            Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim, at=index / 60)
-            for index in range(240)
+            Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim, is_awaited=True)
+            for _ in range(240)
         ]

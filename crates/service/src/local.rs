@@ -129,11 +129,10 @@ impl Job {
         if let Origin::Remote { .. } = self.origin {
             count(&counters.request_errors);
         }
-        if error.is_not_run() {
-            let pattern = &self.target.pattern;
-            let problem = format!("a message for {pattern} was accepted, but not run: {error}");
-            counters.refuse("message_dropped", None, &problem);
-        }
+        // The sender is no longer listening, so the log is the only place for the error.
+        let reason = if error.is_not_run() { "message_dropped" } else { "message_failed" };
+        let pattern = &self.target.pattern;
+        counters.refuse(reason, None, &format!("an accepted message for {pattern}: {error}"));
     }
 
     fn deliver(&self, on_accepted: &mut dyn FnMut()) -> Outcome {

@@ -18,8 +18,11 @@ use crate::lock::Mutex;
 const WINDOW: u32 = u64::BITS;
 /// The number of calls that show how it is doing right now.
 const LATEST: u32 = 16;
-/// A candidate that has had no call for this long starts with a clean record.
-const MEMORY: Duration = Duration::from_secs(60);
+/// A candidate that has had no call for this long starts with a clean record. It leaves time for a
+/// lone caller to sit out several timeouts of other candidates.
+const MEMORY: Duration = Duration::from_secs(300);
+/// An ejection that follows the previous one within this time lasts longer.
+const RELAPSE: Duration = Duration::from_secs(60);
 /// The value of the G statistic above which a difference is not put down to chance. Chance alone
 /// exceeds it in about one of a million comparisons.
 const SIGNIFICANT: f64 = 24.0;
@@ -52,9 +55,34 @@ impl Verdict {
     }
 }
 
-/// The recent calls of one candidate for one pattern, and whether it is ejected.
+/// How a provider does with one pattern. Sharded calls are judged apart from the others, because
+/// each provider gets different keys, and errors may depend on the key.
+#[derive(Clone)]
+pub(crate) struct Record {
+    pub(crate) plain: Arc<Health>,
+    /// Only a streak of timeouts moves shards.
+    pub(crate) sharded: Arc<Health>,
+}
+
+impl Record {
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.plain.is_ejected() || self.sharded.is_ejected()
+    }
+}
+
+impl Default for Record {
+    fn default() -> Record {
+        let sharded = Health { ignores_errors: true, ..Health::default() };
+        Record { plain: Arc::default(), sharded: Arc::new(sharded) }
+    }
+}
+
+/// The recent calls of one candidate, and whether it is ejected.
 #[derive(Default)]
-pub(crate) struct Health(Mutex<State>);
+pub(crate) struct Health {
+    state: Mutex<State>,
+    ignores_errors: bool,
+}
 
 #[derive(Clone, Copy, Default)]
 struct State {
@@ -70,7 +98,6 @@ struct State {
 struct Ejection {
     since: Instant,
     next_probe: Instant,
-    is_hanging: bool,
 }
 
 /// The outcomes of recent calls, one bit each. The lowest bit is the latest call.
@@ -99,12 +126,14 @@ impl Health {
         now: Instant,
         peers: impl FnOnce() -> Vec<Arc<Health>>,
     ) -> bool {
+        let is_ignored = self.ignores_errors && verdict == Verdict::Failure;
+        let verdict = if is_ignored { Verdict::Success } else { verdict };
         // Read the peers first, so that no thread ever holds two of these locks.
         let peers = match verdict {
             Verdict::Success => Vec::new(),
             Verdict::Failure | Verdict::Timeout => self.windows_of_others(&peers(), now),
         };
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if let Some(ejection) = state.ejection {
             let is_probe = begun >= ejection.since;
             let is_no_worse = verdict == Verdict::Success || peers.iter().all(Window::is_failing);
@@ -115,27 +144,28 @@ impl Health {
         }
         state.window = state.recent(now).with(verdict);
         state.last_call = Some(now);
-        let is_hanging = state.window.hangs_unlike(&peers);
-        let is_outlier = is_hanging || state.window.fails_unlike(&peers);
+        // Peers that have never worked are no yardstick. They would cover for each other.
+        let peers: Vec<Window> = peers.into_iter().filter(|peer| !peer.has_only_failed()).collect();
+        let is_failing = !self.ignores_errors && state.window.fails_unlike(&peers);
+        let is_outlier = is_failing || state.window.hangs_unlike(&peers);
         if is_outlier {
-            state.eject(is_hanging, now);
+            state.eject(now);
         }
         is_outlier
     }
 
-    /// Returns whether the candidate may have a sharded call. Shards move only away from a
-    /// candidate that hangs, because errors may depend on the key.
-    pub(crate) fn takes_shard(&self, now: Instant) -> bool {
-        let mut state = self.0.lock();
-        state.ejection.is_none_or(|ejection| !ejection.is_hanging) || state.take_probe(now)
+    /// Returns whether the candidate may have a call: it is not ejected, or the call is its probe.
+    pub(crate) fn admits(&self, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        state.ejection.is_none() || state.take_probe(now)
     }
 
     pub(crate) fn is_ejected(&self) -> bool {
-        self.0.lock().ejection.is_some()
+        self.state.lock().ejection.is_some()
     }
 
     fn state(&self) -> State {
-        *self.0.lock()
+        *self.state.lock()
     }
 
     fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Window> {
@@ -176,7 +206,7 @@ pub(crate) fn remove_ejected<T>(
     health: impl Fn(&T) -> &Health,
     now: Instant,
 ) {
-    if let Some(index) = candidates.iter().position(|it| health(it).0.lock().take_probe(now)) {
+    if let Some(index) = candidates.iter().position(|it| health(it).state.lock().take_probe(now)) {
         candidates.swap(0, index);
         candidates.truncate(1);
         return;
@@ -204,10 +234,10 @@ impl State {
         if is_recent { self.window } else { Window::default() }
     }
 
-    fn eject(&mut self, is_hanging: bool, now: Instant) {
-        let is_relapse = self.restored_at.is_some_and(|restored| now < restored + MEMORY);
+    fn eject(&mut self, now: Instant) {
+        let is_relapse = self.restored_at.is_some_and(|restored| now < restored + RELAPSE);
         self.period = if is_relapse { self.longer_period() } else { FIRST_EJECTION };
-        self.ejection = Some(Ejection { since: now, next_probe: now + self.period, is_hanging });
+        self.ejection = Some(Ejection { since: now, next_probe: now + self.period });
     }
 
     /// Returns whether a probe is due, and schedules the next one if so.
@@ -249,6 +279,10 @@ impl Window {
 
     fn is_failing(&self) -> bool {
         self.failures.trailing_ones() >= STREAK
+    }
+
+    fn has_only_failed(&self) -> bool {
+        self.calls > 0 && self.failures.count_ones() == self.calls
     }
 
     fn is_doubtful(&self) -> bool {

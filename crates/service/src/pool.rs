@@ -288,7 +288,7 @@ mod tests {
                     let _ = end.recv();
                 }
                 Admission::Refused | Admission::Expired => {
-                    drop(refused.fetch_add(1, Ordering::SeqCst))
+                    refused.fetch_add(1, Ordering::SeqCst);
                 }
             });
         };
@@ -342,7 +342,7 @@ mod tests {
             if left > 0 {
                 let (answer, answered) = bounded(1);
                 let next = pool.clone();
-                run_on(&pool, move |_| chain(&next, left - 1, &answer));
+                run_on(pool, move |_| chain(&next, left - 1, &answer));
                 pool.wait(|| answered.recv_timeout(LONG)).unwrap();
             }
             done.send(()).unwrap();

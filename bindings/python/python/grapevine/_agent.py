@@ -76,7 +76,7 @@ class CallRequest(Request):
         return error.code == "stopped" and error.not_run
 
     def timeout_error(self) -> Error:
-        text = f"no result within {self._timeout:.3g} s"
+        text = f"no result within {max(self._timeout, 0):.3g} s"
         return Error("action_timeout", text, not_run=self.not_run)
 
 

@@ -1,6 +1,6 @@
 //! The commands `services` and `act`, and the counters of services in `stats`.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use grapevine_service::{self as service, ServiceConfig, json};
 use serde_json::{Map, Value};
@@ -73,14 +73,19 @@ fn call(
     options: &[(&'static str, Value)],
 ) -> Result<Map<String, Value>, Failure> {
     let message = message(&args.pattern, args.message.as_deref())?;
-    let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let own = message["timeout$"]
         .as_f64()
         .and_then(|milliseconds| Duration::try_from_secs_f64(milliseconds / 1e3).ok());
-    client.allow(args.timeout.or(own).unwrap_or(ServiceConfig::default().timeout))?;
+    let timeout = args.timeout.into_iter().chain(own).min();
+    // The time also runs while a busy or stopped agent hasn't read the request.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let deadline = timeout.map(|timeout| now.saturating_add(timeout));
+    let mut client = Client::connect(args.client.agent.control.as_deref())?;
+    client.allow(timeout.unwrap_or(ServiceConfig::default().timeout))?;
     let fields = [
         ("message", message),
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
+        ("deadline_ms", deadline.map(whole_milliseconds).into()),
         (
             "custom",
             args.custom.as_deref().map(|custom| object("--custom", custom)).transpose()?.into(),

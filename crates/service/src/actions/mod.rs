@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::{ActError, Failure};
 use crate::json;
 use crate::lock::Mutex;
-use crate::outliers::Health;
+use crate::outliers::Record;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -35,7 +35,7 @@ pub(crate) struct Action {
     /// Estimates the memory that a decoded message takes in addition to its text, in bytes.
     pub(crate) parsed_bytes: fn(&str) -> usize,
     /// How the calls of this program to this action have gone.
-    pub(crate) health: Arc<Health>,
+    pub(crate) record: Record,
 }
 
 enum Kind {
@@ -100,7 +100,7 @@ impl Action {
     ) -> Arc<Action> {
         let pool = pools.add(config);
         let waiters = pools.add(config);
-        Arc::new(Action { kind, pool, waiters, parsed_bytes, health: Arc::default() })
+        Arc::new(Action { kind, pool, waiters, parsed_bytes, record: Record::default() })
     }
 
     /// An action whose inboxes are all draining exists only for their own workers.

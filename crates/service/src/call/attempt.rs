@@ -16,7 +16,7 @@ use crate::config::with_time_to_answer;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
 use crate::local::{LocalCall, Origin};
-use crate::outliers::{Health, Verdict};
+use crate::outliers::{Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -117,7 +117,7 @@ impl Attempt {
                 count(&self.shared.counters.failovers);
             }
             let begun = sync::now();
-            let health = place.health();
+            let health = self.health_in(place.record());
             let outcome = self.wait(|| match place {
                 Place::Local(target) => self.try_here(target, &mut tried),
                 Place::Remote(offer) => self.try_provider(fields, &offer.provider, &mut tried),
@@ -141,6 +141,10 @@ impl Attempt {
         Err(error)
     }
 
+    fn health_in(&self, record: &Record) -> Arc<Health> {
+        if self.shard.is_some() { record.sharded.clone() } else { record.plain.clone() }
+    }
+
     /// Tells outlier ejection how a call has ended.
     fn record(&self, fields: &Fields<'_>, health: &Health, outcome: &Outcome, begun: Instant) {
         // Calls to a chosen member say little about how it compares with the others.
@@ -152,14 +156,15 @@ impl Attempt {
         let peers = || {
             let Some((theirs, offers)) = offers() else { return Vec::new() };
             let own = self.own_action(fields).filter(|own| self.is_offered_as(own, &theirs));
-            let own = own.map(|own| own.action.health.clone());
-            offers.into_iter().map(|offer| offer.health).chain(own).collect()
+            let own = own.map(|own| self.health_in(&own.action.record));
+            offers.into_iter().map(|offer| self.health_in(&offer.record)).chain(own).collect()
         };
         if health.record(verdict, begun, sync::now(), peers)
             && let Some((pattern, offers)) = offers()
         {
             count(&self.shared.counters.ejections);
-            let offer = offers.iter().find(|offer| std::ptr::eq(&*offer.health, health));
+            let offer =
+                offers.iter().find(|offer| std::ptr::eq(&*self.health_in(&offer.record), health));
             let name = offer.map_or_else(|| self.shared.node.name(), |it| it.provider.name.clone());
             log::warn!(
                 "{name} fails or hangs far more often than the other providers of {pattern}, so it \
@@ -214,7 +219,7 @@ impl Attempt {
         if excluded.contains(&provider.addr) {
             return None;
         }
-        Some(Place::Remote(Offer { provider, health: Arc::default() }))
+        Some(Place::Remote(Offer { provider, record: Record::default() }))
     }
 
     /// Returns a place that has the most specific pattern for the message.
@@ -233,7 +238,7 @@ impl Attempt {
         if tried.is_refused_here {
             return choose(None);
         }
-        let health = own.action.health.clone();
+        let health = own.action.record.plain.clone();
         choose(Some(&health)).or(Some(Place::Local(own)))
     }
 
@@ -417,10 +422,10 @@ impl Attempt {
 }
 
 impl Place {
-    fn health(&self) -> Arc<Health> {
+    fn record(&self) -> &Record {
         match self {
-            Place::Local(target) => target.action.health.clone(),
-            Place::Remote(offer) => offer.health.clone(),
+            Place::Local(target) => &target.action.record,
+            Place::Remote(offer) => &offer.record,
         }
     }
 
@@ -429,7 +434,7 @@ impl Place {
             Place::Local(_) => false,
             Place::Remote(offer) => !offer.provider.backoff(now).is_zero(),
         };
-        !is_in_backoff && self.health().takes_shard(now)
+        !is_in_backoff && self.record().sharded.admits(now)
     }
 }
 

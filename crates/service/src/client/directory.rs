@@ -17,7 +17,7 @@ use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::message::Message;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
-use crate::outliers::{self, Health};
+use crate::outliers::{self, Health, Record};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -118,7 +118,7 @@ struct State {
 #[derive(Clone)]
 pub(crate) struct Offer {
     pub(crate) provider: Arc<Provider>,
-    pub(crate) health: Arc<Health>,
+    pub(crate) record: Record,
 }
 
 /// The provider that gets a call.
@@ -133,7 +133,7 @@ impl<'a> Candidate<'a> {
     fn health(&self) -> &Health {
         match self {
             Candidate::Own(health) => health,
-            Candidate::Remote(offer) => &offer.health,
+            Candidate::Remote(offer) => &offer.record.plain,
         }
     }
 
@@ -174,7 +174,7 @@ impl Known {
 impl State {
     fn insert(&mut self, source: Source, known: Known) {
         for pattern in &known.info.patterns {
-            let offer = Offer { provider: known.provider.clone(), health: Arc::default() };
+            let offer = Offer { provider: known.provider.clone(), record: Record::default() };
             match self.matcher.get_mut(pattern) {
                 Some(offers) => offers.push(offer),
                 None => {
@@ -482,7 +482,7 @@ impl Directory {
         let mut stats: Vec<_> = providers.iter().map(|provider| provider.stats()).collect();
         stats.sort_by(|a, b| a.addr.cmp(&b.addr));
         for (pattern, offers) in self.state.lock().matcher.iter() {
-            for offer in offers.iter().filter(|offer| offer.health.is_ejected()) {
+            for offer in offers.iter().filter(|offer| offer.record.is_ejected()) {
                 if let Some(stats) = stats.iter_mut().find(|it| it.addr == offer.provider.addr) {
                     stats.ejected.push(pattern.clone());
                 }

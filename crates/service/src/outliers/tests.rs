@@ -121,12 +121,22 @@ fn preferred_candidates_keep_their_calls_unless_the_others_do_better() {
 }
 
 #[test]
-fn shards_move_only_away_from_a_candidate_that_hangs() {
-    for (bad, takes_shard) in [(Verdict::Failure, true), (Verdict::Timeout, false)] {
-        let mut caller = Caller::new(3, 1);
-        caller.call_for(5, bad, &[1.0, 0.0, 0.0]);
-        assert!(caller.candidates[0].is_ejected());
-        assert_eq!(caller.candidates[0].takes_shard(caller.now), takes_shard);
-        assert!(caller.candidates[0].takes_shard(caller.now + LONGEST_EJECTION));
+fn several_broken_candidates_do_not_cover_for_each_other() {
+    for seed in 0..10 {
+        for bad in [Verdict::Failure, Verdict::Timeout] {
+            let calls = Caller::new(4, seed).call_for(2, bad, &[1.0, 1.0, 1.0, 0.0]);
+            assert!(calls[3] > 155, "{bad:?}, seed {seed}: {calls:?}");
+        }
     }
+}
+
+#[test]
+fn shards_move_only_away_from_a_candidate_that_hangs() {
+    let mut caller = Caller::new(3, 1);
+    caller.candidates.fill_with(|| Record::default().sharded);
+    caller.call_for(5, Verdict::Failure, &[1.0, 0.0, 0.0]);
+    assert_eq!(caller.ejections, 0);
+    caller.call_for(5, Verdict::Timeout, &[1.0, 0.0, 0.0]);
+    assert!(!caller.candidates[0].admits(caller.now));
+    assert!(caller.candidates[0].admits(caller.now + LONGEST_EJECTION));
 }

@@ -343,8 +343,9 @@ pub(crate) fn answer(head: &str, now: u64, outcome: &Outcome) -> Vec<u8> {
 }
 
 /// Returns the result of a call to all: a list with one item for each handler, which has the fields
-/// `res`, `error` and `not_run` of a response.
-pub(crate) fn write_outcomes(outcomes: &[Outcome]) -> String {
+/// `res`, `error` and `not_run` of a response. If it would exceed `limit` bytes, the longest items
+/// are replaced with errors, so that the others still arrive.
+pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
     let write = |outcome: &Outcome| match outcome {
         Ok(result) => format!(r#"{{"res":{result}}}"#),
         Err(error) => {
@@ -352,7 +353,16 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome]) -> String {
             format!(r#"{{"not_run":{},"error":{sent}}}"#, is_not_run(error))
         }
     };
-    let items: Vec<String> = outcomes.iter().map(write).collect();
+    let mut items: Vec<String> = outcomes.iter().map(write).collect();
+    let problem = "the results of this member's handlers are too long together; return less, or \
+                   raise `service.line_bytes` on both nodes";
+    let too_long = write(&Err(ActError::InvalidResult(problem.to_owned())));
+    while items.iter().map(|item| item.len() + 1).sum::<usize>() >= limit
+        && let Some(longest) = items.iter_mut().max_by_key(|item| item.len())
+        && longest.len() > too_long.len()
+    {
+        longest.clone_from(&too_long);
+    }
     format!("[{}]", items.join(","))
 }
 

@@ -27,6 +27,9 @@ use crate::sync;
 /// open another one.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
 
+/// Enough for the part of an answer that is neither its head nor its result.
+const TAIL_BYTES: usize = 64;
+
 const NO_MEMORY: &str = "waiting messages use the whole memory budget (`service.buffered_bytes`)";
 
 /// The connection's key was removed, or the connection is plain although encryption is now
@@ -370,7 +373,8 @@ impl Job {
             {
                 return only.wait();
             }
-            Ok(seneca::write_outcomes(&local::wait_for_all(started)))
+            let room = shared.config.line_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
+            Ok(seneca::write_outcomes(&local::wait_for_all(started), room))
         })
     }
 

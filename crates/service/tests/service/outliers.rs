@@ -149,3 +149,23 @@ fn a_handler_that_hangs_takes_no_threads_from_other_actions() {
     caller.act::<Value>("b:1").unwrap();
     provider.act::<Value>("b:1").unwrap();
 }
+
+#[test]
+fn errors_of_sharded_calls_eject_nobody() {
+    let _others = with_others();
+    let caller = first(Service::builder());
+    let providers = [(); 2].map(|()| join(&caller, server()));
+    for provider in &providers {
+        let handler = |message: Value| match message.get("bad") {
+            Some(_) => Err(Failure::new("bad", "this key is bad")),
+            None => Ok(()),
+        };
+        provider.add("a:1", handler).unwrap();
+    }
+    finds_offers(&caller, "a:1", 2);
+    for _ in 0..100 {
+        caller.act::<Value>("a:1").unwrap();
+        caller.call("a:1,bad:1").shard("key").send::<Value>().unwrap_err();
+    }
+    assert_eq!(caller.stats().ejections, 0);
+}

@@ -129,3 +129,20 @@ fn a_message_that_a_closed_inbox_never_read_is_counted() {
     let sharded = caller.call("a:1").shard("key").send_all::<Value>();
     assert!(matches!(sharded, Err(ActError::InvalidMessage(_))));
 }
+
+#[test]
+fn answers_that_are_too_long_together_fail_one_by_one() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server().line_bytes(10_000));
+    let workers = [(); 3].map(|()| worker(&provider, 8, &["a:1"]));
+    finds(&caller, "a:1");
+    let answers = thread::scope(|scope| {
+        for worker in &workers {
+            scope.spawn(|| answer_next(worker));
+        }
+        caller.call(json!({"a": 1, "text": "x".repeat(4_000)})).send_all::<Value>().unwrap()
+    });
+    let errors: Vec<_> = answers.iter().filter_map(|it| it.result.as_ref().err()).collect();
+    assert!(matches!(errors[..], [ActError::InvalidResult(_)]), "{errors:?}");
+    assert_eq!(answers.len(), 3);
+}
