@@ -113,7 +113,7 @@ class Driver:
         if self.options.verbose:
             print(f"{time.time():.3f}", round.signal, round.unit, round.trouble, round.agent)
         self.round_start = time.time()
-        tasks = [self.make_calls(round)]
+        tasks = [self.make_outlier_calls(round.outlier_calls), self.make_calls(round)]
         if round.signal:
             tasks.append(self.disturb(round))
         if round.agent:
@@ -122,20 +122,24 @@ class Driver:
         await self.make_bulk_calls(round.bulk_calls)
         await self.repair()
         if round.outlier_calls:
-            check_ejection([accounts[call.id] for call in round.outlier_calls], self.report)
+            check_ejection(accounts, self.report)
         self.report.coverage["mischief"].update({round.signal, round.trouble} - {None, "exit"})
         self.audit()
 
     async def make_calls(self, round):
         start = self.round_start
-        accounts = {}
         for call in round.calls:
             if start + call.at > time.time():
                 await asyncio.sleep(start + call.at - time.time())
             if call.caller not in self.away:
-                account = accounts[call.id] = self.issue(call)
-                if call.is_awaited:
-                    await until(lambda: account.first("ended"), PATIENCE)
+                self.issue(call)
+
+    async def make_outlier_calls(self, calls):
+        """One at a time, because otherwise the victim's pending calls would keep others away."""
+        accounts = []
+        for call in calls:
+            accounts.append(self.issue(call))
+            await until(lambda: accounts[-1].first("ended"), PATIENCE, interval=TICK / 4)
         return accounts
 
     async def make_bulk_calls(self, calls):

@@ -82,8 +82,6 @@ class Call:
     victim: str = "-"
     nested: Optional["Call"] = None
     at: float = 0
-    # The next call waits for this one.
-    is_awaited: bool = False
     id: int = field(default_factory=itertools.count(1).__next__)
 
     def command(self):
@@ -142,7 +140,6 @@ class Plan:
             round.agent = self.draw("agents", [name for name in AGENTS if name != round.unit])
         if trouble in OUTLIERS:
             round.outlier_calls = self.outlier(trouble)
-            round.calls += round.outlier_calls
         round.calls.sort(key=lambda call: call.at)
         return round
 
@@ -302,8 +299,4 @@ class Plan:
             victim = self.random.choice(["c", "asyncio", "node"])
         outsiders = POOLS["east" if pool == "west" else "west"]
         caller = self.random.choice([name for name in outsiders if name != "shell"])
-        # One call at a time, or else its pending calls would be enough to steer clear of the victim.
-        return [
-            Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim, is_awaited=True)
-            for _ in range(240)
-        ]
+        return [Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim) for _ in range(240)]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use grapevine::support::whole_milliseconds;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
@@ -126,7 +127,11 @@ impl fmt::Display for ActError {
             ActError::NotFound { message } => {
                 write!(f, "no action found for {message}; `wait_for` waits for one")
             }
-            ActError::TimedOut { after } => write!(f, "no result within {after:?}"),
+            ActError::TimedOut { after } => {
+                // An inherited timeout has nanoseconds, which only get in the way here.
+                let after = Duration::from_millis(whole_milliseconds(*after));
+                write!(f, "no result within {after:?}")
+            }
             ActError::Failed(failure) => failure.fmt(f),
             ActError::ConnectionLost { addr, problem } => {
                 write!(

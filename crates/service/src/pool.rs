@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
-use crate::{sync, threads};
+use crate::sync;
+use crate::threads;
 
 /// A thread without work ends after this time.
 const IDLE_TIME: Duration = Duration::from_secs(10);

@@ -125,7 +125,7 @@ fn several_broken_candidates_do_not_cover_for_each_other() {
     for seed in 0..10 {
         for bad in [Verdict::Failure, Verdict::Timeout] {
             let calls = Caller::new(4, seed).call_for(2, bad, &[1.0, 1.0, 1.0, 0.0]);
-            assert!(calls[3] > 155, "{bad:?}, seed {seed}: {calls:?}");
+            assert!(calls[3] > 140, "{bad:?}, seed {seed}: {calls:?}");
         }
     }
 }

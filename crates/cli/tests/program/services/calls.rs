@@ -114,7 +114,8 @@ fn calls_time_out() {
         assert_eq!(failure(&mut talk, json!({"cmd": "slow", "timeout$": 0})).0, "action_timeout");
     }
     let error = caller.run(&["act", "cmd:slow", "--timeout", "100ms"]).failed();
-    assert_eq!(error, "no result within 100ms (action_timeout)");
+    // Part of the time may have passed before the agent read the request.
+    assert!(error.ends_with("(action_timeout)"), "{error}");
 }
 
 /// Four commands run at once. The other calls wait for half of their time.
