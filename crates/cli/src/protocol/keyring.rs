@@ -1,6 +1,6 @@
 //! Pre-shared keys in the line protocol. Only their ids are shown.
 
-use grapevine::{KeyUsage, MemberFilter, Node};
+use grapevine::{KeyUsage, MemberFilter, MemberState, Node};
 use serde::Serialize;
 
 use super::Reply;
@@ -50,7 +50,8 @@ impl Reply {
             usage,
         });
         let missing = missing.collect();
-        let alive = node.members(&MemberFilter::alive()).len();
+        // A duplicate needs the keys as well.
+        let alive = node.members(&MemberFilter::in_state(MemberState::Alive)).len();
         let encryption = node.security().keyring().map(|keyring| keyring.encryption().as_str());
         Reply::Keyring(KeyringLine { keyring, missing, alive, encryption, key_file, saved })
     }

@@ -573,7 +573,6 @@ fn search_that_differs(node: &Node, found: &[Entry]) -> Option<&'static str> {
         return Some("find_key");
     }
     let mut members = node.members_with_entries(&MemberFilter::alive(), "");
-    members.retain(|(member, _)| !member.duplicate);
     members.sort_by_key(|(member, _)| member.peer);
     if !members.iter().flat_map(|(_, entries)| entries).eq(found) {
         return Some("members_with_entries");

@@ -89,11 +89,8 @@ fn two_live_members_with_one_name_are_told_and_stay() {
         let events = [7, 20, 3].map(|n| nodes[n].subscribe(EventFilter::all()));
         sim.run_for(ms(30_000));
         assert_eq!(events.map(|events| count(&events, EventKind::NameConflict)), [1, 1, 0]);
-        assert!(
-            nodes
-                .iter()
-                .all(|node| node.members(&MemberFilter::alive().without_self()).len() == 20)
-        );
+        let with_duplicates = MemberFilter::in_state(MemberState::Alive);
+        assert!(nodes.iter().all(|node| node.members(&with_duplicates).len() == 21));
     });
 }
 
