@@ -109,7 +109,7 @@ fn a_call_times_out_in_our_queue() {
                 service.call("role:api,cmd:hold,number:1").timeout(TIMEOUT).send::<Value>()
             });
             ours.wait_for_held(1);
-            let id = client.send(json!({ "act": "role:api,cmd:note" }));
+            let id = client.send(json!({ "act": "role:api,cmd:hold,number:2" }));
             wait_until("it is in the queue", || service.stats().queue == 1);
             let queued = Instant::now();
             wait_until("its time is over", || queued.elapsed() > Duration::from_millis(100));
@@ -124,7 +124,7 @@ fn a_call_times_out_in_our_queue() {
         assert_eq!(
             (ours.notes(), ours.service.stats().requests_expired),
             (1, 1),
-            "only the held call ran"
+            "only the first call ran"
         );
         client.end();
     }
