@@ -5,7 +5,7 @@ const { inspect } = require('node:util')
 const { GrapevineError, refused } = require('./errors')
 const { Deadline, Slots, Tasks, notSent, repeatIfOverloaded, startTimer } = require('./waiting')
 
-// The agent's limit on the simultaneous calls of a connection, without those of its handlers.
+// The agent's limit on the simultaneous calls of a connection, not counting nested calls.
 const CALLS = 1024
 // The handlers share a limit of the same size, which one of them must not use up.
 const CALLS_OF_HANDLER = 256

@@ -11,7 +11,7 @@ declare namespace Gossip {
   /** The same as the default export. */
   function Gossip(seneca: object): SenecaMember
 
-  /** Starts an own node. Resolves once its sockets are bound; it may not have joined yet. */
+  /** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
   function start(settings?: Settings & Abortable): Promise<Node>
 
   /** Attaches to the agent of this host. The node reconnects when the agent restarts. */
@@ -96,7 +96,7 @@ declare namespace Gossip {
 
     /**
      * Withdraws all patterns, and waits for running handlers and outgoing calls until `timeout`
-     * (30000) or `signal` cuts that short. Then it ends all streams; an own node leaves the cluster,
+     * (30000) or `signal` cuts that short. Then it ends all streams; a started node leaves the cluster,
      * and an attached one detaches. A handler must not await this.
      */
     leave(options?: WaitOptions): Promise<void>
@@ -355,7 +355,7 @@ declare namespace Gossip {
 
   /**
    * Has its own connection to the agent, until the loop ends or `return` is called. It waits for a
-   * restarted agent without a time limit, and throws if an own agent ends.
+   * restarted agent without a time limit, and throws if a spawned agent ends.
    */
   interface Stream<T> extends AsyncIterableIterator<T> {
     return(): Promise<IteratorResult<T>>

@@ -1,5 +1,5 @@
 'use strict'
-// A member of a cluster: an own agent in a child process, or the running agent of this host.
+// A member of a cluster: a spawned agent in a child process, or the running agent of this host.
 
 const { EventEmitter } = require('node:events')
 const { mkdtempSync, rmSync } = require('node:fs')
@@ -355,7 +355,7 @@ class Node extends EventEmitter {
 
   async #setUp(agent) {
     this.#agent = agent
-    // An own agent writes all events to its output. A prefix without keys leaves out most of them.
+    // A spawned agent writes all events to its output. A prefix without keys leaves out most of them.
     if (!this.#isAttached) await agent.request('subscribe', { prefix: 'grapevine/none' })
     const identity = await agent.identity()
     if (this.addr !== undefined) await this.#restore(agent)
@@ -393,7 +393,7 @@ class Node extends EventEmitter {
   }
 }
 
-/** Starts an own node. Resolves once its sockets are bound; it may not have joined yet. */
+/** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
 async function start({ program, signal, control, ...settings } = {}) {
   signalOf({ signal })
   return traced(async () => {

@@ -96,7 +96,7 @@ function textsOf(name, value) {
   })
 }
 
-/** The environment of an own agent. Settings in it are meant for the agent of the host. */
+/** The environment of a spawned agent. Settings in it are meant for the agent of the host. */
 function environment() {
   const kept = Object.entries(process.env).filter(([name]) => !name.startsWith('GRAPEVINE_'))
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }

@@ -1,5 +1,5 @@
 'use strict'
-// Deadlines, signals, hostile handlers and shutdown, for an own node and for an attached one.
+// Deadlines, signals, hostile handlers and shutdown, for a started node and for an attached one.
 
 const assert = require('node:assert/strict')
 const { spawn } = require('node:child_process')
@@ -283,7 +283,7 @@ test('a handler does not start after its deadline, even if the process was block
   assert.deepEqual(runs, [2])
 })
 
-test('an own agent outlasts a SIGTERM to the whole process group', async (t) => {
+test('a spawned agent outlasts a SIGTERM to the whole process group', async (t) => {
   const source = `
     require(${JSON.stringify(join(__dirname, '..'))}).start().then((node) => {
       process.on('SIGTERM', () => setTimeout(async () => {

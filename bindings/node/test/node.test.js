@@ -1,5 +1,5 @@
 'use strict'
-// Every method of `Node`, for an own node and for an attached one.
+// Every method of `Node`, for a started node and for an attached one.
 
 const assert = require('node:assert/strict')
 const { describe, test } = require('node:test')

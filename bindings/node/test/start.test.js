@@ -51,7 +51,7 @@ test('an unknown setting is reported with a suggestion', async (t) => {
   }
 })
 
-test('an own node whose agent is killed reports that, and leaves no files', async (t) => {
+test('a started node whose agent is killed reports that, and leaves no files', async (t) => {
   const [program, temporary] = [join(folder(), 'program'), folder()]
   writeFileSync(program, `#!/bin/sh\nexec '${PROGRAM}' "$@" --set pid=$$\n`, { mode: 0o700 })
   setVariables(t, { TMPDIR: temporary })

@@ -458,7 +458,7 @@ class Agent:
         return [fields("resume"), *_in_parts("restore", self._own_entries())]
 
     def _own_entries(self) -> Iterator[str]:
-        """The keys of this process. Those of a group are one item, so that no part splits them."""
+        """The keys of this process. Each group is one item, so it is never split up."""
         now = time.monotonic()
 
         def entry(key: str, own: OwnKey) -> str:

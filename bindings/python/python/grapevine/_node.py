@@ -233,7 +233,7 @@ class Node:
     ) -> Any:
         """Calls an action of any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`.
 
-        If both have a key, that of the pattern is used. `timeout` defaults to the message's
+        If both have a key, the pattern wins. `timeout` defaults to the message's
         "timeout$" in milliseconds, or to `service_timeout`. `CallOptions` describes the options.
         """
         return run(self._call("act", pattern, message, timeout, options)).get("result")

@@ -79,7 +79,7 @@ class SendOptions(TypedDict, total=False):
 
 
 class CallOptions(SendOptions, total=False):
-    """The options of `act`: those of `SendOptions`, and these.
+    """The options that `act` takes in addition to `SendOptions`.
 
     idempotent: the action may run twice, so the call fails over even after it was sent.
     shard: calls with the same one go to the same member.
