@@ -9,7 +9,7 @@ use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::member::Name;
-use crate::value::Value;
+use crate::value::{RESERVED_PREFIX, Value};
 use crate::zone::Zone;
 
 /// The port of a seed that is given without one.
@@ -258,6 +258,19 @@ impl Default for Limits {
             total_bytes: 1 << 30,
             transfer_datagrams: 256,
             events: 4_096,
+        }
+    }
+}
+
+impl Limits {
+    /// The size of the largest value that a received entry may have. Reserved keys get some extra
+    /// room, so that the library can add a header to the largest value of the application.
+    pub(crate) fn largest_value_of(&self, key: &str) -> usize {
+        const HEADER_BYTES: usize = 256;
+        if key.starts_with(RESERVED_PREFIX) {
+            self.value_bytes + HEADER_BYTES
+        } else {
+            self.value_bytes
         }
     }
 }

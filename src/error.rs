@@ -113,6 +113,38 @@ pub enum Error {
         /// The size of the map in bytes, counted as for the limit.
         bytes: usize,
     },
+    /// The shared keys would take more than a quarter of
+    /// [`Limits::keys`](crate::config::Limits::keys) or
+    /// [`Limits::map_bytes`](crate::config::Limits::map_bytes). Nothing has changed.
+    #[error(
+        "there is no room for more shared keys ({keys} keys, {bytes} bytes); delete some, or raise \
+         `limits.keys` or `limits.map_bytes` on every node"
+    )]
+    #[strum(serialize = "map_full")]
+    SharedKeysFull {
+        /// The number of shared keys.
+        keys: usize,
+        /// Their size in bytes, counted as for the limit.
+        bytes: usize,
+    },
+    /// No other member has made a copy of a shared key in time. The write has taken effect on this
+    /// node and will still spread, but it may be lost if the node crashes first.
+    #[error(
+        "the shared key {key:?} was written, but no other member has a copy yet, so it could be \
+         lost with this node; check that another member that takes part in shared keys is reachable"
+    )]
+    NotReplicated {
+        /// The key.
+        key: String,
+    },
+    /// The name of a topic is empty or too long.
+    #[error("the name of the topic is {len} bytes long; use 1 to {limit} bytes")]
+    InvalidTopic {
+        /// The length of the name in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
+    },
     /// The changes of [`Node::update`](crate::node::Node::update) are too large. The map is
     /// unchanged.
     #[error(
@@ -129,8 +161,9 @@ pub enum Error {
     /// happened at each seed.
     #[error("cannot join the cluster: {0}")]
     NotJoined(String),
-    /// A write with [`unless_overloaded`](crate::node::SetOptions::unless_overloaded) was refused,
-    /// because earlier changes are still waiting to be passed on. The map is unchanged.
+    /// A message, or a write with
+    /// [`unless_overloaded`](crate::node::SetOptions::unless_overloaded), was refused because
+    /// earlier ones are still being passed on. Nothing has changed.
     #[error(
         "members write more than the cluster can pass on; write less, or try again in \
          {retry_after:?}"
@@ -190,6 +223,14 @@ impl Error {
     /// Returns the name in lower case, for example `map_full`.
     pub fn code(&self) -> &'static str {
         self.into()
+    }
+
+    /// Adds the key to an [`Error::Decode`].
+    pub(crate) fn with_key(mut self, name: &str) -> Error {
+        if let Error::Decode { key, .. } = &mut self {
+            *key = Some(name.to_owned());
+        }
+        self
     }
 }
 

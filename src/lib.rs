@@ -163,6 +163,11 @@ mod config;
 mod protocol;
 mod runtime;
 mod node;
+// Layers on top of the maps.
+#[cfg_attr(not(test), deny(clippy::disallowed_methods))]
+mod shared;
+#[cfg_attr(not(test), deny(clippy::disallowed_methods))]
+mod topic;
 #[doc(hidden)]
 pub mod support;
 // On top.
@@ -185,7 +190,9 @@ pub use node::{KeyFileWatch, KeyUsage, KeyringReader, Security};
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::Subscription;
 pub use runtime::transport;
+pub use shared::{SharedEntry, SharedKeys, SharedWrite};
 pub use stats::{Refusal, Refused, Stats};
+pub use topic::{Delivery, Message, Topic};
 pub use value::{IntoValue, Key, Value};
 
 /// The types of the core, for the testkit, experiments and benchmarks. Any release may change

@@ -9,7 +9,7 @@ use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::{Core, Output};
 use crate::runtime::Shared;
-use crate::runtime::subscription::{Subscribers, Subscription};
+use crate::runtime::subscription::{Subscribers, Subscription, VirtualTime};
 
 /// The number of members that a long read visits before it lets other threads have the lock.
 const MEMBERS_PER_TURN: usize = 32;
@@ -123,12 +123,22 @@ impl Backend {
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
                 let mut events = node.subscribe(filter);
-                let node = node.clone();
-                let wait = move |timeout, holds: &mut dyn FnMut() -> bool| {
-                    node.wait_until(timeout, holds);
-                };
-                events.virtual_time = Some(Arc::new(wait));
+                events.virtual_time = self.virtual_time();
                 events
+            }
+        }
+    }
+
+    /// Lets a subscription wait on virtual time. `None` outside of a simulation.
+    pub(super) fn virtual_time(&self) -> Option<VirtualTime> {
+        match self {
+            Backend::Threads(_) => None,
+            #[cfg(feature = "sim")]
+            Backend::Simulated(node) => {
+                let node = node.clone();
+                Some(Arc::new(move |timeout, holds: &mut dyn FnMut() -> bool| {
+                    node.wait_until(timeout, holds);
+                }))
             }
         }
     }

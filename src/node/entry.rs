@@ -46,12 +46,7 @@ impl Entry {
     /// # Errors
     /// [`Error::Decode`], which names the key, if the value has another type.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        self.value.decode().map_err(|error| match error {
-            Error::Decode { requested, found, problem, .. } => {
-                Error::Decode { key: Some(self.key.to_string()), requested, found, problem }
-            }
-            other => other,
-        })
+        self.value.decode().map_err(|error| error.with_key(&self.key))
     }
 
     /// Reads the entries with this key prefix of all live members, ordered by member and key.

@@ -11,6 +11,7 @@ mod key_file;
 mod keyring;
 mod health;
 mod joining;
+mod layers;
 pub(crate) mod metrics;
 mod owners;
 mod ping;
@@ -258,6 +259,9 @@ impl Node {
     /// The call waits for at most `timeout` until enough peers have confirmed it. If all peers have
     /// just failed, no confirmation comes, and the call takes the whole `timeout`.
     ///
+    /// Up to half of that time first goes to handing over shared keys that no other member has a
+    /// copy of, and to letting the last published messages spread.
+    ///
     /// ```
     /// # use grapevine::Node;
     /// # use std::time::Duration;
@@ -271,12 +275,14 @@ impl Node {
     /// [`Error::LeaveUnconfirmed`] if too few peers confirmed it; the node has stopped anyway.
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had stopped before.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        self.ensure_running()?;
+        let remaining = timeout.saturating_sub(self.hand_over(timeout / 2));
         self.write(|core, now, out| {
             core.leave(now, out);
             Ok(())
         })?;
         let is_confirmed =
-            self.wait_until(timeout, |node| node.with_core(|core, _| core.is_leave_confirmed()));
+            self.wait_until(remaining, |node| node.with_core(|core, _| core.is_leave_confirmed()));
         let ended = if is_confirmed {
             Ok(())
         } else {

@@ -21,32 +21,46 @@ use crate::runtime::subscription::Subscription;
 use crate::sync::{self, Mutex};
 use crate::value::Key;
 
-/// A change of the entries that [`Node::find`] returns.
+/// A change that a [`Watch`] reports.
 ///
 /// With serde, it is the entry with the further field `change`: `added`, `updated` or `removed`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "change", rename_all = "lowercase")]
-pub enum Change {
+pub enum Change<T = Entry> {
     /// The entry exists: it existed when the watch began, its key was set, or its member came back.
-    Added(Entry),
+    Added(T),
     /// The key has a new value.
-    Updated(Entry),
+    Updated(T),
     /// The entry no longer exists: the key was deleted or expired, or its member failed, left,
     /// moved to another address or restarted without the key. This is the entry as it was last
     /// reported.
-    Removed(Entry),
+    Removed(T),
 }
 
-/// The changes of the entries with one key prefix, of all members that are alive. [`Node::watch`]
-/// returns it.
+/// The changes of the entries with one key prefix. [`Node::watch`] returns one for the entries of
+/// all live members, and `SharedKeys::watch` for shared keys.
 ///
 /// Changes that cancel each other out before they are read are not reported. A watch does not keep
 /// the node running.
-pub struct Watch {
-    prefix: String,
+pub struct Watch<T = Entry> {
     events: Subscription,
-    node: Weak<Backend>,
-    view: Mutex<View>,
+    state: Mutex<State<T>>,
+}
+
+struct State<T> {
+    view: Box<dyn View<T>>,
+    /// The changes that the application hasn't read yet. More are added only when there are none,
+    /// so there are never more than one search finds.
+    changes: VecDeque<Change<T>>,
+}
+
+/// The entries as a watch has last reported them.
+pub(crate) trait View<T>: Send {
+    /// Reads all entries again, and returns what has changed.
+    fn refresh_all(&mut self) -> VecDeque<Change<T>>;
+
+    /// Reads the entries that an event is about again, and returns what has changed.
+    fn refresh(&mut self, event: &Event) -> VecDeque<Change<T>>;
 }
 
 impl Node {
@@ -78,23 +92,22 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch {
-        // Subscribe before the first search, so that a change between the two is not lost.
         let events = self.subscribe(EventFilter::all().key_prefix(prefix));
-        let found = self.find(prefix);
-        let mut view = View::default();
-        view.compare(Vec::new(), found);
-        Watch {
-            prefix: prefix.to_owned(),
-            events,
-            node: Arc::downgrade(&self.inner.backend),
-            view: Mutex::new(view),
-        }
+        let node = Arc::downgrade(&self.inner.backend);
+        Watch::new(events, LiveView { node, prefix: prefix.to_owned(), table: Table::default() })
     }
 }
 
-impl Watch {
+impl<T> Watch<T> {
+    /// Creates a watch that begins with the current entries. The caller has already subscribed to
+    /// `events`, so no change can slip through in between.
+    pub(crate) fn new(events: Subscription, mut view: impl View<T> + 'static) -> Watch<T> {
+        let changes = view.refresh_all();
+        Watch { events, state: Mutex::new(State { view: Box::new(view), changes }) }
+    }
+
     /// Waits for the next change. Returns `None` after the node has stopped.
-    pub fn recv(&self) -> Option<Change> {
+    pub fn recv(&self) -> Option<Change<T>> {
         self.recv_timeout(Duration::MAX).ok()
     }
 
@@ -102,7 +115,7 @@ impl Watch {
     ///
     /// # Errors
     /// `Timeout`, or `Disconnected` after the node has stopped.
-    pub fn recv_timeout(&self, timeout: Duration) -> Result<Change, RecvTimeoutError> {
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<Change<T>, RecvTimeoutError> {
         if let Some(found) = self.events.simulate(timeout, || self.try_recv()) {
             return found;
         }
@@ -126,7 +139,7 @@ impl Watch {
     ///
     /// # Errors
     /// `Empty`, or `Disconnected` after the node has stopped.
-    pub fn try_recv(&self) -> Result<Change, TryRecvError> {
+    pub fn try_recv(&self) -> Result<Change<T>, TryRecvError> {
         // Only the events that are waiting now, or a busy node could keep this call from returning.
         // `Missed` is one more: it does not wait in the channel.
         for _ in 0..=self.events.receiver().len() {
@@ -153,7 +166,7 @@ impl Watch {
     }
 
     /// Waits for each change in turn, until the node has stopped.
-    pub fn iter(&self) -> impl Iterator<Item = Change> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = Change<T>> + '_ {
         std::iter::from_fn(|| self.recv())
     }
 
@@ -167,10 +180,10 @@ impl Watch {
         Ok(Pollable::new(self, readiness))
     }
 
-    fn next_found(&self) -> Option<Change> {
-        let mut view = self.view.lock();
-        let change = view.changes.pop_front();
-        if !view.changes.is_empty() {
+    fn next_found(&self) -> Option<Change<T>> {
+        let mut state = self.state.lock();
+        let change = state.changes.pop_front();
+        if !state.changes.is_empty() {
             // The descriptor follows the queue of events, which may be empty by now.
             self.events.wake();
         }
@@ -179,55 +192,70 @@ impl Watch {
 
     /// Searches again for the entries that an event is about.
     fn update(&self, event: &Event) {
-        let Some(backend) = self.node.upgrade() else { return };
-        let mut view = self.view.lock();
-        match (event.peer(), event.key()) {
-            (Some(peer), Some(key)) => {
-                let found = backend.read(|core, now| {
-                    if !core.members().is_listed_alive(peer) {
-                        return None;
-                    }
-                    Entry::read(core, now, peer, key)
-                });
-                view.compare(vec![(peer, key.into())], found.into_iter().collect());
-            }
-            (Some(peer), None) => {
-                let snapshot = backend.read_in_turn(|core, now| {
-                    MemberSnapshot::if_alive(core, now, peer, &self.prefix)
-                });
-                let found = snapshot.iter().flat_map(MemberSnapshot::entries).collect();
-                let reported = view.reported_of(peer);
-                view.compare(reported, found);
-            }
-            _ if matches!(event, Event::Missed { .. }) => {
-                self.events.skip_waiting();
-                let found = Entry::find(&backend, &self.prefix);
-                let reported = view.reported.keys().cloned().collect();
-                view.compare(reported, found);
-            }
-            _ => {}
-        }
+        let mut state = self.state.lock();
+        let changes = if let Event::Missed { .. } = event {
+            self.events.skip_waiting();
+            state.view.refresh_all()
+        } else {
+            state.view.refresh(event)
+        };
+        state.changes.extend(changes);
     }
 }
 
-impl fmt::Debug for Watch {
+impl<T> fmt::Debug for Watch<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("prefix", &self.prefix).finish_non_exhaustive()
+        f.debug_struct("Watch").finish_non_exhaustive()
     }
 }
 
-/// The entries as they were last reported, and the changes that the program has not read yet.
-///
-/// `changes` is filled only when it is empty, so it never holds more than one search finds.
+/// The entries of the live members with one key prefix.
+struct LiveView {
+    node: Weak<Backend>,
+    prefix: String,
+    table: Table,
+}
+
+impl View<Entry> for LiveView {
+    fn refresh_all(&mut self) -> VecDeque<Change> {
+        let Some(backend) = self.node.upgrade() else { return VecDeque::new() };
+        let reported = self.table.reported.keys().cloned().collect();
+        self.table.compare(reported, Entry::find(&backend, &self.prefix));
+        std::mem::take(&mut self.table.changes)
+    }
+
+    fn refresh(&mut self, event: &Event) -> VecDeque<Change> {
+        let (Some(peer), Some(backend)) = (event.peer(), self.node.upgrade()) else {
+            return VecDeque::new();
+        };
+        if let Some(key) = event.key() {
+            let found = backend.read(|core, now| {
+                if !core.members().is_listed_alive(peer) {
+                    return None;
+                }
+                Entry::read(core, now, peer, key)
+            });
+            self.table.compare(vec![(peer, key.into())], found.into_iter().collect());
+        } else {
+            let snapshot = backend
+                .read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, &self.prefix));
+            let found = snapshot.iter().flat_map(MemberSnapshot::entries).collect();
+            self.table.compare(self.table.reported_of(peer), found);
+        }
+        std::mem::take(&mut self.table.changes)
+    }
+}
+
+/// The entries as they were last reported, and the changes that the last comparison has found.
 #[derive(Default)]
-struct View {
+struct Table {
     reported: BTreeMap<(PeerAddr, Key), Entry>,
     /// The address under which the entries of each name were reported.
     holders: BTreeMap<Name, PeerAddr>,
     changes: VecDeque<Change>,
 }
 
-impl View {
+impl Table {
     /// The keys of the reported entries of one member.
     fn reported_of(&self, peer: PeerAddr) -> Vec<(PeerAddr, Key)> {
         let from = self.reported.range((peer, Key::from(""))..);
@@ -315,7 +343,7 @@ mod tests {
 
     /// Returns the changes between two views.
     fn changes(before: &[Entry], now: &[Entry]) -> Vec<Change> {
-        let mut view = View::default();
+        let mut view = Table::default();
         view.compare(Vec::new(), before.to_vec());
         view.changes.clear();
         view.compare(ids(before), now.to_vec());
@@ -373,7 +401,7 @@ mod tests {
         let a = entry(1, "a", 1);
         let b = entry(2, "b", 1);
         let c = entry(3, "c", 1);
-        let mut view = View::default();
+        let mut view = Table::default();
         view.compare(Vec::new(), vec![a, b.clone(), c]);
         view.changes.clear();
         assert_eq!(view.reported_of(b.peer), ids(std::slice::from_ref(&b)));

@@ -127,12 +127,13 @@ impl Node {
     }
 }
 
-/// The options of [`Node::set_with`]. By default, it behaves like [`Node::set`].
+/// Options for writing a key, such as a TTL. With the defaults, [`Node::set_with`] behaves like
+/// [`Node::set`].
 #[derive(Clone, Copy, Debug, Default)]
 #[must_use]
 pub struct SetOptions {
-    ttl: Option<Duration>,
-    unless_overloaded: bool,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) unless_overloaded: bool,
 }
 
 impl SetOptions {

@@ -64,7 +64,7 @@ impl AwakeClock {
 /// Allows something a few times at once, and then once in a period (the generic cell rate
 /// algorithm).
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Limiter {
+pub(crate) struct Limiter {
     next: Instant,
 }
 
@@ -79,7 +79,7 @@ impl Limiter {
         is_allowed
     }
 
-    pub(super) fn allows_once_a_minute(&mut self, now: Instant) -> bool {
+    pub(crate) fn allows_once_a_minute(&mut self, now: Instant) -> bool {
         self.allows(now, Duration::from_secs(60), 1)
     }
 }

@@ -21,6 +21,7 @@ use crate::protocol::wire::{
     generation_hash, put_record, room_for_record,
 };
 use crate::stats::{Refusal, Stats};
+use crate::value::Key;
 
 /// Something that one component has found out, and that others need to know.
 #[derive(Clone, Debug)]
@@ -78,6 +79,8 @@ pub(crate) struct Context {
     pub(crate) key_cache: KeyCache,
     /// The output of the current call into the core.
     pub(crate) out: Output,
+    /// The reserved keys that have changed, until the layers are told. `None` without layers.
+    pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
     notices: VecDeque<Notice>,
     last_request: u32,
     refusal_logs: [Limiter; Refusal::ALL.len()],
@@ -100,6 +103,7 @@ impl Context {
             seal: Arc::default(),
             key_cache: KeyCache::default(),
             out: Output::new(),
+            reserved_changes: None,
             notices: VecDeque::new(),
             last_request: rng.u32(..),
             refusal_logs: Default::default(),
@@ -130,6 +134,10 @@ impl Context {
             self.notices.shrink_to(4);
         }
         self.notices.pop_front()
+    }
+
+    pub(crate) fn take_reserved_changes(&mut self) -> Vec<(PeerAddr, Key)> {
+        self.reserved_changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Whether every member could reach this peer. A loopback address means a different node on

@@ -13,7 +13,7 @@ use crate::protocol::listing;
 use crate::protocol::path::Path;
 use crate::protocol::state::{Applied, Change, Entry, Map, Member, Members, OwnMap, Replica};
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
-use crate::value::{Key, NAME_KEY, Value};
+use crate::value::{Key, NAME_KEY, RESERVED_PREFIX, Value};
 
 /// Sets a key of this node, and returns its version.
 pub(super) fn set(
@@ -22,10 +22,20 @@ pub(super) fn set(
     value: Value,
     deadline: Option<Instant>,
 ) -> Result<u64, Error> {
+    check_entry(&cx.config.limits, key, value.as_bytes().len())?;
+    store(cx, key, value, deadline)
+}
+
+/// [`set`] for a key and a value whose sizes have been checked.
+pub(super) fn store(
+    cx: &mut Context,
+    key: &str,
+    value: Value,
+    deadline: Option<Instant>,
+) -> Result<u64, Error> {
     expire(cx);
     let limits = cx.config.limits;
     let len = value.as_bytes().len();
-    check_entry(&limits, key, len)?;
     let map = cx.members.own().map();
     if map.live_size_with(key, len).exceeds(&limits) {
         return Err(map_full(map));
@@ -49,6 +59,10 @@ fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
     if key.len() > limits.key_bytes {
         return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
     }
+    check_value(limits, len)
+}
+
+pub(super) fn check_value(limits: &Limits, len: usize) -> Result<(), Error> {
     if len > limits.value_bytes {
         return Err(Error::ValueTooLarge { len, limit: limits.value_bytes });
     }
@@ -145,9 +159,18 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
 fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
+    note_for_layers(&mut cx.reserved_changes, cx.members.me(), change.key());
     listing::own_map_changed(cx, change);
     cx.notify(Notice::MapChanged(cx.me(), from));
     true
+}
+
+fn note_for_layers(changes: &mut Option<Vec<(PeerAddr, Key)>>, owner: PeerAddr, key: &Key) {
+    if let Some(changes) = changes
+        && key.starts_with(RESERVED_PREFIX)
+    {
+        changes.push((owner, key.clone()));
+    }
 }
 
 /// Applies a delta that arrived from `source`, `age` ago. `is_recent` if other members may lack it.
@@ -245,6 +268,7 @@ pub(super) fn change_member(
             if change.key().as_ref() == NAME_KEY {
                 is_name_affected = true;
             }
+            note_for_layers(&mut cx.reserved_changes, owner, change.key());
             cx.out.events.push(listing::event_of(owner, &name, generation, cx.now, change));
         });
         member.is_arriving()

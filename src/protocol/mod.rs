@@ -25,9 +25,11 @@ mod anti_entropy;
 mod join;
 mod transfer;
 mod ping;
+pub(crate) mod layer;
 // The whole.
 mod core;
 
+pub(crate) use clock::Limiter;
 pub use core::Core;
 pub(crate) use join::JoinId;
 pub use output::{LogLine, Output};

@@ -374,6 +374,7 @@ impl Shared {
         subscribers.publish(&Event::Stopped { panicked });
         subscribers.close();
         drop(subscribers);
+        self.core.lock().stop_layers();
         self.gossip.ring();
         self.detect.ring();
         self.receive_again.ring();

@@ -11,10 +11,13 @@ use crate::event::{Event, EventFilter};
 use crate::runtime::pollable::{Pollable, Readiness};
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 
-/// A type of event that a [`Subscription`] delivers: those of a node, or of a service.
+/// A type of event that a [`Subscription`] delivers: those of a node, a topic or a service.
 pub trait Published: Clone {
     /// Selects events for one subscription.
     type Filter: std::fmt::Debug;
+
+    /// The most [bytes](Published::bytes) that may wait in a queue, unless they are a single event.
+    const MAX_QUEUED_BYTES: Option<usize> = None;
 
     /// Whether the filter selects this event.
     fn passes(&self, filter: &Self::Filter) -> bool;
@@ -24,6 +27,16 @@ pub trait Published: Clone {
 
     /// The event that reports `count` lost events.
     fn missed(count: u64) -> Self;
+
+    /// The number of events that are lost if this one is dropped.
+    fn count(&self) -> u64 {
+        1
+    }
+
+    /// The size of the event, for [`Published::MAX_QUEUED_BYTES`].
+    fn bytes(&self) -> usize {
+        0
+    }
 }
 
 impl Published for Event {
@@ -59,6 +72,37 @@ struct Subscriber<E: Published> {
     receiver: Receiver<E>,
     missed: Arc<AtomicU64>,
     readiness: SharedReadiness,
+    sizes: Sizes,
+}
+
+/// The sizes of the events in a queue, the oldest first. Empty if their bytes aren't limited.
+#[derive(Debug, Default)]
+struct Sizes {
+    each: VecDeque<usize>,
+    total: usize,
+}
+
+impl<E: Published> Subscriber<E> {
+    fn has_room_for(&mut self, event: &E) -> bool {
+        let queued = self.sender.len();
+        let Some(max_bytes) = E::MAX_QUEUED_BYTES else { return queued < self.capacity };
+        // Events only ever leave at the front, so the length tells which ones are gone.
+        while self.sizes.each.len() > queued {
+            self.sizes.total -= self.sizes.each.pop_front().unwrap_or(0);
+        }
+        queued == 0 || (queued < self.capacity && self.sizes.total + event.bytes() <= max_bytes)
+    }
+
+    fn push(&mut self, event: &E) {
+        if E::MAX_QUEUED_BYTES.is_some() {
+            self.sizes.each.push_back(event.bytes());
+            self.sizes.total += event.bytes();
+        }
+        let _ = self.sender.try_send(event.clone());
+        if let Some(readiness) = self.readiness.get() {
+            readiness.set();
+        }
+    }
 }
 
 /// Empty until the program asks for a file descriptor.
@@ -90,6 +134,7 @@ impl<E: Published> Subscribers<E> {
                 receiver: receiver.clone(),
                 missed: missed.clone(),
                 readiness: readiness.clone(),
+                sizes: Sizes::default(),
             });
         }
         Subscription {
@@ -105,23 +150,24 @@ impl<E: Published> Subscribers<E> {
 
     /// Sends an event to the subscribers that select it. A full queue loses its oldest event.
     pub fn publish(&mut self, event: &E) {
-        for subscriber in &self.list {
+        for subscriber in &mut self.list {
             if !event.passes(&subscriber.filter) {
                 continue;
             }
             // The last event may exceed the capacity. If it replaced another event, a reader could
             // receive `Missed` after it.
-            while !event.is_last() && subscriber.sender.len() >= subscriber.capacity {
-                if subscriber.receiver.try_recv().is_ok() {
-                    subscriber.missed.fetch_add(1, Ordering::Relaxed);
-                    self.missed += 1;
+            while !event.is_last() && !subscriber.has_room_for(event) {
+                if let Ok(oldest) = subscriber.receiver.try_recv() {
+                    subscriber.missed.fetch_add(oldest.count(), Ordering::Relaxed);
+                    self.missed = self.missed.saturating_add(oldest.count());
                 }
             }
-            let _ = subscriber.sender.try_send(event.clone());
-            if let Some(readiness) = subscriber.readiness.get() {
-                readiness.set();
-            }
+            subscriber.push(event);
         }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.list.is_empty()
     }
 
     pub(crate) fn missed(&self) -> u64 {
@@ -295,18 +341,20 @@ impl<E: Published> Subscription<E> {
     /// Call it after [`Event::Missed`], before you read the whole state again. A queue that stays
     /// full overflows again with the next event.
     pub fn skip_waiting(&self) -> u64 {
-        let mut skipped = 0;
+        let mut skipped: u64 = 0;
         // The loop is bounded, or a busy publisher could keep it from ending.
         for _ in 0..self.receiver.len() {
-            if self.receiver.len() <= 1 || self.receiver.try_recv().is_err() {
+            if self.receiver.len() <= 1 {
                 break;
             }
-            skipped += 1;
+            let Ok(event) = self.receiver.try_recv() else { break };
+            skipped = skipped.saturating_add(event.count());
         }
         if let Some(subscribers) = self.subscribers.upgrade() {
-            subscribers.lock().missed += skipped;
+            let mut subscribers = subscribers.lock();
+            subscribers.missed = subscribers.missed.saturating_add(skipped);
         }
-        skipped + self.take_missed()
+        skipped.saturating_add(self.take_missed())
     }
 
     /// Waits for each event in turn. The iterator ends after the last event.

@@ -95,7 +95,9 @@ impl Host {
         self.lookups.clear();
         self.socket.clear();
         self.subscribers.lock().end_all();
-        self.core.take()
+        let mut core = self.core.take()?;
+        core.stop_layers();
+        Some(core)
     }
 
     /// Starts a pause, unless one has already started.

@@ -218,9 +218,15 @@ impl Core {
         out: &mut Output,
     ) -> Result<u64, Error> {
         check_not_reserved(key)?;
+        self.check_not_overloaded(now)?;
+        self.set_any(now, key, value, deadline, out)
+    }
+
+    /// Returns [`Error::Overloaded`] if earlier changes are still waiting to be passed on.
+    pub(crate) fn check_not_overloaded(&self, now: Instant) -> Result<(), Error> {
         match self.broadcast.retry_after(now).or(self.server.retry_after(now)) {
             Some(retry_after) => Err(Error::Overloaded { retry_after }),
-            None => self.set_any(now, key, value, deadline, out),
+            None => Ok(()),
         }
     }
 
@@ -308,6 +314,7 @@ impl Core {
     /// Leaves the cluster. The node reports this to a few members at each [`Core::next_gossip`],
     /// until [`Core::is_leave_confirmed`].
     pub fn leave(&mut self, now: Instant, out: &mut Output) {
+        self.cx.reserved_changes = None;
         self.step(now, out, |core| core.broadcast.leave(now, &mut core.cx.members));
     }
 
@@ -381,7 +388,7 @@ impl Core {
     }
 
     /// Runs a [step](Core::step), or returns [`Error::Stopped`] if this node has left.
-    fn unless_left<R>(
+    pub(super) fn unless_left<R>(
         &mut self,
         now: Instant,
         out: &mut Output,

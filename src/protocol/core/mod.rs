@@ -13,6 +13,7 @@
 
 mod address;
 mod calls;
+mod layers;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
 use crate::protocol::join::{Answer, Joiner};
+use crate::protocol::layer::Layers;
 use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
@@ -65,6 +67,7 @@ pub struct Core {
     transfers: Transfers,
     server: Server,
     pings: Pings,
+    layers: Layers,
     /// Holds a decrypted datagram.
     opened: Vec<u8>,
 }
@@ -110,6 +113,7 @@ impl Core {
             transfers: Transfers::default(),
             server: Server::default(),
             pings: Pings::default(),
+            layers: Layers::default(),
             opened: Vec::new(),
             cx,
         };
@@ -191,7 +195,11 @@ impl Core {
         }
         // The detector's deadlines are on the clock that stands still in pauses.
         let next_check = earliest([self.observers.next_deadline(), self.next_failure()]);
-        next_expiry.min(self.clock.when(next_check))
+        earliest([
+            Some(next_expiry),
+            Some(self.clock.when(next_check)),
+            self.layers.next_deadline(),
+        ])
     }
 
     /// Suspicions stand still while this node is isolated, because no refutation can reach it.
@@ -504,9 +512,10 @@ impl Core {
     /// Runs one call into the core. It checks for a pause first, and afterwards sends everything
     /// that has become due.
     fn step<R>(&mut self, now: Instant, out: &mut Output, call: impl FnOnce(&mut Core) -> R) -> R {
+        let first_event = out.events.len();
         self.enter(now, out);
         let result = call(self);
-        self.finish(out);
+        self.finish(first_event, out);
         result
     }
 
@@ -536,9 +545,10 @@ impl Core {
     }
 
     /// Ends a step: lets each component send what has become due, and returns the caller's output.
+    /// The events of this step begin at the index `first_event`.
     ///
     /// Each stage acts on the notices of the stages before it, so they are delivered in between.
-    fn finish(&mut self, out: &mut Output) {
+    fn finish(&mut self, first_event: usize, out: &mut Output) {
         // The call may have found entries or values to fetch.
         self.route_notices();
         let is_joining = self.joiner.needs_state(&self.cx.members);
@@ -549,8 +559,14 @@ impl Core {
         self.server.flush(&mut self.cx);
         self.joiner.advance(&mut self.cx, |time| self.transfers.is_fetching_since(time));
 
-        // A join may have changed this node's generation, or the holder of a name. The rest of this
-        // function passes such changes on, and causes no notices of its own.
+        // A join may have changed this node's generation, or the holder of a name.
+        self.route_notices();
+        if !self.has_left() {
+            self.layers.update(&mut self.cx, first_event);
+        }
+
+        // The layers may have written. The rest of this function passes all changes on, and causes
+        // no notices of its own.
         self.route_notices();
         if !self.clock.is_resuming() {
             self.observers.probe_doubted(self.cx.awake, &self.cx.members);

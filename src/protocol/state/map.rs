@@ -145,7 +145,6 @@ impl Map {
     }
 
     /// The entries whose values have not arrived yet, in the order of their keys.
-    #[cfg(any(test, feature = "sim"))]
     pub fn awaited(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.awaited.iter().map(|(key, awaited)| (key, &awaited.entry))
     }

@@ -369,7 +369,7 @@ impl Replica {
         if entry.key.len() > limits.key_bytes {
             return Err(Refusal::KeyTooLong);
         }
-        if entry.content.size() > limits.value_bytes {
+        if entry.content.size() > limits.largest_value_of(&entry.key) {
             return Err(Refusal::ValueTooLarge);
         }
         if self.is_collected(entry) || self.check_space(entry, held, limits).is_ok() {

@@ -19,7 +19,7 @@ const CHUNK: usize = 32;
 /// Adding or removing a chunk shifts the pointers to all later ones. That is cheap at the sizes
 /// that `Limits::keys` allows: a million keys take a few hundred kilobytes of pointers.
 #[derive(Clone, Debug)]
-pub(super) struct SortedMap<K, V> {
+pub(crate) struct SortedMap<K, V> {
     /// `None` until the first insertion. A chunk can be empty only if it is the only one.
     chunks: Option<Arc<Vec<Chunk<K, V>>>>,
     len: usize,
@@ -36,32 +36,32 @@ struct Place {
 }
 
 impl<K, V> SortedMap<K, V> {
-    pub(super) const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         SortedMap { chunks: None, len: 0 }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.iter_at(Place::default())
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &K> {
         self.iter().map(|(key, _)| key)
     }
 
-    pub(super) fn first_key(&self) -> Option<&K> {
+    pub(crate) fn first_key(&self) -> Option<&K> {
         self.chunks().first()?.first().map(|(key, _)| key)
     }
 
     /// The items from `key` on, including its own.
-    pub(super) fn iter_from<'a, Q: Ord + ?Sized>(
+    pub(crate) fn iter_from<'a, Q: Ord + ?Sized>(
         &'a self,
         key: &Q,
     ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
@@ -72,7 +72,7 @@ impl<K, V> SortedMap<K, V> {
     }
 
     /// The items with keys above `key`.
-    pub(super) fn iter_after<'a, Q: Ord + ?Sized>(
+    pub(crate) fn iter_after<'a, Q: Ord + ?Sized>(
         &'a self,
         key: &Q,
     ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
@@ -86,7 +86,7 @@ impl<K, V> SortedMap<K, V> {
         self.iter_at(place)
     }
 
-    pub(super) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
@@ -123,7 +123,7 @@ impl<K, V> SortedMap<K, V> {
 }
 
 impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
-    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let place = self.search(key);
         if !place.is_occupied {
             return None;
@@ -132,7 +132,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(&mut chunk[place.index].1)
     }
 
-    pub(super) fn insert(&mut self, key: K, value: V) {
+    pub(crate) fn insert(&mut self, key: K, value: V) {
         let place = self.search(&key);
         if !place.is_occupied {
             self.len += 1;
@@ -160,7 +160,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         }
     }
 
-    pub(super) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
+    pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
     where
         K: Borrow<Q>,
     {

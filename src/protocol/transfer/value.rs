@@ -70,7 +70,8 @@ impl ValueTransfer {
     pub(super) fn put(&mut self, now: Instant, limits: &Limits, piece: &Piece<'_>) -> bool {
         let end = piece.offset.saturating_add(piece.bytes.len());
         let is_usable = piece.value == self.value || piece.version > self.version;
-        let fits = end <= piece.value.size && piece.value.size <= limits.value_bytes;
+        let largest = limits.largest_value_of(&self.name.key);
+        let fits = end <= piece.value.size && piece.value.size <= largest;
         if !is_usable || !fits {
             return false;
         }

@@ -218,8 +218,9 @@ fn of_a_copy(node: &Core, owner: PeerAddr, member: &Member) {
     let mut bytes = 0;
     for (key, entry) in map.iter().chain(map.awaited()) {
         let value = entry.content.size();
+        let header = if key.starts_with("grapevine/") { 256 } else { 0 };
         assert!(
-            key.len() <= limits.key_bytes && value <= limits.value_bytes,
+            key.len() <= limits.key_bytes && value <= limits.value_bytes + header,
             "{} and {value} bytes",
             key.len()
         );

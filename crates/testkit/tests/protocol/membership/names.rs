@@ -7,7 +7,7 @@ use grapevine_testkit::{ms, secs};
 
 /// The waiting changes, as `added NAME ADDRESS` and so on.
 fn changes(watch: &Watch) -> Vec<String> {
-    let describe = |change| match change {
+    let describe = |change: Change| match change {
         Change::Added(entry) => format!("added {} {}", entry.name, entry.peer.socket_addr().ip()),
         Change::Updated(entry) => format!("updated {}", entry.name),
         Change::Removed(entry) => {

@@ -1,0 +1,64 @@
+//! The calls that add and use [layers](crate::protocol::layer).
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::protocol::core::Core;
+use crate::protocol::layer::{Layer, Maps};
+use crate::protocol::output::Output;
+
+impl Core {
+    /// Adds the layer that `create` returns, unless the node already has one of this type.
+    ///
+    /// # Errors
+    /// The error from `create`, and [`Error::Stopped`] after [`Core::leave`].
+    pub(crate) fn add_layer<L: Layer>(
+        &mut self,
+        now: Instant,
+        out: &mut Output,
+        create: fn(&mut Maps<'_>) -> Result<L, Error>,
+    ) -> Result<(), Error> {
+        if self.layer::<L>().is_some() {
+            return Ok(());
+        }
+        self.unless_left(now, out, |core| {
+            let layer = create(&mut Maps(&mut core.cx))?;
+            core.cx.reserved_changes.get_or_insert_default();
+            core.layers.add(Box::new(layer));
+            Ok(())
+        })?
+    }
+
+    pub(crate) fn layer<L: Layer>(&self) -> Option<&L> {
+        self.layers.get()
+    }
+
+    pub(crate) fn layer_mut<L: Layer>(&mut self) -> Option<&mut L> {
+        self.layers.get_mut()
+    }
+
+    /// Lets a layer write to the map of this node.
+    ///
+    /// # Errors
+    /// The error from `write`, and [`Error::Stopped`] after [`Core::leave`].
+    pub(crate) fn write_through<L: Layer, R>(
+        &mut self,
+        now: Instant,
+        out: &mut Output,
+        write: impl FnOnce(&mut L, &mut Maps<'_>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        self.unless_left(now, out, |core| {
+            let layer = core.layers.get_mut().ok_or(Error::Stopped)?;
+            write(layer, &mut Maps(&mut core.cx))
+        })?
+    }
+
+    /// Whether the layers have handed over everything that would be lost with this node.
+    pub(crate) fn is_ready_to_leave(&self, now: Instant) -> bool {
+        self.has_left() || self.layers.are_ready_to_leave(now, self.members())
+    }
+
+    /// Ends the subscriptions of the layers.
+    pub(crate) fn stop_layers(&mut self) {
+        self.layers.stop();
+    }
+}

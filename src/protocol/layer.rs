@@ -1,0 +1,183 @@
+//! Layers: state machines that are built on top of the maps, such as shared keys and topics.
+//!
+//! A layer reads every map and writes reserved keys in the map of this node. It sends no datagrams
+//! and needs no thread, because the core runs it at the end of each step. A node has a layer only
+//! once the application has asked for it, so other applications don't even link its code.
+
+use std::any::Any;
+use std::fmt::Debug;
+
+use log::Level;
+
+use crate::config::Config;
+use crate::error::Error;
+use crate::event::Event;
+use crate::instant::Instant;
+use crate::member::PeerAddr;
+use crate::protocol::context::Context;
+use crate::protocol::maps;
+use crate::protocol::state::{Entry, Map, Members};
+use crate::stats::Refusal;
+use crate::value::{Key, Value};
+
+/// A state machine on top of the maps.
+pub(crate) trait Layer: Any + Debug + Send {
+    /// Handles what has happened in a step of the core, and does the work that is due.
+    fn update(&mut self, maps: &mut Maps<'_>, news: &News);
+
+    /// The time at which [`Layer::update`] has something to do, even without news.
+    fn next_deadline(&self) -> Option<Instant>;
+
+    /// Whether the node can leave now without losing anything that it has written.
+    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool;
+
+    /// Ends the layer's subscriptions, because the node has stopped.
+    fn stop(&mut self);
+}
+
+/// What has happened since the last update.
+#[derive(Debug, Default)]
+pub(crate) struct News {
+    /// The reserved keys that were set, deleted or have expired, with their owners. Unlike events,
+    /// these include the keys of duplicates.
+    pub(crate) changes: Vec<(PeerAddr, Key)>,
+    /// The members that have appeared, restarted, returned or ended.
+    pub(crate) members: Vec<PeerAddr>,
+}
+
+/// A layer's access to the core.
+pub(crate) struct Maps<'a>(pub(super) &'a mut Context);
+
+impl Maps<'_> {
+    pub(crate) fn now(&self) -> Instant {
+        self.0.now
+    }
+
+    /// The wall clock in microseconds since 1970, if nobody has set it since the start.
+    pub(crate) fn wall_clock_micros(&self) -> u64 {
+        self.0.epoch_ms.saturating_mul(1_000).saturating_add(self.0.now.as_micros())
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.0.config
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.0.members
+    }
+
+    pub(crate) fn has_joined(&self) -> bool {
+        self.0.has_joined
+    }
+
+    pub(crate) fn random(&mut self) -> u32 {
+        self.0.rng.u32(..)
+    }
+
+    /// The map of a member, whether that is alive or not.
+    pub(crate) fn of(&self, member: PeerAddr) -> Option<&Map> {
+        self.members().map_to_serve(member).map(|served| served.map)
+    }
+
+    /// An entry of a member, if its value can be read.
+    pub(crate) fn read(&self, member: PeerAddr, key: &str) -> Option<(&Entry, &Value)> {
+        let entry = self.of(member)?.get(key)?;
+        Some((entry, entry.readable(self.now())?))
+    }
+
+    /// The keys with this prefix that a member has values for.
+    pub(crate) fn keys(&self, member: PeerAddr, prefix: &str) -> Vec<Key> {
+        let Some(map) = self.of(member) else { return Vec::new() };
+        map.readable(prefix, self.now()).map(|(key, ..)| key.clone()).collect()
+    }
+
+    /// Checks the size of a value that the application has passed in.
+    pub(crate) fn check_size(&self, value: &Value) -> Result<(), Error> {
+        maps::check_value(&self.config().limits, value.as_bytes().len())
+    }
+
+    /// Sets a reserved key of this node. The caller has checked the sizes of the key and the value.
+    pub(crate) fn set(
+        &mut self,
+        key: &str,
+        value: Value,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        maps::store(self.0, key, value, deadline).map(drop)
+    }
+
+    /// Deletes a reserved key of this node, if it exists.
+    pub(crate) fn delete(&mut self, key: &str) {
+        maps::delete(self.0, key);
+    }
+
+    /// Counts an entry of a member that the layer can't use.
+    pub(crate) fn refuse(&mut self, reason: Refusal, member: PeerAddr) {
+        self.0.refuse(reason, member.socket_addr());
+    }
+
+    pub(crate) fn warn(&mut self, text: String) {
+        self.0.out.log(Level::Warn, text);
+    }
+}
+
+/// The layers of a node, at most one of each type.
+#[derive(Debug, Default)]
+pub(super) struct Layers {
+    list: Vec<Box<dyn Layer>>,
+    is_stopped: bool,
+}
+
+impl Layers {
+    pub(super) fn add(&mut self, mut layer: Box<dyn Layer>) {
+        if self.is_stopped {
+            layer.stop();
+        }
+        self.list.push(layer);
+    }
+
+    pub(super) fn get<L: Layer>(&self) -> Option<&L> {
+        self.list.iter().find_map(|layer| (&**layer as &dyn Any).downcast_ref())
+    }
+
+    pub(super) fn get_mut<L: Layer>(&mut self) -> Option<&mut L> {
+        self.list.iter_mut().find_map(|layer| (&mut **layer as &mut dyn Any).downcast_mut())
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.list.iter().filter_map(|layer| layer.next_deadline()).min()
+    }
+
+    /// Tells the layers about the current step, whose events begin at the index `first_event`.
+    pub(super) fn update(&mut self, cx: &mut Context, first_event: usize) {
+        if self.list.is_empty() {
+            return;
+        }
+        let about_members = cx.out.events[first_event..].iter().filter(|it| it.key().is_none());
+        let mut news = News {
+            members: about_members.filter_map(Event::peer).collect(),
+            changes: cx.take_reserved_changes(),
+        };
+        // A layer learns about its own writes in the same way, which takes another round.
+        loop {
+            for layer in &mut self.list {
+                layer.update(&mut Maps(cx), &news);
+            }
+            news = News { changes: cx.take_reserved_changes(), members: Vec::new() };
+            if news.changes.is_empty() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn are_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
+        self.list.iter().all(|layer| layer.is_ready_to_leave(now, members))
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.is_stopped = true;
+        for layer in &mut self.list {
+            layer.stop();
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Topics: messages to every subscriber in the cluster.
+//!
+//! A message is an entry with a TTL in its sender's map, so gossip spreads it, repairs losses, and
+//! catches up after partitions as it does for any other entry.
+
+mod header;
+mod inbox;
+mod outbox;
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::member::{Name, PeerAddr};
+use crate::node::Node;
+use crate::protocol::layer::{Layer, Maps, News};
+use crate::protocol::state::Members;
+use crate::runtime::subscription::{Published, Subscription};
+use crate::value::{IntoValue, Key, Value};
+
+use header::MAX_TOPIC_BYTES;
+use inbox::Inbox;
+use outbox::Outbox;
+
+/// The most messages that wait for one subscriber. A whole backlog arrives at once when a partition
+/// heals, so this is as much as a sender retains with the default limits.
+const QUEUE_MESSAGES: usize = 16_384;
+/// The most bytes of payload that wait for one subscriber, unless they are a single message.
+const QUEUE_BYTES: usize = 16 << 20;
+/// A node stays this long after its last message before it leaves. Members don't fetch the map of a
+/// node that has left before they have heard of it.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// A named channel on which any member can send messages to all subscribers in the cluster.
+///
+/// ```
+/// use grapevine::{Delivery, Node, Topic};
+///
+/// let web = Node::builder().start()?;
+/// let messages = Topic::new(&web, "cache/flush")?.subscribe();
+///
+/// let admin = Node::builder().seed(web.addr()).start()?;
+/// Topic::new(&admin, "cache/flush")?.publish("/index.html")?;
+///
+/// match messages.recv() {
+///     Some(Delivery::Message(message)) => println!("flushing {}", message.value),
+///     Some(Delivery::Missed { count }) => println!("missed {count} messages; flushing everything"),
+///     None => println!("the node has stopped"),
+/// }
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+///
+/// # Delivery
+/// Each subscriber receives a message once, and in the order in which its sender published it.
+/// Messages from different senders can arrive in any order.
+///
+/// The cluster retains a message for 60 seconds, which covers packet loss and short partitions. A
+/// subscriber that is out of reach for longer, or reads too slowly, gets [`Delivery::Missed`] in
+/// place of the messages that it has lost. The exception is a sender that crashes or restarts: its
+/// last messages may not have reached everyone, and then nobody is left to count them.
+///
+/// # Cost
+/// Every message is copied to every member, subscriber or not, so topics suit cache invalidations
+/// and control messages rather than bulk data. A sender's retained messages may take a quarter of
+/// [`Limits::keys`](crate::config::Limits::keys) and of
+/// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that allows 16,384 messages
+/// or 16 MiB in any 60 seconds.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    node: Node,
+    name: Key,
+}
+
+/// What a subscriber of a [`Topic`] receives.
+///
+/// With serde, the field `event` is `message` or `missed`.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+pub enum Delivery {
+    /// A message.
+    Message(Message),
+    /// Messages were lost, because this node was out of reach for too long or the subscriber read
+    /// too slowly.
+    Missed {
+        /// The number of lost messages. If the sender has been out of reach ever since this node
+        /// joined, it may include messages from before the join.
+        count: u64,
+    },
+}
+
+/// A message that was published to a [`Topic`].
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Message {
+    /// The name of the topic.
+    pub topic: Key,
+    /// The member that published the message.
+    pub peer: PeerAddr,
+    /// The name of that member.
+    pub name: Name,
+    /// The payload.
+    pub value: Value,
+}
+
+impl Topic {
+    /// Returns a handle to the topic with this name, which is 1 to 128 bytes long. Topics don't have
+    /// to be created or removed. The handle keeps the node running.
+    ///
+    /// # Errors
+    /// [`Error::InvalidTopic`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
+    /// stopped.
+    pub fn new(node: &Node, name: &str) -> Result<Topic, Error> {
+        if !(1..=MAX_TOPIC_BYTES).contains(&name.len()) {
+            return Err(Error::InvalidTopic { len: name.len(), limit: MAX_TOPIC_BYTES });
+        }
+        node.add_layer(|maps| Ok(Topics { inbox: Inbox::new(maps), outbox: Outbox::default() }))?;
+        Ok(Topic { node: node.clone(), name: name.into() })
+    }
+
+    /// Returns the name of the topic.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Sends a message to all subscribers, including those on this node. The payload can be as
+    /// large as any value.
+    ///
+    /// The call returns before the other members have the message. If the node hasn't joined yet,
+    /// the call first waits up to 10 seconds for that.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] if you publish too fast; it says when to try again.
+    /// [`Error::NotJoined`], [`Error::Encode`], [`Error::ValueTooLarge`] and [`Error::MapFull`].
+    /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped. After an error,
+    /// nobody receives the message.
+    pub fn publish(&self, value: impl IntoValue) -> Result<(), Error> {
+        self.publish_encoded(&value.into_value()?)
+    }
+
+    /// Separate from [`Topic::publish`], which is compiled once for each type of value.
+    fn publish_encoded(&self, payload: &Value) -> Result<(), Error> {
+        let unless_overloaded = true;
+        self.node.write_through(unless_overloaded, |topics: &mut Topics, maps| {
+            topics.outbox.publish(maps, &self.name, payload)
+        })
+    }
+
+    /// Subscribes to the messages that arrive from now on, or from the join if the node hasn't
+    /// joined yet. Earlier messages are not replayed.
+    ///
+    /// Up to 16,384 messages or 16 MiB wait for the subscriber. Beyond that, the oldest are dropped
+    /// and reported as [`Delivery::Missed`]. The subscription doesn't keep the node running.
+    pub fn subscribe(&self) -> Subscription<Delivery> {
+        self.node.subscribe_to(|topics: &mut Topics| topics.inbox.subscribe(&self.name))
+    }
+}
+
+impl Message {
+    /// Decodes the payload as a `T`.
+    ///
+    /// # Errors
+    /// [`Error::Decode`] if the payload has another type.
+    pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        self.value.decode()
+    }
+}
+
+impl Published for Delivery {
+    type Filter = ();
+
+    const MAX_QUEUED_BYTES: Option<usize> = Some(QUEUE_BYTES);
+
+    fn passes(&self, (): &()) -> bool {
+        true
+    }
+
+    fn is_last(&self) -> bool {
+        false
+    }
+
+    fn missed(count: u64) -> Self {
+        Delivery::Missed { count }
+    }
+
+    fn count(&self) -> u64 {
+        match self {
+            Delivery::Message(_) => 1,
+            Delivery::Missed { count } => *count,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Delivery::Message(message) => message.value.as_bytes().len(),
+            Delivery::Missed { .. } => 0,
+        }
+    }
+}
+
+/// The layer behind all topics of a node.
+#[derive(Debug)]
+struct Topics {
+    inbox: Inbox,
+    outbox: Outbox,
+}
+
+impl Layer for Topics {
+    fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
+        self.inbox.update(maps, news);
+        self.outbox.expire(maps);
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.inbox.next_deadline().into_iter().chain(self.outbox.next_deadline()).min()
+    }
+
+    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
+        let has_lingered = self.outbox.last_published().is_none_or(|last| now - last >= LINGER);
+        has_lingered || members.alive().is_empty()
+    }
+
+    fn stop(&mut self) {
+        self.inbox.stop();
+    }
+}
