@@ -120,6 +120,9 @@
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 //!
+//! For keys that outlive their writer, see [`SharedKeys`]. To send a message to every member, see
+//! [`Topic`].
+//!
 //! To test your application, run its nodes on a [`MemoryNetwork`](transport::MemoryNetwork), or on
 //! virtual time in the simulator.
 //!
@@ -222,3 +225,8 @@ struct Readme;
 #[cfg(all(doctest, feature = "encryption", feature = "sim"))]
 #[doc = include_str!("../docs/RECIPES.md")]
 struct Recipes;
+
+/// Compiles the guide to shared keys and topics.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/SHARING.md")]
+struct Sharing;
