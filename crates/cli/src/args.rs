@@ -333,6 +333,32 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Read and write shared keys, which belong to the cluster and outlive their writer.
+    ///
+    /// Any member can set or delete a shared key, and the latest write wins. This is not consensus,
+    /// and the keys are lost if all members stop.
+    #[command(subcommand)]
+    Shared(SharedCommand),
+    /// Publish a message to every running subscriber of a topic.
+    Publish {
+        /// Any name of 1 to 128 bytes.
+        topic: String,
+        /// The message, written like the value of `grapevine set`. - reads it from standard input.
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Print the messages that are published to a topic from now on, one per line.
+    ///
+    /// Missed messages are reported on standard error, or as lines of their own with --json. If the
+    /// agent ends, the command waits for it to restart.
+    Subscribe {
+        /// Any name of 1 to 128 bytes.
+        topic: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// List the members that offer actions, and their patterns.
     Services(ClientArgs),
     /// Call an action on a member that offers it, and print the result as JSON.
@@ -379,6 +405,64 @@ pub enum Command {
     Keyring(KeyringArgs),
     /// Print completions for a shell.
     Completions { shell: Shell },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SharedCommand {
+    /// Set a shared key, and wait until the value would survive a crash of the agent.
+    Set {
+        key: String,
+        /// The value, as for `grapevine set`. - reads it from standard input.
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        /// The time after which the key expires, such as 10s or 500ms [default: never].
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+    /// Print the value of a shared key.
+    Get {
+        key: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Delete a shared key, and wait until the deletion would survive a crash of the agent.
+    Delete {
+        key: String,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+    /// List the shared keys with their values.
+    List {
+        /// List only the keys that start with this prefix.
+        prefix: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Print the shared keys, and then every change of them.
+    ///
+    /// When the agent ends or restarts, the command fails with status 1.
+    Watch {
+        /// Print only the keys that start with this prefix.
+        prefix: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+/// The options of the commands that change a shared key.
+#[derive(Debug, Group)]
+pub struct SharedWriteArgs {
+    /// Don't wait until another member has a copy.
+    #[arg(long)]
+    pub no_wait: bool,
+    /// How long to wait for the agent to join and for the copy, up to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "10s")]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// The arguments with which `members` and `owners` select members.

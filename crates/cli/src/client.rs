@@ -78,7 +78,7 @@ impl Client {
     ) -> Result<Map<String, Value>, Failure> {
         let mut request: Map<String, Value> = fields
             .iter()
-            .filter(|(_, value)| !value.is_null() || name == "set")
+            .filter(|(field, value)| !value.is_null() || *field == "value")
             .map(|(field, value)| ((*field).to_owned(), value.clone()))
             .collect();
         request.insert("do".to_owned(), name.into());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::{Error, EventFilter, MemberFilter, Name, Node, PeerAddr, SetOptions};
+use grapevine::{Error, EventFilter, MemberFilter, Name, Node, PeerAddr, SetOptions, Topic};
 use grapevine_embed::{Filter, value_from_json};
 use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
@@ -14,6 +14,7 @@ use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::request::NAMES;
 use crate::agent::resume::{self, Known};
+use crate::agent::shared::{self, SharedWatch, SubscribeTopic};
 use crate::agent::waits::{MAX_WAIT, Wait};
 use crate::agent::{Agent, keyring};
 use crate::protocol::services::ServiceLine;
@@ -166,6 +167,14 @@ pub enum Asked {
     Events(Subscribe),
     /// The client follows the live view.
     Watch(Watch),
+    Shared(shared::Request),
+    /// The client follows the shared keys.
+    SharedWatch(SharedWatch),
+    /// The client subscribes to the messages of a topic.
+    Messages {
+        topic: Topic,
+        resume: bool,
+    },
     Known(Known),
     Resume,
     Act(Act),
@@ -223,6 +232,23 @@ pub fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked,
             let subscribe = fields_of(name, fields)?;
             node.ensure_running()?;
             return Ok(Asked::Events(subscribe));
+        }
+        name if shared::NAMES.contains(&name) => {
+            let request = shared::Request::parse(agent, name, fields)?;
+            if request.is_partial && !agent.has_joined() {
+                return request.answer(agent).map(Asked::Partial);
+            }
+            return Ok(Asked::Shared(request));
+        }
+        "shared_watch" => {
+            let watch = fields_of(name, fields)?;
+            node.ensure_running()?;
+            return Ok(Asked::SharedWatch(watch));
+        }
+        "subscribe_topic" => {
+            let SubscribeTopic { topic, resume } = fields_of(name, fields)?;
+            node.ensure_running()?;
+            return Ok(Asked::Messages { topic: Topic::new(node, &topic)?, resume });
         }
         name if keyring::NAMES.contains(&name) => return query(agent, name, fields),
         "leave" => {

@@ -8,6 +8,7 @@ mod jobs;
 mod joining;
 mod keyring;
 mod offers;
+mod order;
 mod output;
 mod quota;
 mod request;
@@ -16,6 +17,7 @@ mod serve;
 mod services;
 mod session;
 mod configuration;
+mod shared;
 mod shell;
 mod system;
 mod waits;
@@ -30,7 +32,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
-use grapevine::{Builder, Error, EventFilter, Node};
+use grapevine::{Builder, Error, EventFilter, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -72,6 +74,7 @@ const SAME_SIGNAL: Duration = Duration::from_millis(250);
 pub struct Agent {
     pub node: Node,
     pub service: Service,
+    shared: SharedKeys,
     http: Option<HttpServer>,
     pub control: Option<PathBuf>,
     leave_time: Duration,
@@ -158,30 +161,36 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     // Subscribe before the node starts: a seed on the same network answers within a millisecond.
     let mut refused = None;
     let prepare = |node: &Node| {
-        let started = Keys::start(key_file.as_ref(), node)
-            .and_then(|keys| Ok((services::start(service_config, &commands, node)?, keys)))
-            .and_then(|(service, keys)| Ok((services::start_http(args, &service)?, service, keys)));
+        let start = || -> Result<_, Failure> {
+            let keys = Keys::start(key_file.as_ref(), node)?;
+            let shared = SharedKeys::new(node)?;
+            let service = services::start(service_config, &commands, node)?;
+            let http = services::start_http(args, &service)?;
+            Ok((http, service, shared, keys))
+        };
         // Without the requested service or keys, the node must stop before it contacts other
         // members.
-        let (http, service, keys) = started
+        let (http, service, shared, keys) = start()
             .map_err(|failure| refused = Some(failure))
             .inspect_err(|()| node.stop())
             .ok()?;
         let hook_events = hook.as_ref().map(|hook| hook.subscribe(node, &service));
         let events = Events::new(node.subscribe(EventFilter::all()), Some(&service));
         let stopped = node.subscribe(EventFilter::all().kinds([]));
-        Some((http, service, keys, events, hook_events, stopped))
+        Some((http, service, shared, keys, events, hook_events, stopped))
     };
     let started = Builder::from(config).start_with(prepare);
     if let Some(failure) = refused {
         return Err(failure);
     }
     let (node, prepared) = started?;
-    let (http, service, keys, events, hook_events, stopped) = prepared.ok_or(Error::Stopped)?;
+    let (http, service, shared, keys, events, hook_events, stopped) =
+        prepared.ok_or(Error::Stopped)?;
     let (writing, written) = bounded(0);
     let agent = Arc::new(Agent {
         node,
         service,
+        shared,
         http,
         control: path,
         leave_time,

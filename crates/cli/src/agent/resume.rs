@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
-use grapevine::{Change, Entry, Error, SetOptions, Update, Watch};
+use grapevine::{Change, Entry, Error, SetOptions, SharedEntry, Update, Watch};
 use grapevine_embed::value_from_json;
 use grapevine_service::json;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -53,10 +53,51 @@ pub struct KnownView {
     memory: Vec<Share>,
 }
 
+/// What identifies an entry in a view.
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    peer: String,
+pub struct Place {
+    /// `None` for a shared key.
+    peer: Option<String>,
     key: String,
+}
+
+/// An entry that a watch reports: a member's key, or a shared one.
+pub trait Watched: Serialize {
+    fn place(&self) -> Place;
+
+    fn value(&self) -> &grapevine::Value;
+
+    /// Whether this entry continues the known entry in its place, rather than replacing it.
+    fn continues(&self, known: &Value) -> bool;
+}
+
+impl Watched for Entry {
+    fn place(&self) -> Place {
+        Place { peer: Some(self.peer.to_string()), key: self.key.to_string() }
+    }
+
+    fn value(&self) -> &grapevine::Value {
+        &self.value
+    }
+
+    /// A member with another name may have taken over the address.
+    fn continues(&self, known: &Value) -> bool {
+        known["name"].as_str().is_none_or(|name| self.name == name)
+    }
+}
+
+impl Watched for SharedEntry {
+    fn place(&self) -> Place {
+        Place { peer: None, key: self.key.to_string() }
+    }
+
+    fn value(&self) -> &grapevine::Value {
+        &self.value
+    }
+
+    fn continues(&self, _: &Value) -> bool {
+        true
+    }
 }
 
 /// Sets the keys that the agent lacks. A key that it has is newer than the client's copy.
@@ -108,13 +149,19 @@ fn set_together(agent: &Agent, keys: &[&OwnKey]) -> Result<(), Error> {
 /// that, the agent would report entries as gone that are only late. Returns `false` if `stopped` is
 /// closed or the node stops first.
 pub fn wait_until_settled(agent: &Agent, stopped: &Receiver<()>) -> bool {
+    wait_until_joined(agent, stopped).is_ok()
+        && stopped.recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
+}
+
+/// Waits until the agent has joined. Fails if `stopped` is closed or the node stops first.
+pub fn wait_until_joined(agent: &Agent, stopped: &Receiver<()>) -> Result<(), Error> {
     while let Err(error) = agent.wait_for_join(CHECK_PERIOD) {
         let is_wanted = stopped.try_recv() == Err(TryRecvError::Empty);
         if !is_wanted || !matches!(error, Error::NotJoined(_)) {
-            return false;
+            return Err(error);
         }
     }
-    stopped.recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
+    Ok(())
 }
 
 impl Known {
@@ -130,7 +177,8 @@ impl KnownView {
         for entry in known.entries {
             let place = serde_json::from_str(entry.get()).ok();
             let Some(place) = place.filter(|_| entry.get().starts_with('{')) else {
-                let text = "known: each entry must be an object with a `peer` and a `key`";
+                let text = "known: each entry must be an object with a `key`, and a `peer` unless \
+                            the key is shared";
                 return Err(Problem::new("bad_request", text));
             };
             self.entries.insert(place, entry);
@@ -140,14 +188,13 @@ impl KnownView {
 
     /// Takes the current entries from a new watch, and returns the lines that bring the client up
     /// to date. Removals come first, as they do in a watch.
-    pub fn catch_up(self, watch: &Watch) -> Vec<String> {
+    pub fn catch_up<E: Watched>(self, watch: &Watch<E>) -> Vec<String> {
         let mut current = BTreeMap::new();
         // A watch starts with an addition for each entry. Any other change is live already.
         let live = loop {
             match watch.try_recv() {
                 Ok(Change::Added(entry)) => {
-                    let place = Place { peer: entry.peer.to_string(), key: entry.key.to_string() };
-                    current.insert(place, entry);
+                    current.insert(entry.place(), entry);
                 }
                 other => break other.ok(),
             }
@@ -157,8 +204,8 @@ impl KnownView {
         for (place, known) in self.entries {
             let mut known = json::parse(known.get()).unwrap_or_default();
             match current.remove(&place) {
-                Some(entry) if is_same_member(&known, &entry) => {
-                    let value = json::parse(line(&entry.value)).unwrap_or_default();
+                Some(entry) if entry.continues(&known) => {
+                    let value = json::parse(line(entry.value())).unwrap_or_default();
                     if !is_same_value(&known["value"], &value) {
                         changes.push(Change::Updated(entry));
                     }
@@ -179,19 +226,14 @@ impl KnownView {
 }
 
 /// Formats a change of a watch.
-pub fn change_line(change: Change) -> String {
-    #[derive(serde::Serialize)]
+pub fn change_line<E: Serialize>(change: Change<E>) -> String {
+    #[derive(Serialize)]
     #[serde(tag = "event", rename = "change")]
-    struct ChangeLine {
+    struct ChangeLine<E> {
         #[serde(flatten)]
-        change: Change,
+        change: Change<E>,
     }
     line(&ChangeLine { change })
-}
-
-/// A member with another name may have taken over the address.
-fn is_same_member(known: &Value, entry: &Entry) -> bool {
-    known["name"].as_str().is_none_or(|name| entry.name == name)
 }
 
 /// Compares values that may have been through a client's JSON parser, which can reorder fields and

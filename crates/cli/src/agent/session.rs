@@ -9,16 +9,18 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
-use grapevine::Watch;
+use grapevine::{Topic, Watch};
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
 use crate::agent::answer::{self, Asked, Subscribe};
 use crate::agent::calls::{Act, CallKind};
 use crate::agent::offers::{Offers, Withdrawn};
+use crate::agent::order::Order;
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::request::Request;
-use crate::agent::resume::{self, KnownView, change_line};
+use crate::agent::resume::{self, KnownView, Watched, change_line};
+use crate::agent::shared;
 use crate::agent::waits::{Requester, Wait};
 use crate::agent::{Agent, End};
 use crate::events::Events;
@@ -48,6 +50,8 @@ struct Session {
     replying: Sender<()>,
     replied: Receiver<()>,
     offers: Offers,
+    /// The order of the requests about shared keys and topics.
+    order: Arc<Order>,
 }
 
 /// A thread that writes events.
@@ -145,6 +149,7 @@ impl Session {
             connection: Arc::default(),
             replying,
             replied,
+            order: Arc::default(),
         }
     }
 
@@ -205,7 +210,17 @@ impl Session {
         let outcome = match asked {
             Ok(Asked::Partial(reply)) => return self.write(&partial_reply_line(&id, reply)),
             Ok(Asked::Events(subscribe)) => return self.subscribe(&id, &subscribe, writing),
-            Ok(Asked::Watch(watch)) => return self.watch(&id, watch, writing),
+            Ok(Asked::Watch(answer::Watch { prefix, resume })) => {
+                return self.watch(&id, resume, writing, move |agent| agent.node.watch(&prefix));
+            }
+            Ok(Asked::SharedWatch(shared::SharedWatch { prefix, resume })) => {
+                let prefix = prefix.unwrap_or_default();
+                return self.watch(&id, resume, writing, move |agent| agent.shared.watch(&prefix));
+            }
+            Ok(Asked::Messages { topic, resume }) => {
+                return self.subscribe_topic(&id, &topic, resume, writing);
+            }
+            Ok(Asked::Shared(request)) => self.shared(&id, request),
             Ok(Asked::Done(reply)) => Ok(Some(reply)),
             Ok(Asked::Known(known)) => {
                 let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes());
@@ -266,6 +281,24 @@ impl Session {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
         let requester = Requester::new(&self.connection);
         self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester))
+    }
+
+    /// Carries out a request about shared keys or topics. Returns `None` if it has to wait.
+    fn shared(&self, id: &RawValue, request: shared::Request) -> Result<Option<Reply>, Problem> {
+        if self.agent.has_joined() && !request.awaits_copy() {
+            // Earlier requests were only waiting for the join, so they are about to finish.
+            return self.order.ticket().in_turn(|| request.answer(&self.agent)).map(Some);
+        }
+        // This comes first, so that a write which is refused here has no effect.
+        let share = self.agent.quotas.waits.take(self.client, 1)?;
+        let memory = self.agent.quotas.held_bytes.take_if_large(self.client, request.bytes)?;
+        let wait = request.start(&self.agent, &self.order)?;
+        let requester = Requester::new(&self.connection);
+        let waiting = self.reply_later("wait", id, Some(share), move |agent| {
+            let _memory = memory;
+            wait(agent, &requester)
+        });
+        waiting.map(|()| None).map_err(|problem| Problem { not_run: false, ..problem })
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls meanwhile.
@@ -340,16 +373,17 @@ impl Session {
         })
     }
 
-    fn watch(
+    fn watch<E: Watched + Send + 'static>(
         &mut self,
         id: &RawValue,
-        request: answer::Watch,
+        resume: bool,
         writing: Option<Sender<()>>,
+        start: impl FnOnce(&Agent) -> Watch<E> + Send + 'static,
     ) -> io::Result<()> {
         let agent = self.agent.clone();
         let known = std::mem::take(&mut self.known);
-        if !request.resume {
-            let watch = agent.node.watch(&request.prefix);
+        if !resume {
+            let watch = start(&agent);
             self.confirm_following(id)?;
             return self.follow(writing, move |stop, out| write_changes(&watch, stop, out));
         }
@@ -358,7 +392,7 @@ impl Session {
             if !resume::wait_until_settled(&agent, stopped) {
                 return Ok(());
             }
-            let watch = agent.node.watch(&request.prefix);
+            let watch = start(&agent);
             // An agent that has left no longer knows who is alive.
             if agent.node.ensure_running().is_err() {
                 return Ok(());
@@ -370,17 +404,55 @@ impl Session {
         })
     }
 
+    fn subscribe_topic(
+        &mut self,
+        id: &RawValue,
+        topic: &Topic,
+        resume: bool,
+        writing: Option<Sender<()>>,
+    ) -> io::Result<()> {
+        let agent = self.agent.clone();
+        self.stop_following();
+        let messages = topic.subscribe();
+        let mut unconfirmed = None;
+        if resume || agent.has_joined() {
+            self.confirm_following(id)?;
+        } else {
+            unconfirmed = Some(id.to_owned());
+        }
+        self.follow(writing, move |stopped, writer| {
+            let joined = resume::wait_until_joined(&agent, stopped);
+            let has_joined = joined.is_ok();
+            if let Some(id) = unconfirmed {
+                let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);
+                writer.write(&reply_line(&id, reply))?;
+            }
+            if !has_joined {
+                return Ok(());
+            }
+            if resume {
+                // Nobody knows how many messages were published while the agent was down.
+                writer.write(&line(&EventLine::Missed { count: 0 }))?;
+            }
+            write_lines(stopped, writer, || messages.recv_timeout(LOOK).map(|next| line(&next)))
+        })
+    }
+
     fn write(&self, text: &str) -> io::Result<()> {
         self.writer.write(text)
     }
 
     /// Ends an earlier subscription once its queued events are written, and confirms the new one.
     fn confirm_following(&mut self, id: &RawValue) -> io::Result<()> {
+        self.stop_following();
+        self.write(&reply_line(id, Ok(Reply::Done {})))
+    }
+
+    fn stop_following(&mut self) {
         if let Some(Following { stop, thread }) = self.following.take() {
             drop(stop);
             let _ = thread.join();
         }
-        self.write(&reply_line(id, Ok(Reply::Done {})))
     }
 
     /// Writes events or changes from now on. `write` returns when its receiver is closed.
@@ -414,10 +486,23 @@ fn write_events(events: &Events, stopped: &Receiver<()>, writer: &Writer) -> io:
 }
 
 /// Writes changes until `stopped` is closed or the node has stopped.
-fn write_changes(watch: &Watch, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
+fn write_changes<E: Watched>(
+    watch: &Watch<E>,
+    stopped: &Receiver<()>,
+    writer: &Writer,
+) -> io::Result<()> {
+    write_lines(stopped, writer, || watch.recv_timeout(LOOK).map(change_line))
+}
+
+/// Writes the lines from `next` until `stopped` is closed or there are no more.
+fn write_lines(
+    stopped: &Receiver<()>,
+    writer: &Writer,
+    next: impl Fn() -> Result<String, RecvTimeoutError>,
+) -> io::Result<()> {
     while stopped.try_recv() == Err(TryRecvError::Empty) {
-        match watch.recv_timeout(LOOK) {
-            Ok(change) => writer.write(&change_line(change))?,
+        match next() {
+            Ok(text) => writer.write(&text)?,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,
         }

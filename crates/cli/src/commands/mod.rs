@@ -4,6 +4,8 @@ mod filter;
 mod keyring;
 mod members;
 mod services;
+mod shared;
+mod topics;
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::thread;
@@ -54,13 +56,15 @@ pub fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let text = if value == "-" { standard_input()? } else { value };
-            let mut fields = vec![("key", key.into()), ("value", to_json(value_from_text(&text)?))];
+            let mut fields = vec![("key", key.into()), ("value", typed_value(value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             show(&client, "set", &fields, version)
         }
         Command::Delete { key, client } => show(&client, "delete", &[("key", key.into())], version),
         Command::Watch { prefix, client } => watch(prefix.as_deref(), &client),
+        Command::Shared(command) => shared::run(command),
+        Command::Publish { topic, value, client } => topics::publish(&topic, value, &client),
+        Command::Subscribe { topic, client } => topics::subscribe(&topic, &client),
         Command::Services(args) => show(&args, "services", &[], services::list),
         Command::Act(args) => services::act(&args),
         Command::ActAll(args) => services::act_all(&args),
@@ -117,6 +121,12 @@ fn nothing(_: &Map<String, Value>) -> Vec<String> {
 
 fn to_json(value: grapevine::Value) -> Value {
     serde_json::to_value(value).unwrap_or_default()
+}
+
+/// Converts a value on the command line. `-` stands for standard input.
+fn typed_value(argument: String) -> Result<Value, Failure> {
+    let text = if argument == "-" { standard_input()? } else { argument };
+    Ok(to_json(value_from_text(&text)?))
 }
 
 /// Reads all of standard input, except for the final newline that `echo` and `get` add.
@@ -230,13 +240,15 @@ fn get(what: &[String], args: &ClientArgs) -> Result<(), Failure> {
         [key] => (None, key),
         _ => return Ok(()),
     };
-    show(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())], |reply| {
-        match reply.get("value") {
-            // Scripts need the string without quotes.
-            Some(Value::String(text)) => vec![shown(text)],
-            value => value.cloned().map(json).into_iter().collect(),
-        }
-    })
+    show(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())], value)
+}
+
+fn value(reply: &Map<String, Value>) -> Vec<String> {
+    match reply.get("value") {
+        // Scripts need the string without quotes.
+        Some(Value::String(text)) => vec![shown(text)],
+        value => value.cloned().map(json).into_iter().collect(),
+    }
 }
 
 fn json(value: Value) -> String {
@@ -300,13 +312,7 @@ fn counters(name: &str, value: &Value) -> Vec<Vec<Cell>> {
 fn watch(prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     client.subscribe(prefix)?;
-    if !io::stdout().is_terminal() {
-        // In `grapevine watch | head -1`, the shell waits for this process, too.
-        thread::Builder::new().name("hang-up".to_owned()).spawn(|| {
-            wait_for_hang_up(&io::stdout());
-            std::process::exit(0);
-        })?;
-    }
+    exit_when_unread()?;
     let mut out = io::stdout().lock();
     while let Some(event) = client.line()? {
         let event = Value::Object(event);
@@ -315,4 +321,16 @@ fn watch(prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
     }
     // Even if the agent has left on purpose, the reader no longer gets the events that it expects.
     Err(client.gone())
+}
+
+/// Ends the process once the reader of standard output has gone. In `grapevine watch | head -1`,
+/// the shell waits for this process, too.
+fn exit_when_unread() -> io::Result<()> {
+    if !io::stdout().is_terminal() {
+        thread::Builder::new().name("hang-up".to_owned()).spawn(|| {
+            wait_for_hang_up(&io::stdout());
+            std::process::exit(0);
+        })?;
+    }
+    Ok(())
 }

@@ -6,7 +6,9 @@ pub mod services;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use grapevine::{Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, Value};
+use grapevine::{
+    Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
+};
 use grapevine_service::{IncomingCall, ServiceEvent};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -84,6 +86,10 @@ pub enum Reply {
     },
     Found {
         found: Vec<Entry>,
+    },
+    SharedEntry(SharedEntry),
+    SharedEntries {
+        entries: Vec<SharedEntry>,
     },
     Members {
         members: Vec<MemberLine>,

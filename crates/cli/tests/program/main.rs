@@ -22,7 +22,9 @@ mod requests;
 mod resuming;
 mod services;
 mod settings;
+mod shared;
 mod subscribers;
 #[cfg(target_os = "linux")]
 mod system;
+mod topics;
 mod typed_text;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
-const COMMANDS: [&str; 22] = [
+const COMMANDS: &[&str] = &[
     "health",
     "join",
     "wait-joined",
@@ -28,6 +28,9 @@ const COMMANDS: [&str; 22] = [
     "set",
     "delete",
     "watch",
+    "shared",
+    "publish",
+    "subscribe",
     "services",
     "act",
     "act-all",

@@ -74,9 +74,9 @@ fn resumed_watch_reports_what_differs_once_the_agent_has_joined() {
 }
 
 #[test]
-fn known_entries_need_a_peer_and_a_key() {
+fn known_entries_need_a_key() {
     let agent = Agent::start(&[]);
-    for entry in [json!({"key": "a"}), json!(["a", "b"]), json!(1)] {
+    for entry in [json!({"peer": "a"}), json!(["a", "b"]), json!(1)] {
         agent.connect().refused("bad_request", json!({"do": "known", "entries": [entry]}));
     }
 }

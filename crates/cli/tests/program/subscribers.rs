@@ -152,7 +152,7 @@ fn slow_subscriber_receives_the_number_of_missed_events() {
         set(&mut talk, "k", format!("{n} {filling}"));
     }
     let (mut received, mut missed, mut versions) = (0, 0, vec![1]);
-    while *versions.last().unwrap() < CHANGES + 1 {
+    while *versions.last().unwrap() < CHANGES + 1 + reserved() {
         let event = line(&mut subscriber);
         match event["event"].as_str().unwrap() {
             "missed" => {

@@ -26,9 +26,10 @@ pub fn is_keyed() -> bool {
     std::env::var_os("GRAPEVINE_TEST_KEYED").is_some()
 }
 
-/// The number of reserved keys that a node has from its start: with pre-shared keys, their ids.
+/// The number of reserved keys that an agent has from its start: the one that says that it takes
+/// part in shared keys and, with pre-shared keys, their ids.
 pub fn reserved() -> u64 {
-    is_keyed().into()
+    1 + u64::from(is_keyed())
 }
 
 /// Longer than any step takes, even on a busy machine.

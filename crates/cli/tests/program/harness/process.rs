@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, test_kill_process, waitpid};
 
-use super::{is_keyed, until};
+use super::{LONG, is_keyed, until};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_grapevine");
 
@@ -112,6 +112,12 @@ impl Process {
     /// Whether it still runs.
     pub fn runs(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
+    }
+
+    /// Waits for the next line of its standard output, and returns it without the line end.
+    pub fn next_line(&self) -> String {
+        let line = String::from_utf8(self.lines.recv_timeout(LONG).unwrap()).unwrap();
+        line.trim_end_matches('\n').to_owned()
     }
 
     /// Its standard error so far.

@@ -1,0 +1,214 @@
+//! Requests about shared keys and topics.
+//!
+//! They all need the agent to have joined, and those of one connection take effect in the order in
+//! which they were sent.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use grapevine::{SetOptions, SharedWrite, Topic, Value};
+use grapevine_embed::value_from_json;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::agent::Agent;
+use crate::agent::joining::{JOIN_WAIT, WaitOptions};
+use crate::agent::order::Order;
+use crate::agent::waits::{MAX_WAIT, Wait};
+use crate::protocol::{Fields, Problem, Reply, fields_of};
+
+/// The requests that [`Request::parse`] reads.
+pub const NAMES: [&str; 5] =
+    ["shared_set", "shared_delete", "shared_get", "shared_list", "publish"];
+
+/// A read or write of shared keys, or a message to publish.
+pub struct Request {
+    operation: Operation,
+    /// Covers both the join and the replication.
+    timeout: Duration,
+    /// Whether the reply to a write waits until another member has a copy.
+    awaits_copy: bool,
+    /// Whether a read is answered even if the agent is still joining.
+    pub is_partial: bool,
+    /// The size of the request's fields.
+    pub bytes: usize,
+}
+
+enum Operation {
+    Set { key: String, value: Value, ttl: Option<Duration> },
+    Delete { key: String },
+    Get { key: String },
+    List { prefix: String },
+    Publish { topic: Topic, value: Value },
+}
+
+/// How far an operation has come.
+enum Outcome {
+    Done(Reply),
+    Written(SharedWrite),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Set {
+    key: String,
+    value: Box<RawValue>,
+    ttl_ms: Option<u64>,
+    wait: Option<bool>,
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Delete {
+    key: String,
+    wait: Option<bool>,
+    timeout_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Get {
+    key: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct List {
+    prefix: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Publish {
+    topic: String,
+    value: Box<RawValue>,
+    timeout_ms: Option<u64>,
+}
+
+/// The fields of `shared_watch`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SharedWatch {
+    pub prefix: Option<String>,
+    #[serde(default)]
+    pub resume: bool,
+}
+
+/// The fields of `subscribe_topic`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SubscribeTopic {
+    pub topic: String,
+    #[serde(default)]
+    pub resume: bool,
+}
+
+impl Request {
+    /// Reads a request with one of the [`NAMES`].
+    pub fn parse(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Request, Problem> {
+        let bytes = fields.values().map(|value| value.get().len()).sum();
+        let request = |operation, timeout_ms: Option<u64>| Request {
+            operation,
+            timeout: timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT),
+            awaits_copy: false,
+            is_partial: false,
+            bytes,
+        };
+        Ok(match name {
+            "shared_set" => {
+                let Set { key, value, ttl_ms, wait, timeout_ms } = fields_of(name, fields)?;
+                let value = value_from_json(value.get())?;
+                let operation =
+                    Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis) };
+                Request { awaits_copy: wait == Some(true), ..request(operation, timeout_ms) }
+            }
+            "shared_delete" => {
+                let Delete { key, wait, timeout_ms } = fields_of(name, fields)?;
+                let operation = Operation::Delete { key };
+                Request { awaits_copy: wait == Some(true), ..request(operation, timeout_ms) }
+            }
+            "shared_get" => {
+                let WaitOptions { timeout_ms, partial } = WaitOptions::take(name, &mut fields)?;
+                let Get { key } = fields_of(name, fields)?;
+                Request { is_partial: partial, ..request(Operation::Get { key }, timeout_ms) }
+            }
+            "shared_list" => {
+                let WaitOptions { timeout_ms, partial } = WaitOptions::take(name, &mut fields)?;
+                let List { prefix } = fields_of(name, fields)?;
+                let operation = Operation::List { prefix: prefix.unwrap_or_default() };
+                Request { is_partial: partial, ..request(operation, timeout_ms) }
+            }
+            _ => {
+                let Publish { topic, value, timeout_ms } = fields_of(name, fields)?;
+                let topic = Topic::new(&agent.node, &topic)?;
+                let value = value_from_json(value.get())?;
+                request(Operation::Publish { topic, value }, timeout_ms)
+            }
+        })
+    }
+
+    pub fn awaits_copy(&self) -> bool {
+        self.awaits_copy
+    }
+
+    /// Carries out the request without waiting for the join or for a copy.
+    pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+        match self.operation.apply(agent)? {
+            Outcome::Done(reply) => Ok(reply),
+            Outcome::Written(_) => Ok(Reply::Done {}),
+        }
+    }
+
+    /// Carries out the request at once if the agent has joined, and otherwise reserves its place in
+    /// the order. Returns what is left to do on another thread.
+    pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
+        let Request { operation, timeout, awaits_copy, .. } = self;
+        let deadline = Instant::now() + timeout;
+        let finish = move |outcome| -> Wait {
+            Box::new(move |_, client| match outcome {
+                Outcome::Done(reply) => Ok(reply),
+                Outcome::Written(write) => {
+                    if awaits_copy {
+                        let left = deadline.saturating_duration_since(Instant::now());
+                        client.wait(left, |time| write.wait_replicated(time))?;
+                    }
+                    Ok(Reply::Done {})
+                }
+            })
+        };
+        let ticket = order.ticket();
+        if agent.has_joined() {
+            return ticket.in_turn(|| operation.apply(agent)).map(finish);
+        }
+        Ok(Box::new(move |agent, client| {
+            client.wait(timeout, |time| agent.wait_for_join(time))?;
+            let outcome = ticket.in_turn(|| operation.apply(agent))?;
+            finish(outcome)(agent, client)
+        }))
+    }
+}
+
+impl Operation {
+    fn apply(self, agent: &Agent) -> Result<Outcome, Problem> {
+        let shared = &agent.shared;
+        Ok(match self {
+            Operation::Set { key, value, ttl } => {
+                Outcome::Written(shared.set_with(&key, value, SetOptions::new().ttl(ttl))?)
+            }
+            Operation::Delete { key } => Outcome::Written(shared.delete(&key)?),
+            Operation::Get { key } => {
+                let missing =
+                    || Problem::new("not_found", format!("there is no shared key `{key}`"));
+                Outcome::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
+            }
+            Operation::List { prefix } => {
+                Outcome::Done(Reply::SharedEntries { entries: shared.list(&prefix) })
+            }
+            Operation::Publish { topic, value } => {
+                topic.publish(value)?;
+                Outcome::Done(Reply::Done {})
+            }
+        })
+    }
+}

@@ -1,0 +1,77 @@
+//! The commands `publish` and `subscribe`.
+
+use std::io::{self, Write};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Map, Value};
+
+use super::{exit_when_unread, json, nothing, plain_text, show, typed_value};
+use crate::args::ClientArgs;
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// The time between two attempts to reach an agent that is restarting.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+pub fn publish(topic: &str, value: String, args: &ClientArgs) -> Result<(), Failure> {
+    show(args, "publish", &[("topic", topic.into()), ("value", typed_value(value)?)], nothing)
+}
+
+/// Prints the messages of a topic, through any number of restarts of the agent.
+pub fn subscribe(topic: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let connect = || Client::connect(args.agent.control.as_deref());
+    let mut client = connect()?;
+    exit_when_unread()?;
+    if client.request("health", &[])?.get("health").is_some_and(|health| health == "joining") {
+        warn("waiting for the agent to join; `grapevine wait-joined` shows what holds it up");
+    }
+    client.be_patient()?;
+    client.request("subscribe_topic", &[("topic", topic.into())])?;
+    let resume = || -> Result<Client, Failure> {
+        let mut client = connect()?;
+        client.request("subscribe_topic", &[("topic", topic.into()), ("resume", true.into())])?;
+        client.be_patient()?;
+        Ok(client)
+    };
+    loop {
+        // An agent that is killed may leave half a line behind.
+        while let Ok(Some(delivery)) = client.line() {
+            print(delivery, args)?;
+        }
+        warn("the agent has ended; waiting for it to restart");
+        client = loop {
+            thread::sleep(RECONNECT_PAUSE);
+            if let Ok(client) = resume() {
+                break client;
+            }
+        };
+    }
+}
+
+fn print(delivery: Map<String, Value>, args: &ClientArgs) -> io::Result<()> {
+    let delivery = Value::Object(delivery);
+    let text = match delivery["count"].as_u64() {
+        _ if args.json => json(delivery),
+        None => plain_text(&delivery["value"]),
+        Some(count) => {
+            warn(&missed(count));
+            return Ok(());
+        }
+    };
+    let mut out = io::stdout().lock();
+    writeln!(out, "{text}")?;
+    out.flush()
+}
+
+fn missed(count: u64) -> String {
+    match count {
+        0 => "the agent has restarted; any messages published in the meantime were missed".into(),
+        1 => "missed 1 message".into(),
+        _ => format!("missed {count} messages"),
+    }
+}
+
+fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "grapevine: {text}");
+}

@@ -1,0 +1,129 @@
+//! Shared keys, in the line protocol and on the command line.
+
+use std::io::Write;
+
+use serde_json::json;
+
+use crate::harness::agent::free_address;
+use crate::harness::conversation::refusal;
+use crate::harness::{Agent, all_alive};
+
+#[test]
+fn shared_keys_are_set_read_listed_and_deleted() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    talk.done(json!({"do": "shared_set", "key": "a/1", "value": {"x": 1}, "wait": true}));
+    talk.done(json!({"do": "shared_set", "key": "b", "value": null, "ttl_ms": 600_000}));
+    let entry = json!({"key": "a/1", "value": {"x": 1}});
+    assert_eq!(talk.done(json!({"do": "shared_get", "key": "a/1"})), entry);
+    assert_eq!(talk.done(json!({"do": "shared_list", "prefix": "a"}))["entries"], json!([entry]));
+    assert!(talk.done(json!({"do": "shared_list"}))["entries"][1]["ttl_ms"].is_u64());
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!([]));
+    for _ in 0..2 {
+        talk.done(json!({"do": "shared_delete", "key": "a/1"}));
+        talk.refused("not_found", json!({"do": "shared_get", "key": "a/1"}));
+    }
+    let large = "x".repeat(100_000);
+    talk.refused("value_too_large", json!({"do": "shared_set", "key": "a", "value": large}));
+    talk.refused("bad_request", json!({"do": "shared_delete", "key": "a", "partial": true}));
+}
+
+#[test]
+fn commands_work_on_an_agent_without_peers() {
+    let agent = Agent::start(&[]);
+    for args in [&["a", "1.10"][..], &["b", "null", "--no-wait"], &["c", "-5", "--ttl", "1h"]] {
+        assert_eq!(agent.run(&[&["shared", "set"], args].concat()).done(), "");
+    }
+    let mut piped = agent.start_command(&["shared", "set", "long", "-"]);
+    piped.input.as_mut().unwrap().write_all(b"x\ny\n").unwrap();
+    piped.end().done();
+    assert_eq!(agent.run(&["shared", "get", "long"]).done(), "x\ny\n");
+    let list = agent.run(&["shared", "list"]).done();
+    assert!(list.starts_with("a     1.10\nb     null\nc     -5    for "), "{list}");
+    assert_eq!(agent.run(&["shared", "list", "l"]).done(), "long  x\\ny\n");
+
+    let watch = agent.start_command(&["shared", "watch", "a"]);
+    assert_eq!(watch.next_line(), "added            a = \"1.10\"");
+    agent.run(&["shared", "delete", "a"]).done();
+    assert_eq!(watch.next_line(), "removed          a = \"1.10\"");
+    assert_eq!(agent.run(&["shared", "get", "a"]).failed(), "there is no shared key `a`");
+}
+
+#[test]
+fn value_survives_the_end_of_its_writer() {
+    let reader = Agent::start(&[]);
+    let crashing = Agent::join(&reader, &[]);
+    crashing.run(&["shared", "set", "crashed", "1"]).done();
+    let leaving = Agent::join(&reader, &[]);
+    crashing.crash();
+    assert_eq!(reader.run(&["shared", "get", "crashed"]).done(), "1\n");
+    leaving.run(&["shared", "set", "left", "2", "--no-wait"]).done();
+    assert_eq!(leaving.terminate().status, Some(0));
+    assert_eq!(reader.run(&["shared", "get", "left"]).done(), "2\n");
+}
+
+#[test]
+fn write_without_a_copy_fails_but_stands() {
+    let agent = Agent::start(&[]);
+    let peer = Agent::join(&agent, &[]);
+    all_alive(&[&agent, &peer]);
+    peer.process.pause();
+    let mut talk = agent.connect();
+    let set = json!({"do": "shared_set", "key": "a", "value": 1, "wait": true, "timeout_ms": 50});
+    talk.refused("not_replicated", set);
+    assert_eq!(talk.done(json!({"do": "shared_get", "key": "a"}))["value"], 1);
+
+    // Waiting writes use up the quota, and the one that is refused has no effect.
+    for n in 0..=256 {
+        let set = json!({"id": n, "do": "shared_set", "key": "a", "value": n, "wait": true, "timeout_ms": 600_000});
+        talk.send(format!("{set}\n"));
+    }
+    let refused = talk.reply();
+    refusal("overloaded", &refused);
+    assert_eq!(refused["id"], 256);
+    assert_eq!(talk.done(json!({"do": "shared_get", "key": "a"}))["value"], 255);
+}
+
+#[test]
+fn requests_that_wait_for_the_join_take_effect_in_order() {
+    let seed = free_address();
+    let agent = Agent::start(&["--seed", &seed]);
+    let mut talk = agent.connect();
+    let partial = talk.done(json!({"do": "shared_list", "partial": true}));
+    assert_eq!(partial, json!({"joining": true, "entries": []}));
+    for n in 0..50 {
+        talk.send(format!("{}\n", json!({"do": "shared_set", "key": "k", "value": n})));
+        talk.send(format!("{}\n", json!({"id": n, "do": "shared_get", "key": "k"})));
+    }
+    let late = json!({"do": "shared_set", "key": "late", "value": 1, "timeout_ms": 1});
+    talk.refused("not_joined", late);
+    let _seed = Agent::start(&["--bind", &seed]);
+    for _ in 0..100 {
+        let reply = talk.reply();
+        assert!(reply["ok"] == true && reply["id"] == reply["value"], "{reply}");
+    }
+    assert_eq!(agent.run(&["shared", "list"]).done(), "k  49\n");
+}
+
+#[test]
+fn resumed_watch_reports_what_differs() {
+    let agent = Agent::start(&[]);
+    let mut writer = agent.connect();
+    for key in ["same", "changed", "new"] {
+        writer.done(json!({"do": "shared_set", "key": key, "value": 1}));
+    }
+    let known = [("same", 1), ("changed", 0), ("gone", 0)];
+    let known = known.map(|(key, value)| json!({"key": key, "value": value}));
+    let mut talk = agent.connect();
+    talk.done(json!({"do": "known", "entries": known}));
+    talk.done(json!({"do": "shared_watch", "resume": true}));
+    let mut expect = |change: &str, key: &str, value: u8| {
+        let wanted = json!({"event": "change", "change": change, "key": key, "value": value});
+        assert_eq!(talk.next_event(), Some(wanted));
+    };
+    expect("removed", "gone", 0);
+    expect("updated", "changed", 1);
+    expect("added", "new", 1);
+    writer.done(json!({"do": "shared_delete", "key": "same"}));
+    expect("removed", "same", 1);
+}

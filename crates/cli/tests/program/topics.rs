@@ -1,0 +1,161 @@
+//! Topics, in the line protocol and on the command line.
+
+use std::io::{BufRead, BufReader, Write, pipe};
+use std::os::unix::net::UnixStream;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::agent::free_address;
+use crate::harness::{Agent, Conversation, LONG, Process, all_alive, program, until};
+
+/// Publishes to the topic `t`, and tries again for as long as that is too fast.
+fn publish(talk: &mut Conversation, value: impl Into<Value>) {
+    let request = json!({"do": "publish", "topic": "t", "value": value.into()});
+    until("the message is accepted", || {
+        let reply = talk.ask(request.clone());
+        assert!(reply["ok"] == true || reply["error"]["code"] == "overloaded", "{reply}");
+        reply["ok"] == true
+    });
+}
+
+fn subscribe(agent: &Agent) -> Conversation {
+    let mut talk = agent.connect();
+    talk.done(json!({"do": "subscribe_topic", "topic": "t"}));
+    talk
+}
+
+#[test]
+fn message_reaches_every_subscriber_even_if_the_publisher_leaves() {
+    let first = Agent::start(&["--name", "first"]);
+    let second = Agent::join(&first, &[]);
+    let subscribers = [&first, &second, &second].map(subscribe);
+    first.run(&["publish", "other", "1"]).done();
+    assert_eq!(first.run(&["publish", "t", "null"]).done(), "");
+    let message = json!({"event": "message", "topic": "t", "peer": first.peer, "name": "first", "value": null});
+    assert_eq!(first.terminate().status, Some(0));
+    for mut subscriber in subscribers {
+        assert_eq!(subscriber.next_event().as_ref(), Some(&message));
+    }
+    let mut talk = second.connect();
+    talk.refused("invalid_topic", json!({"do": "subscribe_topic", "topic": ""}));
+    talk.refused("invalid_topic", json!({"do": "publish", "topic": "", "value": 1}));
+    assert!(second.run(&["subscribe", ""]).failed().contains("topic"));
+}
+
+#[test]
+fn subscriptions_and_messages_wait_for_the_join() {
+    let seed = free_address();
+    let agent = Agent::start(&["--seed", &seed]);
+    let mut resumed = agent.connect();
+    resumed.done(json!({"do": "subscribe_topic", "topic": "t", "resume": true}));
+    let mut talk = agent.connect();
+    talk.send("{\"id\":\"waits\",\"do\":\"subscribe_topic\",\"topic\":\"t\"}\n");
+    talk.refused(
+        "not_joined",
+        json!({"do": "publish", "topic": "t", "value": -1, "timeout_ms": 1}),
+    );
+    let mut publisher = agent.connect();
+    for n in 0..50 {
+        publisher.send(format!("{}\n", json!({"do": "publish", "topic": "t", "value": n})));
+    }
+    publisher.done(json!({"do": "health"}));
+    let _seed = Agent::start(&["--bind", &seed]);
+    assert_eq!(talk.reply(), json!({"id": "waits", "ok": true}));
+    assert_eq!(resumed.next_event().unwrap(), json!({"event": "missed", "count": 0}));
+    for n in 0..50 {
+        assert_eq!(resumed.next_event().unwrap()["value"], n);
+    }
+}
+
+#[test]
+fn burst_after_an_interruption_arrives_in_full() {
+    const MESSAGES: u32 = 4_000;
+    let publisher = Agent::start(&[]);
+    let agent = Agent::join(&publisher, &[]);
+    all_alive(&[&publisher, &agent]);
+    let mut subscriber = subscribe(&agent);
+    agent.process.pause();
+    let mut talk = publisher.connect();
+    for n in 0..MESSAGES {
+        publish(&mut talk, n);
+    }
+    agent.process.signal(Signal::CONT);
+    for n in 0..MESSAGES {
+        let line = subscriber.next_event().unwrap();
+        assert_eq!(line["value"], n, "{line}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_subscriber_is_told_exactly_how_many_messages_it_missed() {
+    const MESSAGES: u64 = 20_000;
+    // By default, an agent publishes no more per minute than a subscription can hold.
+    let agent = Agent::start(&["--limits-keys", "100000"]);
+    let mut stream = UnixStream::connect(&agent.control).unwrap();
+    stream.set_read_timeout(Some(LONG)).unwrap();
+    stream.write_all(b"{\"do\":\"subscribe_topic\",\"topic\":\"t\"}\n").unwrap();
+    let lines = BufReader::new(stream).lines();
+    let mut lines = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    assert_eq!(lines.next().unwrap()["ok"], true);
+    let mut talk = agent.connect();
+    for n in 0..MESSAGES {
+        publish(&mut talk, n);
+    }
+    let mut next = 0;
+    let mut missed = 0;
+    while next < MESSAGES {
+        let line = lines.next().unwrap();
+        if let Some(count) = line["count"].as_u64() {
+            missed += count;
+            next += count;
+        } else {
+            assert_eq!(line["value"], next);
+            next += 1;
+        }
+    }
+    assert!(missed > 0);
+}
+
+#[test]
+fn subscribe_prints_one_line_per_message_and_survives_a_restart() {
+    let folder = TempDir::new().unwrap();
+    let control = folder.path().join("control");
+    let args = ["--control", control.to_str().unwrap()];
+    let agent = Agent::start(&args);
+    let plain = agent.start_command(&["subscribe", "t"]);
+    let as_json = agent.start_command(&["subscribe", "t", "--json"]);
+    let mut talk = agent.connect();
+    until("both have subscribed", || {
+        publish(&mut talk, "ready");
+        !plain.lines.is_empty() && !as_json.lines.is_empty()
+    });
+    agent.crash();
+
+    let agent = Agent::start(&args);
+    until("it reports the restart", || plain.errors().contains("the agent has restarted"));
+    let next = |process: &Process| loop {
+        let line = process.next_line();
+        if !line.contains("ready") {
+            break line;
+        }
+    };
+    assert_eq!(next(&as_json), r#"{"event":"missed","count":0}"#);
+    agent.run(&["publish", "t", "two\nlines"]).done();
+    agent.run(&["publish", "t", "[1, 2]"]).done();
+    assert_eq!([next(&plain), next(&plain)], ["two\\nlines", "[1,2]"]);
+    assert!(next(&as_json).ends_with(r#""value":"two\nlines"}"#));
+}
+
+/// For example with `| head -1`.
+#[test]
+fn subscribe_ends_when_its_reader_does() {
+    let agent = Agent::start(&[]);
+    let (reader, writer) = pipe().unwrap();
+    let mut command = program(&["subscribe", "t", "--control", agent.control.to_str().unwrap()]);
+    let process = Process::start(command.stdout(writer));
+    drop(reader);
+    process.end().done();
+}
