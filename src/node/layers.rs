@@ -56,7 +56,8 @@ impl Node {
         &self.inner.backend
     }
 
-    /// Waits until the layers are ready to leave, for at most `timeout`. Returns how long it waited.
+    /// Waits until the layers are ready to leave, for at most `timeout`. Returns how long it
+    /// waited.
     pub(super) fn hand_over(&self, timeout: Duration) -> Duration {
         let now = || self.with_core(|_, now| now);
         let is_ready = |node: &Node| node.with_core(|core, now| core.is_ready_to_leave(now));

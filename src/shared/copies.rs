@@ -2,9 +2,9 @@
 //!
 //! A record should have three live *holders*. Its writer is the first. If holders are missing, the
 //! other participants step in, in the order of their rendezvous hashes for the key (Thaler,
-//! Ravishankar 1998). If there are too many, as after a partition, those with the lowest hashes drop
-//! their copies. Every member decides for itself from what it sees in the maps, so nothing has to
-//! be negotiated, and nothing moves when a member joins.
+//! Ravishankar 1998). If there are too many, as after a partition, those with the lowest hashes
+//! drop their copies. Every member decides for itself from what it sees in the maps, so nothing has
+//! to be negotiated, and nothing moves when a member joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,8 +19,9 @@ use crate::value::Key;
 
 /// The number of live members that should hold each record.
 const HOLDERS: usize = 3;
-/// If a record has a holder but stays short of copies, one more participant steps in after this many
-/// intervals. That is slow on purpose, because the missing copies may merely be held up by load.
+/// If a record has a holder but stays short of copies, one more participant steps in after this
+/// many intervals. That is slow on purpose, because the missing copies may merely be held up by
+/// load.
 const PATIENCE: u32 = 5;
 
 /// The holders of all records, and this node's plans to add or drop copies.

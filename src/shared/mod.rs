@@ -56,16 +56,16 @@ use state::State;
 /// Nothing is written to disk. The keys are lost once all members that take part have stopped.
 ///
 /// # Deleted keys
-/// A deleted or expired key leaves a tombstone for twice the [`grace`](crate::config::Config::grace)
-/// period. A member that was cut off or suspended for longer than `grace` may bring the old value
-/// back.
+/// A deleted or expired key leaves a tombstone for twice the
+/// [`grace`](crate::config::Config::grace) period. A member that was cut off or suspended for
+/// longer than `grace` may bring the old value back.
 ///
 /// # Limits
 /// Shared values may take a quarter of [`Limits::keys`](crate::config::Limits::keys) and of
 /// [`Limits::map_bytes`](crate::config::Limits::map_bytes): by default, 16,384 keys and 16 MiB.
-/// Together with tombstones they may take half. Beyond that, the oldest tombstones are dropped early.
-/// A key may be 17 bytes shorter than [`Limits::key_bytes`](crate::config::Limits::key_bytes), which
-/// makes 239 bytes by default.
+/// Together with tombstones they may take half. Beyond that, the oldest tombstones are dropped
+/// early. A key may be 17 bytes shorter than
+/// [`Limits::key_bytes`](crate::config::Limits::key_bytes), which makes 239 bytes by default.
 #[derive(Clone, Debug)]
 pub struct SharedKeys {
     node: Node,
@@ -98,9 +98,10 @@ pub struct SharedWrite {
 impl SharedKeys {
     /// Returns a handle to the shared keys of the node's cluster. It keeps the node running.
     ///
-    /// From the first call until it stops, the node *takes part*: it remembers every shared key, and
-    /// keeps copies of some in its own map for members that join later. The keys last only as long
-    /// as some member takes part, so call this at startup on members that stay. Agents always do.
+    /// From the first call until it stops, the node *takes part*: it remembers every shared key,
+    /// and keeps copies of some in its own map for members that join later. The keys last only as
+    /// long as some member takes part, so call this at startup on members that stay. Agents always
+    /// do.
     ///
     /// # Errors
     /// [`Error::MapFull`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
@@ -111,8 +112,8 @@ impl SharedKeys {
 
     /// Sets a key for the whole cluster.
     ///
-    /// The call returns before the other members have the value. [`Node::leave`] passes it on first,
-    /// and [`SharedWrite::wait_replicated`] tells you when it would also survive a crash.
+    /// The call returns before the other members have the value. [`Node::leave`] passes it on
+    /// first, and [`SharedWrite::wait_replicated`] tells you when it would also survive a crash.
     ///
     /// A node that hasn't joined yet can't know which value it has to beat, so the call waits up to
     /// 10 seconds for the join. To wait longer, call [`Node::wait_joined`] first.
@@ -162,7 +163,8 @@ impl SharedKeys {
 
     /// Returns the latest value of a key that this node has seen.
     ///
-    /// Reads never wait, so call [`Node::wait_joined`] before you conclude that a key doesn't exist.
+    /// Reads never wait, so call [`Node::wait_joined`] before you conclude that a key doesn't
+    /// exist.
     pub fn get(&self, key: &str) -> Option<Value> {
         self.entry(key).map(|entry| entry.value)
     }

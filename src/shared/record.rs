@@ -94,8 +94,8 @@ impl Record {
 
     /// Whether this is a tombstone that is too old for new copies.
     ///
-    /// A TTL grows by the network delay with every copy, so members could otherwise pass a tombstone
-    /// back and forth forever.
+    /// A TTL grows by the network delay with every copy, so members could otherwise pass a
+    /// tombstone back and forth forever.
     pub(super) fn is_fading(&self, now: Instant, grace: Duration) -> bool {
         self.is_tombstone() && self.deadline.is_some_and(|deadline| deadline - now < grace / 2)
     }

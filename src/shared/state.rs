@@ -218,8 +218,9 @@ impl State {
         self.notify_watches(maps.members(), key);
     }
 
-    /// Forgets a deleted key, unless the tombstone was hiding a value in a live member's map. Members
-    /// that never saw the tombstone have adopted that value, and all have to agree in the end.
+    /// Forgets a deleted key, unless the tombstone was hiding a value in a live member's map.
+    /// Members that never saw the tombstone have adopted that value, and all have to agree in the
+    /// end.
     fn drop_tombstone(&mut self, maps: &mut Maps<'_>, key: &Key) {
         self.table.remove(key);
         self.copies.remove(maps, key);

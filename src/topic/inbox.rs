@@ -1,4 +1,5 @@
-//! The receiving side: turns the entries in the senders' maps into messages, once each and in order.
+//! The receiving side: turns the entries in the senders' maps into messages, once each and in
+//! order.
 //!
 //! The entries of a map arrive in the order in which they were written, so most of the work is
 //! already done. What remains is to hold messages back while an earlier, large one is being

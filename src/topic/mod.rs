@@ -106,8 +106,8 @@ pub struct Message {
 }
 
 impl Topic {
-    /// Returns a handle to the topic with this name, which is 1 to 128 bytes long. Topics don't have
-    /// to be created or removed. The handle keeps the node running.
+    /// Returns a handle to the topic with this name, which is 1 to 128 bytes long. Topics don't
+    /// have to be created or removed. The handle keeps the node running.
     ///
     /// # Errors
     /// [`Error::InvalidTopic`]. [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has
