@@ -234,6 +234,8 @@ impl Joiner {
         // Two newcomers must not mistake each other for the cluster, unless there seems to be none.
         let peer_has_joined = !heartbeat.is_joining;
         if self.initial.is_searching() {
+            // It was a newcomer that tried to reach this node. A cluster would try again.
+            self.has_heard_of_a_cluster &= peer_has_joined;
             let may_start = self.initial.is_seed() || self.has_recalled_peers;
             let starts_cluster = may_start && self.initial.has_waited(cx.now, cx.me());
             if peer_has_joined || starts_cluster {

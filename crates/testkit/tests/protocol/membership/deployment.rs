@@ -368,3 +368,16 @@ fn last_member_stays_ready_and_shows_its_isolation() {
     assert_eq!(last.health(), Health::Isolated);
     assert!(last.metrics().contains("grapevine_isolated 1\n"));
 }
+
+#[test]
+fn seed_starts_the_cluster_although_its_first_visitor_is_gone() {
+    each_seed(0.0, |sim| {
+        let seed = Node::builder().bind("10.0.0.1:9000").seed("10.0.0.1:9000");
+        let seed = sim.start(seed).unwrap();
+        let visitor = sim.start(Node::builder().bind("10.0.0.2:9000").seed(seed.addr())).unwrap();
+        sim.run_for(ms(1_500));
+        assert_eq!(seed.health(), Health::Joining);
+        visitor.leave(ms(500)).unwrap();
+        seed.wait_joined(ms(3_000)).unwrap();
+    });
+}
