@@ -13,8 +13,8 @@
  * returns -1. gv_error() then explains why. Warnings go to standard error; see gv_take_log.
  *
  * Memory. Free every result with gv_free, unless its type is const. Handles have functions of their
- * own: gv_close, gv_unwatch, gv_unsubscribe, gv_withdraw, gv_abandon and gv_end_log. They all accept
- * NULL. Arguments are copied.
+ * own: gv_close, gv_unwatch, gv_unsubscribe, gv_unsubscribe_topic, gv_withdraw, gv_abandon and
+ * gv_end_log. They all accept NULL. Arguments are copied.
  *
  * Text is UTF-8 and ends with a zero byte.
  *
@@ -43,6 +43,7 @@ extern "C" {
 typedef struct gv_node gv_node;
 typedef struct gv_events gv_events;
 typedef struct gv_changes gv_changes;
+typedef struct gv_messages gv_messages;
 typedef struct gv_calls gv_calls;
 typedef struct gv_pending gv_pending;
 typedef struct gv_log gv_log;
@@ -54,7 +55,7 @@ typedef intptr_t gv_fd;
 typedef int gv_fd;
 #endif
 
-/* A key of a member. */
+/* A key of a member. For a shared key, `peer` and `name` are "", and `version` is 0. */
 typedef struct gv_entry {
     const char *peer;  /* the member that owns the key, as ADDRESS:PORT */
     const char *key;
@@ -318,6 +319,79 @@ gv_fd gv_changes_fd(const gv_changes *changes);
 gv_change *gv_next_change(gv_changes *changes, int timeout);
 
 void gv_unwatch(gv_changes *changes);
+
+/* --- Shared keys: any member can write them, and they outlive their writer --- */
+
+/*
+ * Sets a shared key to a string. It expires after `ttl`, unless that is 0. The last write wins.
+ * This is not consensus, and shared keys are lost if all members stop; see docs/SHARING.md.
+ *
+ * Within `timeout`, it waits for the node to join, writes, and waits until another member has a
+ * copy. It returns
+ *    1 if the value would survive a crash of this node, or if the node has no peers;
+ *    0 if the value is written, but no copy is confirmed yet, which is usual with a timeout of 0;
+ *   -1 if nothing was written, for example with the code "not_joined".
+ *
+ * Only members that take part keep copies. A node does from its first call of a gv_shared_*
+ * function on, and an agent always does.
+ */
+int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);
+
+/* The same for any value in JSON. */
+int gv_shared_set_json(gv_node *node, const char *key, const char *json, uint64_t ttl, int timeout);
+
+/* Deletes a shared key, and waits and returns like gv_shared_set. The key doesn't have to exist. */
+int gv_shared_delete(gv_node *node, const char *key, int timeout);
+
+/* Reads a shared key. Fails with "not_found". Reads never wait, so call gv_wait_joined first. */
+gv_entry *gv_shared_get(gv_node *node, const char *key);
+
+/* Lists the shared keys that start with `prefix`. The list ends like that of gv_find. */
+gv_entry *gv_shared_list(gv_node *node, const char *prefix);
+
+/*
+ * Reports the entries that gv_shared_list returns now, and then every change of them. Use the
+ * result with gv_changes_fd, gv_next_change and gv_unwatch.
+ */
+gv_changes *gv_shared_watch(gv_node *node, const char *prefix);
+
+/* --- Topics: messages to every running subscriber --- */
+
+/* A message, or a report that messages were lost. Check `missed` first. */
+typedef struct gv_message {
+    uint64_t missed;   /* 0 for a message; otherwise the number lost, and the rest is NULL */
+    const char *topic;
+    const char *peer;  /* the member that published it, as ADDRESS:PORT */
+    const char *name;  /* the name of that member; its address if it has none */
+    const char *value; /* as in gv_entry */
+    const char *json;
+} gv_message;
+
+/*
+ * Sends a string to every subscriber of a topic, including those of this node. The name of a topic
+ * is 1 to 128 bytes long. It waits up to `timeout` for the node to join, and then fails with
+ * "not_joined". It doesn't wait for subscribers. A publisher that is too fast gets "overloaded",
+ * and can try again later.
+ */
+int gv_publish(gv_node *node, const char *topic, const char *value, int timeout);
+
+/* The same for any value in JSON. */
+int gv_publish_json(gv_node *node, const char *topic, const char *json, int timeout);
+
+/*
+ * Subscribes to the messages that are published from now on, or from the moment the node has
+ * joined. Each arrives once, in its sender's order. Up to 16,384 messages or 16 MiB wait to be
+ * read; beyond that, and after a long partition, `missed` reports how many were lost.
+ */
+gv_messages *gv_subscribe_topic(gv_node *node, const char *topic);
+
+/* A file descriptor like that of gv_events_fd. */
+gv_fd gv_messages_fd(const gv_messages *messages);
+
+/* The next message. Returns NULL like gv_next_change. */
+gv_message *gv_next_message(gv_messages *messages, int timeout);
+
+void gv_unsubscribe_topic(gv_messages *messages);
 
 /* --- Events --- */
 

@@ -20,5 +20,7 @@ mod node;
 mod offers;
 mod reports;
 mod results;
+mod shared;
 mod system;
+mod topics;
 mod watch;

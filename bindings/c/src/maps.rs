@@ -4,7 +4,8 @@ use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
 use grapevine::{
-    Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, Update, Value,
+    Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
+    Update, Value,
 };
 use grapevine_embed::{value_from_json, whole_milliseconds};
 
@@ -79,9 +80,13 @@ unsafe fn set(
 ) -> Result<c_int, Problem> {
     // SAFETY: the promises of the header.
     let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
-    let ttl = (ttl > 0).then(|| Duration::from_millis(ttl));
-    node.node().set_with(key, value, SetOptions::new().ttl(ttl))?;
+    node.node().set_with(key, value, set_options(ttl))?;
     Ok(0)
+}
+
+/// `ttl` is in milliseconds, and 0 stands for none.
+pub(crate) fn set_options(ttl: u64) -> SetOptions {
+    SetOptions::new().ttl((ttl > 0).then(|| Duration::from_millis(ttl)))
 }
 
 #[unsafe(no_mangle)]
@@ -156,9 +161,28 @@ pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
         value,
         json,
         version: entry.version,
-        ttl: entry.ttl.map_or(-1, |ttl| whole_milliseconds(ttl).cast_signed()),
+        ttl: ttl_of(entry.ttl),
         name: texts.put(&entry.name.to_string()),
     }
+}
+
+pub(crate) fn shared_entry_of(entry: &SharedEntry, texts: &mut Texts) -> gv_entry {
+    let [value, json] = texts.put_value(&entry.value);
+    // Not NULL, because that marks the end of a list.
+    let nobody = texts.put("");
+    gv_entry {
+        peer: nobody,
+        key: texts.put(&entry.key),
+        value,
+        json,
+        version: 0,
+        ttl: ttl_of(entry.ttl),
+        name: nobody,
+    }
+}
+
+fn ttl_of(ttl: Option<Duration>) -> i64 {
+    ttl.map_or(-1, |ttl| whole_milliseconds(ttl).cast_signed())
 }
 
 #[unsafe(no_mangle)]

@@ -116,6 +116,93 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     gv_unsubscribe(events);
 }
 
+static void expect_change(gv_changes *changes, gv_change_kind kind, const char *value) {
+    struct pollfd ready = {gv_changes_fd(changes), POLLIN, 0};
+    CHECK(poll(&ready, 1, LONG) == 1);
+    gv_change *change = gv_next_change(changes, LONG);
+    CHECK(change && change->kind == kind && strcmp(change->entry.value, value) == 0);
+    gv_free(change);
+}
+
+static void shared_keys_outlive_their_writer(void) {
+    gv_node *writer = start(NULL);
+    gv_node *node = start(gv_addr(writer));
+    gv_changes *changes = gv_shared_watch(node, "config/mode");
+    CHECK(changes && gv_wait_joined(node, LONG) == 1);
+    CHECK(gv_shared_set(node, "config/mode", "old", 0, 0) >= 0);
+    expect_change(changes, GV_ADDED, "old");
+    gv_changes *seen = gv_shared_watch(writer, "config/mode");
+    expect_change(seen, GV_ADDED, "old");
+    gv_unwatch(seen);
+    CHECK(gv_shared_set(writer, "config/mode", "new", 0, LONG) == 1);
+    CHECK(gv_shared_set_json(writer, "config/rate", "{\"max\": 5}", 600000, LONG) == 1);
+    gv_close(writer);
+    expect_change(changes, GV_UPDATED, "new");
+
+    gv_entry *entry = gv_shared_get(node, "config/rate");
+    CHECK(entry && strcmp(entry->json, "{\"max\":5}") == 0);
+    CHECK(entry->ttl > 0 && entry->ttl <= 600000);
+    gv_free(entry);
+    gv_entry *entries = gv_shared_list(node, "config/");
+    CHECK(entries && entries[0].peer && entries[1].peer && !entries[2].peer);
+    CHECK(strcmp(entries[0].key, "config/mode") == 0 && entries[0].ttl == -1);
+    gv_free(entries);
+
+    /* Nobody is left to keep a copy, but the write stands. */
+    CHECK(gv_shared_delete(node, "config/mode", 20) == 0 && fails_with("not_replicated"));
+    expect_change(changes, GV_REMOVED, "new");
+    CHECK(!gv_shared_get(node, "config/mode") && fails_with("not_found"));
+    gv_close(node);
+    CHECK(!gv_next_change(changes, LONG) && fails_with("stopped"));
+    gv_unwatch(changes);
+}
+
+static void nothing_is_written_before_the_join(void) {
+    gv_node *node = start("127.0.0.1:1");
+    CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
+    CHECK(gv_publish(node, "deploys", "v1", 20) == -1 && fails_with("not_joined"));
+    CHECK(!gv_shared_get(node, "a") && fails_with("not_found"));
+    gv_close(node);
+}
+
+static void messages_reach_the_other_node(gv_node *first, gv_node *second) {
+    CHECK(!gv_subscribe_topic(second, "") && fails_with("invalid_topic"));
+    gv_messages *messages = gv_subscribe_topic(second, "deploys");
+    CHECK(messages && !gv_next_message(messages, 0) && fails_with("timed_out"));
+    struct pollfd ready = {gv_messages_fd(messages), POLLIN, 0};
+    CHECK(poll(&ready, 1, 0) == 0);
+    CHECK(gv_publish(first, "another", "v0", 0) == 0 && gv_publish(first, "deploys", "v1", 0) == 0);
+    CHECK(gv_publish_json(first, "deploys", "[2]", 0) == 0);
+    CHECK(poll(&ready, 1, LONG) == 1);
+    gv_message *message = gv_next_message(messages, LONG);
+    CHECK(message && !message->missed && strcmp(message->topic, "deploys") == 0);
+    CHECK(strcmp(message->peer, gv_addr(first)) == 0 && strcmp(message->name, gv_name(first)) == 0);
+    CHECK(strcmp(message->value, "v1") == 0 && strcmp(message->json, "\"v1\"") == 0);
+    gv_free(message);
+    message = gv_next_message(messages, LONG);
+    CHECK(message && strcmp(message->json, "[2]") == 0);
+    gv_free(message);
+    gv_unsubscribe_topic(messages);
+}
+
+static void a_slow_subscriber_is_told_how_many_it_missed(void) {
+    const char *settings[] = {"limits.value_bytes", "8000000", "limits.map_bytes", "200000000", NULL};
+    const size_t size = 6000000; /* two fit in the queue of a subscriber */
+    gv_node *node = gv_start(settings);
+    gv_messages *messages = gv_subscribe_topic(node, "bulk");
+    char *value = (char *)calloc(1, size + 1);
+    CHECK(messages && value);
+    memset(value, 'a', size);
+    for (int n = 0; n < 4; n++)
+        CHECK(gv_publish(node, "bulk", value, LONG) == 0);
+    gv_message *message = gv_next_message(messages, LONG);
+    CHECK(message && message->missed == 2 && !message->value);
+    gv_free(message);
+    free(value);
+    gv_unsubscribe_topic(messages);
+    gv_close(node);
+}
+
 static void members_are_selected_by_name_and_as_owners(gv_node *first) {
     const char *settings[] = {"name", "web-1", "interval", "100ms", NULL}, *seeds[] = {gv_addr(first), NULL};
     const char *changes[] = {"role", "\"web\"", "port", "80", "gone", NULL, NULL};
@@ -475,6 +562,11 @@ int main(int argc, char **argv) {
     gv_node *second = start(gv_addr(first));
     CHECK(gv_wait_joined(second, LONG) == 1);
     keys_and_members_reach_the_other_node(first, second);
+    shared_keys_outlive_their_writer();
+    nothing_is_written_before_the_join();
+    messages_reach_the_other_node(first, second);
+    if (!is_in_valgrind) /* in which it takes too long */
+        a_slow_subscriber_is_told_how_many_it_missed();
     members_are_selected_by_name_and_as_owners(first);
     zones_spread_owners_and_members_answer_pings();
     filters_select_members();

@@ -1,0 +1,122 @@
+//! Shared keys, which belong to the cluster rather than to a member.
+
+use std::ffi::{c_char, c_int};
+use std::time::Instant;
+
+use grapevine::{Error, SharedKeys, SharedWrite, Value};
+use grapevine_embed::value_from_json;
+
+use crate::boundary::{Problem, duration, keep, run, text};
+use crate::handles::{borrow, give};
+use crate::maps::{gv_entry, set_options, shared_entry_of};
+use crate::node::gv_node;
+use crate::results::{list, one};
+use crate::watch::{Changes, gv_changes};
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_set(
+    node: *mut gv_node,
+    key: *const c_char,
+    value: *const c_char,
+    ttl: u64,
+    timeout: c_int,
+) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        // SAFETY: the promises of the header.
+        let value = Value::encode(unsafe { text("value", value) }?)?;
+        write(node, timeout, |shared| shared.set_with(key, value, set_options(ttl)))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_set_json(
+    node: *mut gv_node,
+    key: *const c_char,
+    json: *const c_char,
+    ttl: u64,
+    timeout: c_int,
+) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        // SAFETY: the promises of the header.
+        let value = value_from_json(unsafe { text("json", json) }?)?;
+        write(node, timeout, |shared| shared.set_with(key, value, set_options(ttl)))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_delete(
+    node: *mut gv_node,
+    key: *const c_char,
+    timeout: c_int,
+) -> c_int {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        write(node, timeout, |shared| shared.delete(key))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_get(node: *mut gv_node, key: *const c_char) -> *mut gv_entry {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let key = unsafe { text("key", key) }?;
+        let Some(entry) = shared_keys(node)?.entry(key) else {
+            return Err(Problem::new("not_found", format!("there is no shared key {key:?}")));
+        };
+        one(&entry, shared_entry_of)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_list(
+    node: *mut gv_node,
+    prefix: *const c_char,
+) -> *mut gv_entry {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let prefix = unsafe { text("prefix", prefix) }?;
+        list(&shared_keys(node)?.list(prefix), shared_entry_of)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_watch(
+    node: *mut gv_node,
+    prefix: *const c_char,
+) -> *mut gv_changes {
+    run(|| {
+        // SAFETY: the promises of the header.
+        let prefix = unsafe { text("prefix", prefix) }?;
+        borrow(node)?.node().ensure_running()?;
+        Ok(give(Changes::Shared(shared_keys(node)?.watch(prefix).pollable()?)))
+    })
+}
+
+fn shared_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
+    Ok(SharedKeys::new(borrow(node)?.node())?)
+}
+
+/// Waits for the join, writes, and waits for a copy on another member, all within `timeout`.
+fn write(
+    node: *mut gv_node,
+    timeout: c_int,
+    change: impl FnOnce(&SharedKeys) -> Result<SharedWrite, Error>,
+) -> Result<c_int, Problem> {
+    let begun = Instant::now();
+    let shared = shared_keys(node)?;
+    borrow(node)?.node().wait_joined(duration(timeout))?;
+    let write = change(&shared)?;
+    match write.wait_replicated(duration(timeout).saturating_sub(begun.elapsed())) {
+        Ok(()) => Ok(1),
+        // The write stands, so this must not look like a failure to write.
+        Err(error) => {
+            keep(error.into());
+            Ok(0)
+        }
+    }
+}
