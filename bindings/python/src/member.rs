@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use grapevine::{EventFilter, KeyFileWatch, Name, SetOptions, Update};
+use grapevine::{
+    EventFilter, KeyFileWatch, Name, SetOptions, SharedKeys, SharedWrite, Topic, Update,
+};
 use grapevine_embed::settings::Settings;
 use grapevine_embed::{Filter, value_from_json};
 use grapevine_service::{self as service, ActError, CallOptions, Service, ServiceInfo, json};
@@ -35,6 +37,19 @@ impl Member {
     ) -> Result<Source> {
         let service = self.with(Service::clone)?;
         Source::reply(move || work(&service))
+    }
+
+    fn shared(&self) -> Result<SharedKeys> {
+        Ok(self.with(|it| SharedKeys::new(it.node()))??)
+    }
+
+    fn topic(&self, name: &str) -> Result<Topic> {
+        Ok(self.with(|it| Topic::new(it.node(), name))??)
+    }
+
+    /// Fails where the library would block until the node has joined. Python does that waiting.
+    fn ensure_joined(&self) -> Result<()> {
+        Ok(self.with(|it| it.node().wait_joined(Duration::ZERO))??)
     }
 }
 
@@ -156,6 +171,52 @@ impl Member {
         Ok(Source::new(Kind::Events(events.pollable()?)))
     }
 
+    fn shared_set(
+        &self,
+        key: &str,
+        value: &str,
+        ttl: Option<u64>,
+        wait: bool,
+        timeout: u64,
+    ) -> Result<Option<Source>> {
+        let value = value_from_json(value)?;
+        let options = SetOptions::new().ttl(ttl.map(Duration::from_millis));
+        self.ensure_joined()?;
+        let write = self.shared()?.set_with(key, value, options)?;
+        wait.then(|| replicated(write, timeout)).transpose()
+    }
+
+    fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Source>> {
+        self.ensure_joined()?;
+        let write = self.shared()?.delete(key)?;
+        wait.then(|| replicated(write, timeout)).transpose()
+    }
+
+    fn shared_get(&self, py: Python<'_>, key: &str) -> PyResult<Py<PyAny>> {
+        plain(py, &self.shared()?.entry(key))
+    }
+
+    fn shared_list(&self, py: Python<'_>, prefix: &str) -> PyResult<Py<PyAny>> {
+        plain(py, &self.shared()?.list(prefix))
+    }
+
+    fn shared_watch(&self, prefix: &str) -> Result<Source> {
+        self.with(|it| it.node().ensure_running())??;
+        Ok(Source::new(Kind::SharedChanges(self.shared()?.watch(prefix).pollable()?)))
+    }
+
+    /// Unlike with an agent, there is no reply to wait for.
+    fn publish(&self, topic: &str, value: &str, _timeout: u64) -> Result<()> {
+        let value = value_from_json(value)?;
+        self.ensure_joined()?;
+        Ok(self.topic(topic)?.publish(value)?)
+    }
+
+    fn subscribe_topic(&self, topic: &str) -> Result<Source> {
+        self.with(|it| it.node().ensure_running())??;
+        Ok(Source::new(Kind::Messages(self.topic(topic)?.subscribe().pollable()?)))
+    }
+
     fn offer(&self, pattern: &str) -> Result<Source> {
         // The service limits the calls of all inboxes.
         let inbox = self.with(|it| it.inbox(usize::MAX))?.pollable()?;
@@ -239,6 +300,14 @@ impl Member {
             started.service.node().stop();
         });
     }
+}
+
+/// Replies once another member has a copy of the write.
+fn replicated(write: SharedWrite, timeout: u64) -> Result<Source> {
+    Source::reply(move || {
+        write.wait_replicated(Duration::from_millis(timeout))?;
+        Ok("{}".to_owned())
+    })
 }
 
 fn parse_filter(text: &str) -> Result<Filter> {

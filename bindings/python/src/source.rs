@@ -1,9 +1,9 @@
-//! Everything that Python waits for: events, changes, calls, lines of the log, and results.
+//! Everything that Python waits for: events, changes, messages, calls, log lines and results.
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
-use grapevine::{Pollable, RecvTimeoutError, Subscription, Watch};
+use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
 use grapevine_embed::host::{LogLine, Task};
 use grapevine_service::{Failure, Inbox, IncomingCall, json};
 use pyo3::prelude::*;
@@ -14,6 +14,8 @@ use crate::owned::Owned;
 pub(crate) enum Kind {
     Events(Pollable<Subscription>),
     Changes(Pollable<Watch>),
+    SharedChanges(Pollable<Watch<SharedEntry>>),
+    Messages(Pollable<Subscription<Delivery>>),
     Calls(Pollable<Inbox>),
     Log(Pollable<Subscription<LogLine>>),
     /// Its one item is a JSON object, like a reply of the agent.
@@ -47,6 +49,8 @@ impl Source {
         Ok(match &*self.0.get()? {
             Kind::Events(source) => source.as_raw_fd(),
             Kind::Changes(source) => source.as_raw_fd(),
+            Kind::SharedChanges(source) => source.as_raw_fd(),
+            Kind::Messages(source) => source.as_raw_fd(),
             Kind::Calls(source) => source.as_raw_fd(),
             Kind::Log(source) => source.as_raw_fd(),
             Kind::Reply(source) => source.as_raw_fd(),
@@ -59,6 +63,8 @@ impl Source {
         let item = match &*self.0.get()? {
             Kind::Events(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
             Kind::Changes(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::SharedChanges(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Messages(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
             Kind::Calls(inbox) => match inbox.recv_timeout(now) {
                 Ok(call) => return Ok(read_or_refuse(py, inbox, &call)),
                 Err(error) => Err(error),

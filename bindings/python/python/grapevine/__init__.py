@@ -15,8 +15,9 @@ cluster has a form for asyncio, such as `await node.act_async(...)`.
 from ._node import Node, attach
 from ._options import CallOptions, SendOptions, Settings
 from ._serving import Call, Calls
-from ._streams import Events, Pending, Watch
-from ._types import Answer, Entry, Error, Event, Member, Service
+from ._sharing import SharedKeys, Topic
+from ._streams import Events, Messages, Pending, SharedWatch, Watch
+from ._types import Answer, Entry, Error, Event, Member, Message, Missed, Service, SharedEntry
 
 __all__ = [
     "Answer",
@@ -28,11 +29,18 @@ __all__ = [
     "Event",
     "Events",
     "Member",
+    "Message",
+    "Messages",
+    "Missed",
     "Node",
     "Pending",
     "SendOptions",
     "Service",
     "Settings",
+    "SharedEntry",
+    "SharedKeys",
+    "SharedWatch",
+    "Topic",
     "Watch",
     "attach",
 ]

@@ -80,6 +80,24 @@ class CallRequest(Request):
         return Error("action_timeout", text, not_run=self.not_run)
 
 
+class WriteRequest(Request):
+    """A shared write or a message. Sent twice, it could undo a later write, or arrive twice."""
+
+    is_repeatable = False
+    if_lost = "the request may have taken effect"
+
+    def __init__(self, text: str, timeout_ms: int, reply_time: float) -> None:
+        super().__init__(text, timeout_ms / 1000 + reply_time)
+        self._deadline = time.monotonic() + timeout_ms / 1000
+
+    def format(self) -> str:
+        left = max(self._deadline - time.monotonic(), 0)
+        return f'{self.text},"timeout_ms":{milliseconds(left)}'
+
+    def is_for_next_agent(self, error: Error) -> bool:
+        return error.code == "stopped" and error.not_run
+
+
 class Feed:
     """The events that follow a request, behind a descriptor that is readable while some wait."""
 
@@ -186,11 +204,12 @@ class EventFeed(Feed):
 
 class ChangeFeed(Feed):
     def __init__(self, agent: Agent, request: str) -> None:
-        self._known: dict[tuple[str, str], Any] = {}
+        self._known: dict[tuple[str | None, str], Any] = {}
         super().__init__(agent, request)
 
     def _receive(self, event: Any, connection: Connection) -> None:
-        place = event["peer"], event["key"]
+        # A shared key has no peer.
+        place = event.get("peer"), event["key"]
         if event["change"] == "removed":
             self._known.pop(place, None)
         else:
@@ -352,6 +371,30 @@ class Agent:
     def subscribe(self, prefix: str) -> Feed:
         return self._follow(EventFeed, fields("subscribe", prefix=prefix))
 
+    def shared_set(self, key: str, value: str, ttl: int | None, wait: bool, timeout: int) -> Reply:
+        text = fields("shared_set", {"value": value}, key=key, ttl_ms=ttl, wait=wait)
+        return self._once(text, timeout)
+
+    def shared_delete(self, key: str, wait: bool, timeout: int) -> Reply:
+        return self._once(fields("shared_delete", key=key, wait=wait), timeout)
+
+    def shared_get(self, key: str) -> Any:
+        return _unless_missing(lambda: self._query("shared_get", key=key))
+
+    def shared_list(self, prefix: str) -> Any:
+        return self._query("shared_list", prefix=prefix)["entries"]
+
+    def shared_watch(self, prefix: str) -> Feed:
+        return self._follow(ChangeFeed, fields("shared_watch", prefix=prefix))
+
+    def publish(self, topic: str, value: str, timeout: int) -> Reply:
+        return self._once(fields("publish", {"value": value}, topic=topic), timeout)
+
+    def subscribe_topic(self, topic: str) -> Feed:
+        # The agent confirms only once it has joined, which would look as if it didn't reply.
+        self._query("wait_joined")
+        return self._follow(EventFeed, fields("subscribe_topic", topic=topic))
+
     def offer(self, pattern: str) -> Feed:
         return self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
 
@@ -423,6 +466,9 @@ class Agent:
 
     def _soon(self, text: str, wait_ms: int) -> Reply:
         return self._link().submit(Request(text, wait_ms / 1000 + self.reply_time))
+
+    def _once(self, text: str, timeout_ms: int) -> Reply:
+        return self._link().submit(WriteRequest(text, timeout_ms, self.reply_time))
 
     def _ask(self, text: str) -> Any:
         return take(self._soon(text, 0))

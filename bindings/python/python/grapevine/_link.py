@@ -52,6 +52,8 @@ class Request(Reply):
     """A request that is sent again if the agent restarts before it has replied."""
 
     is_repeatable = True
+    # What it means if the agent goes away with a request that is not repeatable.
+    if_lost = "the action may have run"
 
     def __init__(
         self, text: str, wait: float, on_reply: Callable[[Any], None] | None = None
@@ -334,7 +336,7 @@ class Link:
         for number, request in list(self._requests.items()):
             if request.is_sent and not request.is_repeatable:
                 del self._requests[number]
-                text = f"lost the connection to the agent: {self._problem}; the action may have run"
+                text = f"lost the connection to the agent: {self._problem}; {request.if_lost}"
                 request.finish(Error("connection_lost", text))
             request.was_lost = request.was_lost or request.is_sent
             request.is_sent = False

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 from . import _agent, _native
 from ._options import CallOptions, SendOptions, Settings
 from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
+from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Encoder, Entry, Error, Member, Service
 from ._types import answer_of, dumps_with, log, member_of, milliseconds, service_of
@@ -221,6 +222,17 @@ class Node:
     def watch(self, prefix: str = "") -> Watch:
         """Reports the entries that `find` returns now, and then every change of them."""
         return self._keep(Watch(self._member.watch(prefix)))
+
+    # Shared keys and topics
+
+    @property
+    def shared(self) -> SharedKeys:
+        """The keys that belong to the whole cluster: `node.shared.set("mode", "read-only")`."""
+        return SharedKeys(self)
+
+    def topic(self, name: str) -> Topic:
+        """The topic with this name of 1 to 128 bytes: `node.topic("deploys").publish("v42")`."""
+        return Topic(self, name)
 
     # Actions
 
@@ -484,9 +496,10 @@ def attach(
     then fails with "no_agent". A call never waits longer than its own timeout. `Node` describes
     `encoder`.
 
-    While the agent is joining, `find`, `find_key`, `owners`, `members` with a filter and `get` of
-    another member wait up to `timeout` as well, and then fail with "not_joined". A call that needs
-    other members waits up to 10 seconds of its own timeout.
+    While the agent is joining, `find`, `find_key`, `owners`, `members` with a filter, `get` of
+    another member, `shared.get`, `shared.list` and subscribing to a topic wait up to `timeout` as
+    well, and then fail with "not_joined". A call that needs other members waits up to 10 seconds of
+    its own timeout.
 
     After a restart of the agent, offers go on at once, and streams as soon as it has joined. Keys
     that this process has set are set again if the agent lacks them. A forked child can use the

@@ -1,4 +1,4 @@
-"""What a program reads or waits for: events, changes and results."""
+"""What a program reads or waits for: events, changes, messages and results."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import weakref
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import Any, Generic, TypeVar
 
-from ._types import Entry, Error, Event, entry_of, event_of
+from ._types import Entry, Error, Event, Message, Missed, SharedEntry
+from ._types import delivery_of, entry_of, event_of, shared_entry_of
 from ._waiting import suppress_end, take, take_async
 
 Item = TypeVar("Item")
@@ -112,3 +113,17 @@ class Watch(Stream["tuple[str, Entry]"]):
 
     def _convert(self, form: Any) -> tuple[str, Entry]:
         return form["change"], entry_of(form)
+
+
+class SharedWatch(Stream["tuple[str, SharedEntry]"]):
+    """Like `Watch`, for shared keys."""
+
+    def _convert(self, form: Any) -> tuple[str, SharedEntry]:
+        return form["change"], shared_entry_of(form)
+
+
+class Messages(Stream["Message | Missed"]):
+    """The messages of a topic, each once and in its sender's order. `Missed` marks a gap."""
+
+    def _convert(self, form: Any) -> Message | Missed:
+        return delivery_of(form)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 import datetime
 import decimal
 import json
@@ -43,6 +44,30 @@ class Entry(NamedTuple):
     version: int
     ttl: float | None
     name: str
+
+
+class SharedEntry(NamedTuple):
+    """A shared key. `ttl` is the time until it expires."""
+
+    key: str
+    value: Any
+    ttl: float | None
+
+
+class Message(NamedTuple):
+    """A message of a topic. `peer` and `name` are the address and the name of its publisher."""
+
+    topic: str
+    peer: str
+    name: str
+    value: Any
+
+
+@dataclasses.dataclass(frozen=True)
+class Missed:
+    """Says that a subscriber has lost messages. `count` is None after a restart of the agent."""
+
+    count: int | None
 
 
 class Member(NamedTuple):
@@ -110,8 +135,22 @@ def answer_of(form: Any) -> Answer:
 
 
 def entry_of(form: Any) -> Entry:
-    ttl = form["ttl_ms"] / 1000 if "ttl_ms" in form else None
+    ttl = _ttl_of(form)
     return Entry(form["peer"], form["key"], form["value"], form["version"], ttl, form["name"])
+
+
+def shared_entry_of(form: Any) -> SharedEntry:
+    return SharedEntry(form["key"], form["value"], _ttl_of(form))
+
+
+def _ttl_of(form: Any) -> float | None:
+    return form["ttl_ms"] / 1000 if "ttl_ms" in form else None
+
+
+def delivery_of(form: Any) -> Message | Missed:
+    if form["event"] == "missed":
+        return Missed(form["count"] or None)
+    return Message(form["topic"], form["peer"], form["name"], form["value"])
 
 
 def member_of(form: Any) -> Member:

@@ -1,0 +1,177 @@
+"""Shared keys and topics, embedded and attached."""
+
+import asyncio
+import os
+import select
+import signal
+
+import pytest
+from conftest import LONG, code_of, free_address, until
+
+from grapevine import Error, Message, Missed, Node, SharedEntry, attach
+
+NOBODY = "127.0.0.1:1"
+
+
+def test_shared_keys_outlive_their_writer(node, other):
+    with Node(seed=other.addr) as writer:
+        assert node.shared.list() == []
+        writer.shared.set("limits/rate", {"max": 5}, wait=True, timeout=LONG)
+        writer.close()
+    assert until(lambda: node.shared.get("limits/rate")) == ("limits/rate", {"max": 5}, None)
+    node.shared.set("limits/none", None, ttl=60)
+    node.shared.set("motd", "hello")
+    entry = node.shared.get("limits/none")
+    assert entry.value is None and 1 < entry.ttl <= 60
+    assert [entry.key for entry in node.shared.list("limits/")] == ["limits/none", "limits/rate"]
+    node.shared.delete("limits/rate")
+    node.shared.delete("never set")
+    assert node.shared.get("limits/rate") is None
+    until(lambda: [entry.key for entry in other.shared.list()] == ["limits/none", "motd"])
+
+
+def test_shared_watch(node, other):
+    with node.shared.watch("k") as watch:
+        other.shared.set("unrelated", 0)
+        for change, value in [("added", 1), ("updated", 2)]:
+            other.shared.set("k", value)
+            assert select.select([watch], [], [], LONG)[0]
+            assert watch.next(LONG) == (change, SharedEntry("k", value, None))
+        other.shared.delete("k")
+        assert watch.next(LONG) == ("removed", SharedEntry("k", 2, None))
+
+
+def test_write_stands_although_no_member_confirms_it(node, other):
+    other.close()
+    assert code_of(node.shared.set, "k", 1, wait=True, timeout=0.05) == "not_replicated"
+    assert node.shared.get("k").value == 1
+    assert code_of(node.shared.delete, "k", wait=True, timeout=0.05) == "not_replicated"
+    assert node.shared.get("k") is None
+
+
+def test_every_subscriber_gets_the_messages_in_order(node, other):
+    topic = node.topic("deploys")
+    topic.publish("too early")
+    own = [topic.subscribe(), topic.subscribe()]
+    node.topic("another").publish("unrelated")
+    for number in range(3):
+        topic.publish([number])
+    for messages in own:
+        assert select.select([messages], [], [], LONG)[0]
+        for number in range(3):
+            assert messages.next(LONG) == Message("deploys", node.addr, "subject", [number])
+    other.topic("deploys").publish(None)
+    assert own[0].next(LONG) == Message("deploys", other.addr, "other", None)
+    assert code_of(node.topic("").publish, 1) == "invalid_topic"
+    assert code_of(node.topic("").subscribe) == "invalid_topic"
+    node.close()
+    assert list(own[0]) == []
+
+
+def test_slow_subscriber_is_told_how_many_it_missed():
+    with Node(limits_value_bytes=8_000_000, limits_map_bytes=200_000_000) as node:
+        messages = node.topic("bulk").subscribe()
+        # Two of these fit in the queue of a subscriber.
+        for _ in range(4):
+            node.topic("bulk").publish("a" * 6_000_000)
+        assert messages.next(LONG) == Missed(2)
+
+
+def test_asyncio(node, other):
+    async def first(stream):
+        async with stream:
+            async for item in stream:
+                return item
+
+    async def main():
+        topic = node.topic("deploys")
+        received = asyncio.gather(first(node.shared.watch()), first(topic.subscribe()))
+        await node.shared.set_async("k", 1, wait=True, timeout=LONG)
+        await topic.publish_async(2)
+        (_, entry), message = await asyncio.wait_for(received, LONG)
+        assert (entry.value, message.value) == (1, 2)
+        await node.shared.delete_async("k", wait=True, timeout=LONG)
+        assert node.shared.list() == []
+
+    other.shared.list()
+    asyncio.run(main())
+
+
+def test_embedded_write_waits_for_the_join_without_blocking_the_loop():
+    async def main():
+        writing = asyncio.ensure_future(node.shared.set_async("k", 1, timeout=LONG))
+        with pytest.raises(Error) as raised:
+            await node.topic("deploys").publish_async(1, timeout=0.05)
+        assert raised.value.code == "not_joined" and not writing.done()
+        with Node(bind=seed):
+            await writing
+
+    seed = free_address()
+    node = Node(seed=seed, interval=0.1)
+    try:
+        asyncio.run(main())
+        assert node.shared.get("k").value == 1
+    finally:
+        node.close()
+
+
+def test_embedded_node_takes_part_only_from_its_first_use(other):
+    assert other.members(with_keys="grapevine/shared") == []
+    other.shared.get("k")
+    assert len(other.members(with_keys="grapevine/shared")) == 1
+
+
+def test_attached_node_fails_while_the_agent_is_joining(agent):
+    agent.crash()
+    agent.seed = NOBODY
+    agent.start()
+    attach(agent.control, LONG).close()
+    with attach(agent.control, 0.1) as node:
+        assert code_of(node.shared.set, "k", 1, timeout=0.05) == "not_joined"
+        assert code_of(node.shared.get, "k") == code_of(node.shared.list) == "not_joined"
+        assert code_of(node.topic("deploys").publish, 1, timeout=0.05) == "not_joined"
+        assert code_of(node.topic("deploys").subscribe) == "not_joined"
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
+def test_streams_go_on_after_a_restart_and_writes_are_not_replayed(agent, other, end):
+    other.shared.list()
+    with attach(agent.control, LONG) as node:
+        for key in "same", "changed", "gone":
+            node.shared.set(key, 1, wait=True, timeout=LONG)
+        watch = node.shared.watch()
+        messages = node.topic("deploys").subscribe()
+        assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
+        agent.process.send_signal(end)
+        agent.process.wait(LONG)
+        other.shared.set("changed", 2)
+        other.shared.set("new", 1)
+        other.shared.delete("gone")
+        other.topic("deploys").publish("lost")
+        agent.start()
+        changes = {(change, entry.key) for change, entry in [watch.next(LONG) for _ in range(3)]}
+        assert changes == {("updated", "changed"), ("added", "new"), ("removed", "gone")}
+        assert messages.next(LONG) == Missed(None)
+        other.topic("deploys").publish("after")
+        assert messages.next(LONG).value == "after"
+        values = {entry.key: entry.value for entry in node.shared.list()}
+        assert values == {"same": 1, "changed": 2, "new": 1} and watch.next() is None
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
+def test_write_under_way_is_not_sent_to_the_next_agent(agent, other, end):
+    async def main():
+        writing = asyncio.ensure_future(node.shared.set_async("k", 1, wait=True, timeout=LONG))
+        await asyncio.to_thread(until, lambda: node.shared.get("k"))
+        # The second signal ends the wait for the other member.
+        while agent.process.poll() is None:
+            os.kill(agent.process.pid, end)
+            await asyncio.sleep(0.05)
+        with pytest.raises(Error) as raised:
+            await writing
+        assert raised.value.code in ("connection_lost", "stopped") and not raised.value.not_run
+
+    with attach(agent.control, LONG) as node:
+        assert node.wait_joined(LONG)
+        other.close()
+        asyncio.run(main())
