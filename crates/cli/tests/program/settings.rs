@@ -9,7 +9,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::agent::free_address;
-use crate::harness::{Agent, Conversation, Ended, Process, has, program, until};
+use crate::harness::{Agent, Conversation, Ended, Process, has, program, reserved, until};
 
 fn start_in(environment: &[(&str, &str)], args: &[&str]) -> Agent {
     Agent::start_after(args, |command| {
@@ -171,7 +171,9 @@ fn configuration(text: &str) -> tempfile::NamedTempFile {
 
 #[test]
 fn options_override_variables_which_override_the_file() {
-    let file = configuration("cluster = 'file'\n[limits]\nkeys = 2\n[set]\na = 1\nb = 'file'\n");
+    let keys = 2 + reserved();
+    let text = format!("cluster = 'file'\n[limits]\nkeys = {keys}\n[set]\na = 1\nb = 'file'\n");
+    let file = configuration(&text);
     let config = ["--config", file.path().to_str().unwrap()];
     let variable = [("GRAPEVINE_CLUSTER", "variable")];
     assert_eq!(start_in(&[], &config).ready["cluster"], "file");
@@ -185,7 +187,7 @@ fn options_override_variables_which_override_the_file() {
     agent.reads(&agent.peer, "a", &json!(1));
     agent.reads(&agent.peer, "b", &json!("option"));
     let error = agent.run(&["set", "c", "3"]).failed();
-    assert!(error.contains("2 keys"), "{error}");
+    assert!(error.contains(&format!("{keys} keys")), "{error}");
 }
 
 #[test]

@@ -75,7 +75,9 @@ fn write_without_a_copy_fails_but_stands() {
 
     // Waiting writes use up the quota, and the one that is refused has no effect.
     for n in 0..=256 {
-        let set = json!({"id": n, "do": "shared_set", "key": "a", "value": n, "wait": true, "timeout_ms": 600_000});
+        let set = json!({
+            "id": n, "do": "shared_set", "key": "a", "value": n, "wait": true, "timeout_ms": 600_000
+        });
         talk.send(format!("{set}\n"));
     }
     let refused = talk.reply();

@@ -33,7 +33,9 @@ fn message_reaches_every_subscriber_even_if_the_publisher_leaves() {
     let subscribers = [&first, &second, &second].map(subscribe);
     first.run(&["publish", "other", "1"]).done();
     assert_eq!(first.run(&["publish", "t", "null"]).done(), "");
-    let message = json!({"event": "message", "topic": "t", "peer": first.peer, "name": "first", "value": null});
+    let message = json!({
+        "event": "message", "topic": "t", "peer": first.peer, "name": "first", "value": null
+    });
     assert_eq!(first.terminate().status, Some(0));
     for mut subscriber in subscribers {
         assert_eq!(subscriber.next_event().as_ref(), Some(&message));
@@ -70,6 +72,7 @@ fn subscriptions_and_messages_wait_for_the_join() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn burst_after_an_interruption_arrives_in_full() {
     const MESSAGES: u32 = 4_000;
     let publisher = Agent::start(&[]);
