@@ -1,10 +1,13 @@
 //! The response for each path.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::{Entry, Health, Member, MemberFilter, Name, PeerAddr, Value};
+use grapevine::{
+    Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedEntry, SharedKeys, Value,
+};
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -14,7 +17,7 @@ use crate::http::history::{History, Recorded};
 use crate::protocol::MemberLine;
 
 const JSON: &str = "application/json";
-/// The metrics and the list of members are expensive in a large cluster, and cached for this time.
+/// The metrics and the lists are expensive in a large cluster, and cached for this time.
 const FRESH: Duration = Duration::from_secs(1);
 /// The maximum number of entries of a member, and the maximum length of a value in characters.
 const ENTRIES: usize = 1_000;
@@ -22,6 +25,10 @@ const VALUE_CHARS: usize = 2_000;
 /// The same for the keys that the list of members shows.
 const LISTED_KEYS: usize = 8;
 const LISTED_CHARS: usize = 200;
+/// The maximum number of matching keys and actions that the list shows for each member.
+const LISTED_OFFERS: usize = 3;
+/// The maximum number of shared keys in a response.
+const SHARED_ENTRIES: usize = 200;
 
 /// A response without its headers.
 pub(super) struct Response {
@@ -75,9 +82,11 @@ impl Cached {
 /// Computes the responses.
 pub(super) struct Pages {
     service: Service,
+    shared: SharedKeys,
     history: Arc<Mutex<History>>,
     metrics: Cached,
     members: Cached,
+    shared_keys: Cached,
 }
 
 #[derive(Serialize)]
@@ -89,6 +98,28 @@ struct State<'a> {
     events: Vec<Recorded>,
     /// The number of the last event.
     last: u64,
+}
+
+#[derive(Serialize)]
+struct ListedMember {
+    #[serde(flatten)]
+    line: MemberLine,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offers: Option<Offers>,
+}
+
+/// The keys and actions of a member that match a search.
+#[derive(Default, Serialize)]
+struct Offers {
+    first: Vec<Value>,
+    count: usize,
+}
+
+/// The shared keys with a prefix.
+#[derive(Serialize)]
+struct SharedList {
+    first: Vec<SharedEntry>,
+    count: usize,
 }
 
 #[derive(Serialize)]
@@ -104,9 +135,11 @@ impl Pages {
         let history = History::record(service)?;
         Ok(Pages {
             service: service.clone(),
+            shared: SharedKeys::new(service.node()).map_err(std::io::Error::other)?,
             history,
             metrics: Cached::default(),
             members: Cached::default(),
+            shared_keys: Cached::default(),
         })
     }
 
@@ -133,7 +166,11 @@ impl Pages {
                 let status = if health.is_ready() { "200 OK" } else { "503 Service Unavailable" };
                 Response { status, ..Response::json(&serde_json::json!({ "health": health })) }
             }
-            "/state" => self.state(parameter("after").parse().unwrap_or(0), &parameter("keys")),
+            "/state" => {
+                let after = parameter("after").parse().unwrap_or(0);
+                self.state(after, &parameter("keys"), &parameter("offers"))
+            }
+            "/shared" => self.shared_keys(&parameter("prefix")),
             "/member" => self.member(Name::from(&*parameter("peer"))),
             _ => {
                 Response::error("404 Not Found", "no such page; there are /, /metrics and /health")
@@ -141,18 +178,20 @@ impl Pages {
         }
     }
 
-    fn state(&self, after: u64, keys: &str) -> Response {
+    fn state(&self, after: u64, keys: &str, search: &str) -> Response {
         let node = self.service.node();
-        let members = self.members.get(keys, || {
+        let members = self.members.get(&format!("{keys:?} {search:?}"), || {
+            let mut offers = self.offers(search);
             let keys: Vec<String> = keys.split(',').take(LISTED_KEYS).map(Into::into).collect();
-            let line = |info| {
+            let line = |info: Member| {
+                let offers = offers.remove(&info.peer);
                 let mut line = MemberLine::new(node, info, &keys);
-                line.values.values_mut().for_each(|value| {
-                    *value = as_text(value.as_str().unwrap_or(&value.to_string()), LISTED_CHARS);
-                });
-                line
+                for value in line.values.values_mut() {
+                    *value = as_text(&without_quotes(value), LISTED_CHARS);
+                }
+                ListedMember { line, offers }
             };
-            let lines: Vec<MemberLine> =
+            let lines: Vec<ListedMember> =
                 node.members(&MemberFilter::all()).into_iter().map(line).collect();
             serde_json::to_string(&lines).unwrap_or_default()
         });
@@ -165,6 +204,39 @@ impl Pages {
             }
             Err(error) => Response::error("500 Internal Server Error", &error.to_string()),
         }
+    }
+
+    /// Finds the live members with keys that start with `search`, or with actions whose patterns
+    /// have all of its pairs.
+    fn offers(&self, search: &str) -> BTreeMap<PeerAddr, Offers> {
+        let mut found: BTreeMap<PeerAddr, Offers> = BTreeMap::new();
+        if search.is_empty() {
+            return found;
+        }
+        for entry in self.service.node().find(search) {
+            let text = || format!("{}={}", entry.key, without_quotes(&entry.value));
+            found.entry(entry.peer).or_default().add(text);
+        }
+        for service in self.service.services() {
+            let Some(peer) = service.peer else { continue };
+            for pattern in service.patterns.iter().filter(|pattern| has_pairs(pattern, search)) {
+                found.entry(peer).or_default().add(|| pattern.to_string());
+            }
+        }
+        found
+    }
+
+    fn shared_keys(&self, prefix: &str) -> Response {
+        let text = self.shared_keys.get(prefix, || {
+            let mut first = self.shared.list(prefix);
+            let count = first.len();
+            first.truncate(SHARED_ENTRIES);
+            for entry in &mut first {
+                entry.value = as_text(&entry.value.to_string(), LISTED_CHARS);
+            }
+            serde_json::to_string(&SharedList { first, count }).unwrap_or_default()
+        });
+        Response::new(JSON, text.to_string())
     }
 
     fn member(&self, name: Name) -> Response {
@@ -189,8 +261,31 @@ impl Pages {
     }
 }
 
+impl Offers {
+    fn add(&mut self, text: impl FnOnce() -> String) {
+        self.count += 1;
+        if self.first.len() < LISTED_OFFERS {
+            self.first.push(as_text(&text(), LISTED_CHARS));
+        }
+    }
+}
+
+/// Whether a pattern has all pairs in a text like `role:api,cmd:add`, in any order.
+fn has_pairs(pattern: &Pattern, search: &str) -> bool {
+    let pattern = format!(",{pattern},");
+    let mut pairs = search.split(',').map(str::trim);
+    pairs.all(|pair| pair.is_empty() || pattern.contains(&format!(",{pair},")))
+}
+
+fn without_quotes(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
 /// The start of a text, as the page shows it.
 fn as_text(text: &str, chars: usize) -> Value {
-    let start: String = text.chars().take(chars).collect();
+    let mut start: String = text.chars().take(chars).collect();
+    if start.len() < text.len() {
+        start.push('…');
+    }
     Value::encode(&start).unwrap_or_else(|_| Value::from_bytes([]))
 }

@@ -79,6 +79,35 @@ fn page_shows_members_with_their_keys_and_events() {
 }
 
 #[test]
+fn page_lists_members_by_the_keys_and_actions_that_they_offer() {
+    let keys = ["web/1=a", "web/2=b", "web/3=c", "web/4=d"].map(|key| ["--set", key]).concat();
+    let serve = ["--listen", "127.0.0.1:0", "--serve", "role:time,cmd:now=true"];
+    let (_agent, addr) = start(&[&keys[..], &serve].concat());
+    let offers =
+        |search| json_of(addr, &format!("/state?offers={search}"))["members"][0]["offers"].take();
+    assert_eq!(offers("web/"), json!({"first": ["web/1=a", "web/2=b", "web/3=c"], "count": 4}));
+    for search in ["cmd:now", "role:time,cmd:now"] {
+        assert_eq!(offers(search), json!({"first": ["cmd:now,role:time"], "count": 1}));
+    }
+    for search in ["", "eb", "cmd:no", "role:time,cmd:then"] {
+        assert_eq!(offers(search), Value::Null, "{search}");
+    }
+}
+
+#[test]
+fn page_shows_a_bounded_part_of_the_shared_keys() {
+    let (agent, addr) = start(&[]);
+    let mut talk = agent.connect();
+    for n in 0..=200 {
+        talk.done(json!({"do": "shared_set", "key": format!("k/{n}"), "value": "x".repeat(300)}));
+    }
+    let all = json_of(addr, "/shared");
+    assert_eq!((all["first"].as_array().unwrap().len(), &all["count"]), (200, &json!(201)));
+    let entry = json!({"key": "k/200", "value": format!("\"{}…", "x".repeat(199))});
+    assert_eq!(json_of(addr, "/shared?prefix=k/200"), json!({"first": [entry], "count": 1}));
+}
+
+#[test]
 fn metrics_are_those_of_the_node_and_the_service() {
     let (_agent, addr) = start(&[]);
     let (_, text) = get(addr, "/metrics", "");

@@ -19,7 +19,7 @@ const EVENTS = {
 const KEYS = ['update', 'delete', 'expire'];
 const HOUR = 3600_000;
 const MANY = 60;
-const CONTROLS = ['filter', 'state', 'keys'];
+const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared'];
 
 let state = null;
 let events = [];
@@ -64,6 +64,7 @@ function drawHead() {
   }));
 }
 
+const keyCount = member => `${member.keys} ${member.keys === 1 ? 'key' : 'keys'}`;
 const words = id => $(id).value.split(/[\s,]+/).filter(Boolean);
 const entryOf = word => word.match(/^([^=]+)=(.*)$/)?.slice(1);
 
@@ -72,7 +73,11 @@ function shownKeys() {
   return [...new Set([...words('keys'), ...words('filter').map(word => entryOf(word)?.[0]).filter(Boolean)])];
 }
 
+// The key prefix or action by which members are listed.
+const search = () => $('offers').value.trim();
+
 function fits(member) {
+  if (state.search && !member.offers) return false;
   const text = `${member.name} ${member.peer} ${member.zone ?? ''} ${member.state} ${member.software}`.toLowerCase();
   return ['', member.state].includes($('state').value) && words('filter').every(word => {
     const [key, value] = entryOf(word) || [];
@@ -95,10 +100,13 @@ function drawMembers() {
   const items = shown.map(member => {
     const item = old.get(member.peer) || memberItem(member.peer);
     const [button] = item.children;
-    const [sign, name, text, address, values, more] = button.children;
+    const [sign, name, text, address, values, offers, more] = button.children;
     name.textContent = member.name;
     address.textContent = member.name === member.peer ? '' : member.peer;
     values.textContent = Object.entries(member.values || {}).map(entry => entry.join('=')).join(' · ');
+    const { first = [], count: offered = 0 } = member.offers || {};
+    offers.textContent = (offered > first.length ? [...first, `and ${offered - first.length} more`] : first).join('\n');
+    offers.title = offers.textContent;
     const self = member.peer === state.peer ? 'this node, ' : '';
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;
@@ -106,7 +114,7 @@ function drawMembers() {
     const label = ['suspected', 'duplicate'].find((flag) => member[flag]) ?? member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
     const zone = member.zone ? `zone ${member.zone}, ` : '';
-    more.textContent = `${self}${zone}${member.keys} ${member.keys === 1 ? 'key' : 'keys'}, for ${duration(member.since_ms)}`;
+    more.textContent = `${self}${zone}${keyCount(member)}, for ${duration(member.since_ms)}`;
     button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;
     return item;
   });
@@ -123,10 +131,46 @@ function memberItem(peer) {
   item.dataset.peer = peer;
   const sign = element('span', '', 'sign');
   sign.ariaHidden = 'true';
-  button.append(sign, ...['name', 'state', 'address', 'values', 'more'].map(name => element('span', '', name)));
+  button.append(sign, ...['name', 'state', 'address', 'values', 'offers', 'more'].map(name => element('span', '', name)));
   button.addEventListener('click', () => showMember(peer));
   item.append(button);
   return item;
+}
+
+function entryRow(key, entry) {
+  const row = element('tr');
+  const expires = entry.ttl_ms === undefined ? '' : `in ${duration(entry.ttl_ms)}`;
+  row.append(element('td'), element('td', entry.value), element('td', expires));
+  row.firstChild.append(key);
+  return row;
+}
+
+// A link to the list of the members that offer this key or action.
+function offersLink(text) {
+  const link = element('a', text);
+  link.href = `?${new URLSearchParams({ offers: text })}`;
+  return link;
+}
+
+// Leaves unchanged content alone, so that the keyboard focus and selected text stay.
+function replaceChanged(parent, children) {
+  children.forEach((child, n) => {
+    const old = parent.children[n];
+    if (!old) parent.append(child);
+    else if (!old.isEqualNode(child)) old.replaceWith(child);
+  });
+  while (parent.children.length > children.length) parent.lastElementChild.remove();
+}
+
+async function drawShared() {
+  const prefix = $('shared').value;
+  const { first, count: all } = await get(`shared?${new URLSearchParams({ prefix })}`);
+  if (prefix !== $('shared').value) return;
+  const none = state.health === 'joining' ? 'none yet' : 'none';
+  const number = all > first.length ? `the first ${first.length} of ${all}` : '';
+  $('shared-count').textContent = all ? number : none;
+  $('shared-table').hidden = !all;
+  replaceChanged($('shared-keys'), first.map(entry => entryRow(entry.key, entry)));
 }
 
 function drawEvents() {
@@ -180,15 +224,14 @@ async function drawMember() {
     const phi = member.phi === undefined ? '' : `, suspicion level ${member.phi.toFixed(1)}`;
     const zone = member.zone ? `, in zone ${member.zone}` : '';
     const info = `${member.state} for ${duration(member.since_ms)}${zone}${phi}, Grapevine ${member.software}`;
-    $('member-info').textContent = `${info}, ${member.keys} keys${member.keys > member.entries.length ? `, the first ${member.entries.length} are shown` : ''}`;
-    const actions = member.actions.map(action => element('li', action));
-    $('member-actions').replaceChildren(...(actions.length ? actions : [element('li', 'none', 'dim')]));
-    $('member-keys').replaceChildren(...member.entries.map(entry => {
-      const row = element('tr');
-      const expires = entry.ttl_ms === undefined ? '' : `in ${duration(entry.ttl_ms)}`;
-      row.append(element('td', entry.key), element('td', entry.value), element('td', expires));
-      return row;
-    }));
+    $('member-info').textContent = `${info}, ${keyCount(member)}${member.keys > member.entries.length ? `, the first ${member.entries.length} are shown` : ''}`;
+    const actions = member.actions.map(action => {
+      const item = element('li');
+      item.append(offersLink(action));
+      return item;
+    });
+    replaceChanged($('member-actions'), actions.length ? actions : [element('li', 'none', 'dim')]);
+    replaceChanged($('member-keys'), member.entries.map(entry => entryRow(offersLink(entry.key), entry)));
   } catch (error) {
     if (peer === openMember) $('member-info').textContent = `Cannot show this member: ${error.message}`;
   }
@@ -197,15 +240,16 @@ async function drawMember() {
 async function update() {
   try {
     const after = last;
-    const next = await get(`state?after=${after}&keys=${encodeURIComponent(shownKeys())}`);
+    const offers = search();
+    const next = await get(`state?${new URLSearchParams({ after, keys: shownKeys(), offers })}`);
     // Another update has overtaken this one.
-    if (after !== last) return;
+    if (after !== last || offers !== search()) return;
     // The server was restarted, and counts from 0 again.
     if (next.last < last) {
       [events, last] = [[], 0];
       return update();
     }
-    state = next;
+    state = { ...next, search: offers };
     last = next.last;
     // Changes of keys must not push out the failures, which are rare.
     const all = events.concat(next.events);
@@ -219,6 +263,7 @@ async function update() {
     if (next.events.length || !drawn) drawEvents();
     drawHour();
     drawn = 'yes';
+    await drawShared();
     await drawMember();
   } catch (error) {
     $('problem').textContent = `No answer from the node (${error.message}). Trying again.`;
