@@ -67,7 +67,8 @@ const LINGER: Duration = Duration::from_millis(500);
 /// and control messages rather than bulk data. A sender's retained messages may take a quarter of
 /// [`Limits::keys`](crate::config::Limits::keys) and of
 /// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that allows 16,384 messages
-/// or 16 MiB in any 60 seconds.
+/// or 16 MiB in any 60 seconds. The send budget limits bursts as well, to 512 KiB in a second by
+/// default, or more in a small cluster.
 #[derive(Clone, Debug)]
 pub struct Topic {
     node: Node,

@@ -3,6 +3,7 @@
 //! Slots are reused, so the map stops growing at the number of messages that are retained at once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use crate::error::Error;
 use crate::instant::Instant;
@@ -13,6 +14,12 @@ use crate::value::{Key, Value};
 
 /// Messages may take this fraction of the limits of a map.
 const PARTS_OF_A_MAP: usize = 4;
+/// The messages of one such period form a burst.
+const BURST_PERIOD: Duration = Duration::from_secs(1);
+/// A burst may take the send budget of this time, which is well within the retention.
+const BURST_BUDGET: Duration = Duration::from_secs(16);
+/// The most members that get a message directly from its sender.
+const RECEIVERS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -23,6 +30,17 @@ pub(super) struct Outbox {
     /// The topics whose streams have only a marker left, by the time of their last message.
     markers: BTreeSet<(Instant, Key)>,
     free_slots: BTreeSet<usize>,
+    burst: Burst,
+}
+
+/// Limits what is published at once.
+///
+/// A node notices overload only when its peers ask for more than the send budget allows. Until
+/// then, a fast sender could queue up so many messages that some expire before they are sent.
+#[derive(Debug, Default)]
+struct Burst {
+    ends: Instant,
+    bytes: usize,
 }
 
 /// The last message that this node has published to a topic.
@@ -54,6 +72,7 @@ impl Outbox {
         let header = self.next_header(maps, topic);
         let encoded = header.encode(Some(payload));
         let bytes = PREFIX.len() + encoded.as_bytes().len() + Entry::OVERHEAD;
+        self.burst.check(maps, bytes)?;
         self.make_room(maps, topic, bytes)?;
 
         let marker = self.marker_of(topic);
@@ -66,6 +85,7 @@ impl Outbox {
         }
         self.retained.push_back(Retained { topic: topic.clone(), published: now, slot, bytes });
         self.retained_bytes += bytes;
+        self.burst.bytes += bytes;
         Ok(())
     }
 
@@ -154,6 +174,25 @@ impl Outbox {
 
     fn next_marker_expiry(&self) -> Option<Instant> {
         self.markers.first().map(|(published, _)| *published + RETENTION + MARKER_TTL)
+    }
+}
+
+impl Burst {
+    /// Returns [`Error::Overloaded`] if a message has to wait for the next burst.
+    fn check(&mut self, maps: &Maps<'_>, bytes: usize) -> Result<(), Error> {
+        let now = maps.now();
+        if self.ends <= now {
+            *self = Burst { ends: now + BURST_PERIOD, bytes: 0 };
+        }
+        let config = maps.config();
+        let periods = BURST_BUDGET.div_duration_f64(config.budget_period());
+        let budget = (config.rumor_bytes as f64 * periods) as usize;
+        let receivers = maps.members().alive().len().min(RECEIVERS);
+        let is_too_large = (self.bytes + bytes).saturating_mul(receivers) > budget;
+        if is_too_large && self.bytes > 0 {
+            return Err(Error::Overloaded { retry_after: self.ends - now });
+        }
+        Ok(())
     }
 }
 
