@@ -9,6 +9,7 @@ mod model;
 mod random_runs;
 mod resources;
 mod security;
+mod sharing;
 mod simulator;
 mod state;
 mod wire;

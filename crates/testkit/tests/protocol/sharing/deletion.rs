@@ -1,0 +1,182 @@
+//! Deleted and expired shared keys stay gone, and leave nothing behind.
+
+use grapevine::SetOptions;
+use grapevine_testkit::ms;
+use grapevine_testkit::nodes::is_whole;
+
+use super::*;
+
+const KEYS: usize = 10;
+const ALMOST_GRACE: Duration = secs(GRACE.as_secs() - 5);
+
+/// mimir#11275 and alertmanager#3457: a deleted key came back after a long partition.
+#[test]
+fn deleted_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
+    each_seed(|sim| {
+        let members = partitioned_after_a_write(sim);
+        members[0].shared.delete("key").unwrap();
+        sim.run_for(ALMOST_GRACE);
+        assert_all_read(&members[4..], "key", Some("old"));
+        assert_gone_after_healing(sim, &members);
+    });
+}
+
+/// The value that has expired must still hide the older one, which has no TTL.
+#[test]
+fn expired_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
+    each_seed(|sim| {
+        let members = partitioned_after_a_write(sim);
+        members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(2))).unwrap();
+        sim.run_for(ALMOST_GRACE);
+        assert_gone_after_healing(sim, &members);
+    });
+}
+
+#[test]
+fn deleted_key_stays_gone_when_a_paused_member_wakes_up() {
+    each_seed(|sim| {
+        let mut members = cluster(sim, 6);
+        members[0].shared.set("key", "old").unwrap();
+        sim.run_for(secs(10));
+        members.sort_by_key(|member| member.holds("key"));
+        sim.pause(members[5].node.addr());
+        sim.isolate(members[5].node.addr());
+        members[0].shared.delete("key").unwrap();
+        sim.run_for(ALMOST_GRACE);
+        assert_gone_after_healing(sim, &members);
+    });
+}
+
+#[test]
+fn deleted_key_can_return_after_a_longer_partition_but_all_members_agree() {
+    each_seed(|sim| {
+        let members = partitioned_after_a_write(sim);
+        members[0].shared.delete("key").unwrap();
+        sim.run_for(4 * GRACE);
+        sim.heal();
+        let nodes: Vec<Node> = members.iter().map(|member| member.node.clone()).collect();
+        assert!(sim.run_until(GRACE, || is_whole(&nodes)));
+        converge(sim, &members, "key", Some("old"));
+
+        members[0].shared.delete("key").unwrap();
+        converge(sim, &members, "key", None);
+        assert_stays(sim, &members, "key", None, secs(20));
+    });
+}
+
+#[test]
+fn key_expires_on_both_sides_of_a_partition_of_any_length() {
+    for length in [GRACE / 2, 4 * GRACE] {
+        let sim = &Sim::new(1);
+        let members = cluster(sim, 6);
+        members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(20))).unwrap();
+        sim.run_for(secs(5));
+        sim.cut(&addrs(&members[..3]), &addrs(&members[3..]));
+        sim.run_for(secs(16));
+        assert_stays(sim, &members, "key", None, length);
+        sim.heal();
+        assert_stays(sim, &members, "key", None, GRACE);
+    }
+}
+
+/// cortex#1521 and mimir#2869: the entries of crashed writers never went away.
+#[test]
+fn shared_ttl_ends_on_time_although_the_writer_crashes_and_copies_move() {
+    each_seed(|sim| {
+        let mut members = cluster(sim, 5);
+        let watch = members[0].shared.watch("");
+        let writer = members.pop().unwrap();
+        writer.shared.set_with("key", "brief", SetOptions::new().ttl(secs(30))).unwrap();
+        let deadline = sim.elapsed() + secs(30);
+        sim.run_for(secs(1));
+        writer.node.stop();
+        for (number, wall_ms) in [(5, 86_400_000), (6, -86_400_000), (7, 0)] {
+            sim.run_for(secs(5));
+            members.push(Member::new(sim.start_with_clock(builder(number), wall_ms).unwrap()));
+            members.remove(1).node.leave(TIMEOUT).unwrap();
+        }
+        sim.run_for(deadline - sim.elapsed() - ms(500));
+        assert_all_read(&members, "key", Some("brief"));
+        assert!(members[3].shared.entry("key").unwrap().ttl.unwrap() < secs(1));
+        assert_eq!(changes(&watch), ["added key=brief"]);
+        sim.run_for(secs(1));
+        assert_all_read(&members, "key", None);
+        assert_eq!(changes(&watch), ["removed key"]);
+    });
+}
+
+/// alertmanager#996 and #1624: expired entries kept returning from peers. Here, members keep
+/// joining and leaving, so that the tombstones are copied again and again.
+#[test]
+fn tombstones_disappear_although_members_come_and_go() {
+    let sim = &Sim::new(1);
+    let mut members = cluster(sim, 5);
+    write_and_remove_keys(sim, &members);
+    assert_eq!(members.iter().map(Member::copies).sum::<usize>(), KEYS * COPIES);
+    for number in 5..17 {
+        members.push(Member::join(sim, builder(number)));
+        members.remove(1).node.leave(TIMEOUT).unwrap();
+        sim.run_for(GRACE / 4);
+        assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+    }
+    for member in &members {
+        assert_eq!(member.copies(), 0);
+    }
+}
+
+/// alertmanager#1643: the fix for returning entries blocked new ones.
+#[test]
+#[ignore = "slow"]
+fn removed_key_can_be_set_again_at_any_time() {
+    // A new write arrives before, while and after the tombstones are dropped.
+    for pause in [secs(0), GRACE - secs(5), GRACE, 2 * GRACE - secs(5), 3 * GRACE] {
+        let sim = &Sim::new(1);
+        let mut members = cluster(sim, 5);
+        write_and_remove_keys(sim, &members);
+        sim.run_for(pause);
+        members.push(Member::new(sim.start_with_clock(builder(5), -86_400_000).unwrap()));
+        for number in 0..KEYS {
+            members[5].shared.set(&format!("key/{number}"), "new").unwrap();
+            sim.run_for(secs(1));
+        }
+        sim.run_for(3 * GRACE);
+        for number in 0..KEYS {
+            assert_all_read(&members, &format!("key/{number}"), Some("new"));
+        }
+    }
+}
+
+/// Writes a key in a cluster of eight, and then cuts the first four members off from the others.
+fn partitioned_after_a_write(sim: &Sim) -> Vec<Member> {
+    let members = cluster(sim, 8);
+    members[7].shared.set("key", "old").unwrap();
+    sim.run_for(secs(10));
+    sim.cut(&addrs(&members[..4]), &addrs(&members[4..]));
+    members
+}
+
+/// The first four members must never read the key again, and the others must lose it for good.
+#[track_caller]
+fn assert_gone_after_healing(sim: &Sim, members: &[Member]) {
+    sim.heal();
+    assert_stays(sim, &members[..4], "key", None, TIMEOUT);
+    assert_stays(sim, members, "key", None, 3 * GRACE);
+    assert_eq!(holders(members, "key"), 0);
+}
+
+/// Half of the keys are deleted, and the others expire.
+fn write_and_remove_keys(sim: &Sim, members: &[Member]) {
+    for number in 0..KEYS {
+        members[0].shared.set(&format!("key/{number}"), "old").unwrap();
+    }
+    sim.run_for(secs(5));
+    for number in 0..KEYS {
+        let key = format!("key/{number}");
+        if number % 2 == 0 {
+            members[1].shared.delete(&key).unwrap();
+        } else {
+            members[2].shared.set_with(&key, "brief", SetOptions::new().ttl(secs(1))).unwrap();
+        }
+    }
+    sim.run_for(secs(2));
+}

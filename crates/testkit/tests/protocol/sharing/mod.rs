@@ -1,0 +1,127 @@
+//! Shared keys and topics, through the public API.
+//!
+//! Many of these scenarios reproduce bugs of programs that built the same on other gossip
+//! libraries, and name their issues.
+
+mod costs;
+mod deletion;
+mod ordering;
+mod survival;
+mod topics;
+
+use std::time::Duration;
+
+use grapevine::sim::Sim;
+use grapevine::{Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, Value, Watch};
+use grapevine_testkit::nodes::{addr, at, start_all};
+use grapevine_testkit::{secs, sized};
+
+const TIMEOUT: Duration = secs(30);
+/// A grace period that is short enough to simulate many times.
+const GRACE: Duration = secs(120);
+/// The number of members that keep a copy of each shared key.
+const COPIES: usize = 3;
+
+/// A node that takes part in shared keys.
+struct Member {
+    node: Node,
+    shared: SharedKeys,
+}
+
+impl Member {
+    fn new(node: Node) -> Member {
+        Member { shared: SharedKeys::new(&node).unwrap(), node }
+    }
+
+    fn start(sim: &Sim, builder: Builder) -> Member {
+        Member::new(sim.start(builder).unwrap())
+    }
+
+    fn join(sim: &Sim, builder: Builder) -> Member {
+        let member = Member::start(sim, builder);
+        member.node.wait_joined(TIMEOUT).unwrap();
+        member
+    }
+
+    fn get(&self, key: &str) -> Option<String> {
+        self.shared.get(key).map(|value| value.decode().unwrap())
+    }
+
+    /// The number of records in this member's own map, including tombstones.
+    fn copies(&self) -> usize {
+        let entries = self.node.find("grapevine/shared/");
+        entries.iter().filter(|entry| entry.peer == self.node.addr()).count()
+    }
+
+    /// Whether this member's own map has a record of the key, which may be a tombstone.
+    fn holds(&self, key: &str) -> bool {
+        self.node.get(self.node.addr(), &format!("grapevine/shared/{key}")).is_some()
+    }
+}
+
+/// Runs a scenario with fewer seeds than usual, because many of these take simulated minutes.
+fn each_seed(scenario: impl Fn(&Sim)) {
+    for seed in 1..=sized(2, 50) {
+        println!("seed {seed}");
+        scenario(&Sim::new(seed));
+    }
+}
+
+/// A node at `addr(number)` whose seed is `addr(0)`.
+fn builder(number: u8) -> Builder {
+    at(number).seed(addr(0)).grace(GRACE)
+}
+
+/// Starts a settled cluster in which every member takes part in shared keys.
+fn cluster(sim: &Sim, size: u8) -> Vec<Member> {
+    let members = start_all(sim, size, builder).into_iter().map(Member::new).collect();
+    sim.run_for(secs(5));
+    members
+}
+
+fn addrs(members: &[Member]) -> Vec<PeerAddr> {
+    members.iter().map(|member| member.node.addr()).collect()
+}
+
+fn holders(members: &[Member], key: &str) -> usize {
+    members.iter().filter(|member| member.holds(key)).count()
+}
+
+/// Waits until every member reads this value.
+#[track_caller]
+fn converge(sim: &Sim, members: &[Member], key: &str, expected: Option<&str>) {
+    sim.run_until(TIMEOUT, || members.iter().all(|member| member.get(key).as_deref() == expected));
+    assert_all_read(members, key, expected);
+}
+
+#[track_caller]
+fn assert_all_read(members: &[Member], key: &str, expected: Option<&str>) {
+    for member in members {
+        assert_eq!(member.get(key).as_deref(), expected, "{key} at {}", member.node.addr());
+    }
+}
+
+/// Checks after every step of the simulation that every member reads this value.
+#[track_caller]
+fn assert_stays(sim: &Sim, members: &[Member], key: &str, expected: Option<&str>, time: Duration) {
+    sim.run_until(time, || members.iter().any(|member| member.get(key).as_deref() != expected));
+    assert_all_read(members, key, expected);
+}
+
+/// The waiting changes of a watch, as `added KEY=VALUE`, `updated KEY=VALUE` or `removed KEY`.
+fn changes(watch: &Watch<SharedEntry>) -> Vec<String> {
+    let text = |entry: &SharedEntry| entry.value.decode::<String>().unwrap();
+    let describe = |change: Change<SharedEntry>| match change {
+        Change::Added(entry) => format!("added {}={}", entry.key, text(&entry)),
+        Change::Updated(entry) => format!("updated {}={}", entry.key, text(&entry)),
+        Change::Removed(entry) => format!("removed {}", entry.key),
+    };
+    std::iter::from_fn(|| watch.try_recv().ok()).map(describe).collect()
+}
+
+/// A string whose encoding is exactly this long, from 260 bytes to just over 64 KiB.
+fn value_of_size(bytes: usize) -> Value {
+    let value = Value::encode(&"x".repeat(bytes - 3)).unwrap();
+    assert_eq!(value.as_bytes().len(), bytes);
+    value
+}

@@ -1,0 +1,198 @@
+//! Which write to a shared key wins, and what readers see of it.
+
+use grapevine::sim::Faults;
+use grapevine::{Error, Limits};
+use grapevine_testkit::ms;
+
+use super::*;
+
+const DAY_MS: i64 = 86_400_000;
+
+#[test]
+fn any_member_sets_lists_and_deletes_shared_keys() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 5);
+    members[0].shared.set("config/b", "1").unwrap();
+    members[1].shared.set("config/a", "2").unwrap();
+    members[2].shared.set("other", "3").unwrap();
+    sim.run_for(secs(1));
+    let listed = |member: &Member| -> Vec<String> {
+        member.shared.list("config/").iter().map(|entry| entry.key.to_string()).collect()
+    };
+    for member in &members {
+        assert_eq!(listed(member), ["config/a", "config/b"]);
+    }
+
+    members[3].shared.delete("config/a").unwrap();
+    assert_eq!(members[3].get("config/a"), None, "a writer reads its own write at once");
+    members[4].shared.set("config/b", "4").unwrap();
+    assert_eq!(members[4].get("config/b").unwrap(), "4");
+    sim.run_for(secs(1));
+    assert_all_read(&members, "config/b", Some("4"));
+    for member in &members {
+        assert_eq!(listed(member), ["config/b"]);
+    }
+}
+
+#[test]
+fn concurrent_writes_converge_on_one_value_despite_loss() {
+    each_seed(|sim| {
+        let members = cluster(sim, 8);
+        sim.set_faults(Faults::NONE.with_loss(0.1).with_delay(ms(1)..ms(80)));
+        for round in 0..5 {
+            for (number, member) in members.iter().enumerate() {
+                member.shared.set("key", &format!("{round} of {number}")).unwrap();
+            }
+            sim.run_for(ms(30));
+        }
+        sim.run_for(TIMEOUT);
+        let winner = members[0].get("key").unwrap();
+        assert!(winner.starts_with("4 of"), "{winner}");
+        assert_all_read(&members, "key", Some(&winner));
+    });
+}
+
+#[test]
+fn later_write_wins_when_a_partition_ends() {
+    each_seed(|sim| {
+        let members = cluster(sim, 8);
+        sim.cut(&addrs(&members[..6]), &addrs(&members[6..]));
+        sim.run_for(secs(20));
+        members[0].shared.set("key", "earlier").unwrap();
+        sim.run_for(secs(1));
+        members[7].shared.set("key", "later").unwrap();
+        sim.run_for(secs(20));
+        sim.heal();
+        converge(sim, &members, "key", Some("later"));
+        assert_stays(sim, &members, "key", Some("later"), secs(20));
+    });
+}
+
+#[test]
+fn write_wins_over_what_it_has_seen_whatever_the_clocks_say() {
+    for offset in [60_000, DAY_MS, 3_650 * DAY_MS] {
+        let sim = &Sim::new(1);
+        let mut members = cluster(sim, 3);
+        members.push(Member::new(sim.start_with_clock(builder(3), offset).unwrap()));
+        members.push(Member::new(sim.start_with_clock(builder(4), -offset).unwrap()));
+        for (round, writer) in [3, 4, 0, 3, 1, 4].into_iter().enumerate() {
+            let value = round.to_string();
+            members[writer].shared.set("key", &value).unwrap();
+            converge(sim, &members, "key", Some(&value));
+            assert_stays(sim, &members, "key", Some(&value), secs(5));
+        }
+
+        members[3].shared.set("key", "from the future").unwrap();
+        converge(sim, &members, "key", Some("from the future"));
+        members[4].shared.delete("key").unwrap();
+        converge(sim, &members, "key", None);
+        members[0].shared.set("key", "again").unwrap();
+        converge(sim, &members, "key", Some("again"));
+    }
+}
+
+/// alertmanager#1209 and #1456: a node acted before it had the state.
+#[test]
+fn write_before_the_join_waits_and_wins_over_a_fast_clock() {
+    each_seed(|sim| {
+        let mut members = cluster(sim, 3);
+        members.push(Member::new(sim.start_with_clock(builder(3), DAY_MS).unwrap()));
+        members[3].shared.set("key", "old").unwrap();
+        converge(sim, &members, "key", Some("old"));
+
+        sim.set_faults(Faults::NONE.with_delay(ms(100)..ms(200)));
+        let newcomer = Member::start(sim, builder(4));
+        assert!(!newcomer.node.health().is_ready());
+        newcomer.shared.set("key", "new").unwrap();
+        members.push(newcomer);
+        converge(sim, &members, "key", Some("new"));
+        assert_stays(sim, &members, "key", Some("new"), secs(10));
+    });
+}
+
+#[test]
+fn write_fails_and_has_no_effect_if_the_node_cannot_join() {
+    let sim = &Sim::new(1);
+    let early = Member::start(sim, builder(1));
+    assert!(matches!(early.shared.set("key", "lost"), Err(Error::NotJoined { .. })));
+    assert!(matches!(early.shared.delete("key"), Err(Error::NotJoined { .. })));
+    let members = [early, Member::join(sim, builder(0))];
+    assert_stays(sim, &members, "key", None, secs(20));
+}
+
+#[test]
+fn member_reads_every_shared_key_as_soon_as_it_has_joined() {
+    each_seed(|sim| {
+        let members = cluster(sim, 8);
+        for number in 0..40 {
+            members[number % 8].shared.set(&format!("key/{number}"), "value").unwrap();
+        }
+        // Members join before, while and after the copies move to their owners.
+        let mut newcomers = Vec::new();
+        for number in 8..16 {
+            sim.run_for(ms(400));
+            let newcomer = Member::join(sim, builder(number));
+            assert_eq!(newcomer.shared.list("key/").len(), 40);
+            newcomers.push(newcomer);
+        }
+
+        let plain = sim.start(builder(16)).unwrap();
+        sim.run_for(secs(5));
+        assert_eq!(Member::new(plain).shared.list("key/").len(), 40, "on its first use");
+    });
+}
+
+/// dskit#612, #645 and #695: deletes didn't reach watchers, or reached them twice.
+#[test]
+fn watch_reports_each_change_once_although_copies_move() {
+    each_seed(|sim| {
+        let mut members = cluster(sim, 8);
+        members[0].shared.set("config/key", "1").unwrap();
+        sim.run_for(secs(10));
+        let watches: Vec<_> = members[..4].iter().map(|it| it.shared.watch("config/")).collect();
+        let expect = |expected: &[&str]| {
+            sim.run_for(secs(10));
+            for watch in &watches {
+                assert_eq!(changes(watch), expected);
+            }
+        };
+        expect(&["added config/key=1"]);
+
+        members[5].shared.set("config/key", "2").unwrap();
+        members[5].shared.set("other", "2").unwrap();
+        expect(&["updated config/key=2"]);
+
+        members[5].node.stop();
+        members[6].node.leave(TIMEOUT).unwrap();
+        members.push(Member::join(sim, builder(8)));
+        expect(&[]);
+
+        members[8].shared.delete("config/key").unwrap();
+        expect(&["removed config/key"]);
+
+        members[1].shared.delete("config/key").unwrap();
+        members[1].shared.delete("config/never").unwrap();
+        members[7].node.stop();
+        sim.run_for(2 * GRACE);
+        expect(&[]);
+    });
+}
+
+#[test]
+fn shared_value_can_be_as_large_as_any_value() {
+    let sim = &Sim::new(1);
+    let mut members = cluster(sim, 5);
+    let limit = Limits::default().value_bytes;
+    let too_large = members[4].shared.set("key", value_of_size(limit + 1));
+    assert!(matches!(too_large, Err(Error::ValueTooLarge { .. })));
+    assert_all_read(&members, "key", None);
+
+    let writer = members.pop().unwrap();
+    let value = value_of_size(limit);
+    writer.shared.set("key", value.clone()).unwrap();
+    writer.node.leave(TIMEOUT).unwrap();
+    sim.run_for(secs(10));
+    for member in &members {
+        assert!(member.shared.get("key") == Some(value.clone()));
+    }
+}
