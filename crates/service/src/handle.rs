@@ -19,7 +19,7 @@ use crate::pattern::{IntoPattern, Pattern};
 use crate::server::{Connections, Server, ServerKind};
 use crate::shared::Shared;
 use crate::stats::{ServiceStats, read};
-use crate::sync;
+use crate::sync::{self, Receiver, bounded};
 use crate::threads;
 
 /// A draining service closes after this time without a call. Nodes that have not learned of it by
@@ -64,6 +64,8 @@ struct Inner {
     /// One for each address that accepts calls.
     servers: Vec<Server>,
     connections: Arc<Connections>,
+    /// Disconnects once the directory's thread has released the node.
+    directory_ended: Receiver<()>,
 }
 
 impl Service {
@@ -103,7 +105,13 @@ impl Service {
         let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
         let watched = shared.clone();
         let events = node.subscribe(cluster::membership());
-        if let Err(error) = threads::spawn("directory", move || cluster::watch(&events, &watched)) {
+        let (is_running, directory_ended) = bounded::<()>(0);
+        let watch = move || {
+            cluster::watch(&events, &watched);
+            drop(watched);
+            drop(is_running);
+        };
+        if let Err(error) = threads::spawn("directory", watch) {
             close(&shared, &[], &bound.connections);
             return Err(Error::Thread(error));
         }
@@ -115,7 +123,7 @@ impl Service {
             }
         }
         log_address(&shared);
-        Ok(Service { inner: Arc::new(Inner { shared, servers, connections }) })
+        Ok(Service { inner: Arc::new(Inner { shared, servers, connections, directory_ended }) })
     }
 
     /// Returns the node of this service.
@@ -472,6 +480,11 @@ impl Drop for Inner {
 impl Inner {
     fn close(&self) {
         close(&self.shared, &self.servers, &self.connections);
+        // The node's port is free only when its last handle is gone. In a forked child, nothing
+        // was closed, and there is no thread to wait for.
+        if self.shared.is_closed() {
+            let _ = self.directory_ended.recv_timeout(threads::CLOSING_TIME);
+        }
     }
 }
 

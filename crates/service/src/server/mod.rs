@@ -89,6 +89,7 @@ impl Server {
         threads::spawn("service", move || {
             accept_until_closed(&listener, kind, &connections, &shared);
             drop(listener);
+            drop(shared);
             let _ = report_end.send(());
         })
     }

@@ -559,3 +559,14 @@ fn repeatable_calls_are_answered_while_the_provider_drains() {
         assert!(drained.join().unwrap());
     });
 }
+
+#[test]
+fn node_is_released_as_soon_as_its_service_is_dropped() {
+    let _others = with_others();
+    for _ in 0..100 {
+        let service = first(server());
+        let node = service.node().downgrade();
+        drop(service);
+        assert!(node.upgrade().is_none());
+    }
+}
