@@ -323,16 +323,19 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print the current state, and then events as they happen.
+    /// Hold a key in the agent's own map for as long as this command runs and its check passes.
     ///
-    /// When the agent ends or restarts, the command fails with status 1.
-    Watch {
-        /// Of the events about keys, print only those whose key starts with this prefix.
-        #[arg(long, value_name = "P")]
-        prefix: Option<String>,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    /// The key disappears when the command ends, even if it is killed. The command waits for an
+    /// agent that isn't running, and announces the key again after the agent has restarted.
+    Announce(AnnounceArgs),
+    /// Follow the entries under a prefix, or all events of the agent.
+    ///
+    /// With a prefix, this prints the entries of live members, and then each one that is added,
+    /// updated or removed. Without one, it prints the current state, and then events as they
+    /// happen. When the agent ends or restarts, the command fails with status 1.
+    ///
+    /// With --exec it runs a command instead of printing, and outlives the agent.
+    Watch(WatchArgs),
     /// Read and write shared keys, which belong to the cluster and outlive their writer.
     ///
     /// Any member can set or delete a shared key, and the latest write wins. This is not consensus,
@@ -405,6 +408,51 @@ pub enum Command {
     Keyring(KeyringArgs),
     /// Print completions for a shell.
     Completions { shell: Shell },
+}
+
+#[derive(Debug, Group)]
+pub struct AnnounceArgs {
+    /// The key, such as service/web.
+    pub key: String,
+    /// The value, such as 10.0.0.7:80, written as for `grapevine set`.
+    #[arg(allow_negative_numbers = true)]
+    pub value: String,
+    /// A shell command that is run again and again. The key is announced only while its latest run
+    /// has ended with status 0.
+    #[arg(long, value_name = "COMMAND")]
+    pub check: Option<String>,
+    /// The pause between two checks, 1ms to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "1s", requires = "check")]
+    pub check_interval: Duration,
+    /// The time after which a check is killed and counts as failed, 1ms to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "5s", requires = "check")]
+    pub check_limit: Duration,
+    #[command(flatten)]
+    pub agent: ControlArgs,
+}
+
+#[derive(Debug, Group)]
+pub struct WatchArgs {
+    /// The prefix, such as service/ or service/web. An empty one selects all keys.
+    pub prefix: Option<String>,
+    /// A shell command to run once the agent has joined, and again after each change. It reads all
+    /// entries from standard input, as a JSON array of objects with name, peer, key and value. Runs
+    /// never overlap, and a failed one is retried.
+    #[arg(long, value_name = "COMMAND", requires = "prefix", conflicts_with = "json")]
+    pub exec: Option<String>,
+    /// The time after which that command is killed and counts as failed, 1ms to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "30s", requires = "exec")]
+    pub exec_limit: Duration,
+    /// How long the command still gets the entries of an agent that has left, failed or restarted,
+    /// in case they return, up to 1h. Keys that were deleted or withdrawn never linger.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "5s", requires = "exec")]
+    pub linger: Duration,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 #[derive(Debug, Subcommand)]

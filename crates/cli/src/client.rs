@@ -1,6 +1,7 @@
 //! A client of an agent's control socket.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
-use crate::lines::{Line, Lines};
+use crate::lines::{Line, Lines, has_hung_up};
 use crate::place;
 use grapevine_service::json;
 
@@ -97,17 +98,42 @@ impl Client {
         Ok(reply)
     }
 
-    /// Subscribes to events. From now on, waiting has no time limit.
-    pub fn subscribe(&mut self, prefix: Option<&str>) -> Result<(), Failure> {
-        let fields = prefix.map(|prefix| ("prefix", prefix.into()));
-        self.request("subscribe", fields.as_slice())?;
-        self.be_patient()
-    }
-
     /// Waits until the agent has ended. Ignores what it still sends.
     pub fn wait_for_end(&mut self) -> Result<(), Failure> {
         while self.line()?.is_some() {}
         Ok(())
+    }
+
+    /// Closes the connection, and waits until the agent has cleaned up after it.
+    pub fn close(mut self) {
+        // After an error, the connection has ended anyway.
+        if self.stream.shutdown(Shutdown::Write).is_ok() {
+            let _ = self.wait_for_end();
+        }
+    }
+
+    /// Whether the agent has closed the connection.
+    pub fn has_ended(&self) -> bool {
+        has_hung_up(&self.stream)
+    }
+
+    /// The control socket.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Waits until the agent sends something, and drops it. Returns `false` after the timeout.
+    /// No further lines can be read afterward.
+    pub fn discard(&mut self, timeout: Duration) -> Result<bool, Failure> {
+        self.stream.set_read_timeout(Some(timeout)).map_err(|error| self.broken(&error))?;
+        match self.stream.read(&mut [0; 8 << 10]) {
+            Ok(0) => Err(self.gone()),
+            Ok(_) => Ok(true),
+            Err(error) => match error.kind() {
+                ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted => Ok(false),
+                _ => Err(self.broken(&error)),
+            },
+        }
     }
 
     /// Removes the time limit on waiting.

@@ -19,6 +19,7 @@ mod plain;
 mod logging;
 mod failure;
 mod lines;
+mod shell;
 mod place;
 mod table;
 mod protocol;

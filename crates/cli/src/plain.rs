@@ -36,7 +36,8 @@ pub fn event(event: &Value) -> String {
     parts.extend(text("http").map(|addr| format!("http://{addr}/")));
     parts.extend(number("count").map(|count| format!("{count} events; read the state again")));
     parts.extend(text("message"));
-    format!("{:<16} {}", text("event").unwrap_or_default(), parts.join("  ")).trim_end().to_owned()
+    let kind = text("change").or_else(|| text("event")).unwrap_or_default();
+    format!("{kind:<16} {}", parts.join("  ")).trim_end().to_owned()
 }
 
 /// Escapes characters that control a terminal.

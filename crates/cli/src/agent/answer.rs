@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use crate::agent::calls::{Act, CallKind};
 use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
+use crate::agent::quota::Client;
 use crate::agent::request::NAMES;
 use crate::agent::resume::{self, Known};
 use crate::agent::shared::{self, SharedWatch, SubscribeTopic};
@@ -26,6 +27,13 @@ struct Set {
     key: String,
     value: Box<RawValue>,
     ttl_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Announce {
+    key: String,
+    value: Box<RawValue>,
 }
 
 #[derive(Default, Deserialize)]
@@ -186,15 +194,21 @@ pub enum Asked {
 }
 
 /// Carries out a request if that needs only the agent.
-pub fn carry_out(agent: &Agent, name: &str, fields: Fields<'_>) -> Result<Asked, Problem> {
+pub fn carry_out(
+    agent: &Agent,
+    client: Client,
+    name: &str,
+    fields: Fields<'_>,
+) -> Result<Asked, Problem> {
     if let Some(kind) = CallKind::of(name) {
         return Act::new(kind, name, fields).map(Asked::Act);
     }
     let node = &agent.node;
     let reply = match name {
-        "set" => set(agent, fields_of(name, fields)?)?,
-        "update" => update(agent, fields_of(name, fields)?)?,
-        "delete" => delete(node, fields_of(name, fields)?)?,
+        "set" => set(agent, client, fields_of(name, fields)?)?,
+        "update" => update(agent, client, fields_of(name, fields)?)?,
+        "delete" => delete(agent, client, fields_of(name, fields)?)?,
+        "announce" => announce(agent, client, fields_of(name, fields)?)?,
         "get" | "keys" | "state" | "find" | "members" | "owners" | "services" | "forget" => {
             return query(agent, name, fields);
         }
@@ -378,20 +392,30 @@ impl Members {
     }
 }
 
-fn set(agent: &Agent, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
+fn set(agent: &Agent, client: Client, Set { key, value, ttl_ms }: Set) -> Result<Reply, Problem> {
     let value = value_from_json(value.get())?;
     let ttl = ttl_ms.map(Duration::from_millis);
-    let _setting = agent.setting.lock();
-    Ok(Reply::Version { version: agent.node.set_with(&key, value, SetOptions::new().ttl(ttl))? })
+    let write = || agent.node.set_with(&key, value, SetOptions::new().ttl(ttl));
+    Ok(Reply::Version { version: agent.announcements.lock().overwrite(client, &[&key], write)? })
 }
 
-fn update(agent: &Agent, Update { set, delete }: Update) -> Result<Reply, Problem> {
+fn announce(
+    agent: &Agent,
+    client: Client,
+    Announce { key, value }: Announce,
+) -> Result<Reply, Problem> {
+    let value = value_from_json(value.get())?;
+    let memory = &agent.quotas.held_bytes;
+    let version = agent.announcements.lock().announce(&agent.node, memory, client, key, value)?;
+    Ok(Reply::Version { version })
+}
+
+fn update(agent: &Agent, client: Client, Update { set, delete }: Update) -> Result<Reply, Problem> {
     let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
-    let _setting = agent.setting.lock();
-    agent.node.update(grapevine::Update::from_iter(
-        delete.iter().map(|key| (&**key, None)).chain(values),
-    ))?;
+    let changes = delete.iter().map(|key| (&**key, None)).chain(values).collect();
+    let keys: Vec<&str> = delete.iter().chain(set.keys()).map(String::as_str).collect();
+    agent.announcements.lock().overwrite(client, &keys, || agent.node.update(changes))?;
     Ok(Reply::Done {})
 }
 
@@ -463,8 +487,9 @@ fn owners(node: &Node, Owners { key, count, filter, spread }: &Owners) -> Reply 
     Reply::Members { members: members.map(|info| MemberLine::new(node, info, &[])).collect() }
 }
 
-fn delete(node: &Node, Delete { key }: Delete) -> Result<Reply, Problem> {
-    let version = node.delete(&key)?.ok_or_else(|| not_found(node.addr(), &key))?;
+fn delete(agent: &Agent, client: Client, Delete { key }: Delete) -> Result<Reply, Problem> {
+    let deleted = agent.announcements.lock().delete(&agent.node, client, &key)?;
+    let version = deleted.ok_or_else(|| not_found(agent.node.addr(), &key))?;
     Ok(Reply::Version { version })
 }
 

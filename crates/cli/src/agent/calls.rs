@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 
 use crate::agent::Agent;
 use crate::agent::joining::JOIN_WAIT;
-use crate::agent::resume::{RESTORE_TIME, SETTLE_TIME};
-use crate::protocol::{Fields, Problem, Reply, fields_of};
+use crate::agent::resume::SETTLE_TIME;
+use crate::protocol::{Fields, Problem, RESTORE_TIME, Reply, fields_of};
 
 /// The shortest pause before a call whose action wasn't found is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);

@@ -16,6 +16,7 @@ use grapevine_embed::settings::{Setting, Settings};
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
+use crate::agent::announcements::Announcements;
 use crate::args::{AgentArgs, Args};
 use crate::failure::Failure;
 use crate::logging;
@@ -105,13 +106,17 @@ impl Configuration {
     }
 
     /// Reads the file again: sets its keys, deletes those that are no longer in it, and sets the
-    /// log level. After an error nothing has changed.
-    pub fn reload(&mut self, node: &Node) -> Result<(), Failure> {
+    /// log level. Announced keys are left alone. After an error nothing has changed.
+    pub fn reload(&mut self, node: &Node, announced: &Announcements) -> Result<(), Failure> {
         let new = Configuration::load()?;
         let keys: BTreeMap<&str, &Value> =
             new.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect();
         let changed = self.file.keys().chain(new.file.keys());
+        let changed = changed.filter(|key| !announced.contains(key));
         node.set_many(changed.map(|key| (key, keys.get(key).copied().cloned())))?;
+        for key in new.file.keys().filter(|key| announced.contains(key)) {
+            log::warn!("ignoring `{key}` in {}, because a client announces it", new.file.path);
+        }
         logging::set_level(new.args.log);
         let differs =
             |id: &&str| !RELOADED.contains(id) && self.values.get(*id) != new.values.get(*id);

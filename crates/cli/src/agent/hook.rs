@@ -11,7 +11,7 @@ use grapevine::{EventFilter, EventKind, Node};
 use grapevine_service::Service;
 
 use crate::agent::Agent;
-use crate::agent::shell::{self, FINISH_TIME, Groups};
+use crate::shell::{self, FINISH_TIME, Groups};
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;

@@ -1,5 +1,6 @@
 //! `grapevine agent`: one node in the foreground, and its clients.
 
+mod announcements;
 mod answer;
 mod calls;
 mod control;
@@ -18,7 +19,6 @@ mod services;
 mod session;
 mod configuration;
 mod shared;
-mod shell;
 mod system;
 mod waits;
 
@@ -38,12 +38,12 @@ use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::agent::announcements::Announcements;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
 use crate::agent::keyring::Keys;
 use crate::agent::quota::Quotas;
 use crate::agent::serve::Commands;
-use crate::agent::shell::{FINISH_TIME, Groups};
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
@@ -52,6 +52,7 @@ use crate::logging;
 use crate::place;
 use crate::plain;
 use crate::protocol::{EventLine, Ready, line};
+use crate::shell::{FINISH_TIME, Groups};
 use crate::variables;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
@@ -92,8 +93,9 @@ pub struct Agent {
     /// The longest request.
     max_line_bytes: usize,
     quotas: Quotas,
-    /// Held while a client sets keys, so that `restore` never overwrites a newer value.
-    setting: parking_lot::Mutex<()>,
+    /// Also locked during every other write to the agent's map, so that neither an announced key
+    /// nor a value that is newer than a `restore` is overwritten.
+    announcements: parking_lot::Mutex<Announcements>,
     /// Set once the agent takes no new calls from its clients.
     is_leaving: AtomicBool,
     finishing: Once,
@@ -202,7 +204,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         started: Instant::now(),
         max_line_bytes,
         quotas: Quotas::new(max_line_bytes),
-        setting: parking_lot::Mutex::default(),
+        announcements: parking_lot::Mutex::default(),
         is_leaving: AtomicBool::new(false),
         finishing: Once::new(),
         parent_was_signaled,
@@ -427,7 +429,7 @@ impl Agent {
         self.keys.reload(&self.node);
         if configuration.args.config.is_some() {
             if let Err(Failure::Usage(problem) | Failure::Failed(problem)) =
-                configuration.reload(&self.node)
+                configuration.reload(&self.node, &self.announcements.lock())
             {
                 log::warn!("cannot reload the settings, keeping the current ones: {problem}");
             }

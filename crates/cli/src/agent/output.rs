@@ -9,7 +9,7 @@ use grapevine_service::json;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::value::RawValue;
 
-use crate::agent::shell::Started;
+use crate::shell::Started;
 
 /// The longest result, in bytes.
 pub const MAX_RESULT_BYTES: usize = 8 << 20;

@@ -29,12 +29,12 @@ pub struct Quotas {
     pub waits: Quota,
     /// Requests that are being read.
     pub line_bytes: Quota,
-    /// The messages of calls under way, unread results, and the entries of `known`.
+    /// The messages of calls under way, unread results, announcements, and the entries of `known`.
     pub held_bytes: Quota,
 }
 
 /// A connection, and the process at its other end.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Client {
     connection: u64,
     process: Process,
@@ -89,6 +89,13 @@ impl Client {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let connection = NEXT.fetch_add(1, Ordering::Relaxed);
         Client { connection, process: process_id.map_or(Process::Unknown(connection), Process::Id) }
+    }
+
+    pub fn process_id(&self) -> Option<i32> {
+        match self.process {
+            Process::Id(id) => Some(id),
+            Process::Unknown(_) => None,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::protocol::{Fields, Problem};
 pub const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
                          wait_joined, services, stats, health, metrics, subscribe, watch, act, \
                          act_all, tell_all, wait_for, serve, withdraw, reply, \
-                         resume, restore, known, \
+                         announce, resume, restore, known, \
                          shared_set, shared_delete, shared_get, shared_list, shared_watch, \
                          publish, subscribe_topic, \
                          forget, keyring, keyring_add, keyring_use, keyring_remove, \

@@ -16,10 +16,8 @@ use serde_json::value::RawValue;
 
 use crate::agent::Agent;
 use crate::agent::quota::Share;
-use crate::protocol::{FailedKey, Problem, Reply, line};
+use crate::protocol::{FailedKey, Problem, RESTORE_TIME, Reply, line};
 
-/// The time that clients have to reconnect, and to restore their keys and patterns.
-pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 /// For this long after the start, calls of resumed connections wait for their action to be offered.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The time between two checks whether a client still waits for the join.
@@ -117,7 +115,7 @@ pub fn restore(agent: &Agent, Restore { entries }: Restore) -> Result<Reply, Pro
     let node = &agent.node;
     let mut failed = Vec::new();
     for mut keys in singles.into_iter().chain(groups.into_values()) {
-        let _setting = agent.setting.lock();
+        let _writing = agent.announcements.lock();
         keys.retain(|own| node.entry(node.addr(), &own.key).is_none());
         if let Err(error) = set_together(agent, &keys) {
             // The client then tries again with the next agent.

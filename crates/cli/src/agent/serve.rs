@@ -15,10 +15,10 @@ use serde_json::value::RawValue;
 
 use crate::agent::jobs::{Job, JobHandle, Jobs};
 use crate::agent::output::{self, Output, Stopped};
-use crate::agent::shell::{self, Groups};
 use crate::args::AgentArgs;
 use crate::failure::Failure;
 use crate::plain::printable;
+use crate::shell::{self, Groups};
 
 /// The commands, with the patterns that they answer.
 pub struct Commands {

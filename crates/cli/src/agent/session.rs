@@ -163,6 +163,7 @@ impl Session {
                 end => break end,
             }
         };
+        self.agent.announcements.lock().withdraw_all(&self.agent.node, self.client);
         self.offers.close();
         end.map(drop)
     }
@@ -205,7 +206,8 @@ impl Session {
         // event.
         let writing = self.agent.writing();
         let Request { id, name, replies_to, fields } = request;
-        let asked = fields.and_then(|fields| answer::carry_out(&self.agent, &name, fields));
+        let asked =
+            fields.and_then(|fields| answer::carry_out(&self.agent, self.client, &name, fields));
         // `None` if another thread will reply.
         let outcome = match asked {
             Ok(Asked::Partial(reply)) => return self.write(&partial_reply_line(&id, reply)),

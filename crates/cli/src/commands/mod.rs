@@ -1,5 +1,6 @@
 //! The commands that talk to a running agent.
 
+mod discovery;
 mod filter;
 mod keyring;
 mod members;
@@ -61,7 +62,12 @@ pub fn run(command: Command) -> Result<(), Failure> {
             show(&client, "set", &fields, version)
         }
         Command::Delete { key, client } => show(&client, "delete", &[("key", key.into())], version),
-        Command::Watch { prefix, client } => watch(prefix.as_deref(), &client),
+        Command::Announce(args) => discovery::announce::run(args),
+        Command::Watch(args) => match (&args.prefix, &args.exec) {
+            (Some(prefix), Some(command)) => discovery::exec::run(prefix, command, &args),
+            (Some(prefix), None) => print_stream("watch", Some(prefix), &args.client),
+            (None, _) => print_stream("subscribe", None, &args.client),
+        },
         Command::Shared(command) => shared::run(command),
         Command::Publish { topic, value, client } => topics::publish(&topic, value, &client),
         Command::Subscribe { topic, client } => topics::subscribe(&topic, &client),
@@ -100,7 +106,7 @@ fn print(
     lines: impl FnOnce(&Map<String, Value>) -> Vec<String>,
 ) -> Result<(), Failure> {
     if reply.get("joining") == Some(&Value::Bool(true)) {
-        let _ = writeln!(io::stderr(), "grapevine: {STILL_JOINING}");
+        note(STILL_JOINING);
     }
     let failure = reply.get("error").map(failure);
     let lines = match (args.json, &failure) {
@@ -113,6 +119,11 @@ fn print(
     let printed = printed.and_then(|()| out.flush());
     // The command has failed, whether or not somebody reads the reply.
     failure.map_or(printed.map_err(Failure::from), Err)
+}
+
+/// Prints a message on standard error. A command keeps working if nobody reads it.
+fn note(text: &str) {
+    let _ = writeln!(io::stderr(), "grapevine: {}", printable(text));
 }
 
 fn nothing(_: &Map<String, Value>) -> Vec<String> {
@@ -309,9 +320,11 @@ fn counters(name: &str, value: &Value) -> Vec<Vec<Cell>> {
     }
 }
 
-fn watch(prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
+/// Sends the request with this name, and prints the events or changes that follow it.
+fn print_stream(name: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
-    client.subscribe(prefix)?;
+    client.request(name, &[("prefix", prefix.into())])?;
+    client.be_patient()?;
     exit_when_unread()?;
     let mut out = io::stdout().lock();
     while let Some(event) = client.line()? {

@@ -1,15 +1,12 @@
 //! The commands for shared keys.
 
-use std::io::{self, Write};
 use std::time::Duration;
 
 use grapevine_embed::whole_milliseconds;
 use serde_json::{Map, Value};
 
-use super::{
-    aligned, exit_when_unread, json, nothing, plain_text, print, show, typed_value, value,
-};
-use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
+use super::{aligned, nothing, plain_text, print, print_stream, show, typed_value, value};
+use crate::args::{SharedCommand, SharedWriteArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::plain;
@@ -35,7 +32,9 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::List { prefix, client } => {
             show(&client, "shared_list", &[("prefix", prefix.into())], entries)
         }
-        SharedCommand::Watch { prefix, client } => watch(prefix, &client),
+        SharedCommand::Watch { prefix, client } => {
+            print_stream("shared_watch", prefix.as_deref(), &client)
+        }
     }
 }
 
@@ -61,23 +60,4 @@ fn entries(reply: &Map<String, Value>) -> Vec<String> {
     };
     let rows: Vec<Vec<Cell>> = entries.map(row).collect();
     aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
-}
-
-fn watch(prefix: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
-    let mut client = Client::connect(args.agent.control.as_deref())?;
-    client.request("shared_watch", &[("prefix", prefix.into())])?;
-    client.be_patient()?;
-    exit_when_unread()?;
-    let mut out = io::stdout().lock();
-    while let Some(change) = client.line()? {
-        let mut change = Value::Object(change);
-        if args.json {
-            writeln!(out, "{}", json(change))?;
-        } else {
-            change["event"] = change["change"].take();
-            writeln!(out, "{}", plain::event(&change))?;
-        }
-        out.flush()?;
-    }
-    Err(client.gone())
 }

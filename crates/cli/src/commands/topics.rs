@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::{exit_when_unread, json, nothing, plain_text, show, typed_value};
+use super::{exit_when_unread, json, note, nothing, plain_text, show, typed_value};
 use crate::args::ClientArgs;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -20,16 +20,17 @@ pub fn publish(topic: &str, value: String, args: &ClientArgs) -> Result<(), Fail
 
 /// Prints the messages of a topic, through any number of restarts of the agent.
 pub fn subscribe(topic: &str, args: &ClientArgs) -> Result<(), Failure> {
-    let connect = || Client::connect(args.agent.control.as_deref());
-    let mut client = connect()?;
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    // Another default socket may belong to another cluster.
+    let control = client.path().to_owned();
     exit_when_unread()?;
     if client.request("health", &[])?.get("health").is_some_and(|health| health == "joining") {
-        warn("waiting for the agent to join; `grapevine wait-joined` shows what holds it up");
+        note("waiting for the agent to join; `grapevine wait-joined` shows what holds it up");
     }
     client.be_patient()?;
     client.request("subscribe_topic", &[("topic", topic.into())])?;
     let resume = || -> Result<Client, Failure> {
-        let mut client = connect()?;
+        let mut client = Client::connect(Some(&control))?;
         client.request("subscribe_topic", &[("topic", topic.into()), ("resume", true.into())])?;
         client.be_patient()?;
         Ok(client)
@@ -39,7 +40,7 @@ pub fn subscribe(topic: &str, args: &ClientArgs) -> Result<(), Failure> {
         while let Ok(Some(delivery)) = client.line() {
             print(delivery, args)?;
         }
-        warn("the agent has ended; waiting for it to restart");
+        note("the agent has ended; waiting for it to restart");
         client = loop {
             thread::sleep(RECONNECT_PAUSE);
             if let Ok(client) = resume() {
@@ -55,7 +56,7 @@ fn print(delivery: Map<String, Value>, args: &ClientArgs) -> io::Result<()> {
         _ if args.json => json(delivery),
         None => plain_text(&delivery["value"]),
         Some(count) => {
-            warn(&missed(count));
+            note(&missed(count));
             return Ok(());
         }
     };
@@ -70,8 +71,4 @@ fn missed(count: u64) -> String {
         1 => "missed 1 message".into(),
         _ => format!("missed {count} messages"),
     }
-}
-
-fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "grapevine: {text}");
 }

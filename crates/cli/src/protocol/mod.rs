@@ -5,6 +5,7 @@ pub mod services;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use grapevine::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
@@ -19,6 +20,9 @@ use services::{SERVICE_EVENTS, ServiceLine};
 
 /// The states in which members are listed.
 pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
+
+/// The time that clients have to reconnect to a new agent, and to restore their keys and patterns.
+pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 
 /// The fields of a request, as slices of its text.
 pub type Fields<'a> = BTreeMap<String, &'a RawValue>;

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Ended, Process, all_alive, has, reserved, run, until};
+use crate::harness::{Agent, Ended, LONG, Process, all_alive, has, reserved, run, until};
 
 /// The single line of JSON that a command printed.
 fn json_of(ended: Ended) -> Value {
@@ -343,9 +343,9 @@ fn special_names_of_serde_json_are_ordinary() {
 }
 
 #[test]
-fn watch_filters_by_prefix() {
+fn watch_with_a_prefix_prints_the_live_view() {
     let agent = Agent::start(&[]);
-    let watch = agent.start_command(&["watch", "--prefix", "a/", "--json"]);
+    let watch = agent.start_command(&["watch", "a/", "--json"]);
     first_line(&agent, &watch, "a/warm-up");
     let mut talk = agent.connect();
     for key in ["b/1", "a", "a/1", "ba/", "a/2"] {
@@ -359,6 +359,14 @@ fn watch_filters_by_prefix() {
     });
     keys.retain(|key| key != "a/warm-up");
     assert_eq!(keys, ["a/1", "a/2"]);
+
+    let other = Agent::join(&agent, &["--set", "b/2=1"]);
+    let watch = agent.start_command(&["watch", "b/2"]);
+    let next_line = || String::from_utf8(watch.lines.recv_timeout(LONG).unwrap()).unwrap();
+    let peer = other.peer.clone();
+    assert_eq!(next_line(), format!("added            {peer}  b/2 = 1\n"));
+    other.terminate();
+    assert_eq!(next_line(), format!("removed          {peer}  b/2 = 1\n"));
 }
 
 #[test]

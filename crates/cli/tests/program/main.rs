@@ -5,6 +5,7 @@ mod bad_lines;
 mod bad_starts;
 mod commands;
 mod deployment;
+mod discovery;
 mod ending;
 mod events;
 mod filters;

@@ -27,6 +27,7 @@ const COMMANDS: &[&str] = &[
     "keys",
     "set",
     "delete",
+    "announce",
     "watch",
     "shared",
     "publish",
@@ -107,7 +108,7 @@ fn completions_contain_every_command() {
         for word in COMMANDS.iter().chain(&[
             "--on-event",
             "--ttl",
-            "--prefix",
+            "--exec",
             "--listen",
             "--serve-jobs",
             "--idempotent",

@@ -31,8 +31,13 @@ pub fn check(
     if !JOBS.contains(&jobs) {
         return Err(Failure::Usage(format!("{jobs_option} {jobs}: the range is 1 to 64")));
     }
-    if !LIMIT.contains(&limit) {
-        return Err(Failure::Usage(format!("{limit_option} {limit:?}: the range is 1 ms to 1 h")));
+    check_time(limit_option, limit)
+}
+
+/// Checks an option with a time limit or an interval.
+pub fn check_time(option: &str, time: Duration) -> Result<(), Failure> {
+    if !LIMIT.contains(&time) {
+        return Err(Failure::Usage(format!("{option} {time:?}: the range is 1 ms to 1 h")));
     }
     Ok(())
 }

@@ -1,0 +1,235 @@
+//! `grapevine watch PREFIX --exec COMMAND`: runs a command with the whole live view.
+//!
+//! One thread reads the view and runs the command in turn, so runs never overlap, and all changes
+//! during a run lead to a single further one.
+
+use std::io;
+use std::process::ExitStatus;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::args::WatchArgs;
+use crate::client::Client;
+use crate::commands::discovery::view::{Snapshot, View};
+use crate::commands::discovery::{Control, Status, Stop, TICK, verdict};
+use crate::commands::note;
+use crate::failure::Failure;
+use crate::protocol::RESTORE_TIME;
+use crate::shell::{self, FINISH_TIME, Groups, Started};
+
+/// A burst of changes is over after this much silence.
+const QUIET_TIME: Duration = Duration::from_millis(100);
+/// The longest time for which further changes can delay a run.
+const MAX_BURST_TIME: Duration = Duration::from_secs(1);
+/// The pause after a failed run. It doubles with each further failure, up to the maximum.
+const FIRST_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Runs until SIGINT or SIGTERM.
+pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure> {
+    shell::check_time("--exec-limit", args.exec_limit)?;
+    if !args.linger.is_zero() {
+        shell::check_time("--linger", args.linger)?;
+    }
+    let stop = Stop::on_signal()?;
+    let mut follower = Follower {
+        prefix,
+        control: Control(args.client.agent.control.clone()),
+        connection: None,
+        view: View::new(args.linger),
+        status: Status::default(),
+    };
+    let groups = Groups::default();
+    let mut schedule = Schedule::default();
+    loop {
+        follower.advance();
+        if stop.is_requested() {
+            return Ok(());
+        }
+        let Some(input) = follower.view.json().filter(|input| schedule.is_due(input)) else {
+            continue;
+        };
+        let started = groups.start(shell::command(command, follower.control.path()), input);
+        let ended = started.and_then(|started| wait(&started, args.exec_limit, &stop));
+        if stop.is_requested() {
+            return Ok(());
+        }
+        match verdict(ended, args.exec_limit) {
+            Ok(()) => schedule.succeeded(input),
+            Err(why) => {
+                let backoff = schedule.failed(input);
+                note(&format!("the command has failed: {why}; retrying in {backoff:?}"));
+            }
+        }
+    }
+}
+
+/// Waits for a command. After a signal it gets a little more time, because a configuration that is
+/// half applied is worse than a late exit. Returns `None` if the time is up.
+fn wait(started: &Started, limit: Duration, stop: &Stop) -> io::Result<Option<ExitStatus>> {
+    let deadline = Instant::now() + limit;
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if stop.is_requested() || left <= TICK {
+            return started.wait(left.min(FINISH_TIME));
+        }
+        if let Some(status) = started.wait(TICK)? {
+            return Ok(Some(status));
+        }
+    }
+}
+
+/// Keeps the view up to date, across restarts of the agent.
+struct Follower<'a> {
+    prefix: &'a str,
+    control: Control,
+    connection: Option<Connection>,
+    view: View,
+    status: Status,
+}
+
+struct Connection {
+    requests: Client,
+    /// A `watch`. Its changes only say when to read the view again, because a stream that is cut
+    /// off halfway would leave a view that never existed.
+    changes: Client,
+    is_outdated: bool,
+}
+
+impl Follower<'_> {
+    /// Waits about one tick for changes, and applies them.
+    fn advance(&mut self) {
+        if let Err(failure) = self.try_advance() {
+            self.connection = None;
+            self.status.report_retry(&failure);
+            thread::sleep(TICK);
+        }
+    }
+
+    fn try_advance(&mut self) -> Result<(), Failure> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(Connection::open(&mut self.control, self.prefix)?),
+        };
+        connection.wait_for_changes()?;
+        if !connection.is_outdated && !self.view.has_expired_entries(Instant::now()) {
+            return Ok(());
+        }
+        match connection.snapshot(self.prefix)? {
+            Ok(snapshot) => {
+                connection.is_outdated = false;
+                self.view.update(&snapshot, Instant::now());
+                self.status.report(&format!("watching `{}`", self.prefix));
+            }
+            Err(state) => self.status.report(&format!("waiting for the agent, which is {state}")),
+        }
+        Ok(())
+    }
+}
+
+impl Connection {
+    fn open(control: &mut Control, prefix: &str) -> Result<Connection, Failure> {
+        let requests = control.connect()?;
+        let mut changes = control.connect()?;
+        changes.request("watch", &[("prefix", prefix.into())])?;
+        Ok(Connection { requests, changes, is_outdated: true })
+    }
+
+    /// Waits briefly for a change, and then for the end of its burst.
+    fn wait_for_changes(&mut self) -> Result<(), Failure> {
+        let start = Instant::now();
+        while start.elapsed() < MAX_BURST_TIME && self.changes.discard(QUIET_TIME)? {
+            self.is_outdated = true;
+        }
+        Ok(())
+    }
+
+    /// Reads the view, or returns the state of an agent whose view can't be trusted.
+    fn snapshot(&mut self, prefix: &str) -> Result<Result<Snapshot, String>, Failure> {
+        if let Some(state) = self.unready_state()? {
+            return Ok(Err(state));
+        }
+        let start = Instant::now();
+        let snapshot = Snapshot {
+            entries: self.list("find", &[("prefix", prefix.into())], "found")?,
+            members: self.list("members", &[], "members")?,
+            duration: start.elapsed(),
+        };
+        // The programs on this host are still announcing their keys to a new agent.
+        if snapshot.agent_uptime() < RESTORE_TIME {
+            return Ok(Err("starting".to_owned()));
+        }
+        // The agent may have begun to leave in the meantime.
+        Ok(self.unready_state()?.map_or(Ok(snapshot), Err))
+    }
+
+    fn unready_state(&mut self) -> Result<Option<String>, Failure> {
+        let reply = Value::Object(self.requests.request("health", &[])?);
+        let state = reply["health"].as_str().unwrap_or_default();
+        Ok((reply["ready"] != true).then(|| state.to_owned()))
+    }
+
+    /// Sends a request, and returns the list in one field of its reply.
+    fn list(
+        &mut self,
+        name: &str,
+        fields: &[(&str, Value)],
+        field: &str,
+    ) -> Result<Vec<Value>, Failure> {
+        match self.requests.request(name, fields)?.remove(field) {
+            Some(Value::Array(items)) => Ok(items),
+            _ => Err(Failure::Failed(format!("its reply to `{name}` has no `{field}`"))),
+        }
+    }
+}
+
+/// Decides when the command runs.
+#[derive(Default)]
+struct Schedule {
+    /// The input of the latest run.
+    input: String,
+    /// When to repeat that run, if it has failed.
+    retry_at: Option<Instant>,
+    backoff: Duration,
+}
+
+impl Schedule {
+    /// A failed run may have applied a part of its input, so the view from before it is a change
+    /// like any other.
+    fn is_due(&self, input: &str) -> bool {
+        input != self.input || self.retry_at.is_some_and(|time| time <= Instant::now())
+    }
+
+    fn succeeded(&mut self, input: &str) {
+        *self = Schedule { input: input.to_owned(), ..Schedule::default() };
+    }
+
+    /// Returns the time until the retry.
+    fn failed(&mut self, input: &str) -> Duration {
+        self.input = input.to_owned();
+        self.backoff = (self.backoff * 2).clamp(FIRST_BACKOFF, MAX_BACKOFF);
+        self.retry_at = Some(Instant::now() + self.backoff);
+        self.backoff
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_a_limit_and_ends_with_a_success() {
+        let mut schedule = Schedule::default();
+        let backoffs: Vec<Duration> = (0..10).map(|_| schedule.failed("a")).collect();
+        assert_eq!(backoffs[..2], [FIRST_BACKOFF, FIRST_BACKOFF * 2]);
+        assert_eq!(backoffs[9], MAX_BACKOFF);
+        assert!(!schedule.is_due("a"));
+        assert!(schedule.is_due("b"), "a new view doesn't wait for the backoff");
+        schedule.succeeded("b");
+        assert!(!schedule.is_due("b"));
+        assert_eq!(schedule.failed("c"), FIRST_BACKOFF);
+        assert!(schedule.is_due("b"), "the failed run may have undone the successful one");
+    }
+}

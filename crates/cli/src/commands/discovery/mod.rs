@@ -1,0 +1,85 @@
+//! `announce` and `watch --exec`: commands that run as services, and outlive their agent.
+
+pub mod announce;
+pub mod exec;
+mod view;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use crate::client::Client;
+use crate::commands::note;
+use crate::failure::Failure;
+
+/// The time between two attempts to reach the agent, and between two checks for a signal.
+const TICK: Duration = Duration::from_millis(100);
+
+/// Whether SIGINT or SIGTERM has arrived.
+struct Stop(Arc<AtomicBool>);
+
+impl Stop {
+    fn on_signal() -> Result<Stop, Failure> {
+        let flag = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register(signal, flag.clone())
+                .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
+        }
+        Ok(Stop(flag))
+    }
+
+    fn is_requested(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+/// The control socket of an agent that may not be running.
+struct Control(Option<PathBuf>);
+
+impl Control {
+    /// Connects to the agent. After the first success it always uses the same socket, because
+    /// another default one may belong to another cluster.
+    fn connect(&mut self) -> Result<Client, Failure> {
+        let client = Client::connect(self.path())?;
+        self.0 = Some(client.path().to_owned());
+        Ok(client)
+    }
+
+    fn path(&self) -> Option<&Path> {
+        self.0.as_deref()
+    }
+}
+
+/// Reports a state on standard error whenever it changes.
+#[derive(Default)]
+struct Status(String);
+
+impl Status {
+    fn report(&mut self, text: &str) {
+        if self.0 != text {
+            note(text);
+            self.0 = text.to_owned();
+        }
+    }
+
+    fn report_retry(&mut self, failure: &Failure) {
+        if let Failure::Failed(problem) | Failure::Usage(problem) = failure {
+            self.report(&format!("waiting for the agent: {problem}"));
+        }
+    }
+}
+
+/// Says why a shell command has failed, given the result of waiting for it.
+fn verdict(ended: io::Result<Option<ExitStatus>>, limit: Duration) -> Result<(), String> {
+    match ended {
+        Ok(Some(status)) if status.success() => Ok(()),
+        Ok(Some(status)) => Err(format!("it ended with {status}")),
+        Ok(None) => Err(format!("it took longer than {limit:?} and was killed")),
+        Err(error) => Err(format!("it could not be run: {error}")),
+    }
+}

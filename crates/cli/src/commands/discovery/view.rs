@@ -1,0 +1,196 @@
+//! The view that `watch --exec` passes to its command.
+//!
+//! A key that its member has deleted leaves the view at once. But keys also go missing while an
+//! agent restarts, here or on their own host, although the programs behind them keep running. Those
+//! keys *linger*: they stay in the view for a while, so that nothing changes if they return.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::protocol::line;
+
+/// The replies to `find`, and to a `members` right after it.
+pub struct Snapshot {
+    pub entries: Vec<Value>,
+    pub members: Vec<Value>,
+    /// The time that both requests took together.
+    pub duration: Duration,
+}
+
+pub struct View {
+    linger: Duration,
+    entries: BTreeMap<Place, Listed>,
+    /// `None` before the first snapshot.
+    json: Option<String>,
+}
+
+/// A member keeps its name when it restarts at another address.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    name: String,
+    key: String,
+}
+
+struct Listed {
+    /// The entry without its version and TTL, which change although the value doesn't.
+    entry: Value,
+    /// The generation of the member that had the entry, if that is known.
+    generation: Option<u64>,
+    /// Set while the entry is missing.
+    lingers_until: Option<Instant>,
+}
+
+impl Snapshot {
+    pub fn agent_uptime(&self) -> Duration {
+        let own = self.members.iter().find(|member| member["self"] == true);
+        own.map(since).unwrap_or_default()
+    }
+}
+
+impl View {
+    pub fn new(linger: Duration) -> View {
+        View { linger, entries: BTreeMap::new(), json: None }
+    }
+
+    /// The entries as one line of JSON, sorted by name and key. Equal views have equal text.
+    pub fn json(&self) -> Option<&str> {
+        self.json.as_deref()
+    }
+
+    /// Whether an update would remove entries that have lingered long enough.
+    pub fn has_expired_entries(&self, now: Instant) -> bool {
+        self.entries.values().any(|listed| listed.lingers_until.is_some_and(|end| end <= now))
+    }
+
+    pub fn update(&mut self, snapshot: &Snapshot, now: Instant) {
+        // A member that has changed between the two requests explains nothing about the entries.
+        let settled = snapshot.members.iter().filter(|member| since(member) > snapshot.duration);
+        let members: HashMap<&str, &Value> =
+            settled.map(|member| (text(&member["peer"]), member)).collect();
+        let member_of = |entry: &Value| members.get(text(&entry["peer"])).copied();
+        let found = snapshot.entries.iter();
+        let found = found.map(|entry| (Place::of(entry), Listed::new(entry, member_of(entry))));
+        let earlier = std::mem::replace(&mut self.entries, found.collect());
+        for (place, mut listed) in earlier {
+            if self.entries.contains_key(&place) {
+                continue;
+            }
+            let time = listed.time_to_linger(member_of(&listed.entry), self.linger);
+            if *listed.lingers_until.get_or_insert(now + time) > now {
+                self.entries.insert(place, listed);
+            }
+        }
+        let entries: Vec<&Value> = self.entries.values().map(|listed| &listed.entry).collect();
+        self.json = Some(line(&entries));
+    }
+}
+
+impl Place {
+    fn of(entry: &Value) -> Place {
+        Place { name: text(&entry["name"]).to_owned(), key: text(&entry["key"]).to_owned() }
+    }
+}
+
+impl Listed {
+    fn new(entry: &Value, member: Option<&Value>) -> Listed {
+        // Version 0 marks a value from before a restart of its member.
+        let owner = member.filter(|_| entry["version"] != 0);
+        let fields = ["name", "peer", "key", "value"].into_iter();
+        Listed {
+            entry: fields.map(|field| (field, entry[field].clone())).collect(),
+            generation: owner.and_then(|member| member["generation"].as_u64()),
+            lingers_until: None,
+        }
+    }
+
+    /// How long to keep an entry that has just gone missing, given its member as it is now.
+    fn time_to_linger(&self, member: Option<&Value>, linger: Duration) -> Duration {
+        // After a restart, the local agent may not have met this member yet.
+        let Some(member) = member else { return linger };
+        let is_same_process = member["generation"].as_u64() == self.generation;
+        if is_same_process && member["state"] == "alive" {
+            return Duration::ZERO;
+        }
+        linger.saturating_sub(since(member))
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The time since a member has started or changed its state.
+fn since(member: &Value) -> Duration {
+    Duration::from_millis(member["since_ms"].as_u64().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const LINGER: Duration = Duration::from_secs(5);
+    const EMPTY: Option<&str> = Some("[]\n");
+    const FULL: Option<&str> =
+        Some("[{\"name\":\"web\",\"peer\":\"p\",\"key\":\"k\",\"value\":1}]\n");
+
+    fn member(state: &str, generation: u64, since_ms: u64) -> Vec<Value> {
+        vec![json!({"peer": "p", "state": state, "generation": generation, "since_ms": since_ms})]
+    }
+
+    fn with_entry(version: u64, members: Vec<Value>) -> Snapshot {
+        let entry = json!({"peer": "p", "name": "web", "key": "k", "value": 1, "version": version});
+        Snapshot { entries: vec![entry], members, duration: Duration::ZERO }
+    }
+
+    fn without_entry(members: Vec<Value>) -> Snapshot {
+        Snapshot { entries: Vec::new(), members, duration: Duration::ZERO }
+    }
+
+    #[test]
+    fn missing_entry_lingers_unless_its_member_has_deleted_it() {
+        for (version, members, lingers) in [
+            (2, member("alive", 1, 10), false),
+            (2, member("left", 1, 10), true),
+            (2, member("failed", 1, 10), true),
+            (2, member("alive", 2, 10), true),
+            (2, member("alive", 2, 60_000), false),
+            (2, member("alive", 1, 0), true),
+            (2, Vec::new(), true),
+            (0, member("alive", 1, 10), true),
+        ] {
+            let now = Instant::now();
+            let mut view = View::new(LINGER);
+            view.update(&with_entry(version, member("alive", 1, 10)), now);
+            view.update(&without_entry(members.clone()), now);
+            assert_eq!(view.json(), if lingers { FULL } else { EMPTY }, "{version} {members:?}");
+        }
+    }
+
+    #[test]
+    fn further_restarts_do_not_extend_the_time() {
+        let now = Instant::now();
+        let mut view = View::new(LINGER);
+        view.update(&with_entry(2, member("alive", 1, 10)), now);
+        view.update(&without_entry(member("alive", 2, 10)), now);
+        view.update(&without_entry(member("alive", 3, 10)), now + LINGER / 2);
+        assert_eq!(view.json(), FULL);
+        assert!(view.has_expired_entries(now + LINGER));
+        view.update(&without_entry(member("alive", 4, 10)), now + LINGER);
+        assert_eq!(view.json(), EMPTY);
+    }
+
+    #[test]
+    fn entry_that_returns_stops_lingering() {
+        let now = Instant::now();
+        let mut view = View::new(LINGER);
+        view.update(&with_entry(2, member("alive", 1, 10)), now);
+        view.update(&without_entry(member("left", 1, 10)), now);
+        view.update(&with_entry(7, member("alive", 2, 10)), now);
+        assert_eq!(view.json(), FULL);
+        assert!(!view.has_expired_entries(now + LINGER));
+    }
+}

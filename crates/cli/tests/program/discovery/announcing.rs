@@ -1,0 +1,163 @@
+//! Keys that last as long as a connection, and the command that holds one.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use super::{Host, says, switch};
+use crate::harness::process::{is_running, signal_to};
+use crate::harness::{Agent, Conversation, lines, run, skip_without, until};
+
+fn announce(talk: &mut Conversation, key: &str, value: &str) {
+    talk.done(json!({"do": "announce", "key": key, "value": value}));
+}
+
+fn value(talk: &mut Conversation, key: &str) -> Value {
+    talk.ask(json!({"do": "get", "key": key}))["value"].take()
+}
+
+/// Closes a connection, and waits until the agent has closed its side too.
+fn disconnect(mut talk: Conversation) {
+    talk.close();
+    talk.rest();
+}
+
+#[test]
+fn key_has_the_latest_remaining_value_until_the_last_announcer_has_gone() {
+    let agent = Agent::start(&["--set", "k=plain"]);
+    let [mut observer, mut a, mut b, mut c, mut d] = [(); 5].map(|()| agent.connect());
+    announce(&mut a, "k", "replaced");
+    announce(&mut a, "k", "a");
+    announce(&mut b, "k", "b");
+    announce(&mut c, "k", "c");
+    announce(&mut d, "k", "d");
+    disconnect(c);
+    assert_eq!(value(&mut observer, "k"), "d");
+    disconnect(d);
+    assert_eq!(value(&mut observer, "k"), "b");
+    b.done(json!({"do": "delete", "key": "k"}));
+    assert_eq!(value(&mut observer, "k"), "a");
+    disconnect(a);
+    observer.refused("not_found", json!({"do": "get", "key": "k"}));
+}
+
+#[test]
+fn worker_that_ends_changes_nothing_while_another_has_the_same_value() {
+    let agent = Agent::start(&[]);
+    let [mut old, mut new] = [(); 2].map(|()| agent.connect());
+    announce(&mut old, "k", "same");
+    let before = old.done(json!({"do": "get", "key": "k"}));
+    announce(&mut new, "k", "same");
+    disconnect(old);
+    assert_eq!(new.done(json!({"do": "get", "key": "k"})), before);
+}
+
+#[test]
+fn only_its_announcer_can_write_an_announced_key() {
+    let agent = Agent::start(&[]);
+    let [mut owner, mut other] = [(); 2].map(|()| agent.connect());
+    for key in ["k", "kept", "deleted"] {
+        announce(&mut owner, key, "announced");
+    }
+    for request in [
+        json!({"do": "set", "key": "k", "value": 1}),
+        json!({"do": "delete", "key": "k"}),
+        json!({"do": "update", "set": {"k": 1, "free": 1}}),
+        json!({"do": "update", "set": {"free": 1}, "delete": ["k"]}),
+    ] {
+        assert!(other.refused("announced", request).starts_with("`k` is announced by "));
+    }
+    other.done(json!({"do": "restore", "entries": [{"key": "k", "value": 1}]}));
+    assert_eq!(value(&mut other, "k"), "announced");
+
+    owner.refused("reserved_key", json!({"do": "announce", "key": "grapevine/k", "value": 1}));
+    owner.refused("value_too_large", json!({"do": "set", "key": "k", "value": "x".repeat(70_000)}));
+    owner.done(json!({"do": "set", "key": "kept", "value": 1}));
+    owner.done(json!({"do": "delete", "key": "deleted"}));
+    other.done(json!({"do": "set", "key": "deleted", "value": 1}));
+    disconnect(owner);
+    assert_eq!(other.done(json!({"do": "keys"}))["keys"], json!(["deleted", "kept"]));
+}
+
+#[test]
+fn reload_leaves_announced_keys_alone() {
+    if skip_without(&["setsid", "true"]) {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "[set]\nchanged = 1\ndropped = 1\n").unwrap();
+    let args = ["--config", file.path().to_str().unwrap()];
+    let agent = Agent::start_within(&["setsid"], &args, |_| ());
+    let mut talk = agent.connect();
+    announce(&mut talk, "changed", "announced");
+    announce(&mut talk, "dropped", "announced");
+    fs::write(&file, "[set]\nchanged = 2\nnew = 2\n").unwrap();
+    agent.process.signal(Signal::HUP);
+    agent.logs("ignoring `changed`");
+    assert_eq!(value(&mut talk, "changed"), "announced");
+    assert_eq!(value(&mut talk, "dropped"), "announced");
+    assert_eq!(value(&mut talk, "new"), 2);
+}
+
+#[test]
+fn command_waits_for_the_agent_outlives_it_and_withdraws_before_it_ends() {
+    let mut host = Host::new("web", None);
+    let announcer = host.start(&["announce", "k", "v"]);
+    says(&announcer, "waiting for the agent: there is no control socket");
+    host.start_agent();
+    host.finds("k", &["v"]);
+    for signal in [Signal::KILL, Signal::TERM] {
+        host.restart_agent(signal);
+        host.finds("k", &["v"]);
+    }
+    announcer.signal(Signal::TERM);
+    assert_eq!(announcer.end().status, Some(0));
+    host.connect().refused("not_found", json!({"do": "get", "key": "k"}));
+}
+
+#[test]
+fn key_follows_the_check() {
+    let host = Host::running("web", None);
+    let check = "echo $$ >> checks; [ ! -e hangs ] || exec sleep 60; [ -e healthy ]";
+    let times = ["--check-interval", "20ms", "--check-limit", "300ms"];
+    let mut events = host.connect();
+    events.done(json!({"do": "subscribe"}));
+    let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
+    says(&announcer, "the check has failed");
+    events.done(json!({"do": "health"}));
+    assert_eq!(events.waiting_event(), None, "nothing is announced before the check has passed");
+
+    for is_healthy in [true, false, true] {
+        switch(host.file("healthy"), is_healthy);
+        host.finds("k", if is_healthy { &["v"] } else { &[] });
+    }
+    switch(host.file("hangs"), true);
+    host.finds("k", &[]);
+    says(&announcer, "it took longer than 300ms");
+    announcer.signal(Signal::TERM);
+    assert_eq!(announcer.end().status, Some(0));
+    until("no check is left", || !lines(&host.file("checks")).iter().any(|id| is_running(id)));
+}
+
+#[test]
+fn key_ends_with_a_killed_command_although_its_check_lives_on() {
+    let host = Host::running("web", None);
+    let check = "[ ! -e hangs ] || { echo $$ > check; exec sleep 120; }";
+    let times = ["--check-interval", "20ms", "--check-limit", "1h"];
+    let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
+    host.finds("k", &["v"]);
+    switch(host.file("hangs"), true);
+    until("the check hangs", || !lines(&host.file("check")).is_empty());
+    announcer.signal(Signal::KILL);
+    host.finds("k", &[]);
+    signal_to(lines(&host.file("check"))[0].parse().unwrap(), Signal::KILL);
+}
+
+#[test]
+fn command_fails_if_a_retry_would_not_help() {
+    let agent = Agent::start(&[]);
+    assert!(agent.run(&["announce", "grapevine/k", "v"]).failed().contains("grapevine/k"));
+    let error = run(&["announce", "k", "v", "--check", "true", "--check-interval", "0s"]).misused();
+    assert!(error.starts_with("--check-interval"), "{error}");
+}

@@ -1,0 +1,101 @@
+//! `watch --exec`.
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::{Host, Watcher, says, switch, values_of};
+use crate::harness::{Conversation, until};
+
+fn set(talk: &mut Conversation, key: &str, value: &str) {
+    talk.done(json!({"do": "set", "key": key, "value": value, "ttl_ms": 600_000}));
+}
+
+#[test]
+fn command_runs_once_the_agent_has_joined_and_after_real_changes() {
+    let mut seed = Host::new("seed", None);
+    seed.options.extend(["--set", "k/a=first"].map(str::to_owned));
+    let host = Host::running("balancer", Some(&seed));
+    let watcher = Watcher::start(&host, &["--linger", "1h"]);
+    says(&watcher.process, "waiting for the agent, which is joining");
+    seed.start_agent();
+    assert_eq!(watcher.applies(&["first"]), 1);
+    let entry = json!({"name": "seed", "peer": seed.peer, "key": "k/a", "value": "first"});
+    assert_eq!(watcher.runs()[0].input, json!([entry]));
+
+    // All changes during a run lead to a single further run.
+    let mut talk = host.connect();
+    switch(host.file("slow"), true);
+    set(&mut talk, "k/b", "slow");
+    until("the second run begins", || watcher.runs().len() == 2);
+    for value in ["1", "2", "3", "last"] {
+        set(&mut talk, "k/b", value);
+    }
+    switch(host.file("slow"), false);
+    assert_eq!(watcher.applies(&["first", "last"]), 3);
+
+    // Neither a renewal nor another prefix is a change, and a deleted key doesn't linger.
+    set(&mut talk, "k/b", "last");
+    set(&mut talk, "other", "1");
+    seed.connect().done(json!({"do": "delete", "key": "k/a"}));
+    assert_eq!(watcher.applies(&["last"]), 4);
+    assert_eq!(watcher.runs()[1].has_succeeded, Some(true));
+}
+
+#[test]
+fn runs_that_fail_or_hang_are_retried() {
+    let host = Host::running("balancer", None);
+    switch(host.file("slow"), true);
+    switch(host.file("broken"), true);
+    let watcher = Watcher::start(&host, &["--exec-limit", "300ms"]);
+    says(&watcher.process, "it took longer than 300ms and was killed; retrying in 250ms");
+    switch(host.file("slow"), false);
+    says(&watcher.process, "it ended with exit status: 1; retrying in ");
+    switch(host.file("broken"), false);
+    assert!(watcher.applies(&[]) >= 3);
+    watcher.process.signal(Signal::TERM);
+    assert_eq!(watcher.process.end().status, Some(0));
+}
+
+#[test]
+fn keys_of_an_agent_that_does_not_return_are_dropped_after_lingering() {
+    let host = Host::running("balancer", None);
+    let mut web = Host::running("web", Some(&host));
+    set(&mut web.connect(), "k/a", "web");
+    let watcher = Watcher::start(&host, &["--linger", "300ms"]);
+    watcher.applies(&["web"]);
+    web.stop_agent(Signal::TERM);
+    watcher.applies(&[]);
+}
+
+/// The balancer has no seeds, so it counts as joined before it has found the other member again.
+#[test]
+#[ignore = "slow"]
+fn restart_of_either_agent_takes_no_key_out_of_the_view() {
+    let mut host = Host::running("balancer", None);
+    let mut web = Host::running("web", Some(&host));
+    let _announcers = [host.start(&["announce", "k/a", "a"]), web.start(&["announce", "k/b", "b"])];
+    host.finds("k/", &["a", "b"]);
+    let watcher = Watcher::start(&host, &["--linger", "1h"]);
+    assert_eq!(watcher.applies(&["a", "b"]), 1);
+    for signal in [Signal::TERM, Signal::KILL] {
+        // The watcher reads its view from a new agent that hasn't met the other member yet.
+        let paused = &web.agent.as_ref().unwrap().process;
+        paused.pause();
+        host.restart_agent(signal);
+        let _marker = host.start(&["announce", "k/c", "c"]);
+        watcher.applies(&["a", "b", "c"]);
+        paused.signal(Signal::CONT);
+        host.finds("k/", &["a", "b", "c"]);
+
+        web.stop_agent(signal);
+        host.finds("k/", &["a", "c"]);
+        let _marker = host.start(&["announce", "k/c", "d"]);
+        watcher.applies(&["a", "b", "d"]);
+        web.start_agent();
+        host.finds("k/", &["a", "b", "d"]);
+    }
+    for run in watcher.runs() {
+        let values = values_of(&run.input);
+        assert!(values.contains(&"a") && values.contains(&"b"), "{run:?}");
+    }
+}
