@@ -9,14 +9,16 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
 use grapevine::{EventFilter, EventKind, Node};
 use grapevine_service::Service;
+use parking_lot::Mutex;
 
 use crate::agent::Agent;
-use crate::shell::{self, FINISH_TIME, Groups};
+use crate::agent::renewals::Renewals;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
 use crate::protocol::services::SERVICE_EVENTS;
 use crate::protocol::{EventLine, line};
+use crate::shell::{self, FINISH_TIME, Groups};
 
 /// A command, its events and its limits.
 #[derive(Clone)]
@@ -33,6 +35,13 @@ pub struct Running {
     /// Closed when the last thread ends.
     ended: Receiver<()>,
     groups: Groups,
+}
+
+/// The events that wait for a command. The threads take turns, because renewals can only be
+/// recognized in the order of the events.
+struct Queue {
+    events: Events,
+    renewals: Renewals,
 }
 
 impl Hook {
@@ -58,8 +67,11 @@ impl Hook {
 
     /// Subscribes to the events for which the command runs.
     pub fn subscribe(&self, node: &Node, service: &Service) -> Events {
-        let kinds =
-            EventKind::ALL.iter().copied().filter(|kind| self.names.contains(&kind.as_str()));
+        let wants_updates = self.names.contains(&EventKind::Update.as_str());
+        let is_needed = |kind: &EventKind| {
+            self.names.contains(&kind.as_str()) || (wants_updates && Renewals::ENDS.contains(kind))
+        };
+        let kinds = EventKind::ALL.iter().copied().filter(is_needed);
         let of_services = SERVICE_EVENTS.iter().any(|name| self.names.contains(name));
         Events::new(node.subscribe(EventFilter::all().kinds(kinds)), of_services.then_some(service))
     }
@@ -67,28 +79,31 @@ impl Hook {
     /// Runs the command for these events, on `jobs` threads. Events wait in the subscription, which
     /// drops the oldest ones when it is full.
     pub fn start(self, agent: &Arc<Agent>, events: Events, groups: Groups) -> io::Result<Running> {
-        let events = Arc::new(events);
+        let queue = Arc::new(Mutex::new(Queue { events, renewals: Renewals::default() }));
         let (working, ended) = bounded::<()>(0);
         for _ in 0..self.jobs {
-            let (hook, events, agent, groups) =
-                (self.clone(), events.clone(), agent.clone(), groups.clone());
+            let hook = self.clone();
+            let queue = queue.clone();
+            let agent = agent.clone();
+            let groups = groups.clone();
             let working = working.clone();
             thread::Builder::new().name("on-event".to_owned()).spawn(move || {
                 let _working = working;
-                hook.work(&events, &agent, &groups);
+                hook.work(&queue, &agent, &groups);
             })?;
         }
         Ok(Running { ended, groups })
     }
 
-    fn work(&self, events: &Events, agent: &Agent, groups: &Groups) {
-        while let Some(line) = events.next(&never()) {
+    fn work(&self, queue: &Mutex<Queue>, agent: &Agent, groups: &Groups) {
+        loop {
+            let Some(line) = queue.lock().next(&agent.node) else { return };
             if let EventLine::Missed { count } = line {
                 log::warn!(
                     "missed {count} events, because the commands for earlier ones take too long"
                 );
             }
-            // Every subscription also receives `missed` and `stopped`.
+            // The subscription also has `missed`, `stopped`, and the events that `Renewals` needs.
             if !self.names.contains(&line.name()) {
                 continue;
             }
@@ -122,6 +137,18 @@ impl Hook {
             command.env("GRAPEVINE_EVENT_PEER_NAME", name.to_string());
         }
         groups.start(command, &line(event))?.wait(self.limit)
+    }
+}
+
+impl Queue {
+    /// Waits for the next event that is more than the renewal of a TTL.
+    fn next(&mut self, node: &Node) -> Option<EventLine> {
+        loop {
+            let event = self.events.next(&never())?;
+            if !self.renewals.observe(&event, node) {
+                return Some(event);
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod offers;
 mod order;
 mod output;
 mod quota;
+mod renewals;
 mod request;
 mod resume;
 mod serve;

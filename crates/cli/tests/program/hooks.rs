@@ -334,3 +334,20 @@ fn slow_commands_are_killed_at_the_end() {
     agent.logs_after_leaving("killed 1 commands for events, which did not end in time");
     assert!(!done.exists());
 }
+
+/// The deletion in between counts, although the command doesn't run for it.
+#[test]
+fn renewal_of_a_ttl_runs_no_command() {
+    let args = ["--on-event-names", "update", "--on-event-jobs", "1"];
+    let hooked = Hooked::start("cat >> $FOLDER/events", &args);
+    let mut talk = hooked.agent.connect();
+    for value in ["a", "a", "a", "b", "b", "delete", "b", "b", "end"] {
+        talk.done(match value {
+            "delete" => json!({"do": "delete", "key": "k"}),
+            _ => json!({"do": "set", "key": "k", "value": value, "ttl_ms": 600_000}),
+        });
+    }
+    let events = hooked.has_lines("events", 4);
+    let value = |event: &String| serde_json::from_str::<Value>(event).unwrap()["value"].take();
+    assert_eq!(events.iter().map(value).collect::<Vec<_>>(), ["a", "b", "b", "end"]);
+}
