@@ -45,6 +45,12 @@ declare namespace Gossip {
 
     /** Sets a key of this member. Resolves to its version. */
     set(key: string, value: unknown, options?: Abortable & { ttl?: number }): Promise<number>
+    /**
+     * Sets a key that disappears when this node is closed or its process ends, even by a crash. If
+     * several processes announce it to one agent, it stays until the last one has gone. `delete`
+     * ends this node's announcement. On a node from `start`, this is `set`.
+     */
+    announce(key: string, value: unknown, options?: Abortable): Promise<number>
     /** A value of this member, or of `member` (a name or address). Undefined if the key is not set. */
     get<T = unknown>(key: string, options?: Abortable & { member?: string }): Promise<T | undefined>
     /** Sets and deletes small keys. No member sees only some of the changes. */

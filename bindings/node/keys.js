@@ -6,15 +6,29 @@ const MIN_PRUNE_SIZE = 1024
 class OwnKeys {
   // For each key its value as JSON, the end of its TTL, and the number of its `update`.
   #entries = new Map()
+  // The values of announced keys, as JSON. `restore` would make them outlive this process.
+  #announced = new Map()
   #pruneSize = MIN_PRUNE_SIZE
 
   set(key, json, ttl, group) {
+    this.#announced.delete(key)
     this.#entries.set(key, { json, expiry: performance.now() + (ttl ?? Infinity), group })
     if (this.#entries.size >= this.#pruneSize) this.#prune()
   }
 
+  announce(key, json) {
+    this.#entries.delete(key)
+    this.#announced.set(key, json)
+  }
+
   delete(key) {
     this.#entries.delete(key)
+    this.#announced.delete(key)
+  }
+
+  /** The fields of an `announce` request for each announced key. */
+  toAnnounce() {
+    return [...this.#announced].map(([key, json]) => ({ key, value: JSON.parse(json) }))
   }
 
   /** The keys as JSON for `restore`. The keys of one `update` form one item, to stay together. */

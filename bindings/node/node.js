@@ -137,6 +137,16 @@ class Node extends EventEmitter {
     return version
   }
 
+  async announce(key, value, options = {}) {
+    const signal = signalOf(options)
+    // A spawned agent ends with this process, and so do all its keys.
+    if (!this.#isAttached) return this.set(key, value, { signal })
+    const json = jsonOf(key, value)
+    const { version } = await this.#request('announce', { key, value: JSON.parse(json) }, signal)
+    this.#keys.announce(key, json)
+    return version
+  }
+
   async update(changes, options = {}) {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
@@ -376,6 +386,10 @@ class Node extends EventEmitter {
     const replies = (await restored.catch((error) => warn('the keys', error))) ?? []
     for (const { key, error } of replies.flatMap(({ failed }) => failed))
       warn(`the key ${key}`, error)
+    if (this.#leaving) return
+    const announce = (fields) =>
+      agent.request('announce', fields).catch((error) => warn(`the key ${fields.key}`, error))
+    await Promise.all(this.#keys.toAnnounce().map(announce))
     if (this.#leaving) return
     const serve = ({ fields }) =>
       agent.serve(fields).catch((error) => warn(JSON.stringify(fields), error))

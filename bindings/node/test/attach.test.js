@@ -25,6 +25,27 @@ describe('an attached node', { concurrency: 4 }, () => {
     })
   }
 
+  test('announces its keys again after a restart, and takes them along when it ends', async (t) => {
+    const { control, stop } = await startAgent(t)
+    const node = await attach(t, { control })
+    const observer = await attach(t, { control })
+    const view = async (of) => (await of.find('')).map(({ key, value }) => `${key}=${value}`).join()
+    await node.set('announced', 0)
+    for (const key of ['announced', 'deleted', 'plain']) await node.announce(key, 1)
+    await node.delete('deleted')
+    await node.set('plain', 2)
+    await stop()
+    await startAgent(t, { control })
+    assert.equal(await view(node), 'announced=1,plain=2')
+    await assert.rejects(observer.set('announced', 3), { code: 'announced' })
+    await node.close()
+    await until('only the plain key is left', async () => (await view(observer)) === 'plain=2')
+
+    const started = await start(t)
+    await started.announce('own', 1)
+    assert.equal(await view(started), 'own=1')
+  })
+
   test('keeps its listeners and withdrawals across a restart', async (t) => {
     const { control, stop } = await startAgent(t)
     const node = await attach(t, { control })

@@ -13,7 +13,7 @@ import threading
 import urllib.request
 
 import pytest
-from conftest import LONG, ROOT, free_address, resources, until
+from conftest import LONG, ROOT, code_of, free_address, resources, until
 
 from grapevine import Error, attach
 
@@ -95,21 +95,41 @@ def test_key_returns_while_the_program_is_idle(agent):
         until(lambda: "own" in observer)
 
 
-def test_offer_ends_with_its_process_although_a_child_lives(agent, program):
+def test_offer_and_key_end_with_their_process_although_a_child_lives(agent, program):
     source = """
     import grapevine, os, sys
     node = grapevine.attach(sys.argv[1])
     calls = node.offer("cmd:parent")
+    node.announce("parent", 1)
     if os.fork() == 0:
         print(node.name)
     sys.stdin.read()
     """
     host = program(source, agent.control)
     assert host.stdout.readline() == "subject\n"
-    host.kill()
     with attach(agent.control) as node:
-        until(lambda: not node.wait_for("cmd:parent", 0))
+        assert node["parent"] == 1
+        host.kill()
+        until(lambda: not node.wait_for("cmd:parent", 0) and "parent" not in node)
     host.stdin.close()
+
+
+def test_announced_key_returns_after_a_restart_and_still_ends_with_its_node(agent, other):
+    with attach(agent.control, LONG) as observer:
+        with attach(agent.control, LONG) as node:
+            node["k/announced"] = 0
+            for key in "k/announced", "k/deleted", "k/plain":
+                node.announce(key, 1)
+            del node["k/deleted"]
+            node["k/plain"] = 2
+            agent.crash()
+            agent.start()
+            assert (node["k/announced"], node["k/plain"], "k/deleted" in node) == (1, 2, False)
+            assert code_of(observer.set, "k/announced", 3) == "announced"
+        until(lambda: "k/announced" not in observer)
+        assert observer["k/plain"] == 2
+    other.announce("embedded", 1)
+    assert other["embedded"] == 1
 
 
 def test_burst_of_calls_shares_one_connection(agent, other):

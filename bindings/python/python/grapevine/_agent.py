@@ -317,6 +317,8 @@ class Agent:
         self._links: list[Link] = []
         # Only the thread of the link uses these.
         self._own: dict[str, OwnKey] = {}
+        # The request that has announced each key.
+        self._announced: dict[str, str] = {}
         self._groups = itertools.count()
         self._prune_at = WAITING
 
@@ -326,6 +328,15 @@ class Agent:
 
     def set(self, key: str, value: str, ttl: int | None) -> None:
         self._write(fields("set", {"value": value}, key=key, ttl_ms=ttl), [(key, value)], ttl)
+
+    def announce(self, key: str, value: str) -> None:
+        def remember(reply: Any) -> None:
+            if "error" not in reply:
+                self._own.pop(key, None)
+                self._announced[key] = text
+
+        text = fields("announce", {"value": value}, key=key)
+        take(self._link().submit(Request(text, self.reply_time, remember)))
 
     def update(self, changes: Sequence[tuple[str, str | None]]) -> None:
         values = ",".join(f"{dumps(key)}:{value}" for key, value in changes if value)
@@ -494,6 +505,7 @@ class Agent:
         for key, value in changes:
             # Each key moves to the end, which keeps a group together.
             self._own.pop(key, None)
+            self._announced.pop(key, None)
             if value is not None:
                 self._own[key] = OwnKey(value, expires, group)
         if len(self._own) > self._prune_at:
@@ -501,7 +513,8 @@ class Agent:
             self._prune_at = max(2 * len(self._own), WAITING)
 
     def _greet(self) -> Iterable[str]:
-        return [fields("resume"), *_in_parts("restore", self._own_entries())]
+        restored = _in_parts("restore", self._own_entries())
+        return [fields("resume"), *restored, *self._announced.values()]
 
     def _own_entries(self) -> Iterator[str]:
         """The keys of this process. Each group is one item, so it is never split up."""

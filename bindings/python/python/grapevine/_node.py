@@ -185,6 +185,17 @@ class Node:
         """Sets a key of this member, which expires after `ttl`."""
         self._member.set(key, self._dumps(value), None if ttl is None else milliseconds(ttl))
 
+    def announce(self, key: str, value: Any) -> None:
+        """Sets a key that disappears when this node is closed or its process ends, even by a crash.
+
+        If several processes announce a key to one agent, it stays until the last one has gone.
+        `del node[key]` ends this process's announcement. On an embedded node, this is `set`.
+        """
+        if isinstance(self._member, _agent.Agent):
+            self._member.announce(key, self._dumps(value))
+        else:
+            self.set(key, value)
+
     def update(self, values: Mapping[str, Any], delete: Sequence[str] = ()) -> None:
         """Sets and deletes keys, 800 bytes in all: no member sees only some of the changes."""
         changes: dict[str, str | None] = dict.fromkeys(_list(delete))
