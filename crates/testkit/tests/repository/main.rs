@@ -2,6 +2,7 @@
 
 mod guarantees;
 mod layers;
+mod recipes;
 
 /// The top directory of the repository.
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");

@@ -3,6 +3,7 @@
 mod announcing;
 mod exec;
 mod random;
+mod recipes;
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,0 +1,255 @@
+//! The recipes of docs/RECIPES.md, with the real nginx and the real Prometheus.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::{Host, is_same_set};
+use crate::harness::{LONG, Process, lines, skip_without, until};
+
+const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes");
+
+#[test]
+#[ignore = "slow"]
+fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
+    if skip_without(&["nginx", "-v"])
+        || skip_without(&["jq", "-V"])
+        || skip_without(&["curl", "-V"])
+    {
+        return;
+    }
+    let mut balancer = Host::running("balancer", None);
+    let [mut first, drained, killed] =
+        ["first", "drained", "killed"].map(|name| Backend::start(name, &balancer));
+    balancer.finds("service/web", &[&first.address, &drained.address, &killed.address]);
+
+    let address = free_tcp_address();
+    let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
+    let nginx = Nginx::start("", &site);
+    let folder = nginx.folder.path().display();
+    let upstream = format!("{folder}/upstreams/web/servers.conf");
+    fs::create_dir_all(Path::new(&upstream).parent().unwrap()).unwrap();
+    let command =
+        format!("{RECIPES}/nginx-upstream {upstream} -e stderr -p {folder} -c nginx.conf");
+    let _watcher = balancer.start(&["watch", "service/web", "--exec", &command]);
+    nginx.reloads(1);
+    let load = Load::start(&address);
+    load.reaches(&["first", "drained", "killed"]);
+
+    let added = Backend::start("added", &balancer);
+    load.reaches(&["first", "drained", "killed", "added"]);
+    nginx.reloads(2);
+
+    drained.announcer.signal(Signal::TERM);
+    nginx.reloads(3);
+    load.reaches(&["first", "killed", "added"]);
+    drop(drained);
+
+    drop(killed.server);
+    nginx.reloads(4);
+    load.reaches(&["first", "added"]);
+
+    for signal in [Signal::TERM, Signal::KILL] {
+        balancer.restart_agent(signal);
+        balancer.finds("service/web", &[&first.address, &added.address]);
+        first.host.stop_agent(signal);
+        balancer.finds("service/web", &[&added.address]);
+        load.reaches(&["first", "added"]);
+        first.host.start_agent();
+        balancer.finds("service/web", &[&first.address, &added.address]);
+        load.reaches(&["first", "added"]);
+    }
+
+    // A reload for one of the restarts would come before the reload for this change.
+    added.announcer.signal(Signal::KILL);
+    until("one backend is left", || {
+        lines(upstream.as_ref()) == [format!("server {};", first.address)]
+    });
+    load.reaches(&["first"]);
+    nginx.reloads(5);
+    println!("{} requests", load.answers.lock().len());
+}
+
+#[test]
+#[ignore = "slow"]
+fn prometheus_discovers_and_scrapes_every_member() {
+    if skip_without(&["prometheus", "--version"]) || skip_without(&["jq", "-V"]) {
+        return;
+    }
+    let mut monitor = Host::new("monitor", None);
+    let token = monitor.file("grapevine.token");
+    fs::write(&token, "0123456789abcdef").unwrap();
+    let start = |host: &mut Host| {
+        let options = ["--http", "127.0.0.1:0", "--http-token-file", token.to_str().unwrap()];
+        host.options.extend(options.map(str::to_owned));
+        host.start_agent();
+        let address = host.agent.as_ref().unwrap().ready["http"].as_str().unwrap();
+        host.start(&["announce", "metrics/grapevine", address])
+    };
+    let [mut staying, mut leaving, mut late] =
+        ["staying", "leaving", "late"].map(|name| Host::new(name, Some(&monitor)));
+    let _announcers = [&mut monitor, &mut staying, &mut leaving].map(start);
+
+    let command = format!("{RECIPES}/prometheus-targets grapevine.json");
+    let _watcher = monitor.start(&["watch", "metrics/grapevine", "--exec", &command]);
+    let configuration = recipe("prometheus.yml").replace("15s", "1s");
+    fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
+    let address = free_tcp_address();
+    let mut prometheus = Command::new("prometheus");
+    prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
+    prometheus.args(["--web.listen-address", &address]).current_dir(monitor.folder.path());
+    let _prometheus = Process::start(prometheus.stderr(Stdio::piped()));
+    scrapes(&address, &["monitor", "staying", "leaving"]);
+
+    let _announcer = start(&mut late);
+    leaving.stop_agent(Signal::TERM);
+    scrapes(&address, &["monitor", "staying", "late"]);
+}
+
+/// Waits until Prometheus has exactly these targets, and has read a metric of the agent from each.
+fn scrapes(prometheus: &str, members: &[&str]) {
+    let lists_members = |path: &str, list: &str, labels: &str| {
+        let Ok(body) = http_get(prometheus, path) else { return false };
+        let reply: Value = serde_json::from_str(&body).unwrap();
+        let items = reply["data"][list].as_array().unwrap().iter();
+        let names: Vec<&str> = items.map(|it| it[labels]["instance"].as_str().unwrap()).collect();
+        is_same_set(&names, members)
+    };
+    until(&format!("Prometheus scrapes {members:?}"), || {
+        thread::sleep(Duration::from_millis(100));
+        lists_members("/api/v1/targets", "activeTargets", "labels")
+            && lists_members("/api/v1/query?query=grapevine_ready", "result", "metric")
+    });
+}
+
+/// A web server that answers with its name, on a host of its own.
+struct Backend {
+    address: String,
+    server: Nginx,
+    announcer: Process,
+    host: Host,
+}
+
+impl Backend {
+    fn start(name: &str, seed: &Host) -> Backend {
+        let host = Host::running(name, Some(seed));
+        let address = free_tcp_address();
+        let site = format!("server {{ listen {address}; return 200 {name}; }}");
+        let server = Nginx::start("master_process off;", &site);
+        let check = format!("curl -fsS http://{address}/");
+        let announcer = host.start(&["announce", "service/web", &address, "--check", &check]);
+        Backend { address, server, announcer, host }
+    }
+}
+
+/// Dropping this kills nginx with its workers.
+struct Nginx {
+    process: Process,
+    folder: TempDir,
+}
+
+impl Nginx {
+    fn start(directives: &str, site: &str) -> Nginx {
+        let folder = TempDir::new().unwrap();
+        // The default paths are only writable by root.
+        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+        let paths = paths.map(|module| format!("{module}_temp_path {module};")).concat();
+        let configuration = format!(
+            "daemon off; pid nginx.pid; error_log stderr notice; {directives} events {{}}
+             http {{ access_log off; {paths}\n{site} }}"
+        );
+        fs::write(folder.path().join("nginx.conf"), configuration).unwrap();
+        let mut command = Command::new("nginx");
+        command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(folder.path());
+        let process = Process::start(command.stderr(Stdio::piped()).process_group(0));
+        Nginx { process, folder }
+    }
+
+    /// Waits until nginx has finished this many reloads, and checks that it has begun no more.
+    fn reloads(&self, count: usize) {
+        let logged = |text: &str| self.process.errors().matches(text).count();
+        until(&format!("nginx has reloaded {count} times"), || logged("exited with code") >= count);
+        assert_eq!(logged("(SIGHUP) received"), count);
+    }
+}
+
+impl Drop for Nginx {
+    fn drop(&mut self) {
+        let group = Pid::from_raw(self.process.id() as i32).unwrap();
+        let _ = kill_process_group(group, Signal::KILL);
+    }
+}
+
+/// A few clients that send requests until this is dropped.
+struct Load {
+    answers: Arc<Mutex<Vec<io::Result<String>>>>,
+}
+
+impl Load {
+    /// Many more requests than a round over all backends takes.
+    const SAMPLE: usize = 100;
+
+    fn start(address: &str) -> Load {
+        let load = Load { answers: Arc::default() };
+        for _ in 0..3 {
+            let answers = Arc::downgrade(&load.answers);
+            let address = address.to_owned();
+            thread::spawn(move || {
+                while let Some(answers) = answers.upgrade() {
+                    let answer = http_get(&address, "/");
+                    answers.lock().push(answer);
+                    drop(answers);
+                    thread::sleep(Duration::from_millis(10));
+                }
+            });
+        }
+        load
+    }
+
+    /// Waits until new requests reach exactly these backends. No request may have failed so far.
+    fn reaches(&self, backends: &[&str]) {
+        let start = self.answers.lock().len();
+        until(&format!("the requests reach {backends:?}"), || {
+            let answers = self.answers.lock();
+            let all: Vec<&str> =
+                answers.iter().map(|answer| answer.as_deref().expect("a request")).collect();
+            let Some(latest) = all[start..].last_chunk::<{ Load::SAMPLE }>() else { return false };
+            let mut names = latest.to_vec();
+            names.sort();
+            names.dedup();
+            is_same_set(&names, backends)
+        });
+    }
+}
+
+fn recipe(name: &str) -> String {
+    fs::read_to_string(Path::new(RECIPES).join(name)).unwrap()
+}
+
+fn free_tcp_address() -> String {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+}
+
+/// Returns the body of a response with status 200.
+fn http_get(address: &str, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(LONG))?;
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
+        _ => Err(io::Error::other(response)),
+    }
+}
