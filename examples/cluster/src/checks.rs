@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine::Key;
-use grapevine::{MemberFilter, MemberState, Node, PeerAddr, Value};
+use grapevine::{MemberFilter, MemberState, Node, PeerAddr, SharedKeys, Value};
 
 pub fn sees_alive(node: &Node, others: usize) -> Result<(), String> {
     match node.members(&MemberFilter::alive().without_self()).len() {
@@ -33,6 +33,14 @@ pub fn sees_value(
     match found {
         Some(value) => Err(format!("has {key} = {value}")),
         None => Err(format!("has no {key}")),
+    }
+}
+
+pub fn sees_shared(node: &Node, key: &str, expected: &str) -> Result<(), String> {
+    match SharedKeys::new(node).map_err(|error| error.to_string())?.get(key) {
+        Some(value) if value.as_str() == Some(expected) => Ok(()),
+        Some(value) => Err(format!("has the shared key {key} = {value}")),
+        None => Err(format!("has no shared key {key}")),
     }
 }
 

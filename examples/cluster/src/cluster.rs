@@ -6,13 +6,16 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Builder, Error, Event, EventFilter, EventKind, Node, PeerAddr, Subscription};
+use grapevine::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
+use grapevine::{SharedKeys, Subscription, Topic};
 
 use crate::screen::Screen;
 
 /// The heartbeat interval. All nodes see a failure after two to four intervals: short enough to
 /// watch, and long enough for a busy machine.
 pub const INTERVAL: Duration = Duration::from_millis(400);
+/// The topic to which every node subscribes.
+pub const TOPIC: &str = "deploys";
 /// The time-out of one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time-out of all steps together.
@@ -25,6 +28,7 @@ pub struct Member {
     pub name: String,
     pub node: Node,
     pub started: Instant,
+    pub messages: Subscription<Delivery>,
     events: Subscription,
 }
 
@@ -104,11 +108,23 @@ impl Cluster {
         act: impl FnOnce() -> Result<T, Error>,
         check: impl Fn(&Node) -> Result<(), String> + Sync,
     ) -> Result<Vec<f64>, String> {
+        self.each_after(screen, title, act, |member, timeout| member.wait_for(timeout, &check))
+    }
+
+    /// Calls `act`, and `wait` for every node with a timeout. Returns the seconds that each node
+    /// took, in ascending order.
+    pub fn each_after<T>(
+        &self,
+        screen: &mut Screen,
+        title: &str,
+        act: impl FnOnce() -> Result<T, Error>,
+        wait: impl Fn(&Member, Duration) -> Result<(), String> + Sync,
+    ) -> Result<Vec<f64>, String> {
         let act = || {
             let start = Instant::now();
             act().map(|_| start).map_err(|error| error.to_string())
         };
-        self.watch(screen, title, act, check)
+        self.watch(screen, title, act, wait)
     }
 
     /// Waits until `check` succeeds on every node. Returns the seconds from `start` for each node,
@@ -120,7 +136,7 @@ impl Cluster {
         start: Instant,
         check: impl Fn(&Node) -> Result<(), String> + Sync,
     ) -> Result<Vec<f64>, String> {
-        self.watch(screen, title, || Ok(start), check)
+        self.watch(screen, title, || Ok(start), |member, timeout| member.wait_for(timeout, &check))
     }
 
     /// Waits for each node on a thread of its own, which reports a success or the last error.
@@ -129,17 +145,16 @@ impl Cluster {
         screen: &mut Screen,
         title: &str,
         act: impl FnOnce() -> Result<Instant, String>,
-        check: impl Fn(&Node) -> Result<(), String> + Sync,
+        wait: impl Fn(&Member, Duration) -> Result<(), String> + Sync,
     ) -> Result<Vec<f64>, String> {
         let timeout = STEP_TIMEOUT.min(self.deadline.saturating_duration_since(Instant::now()));
         let (sender, results) = mpsc::channel();
         thread::scope(|scope| {
             for member in &self.members {
                 let sender = sender.clone();
-                let check = &check;
+                let wait = &wait;
                 scope.spawn(move || {
-                    let seen = member.node.wait_until(timeout, |node| check(node).is_ok());
-                    let result = if seen { Ok(()) } else { check(&member.node) };
+                    let result = wait(member, timeout);
                     let result = result.map_err(|problem| format!("{} {problem}", member.name));
                     // The receiver outlives this thread.
                     let _ = sender.send((Instant::now(), result));
@@ -187,13 +202,23 @@ impl Cluster {
 impl Member {
     fn start(name: String, builder: Builder) -> Result<Member, String> {
         let started = Instant::now();
-        let node = builder
-            .interval(INTERVAL)
-            .start()
-            .map_err(|error| format!("{name} cannot start: {error}"))?;
+        let cannot_start = |error: Error| format!("{name} cannot start: {error}");
+        let node = builder.interval(INTERVAL).start().map_err(cannot_start)?;
+        // From now on, the node helps to keep shared keys.
+        SharedKeys::new(&node).map_err(cannot_start)?;
+        let messages = Topic::new(&node, TOPIC).map_err(cannot_start)?.subscribe();
         let kinds = [EventKind::PeerFailed, EventKind::PeerLeft, EventKind::Expire];
         let events = node.subscribe(EventFilter::all().kinds(kinds));
-        Ok(Member { name, node, started, events })
+        Ok(Member { name, node, started, messages, events })
+    }
+
+    fn wait_for(
+        &self,
+        timeout: Duration,
+        check: impl Fn(&Node) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let is_seen = self.node.wait_until(timeout, |node| check(node).is_ok());
+        if is_seen { Ok(()) } else { check(&self.node) }
     }
 }
 

@@ -1,9 +1,9 @@
 //! Runs a whole cluster in one process. Each node has its own UDP socket on the loopback interface.
 //!
 //! The nodes find each other through one seed. A late peer joins and sets two keys, one of them
-//! with a TTL. One node restarts with another map, one leaves, and one is stopped without leaving.
-//! Each step is timed until the last node has seen it. The exit status is 0 only if every check
-//! passed.
+//! with a TTL. One node restarts with another map, and one publishes a message. One sets a shared
+//! key and leaves at once, and one is stopped without leaving. Each step is timed until the last
+//! node has seen it. The exit status is 0 only if every check passed.
 //!
 //! ```sh
 //! cargo run -p cluster
@@ -22,15 +22,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
-use grapevine::{Event, MemberState, Node, PeerAddr, SetOptions};
+use grapevine::{Delivery, Event, MemberState, Node, PeerAddr, SetOptions, SharedKeys, Topic};
 
-use checks::{Map, sees_alive, sees_state, sees_value};
-use cluster::{Cluster, INTERVAL, Member, seconds};
+use checks::{Map, sees_alive, sees_shared, sees_state, sees_value};
+use cluster::{Cluster, INTERVAL, Member, TOPIC, seconds};
 use options::Options;
 use screen::Screen;
 use summary::Step;
 
-const TTL: Duration = Duration::from_secs(2);
+const TTL: Duration = Duration::from_secs(1);
 /// The program exits with an error if it takes longer than this.
 const WATCHDOG: Duration = Duration::from_secs(29);
 
@@ -69,10 +69,12 @@ fn run_steps(options: &Options, screen: &mut Screen) -> Result<(), String> {
         set_key(&cluster, screen)?,
         set_key_with_ttl(&cluster, screen)?,
         restart_with_another_map(&mut cluster, screen)?,
+        publish(&cluster, screen)?,
         all_write(&cluster, screen)?,
     ];
-    let (left, step) = leave(&mut cluster, screen)?;
+    let (left, step) = set_shared_key_and_leave(&mut cluster, screen)?;
     steps.push(step);
+    read_shared_key(&cluster, left, screen)?;
     let (killed, step) = kill(&mut cluster, screen)?;
     steps.push(step);
     summary::print_times(&steps, screen);
@@ -119,7 +121,7 @@ fn set_key(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
 
 /// Frequent changes travel in batches, so the number of datagrams stays small.
 fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
-    const ROUNDS: u32 = 10;
+    const ROUNDS: u32 = 5;
     let nodes = || cluster.members.iter().map(|member| &member.node);
     let sent = || {
         nodes()
@@ -235,14 +237,43 @@ fn write_first_map(cluster: &Cluster, place: usize, screen: &mut Screen) -> Resu
     Ok(())
 }
 
-fn leave(cluster: &mut Cluster, screen: &mut Screen) -> Result<(PeerAddr, Step), String> {
+fn publish(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
+    let Member { name, node: late, .. } = cluster.late();
+    let title = format!("{name} publishes a message: every subscriber gets it");
+    let publish = || Topic::new(late, TOPIC)?.publish("v2 is live");
+    let receive = |member: &Member, timeout| match member.messages.recv_timeout(timeout) {
+        Ok(Delivery::Message(message)) if message.value.as_str() == Some("v2 is live") => Ok(()),
+        Ok(other) => Err(format!("received {other:?}")),
+        Err(_) => Err("received no message".to_owned()),
+    };
+    let times = cluster.each_after(screen, &title, publish, receive)?;
+    screen.tick();
+    Ok(Step::new("message", times))
+}
+
+fn set_shared_key_and_leave(
+    cluster: &mut Cluster,
+    screen: &mut Screen,
+) -> Result<(PeerAddr, Step), String> {
     let Member { name, node: leaver, .. } = cluster.take(cluster.members.len() - 2);
-    let title = format!("{name} leaves: all others list it as left");
-    let act = || leaver.leave(Duration::from_secs(5));
+    let title = format!("{name} sets the shared key mode = \"fast\" and leaves");
+    let act = || {
+        SharedKeys::new(&leaver)?.set("mode", "fast")?;
+        leaver.leave(Duration::from_secs(5))
+    };
     let left = |node: &Node| sees_state(node, leaver.addr(), MemberState::Left);
     let times = cluster.everywhere_after(screen, &title, act, left)?;
     screen.tick();
     Ok((leaver.addr(), Step::new("leave", times)))
+}
+
+/// A node's own keys go with it, but other members keep copies of a shared key.
+fn read_shared_key(cluster: &Cluster, writer: PeerAddr, screen: &mut Screen) -> Result<(), String> {
+    let title = format!("the shared key outlives {}: every node reads it", cluster.name(writer));
+    let read = |node: &Node| sees_shared(node, "mode", "fast");
+    cluster.everywhere_since(screen, &title, Instant::now(), read)?;
+    screen.tick();
+    Ok(())
 }
 
 fn kill(cluster: &mut Cluster, screen: &mut Screen) -> Result<(PeerAddr, Step), String> {
