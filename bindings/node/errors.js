@@ -62,6 +62,17 @@ function checkOptions(options, names) {
   return options
 }
 
+/** The signal in the options of a method that has no others. */
+function signalOf(options) {
+  return checkOptions(options, ['signal']).signal
+}
+
+/** Returns `text`. Throws a TypeError unless it is a string. */
+function checkString(name, text) {
+  if (typeof text !== 'string') throw new TypeError(`the ${name} must be a string`)
+  return text
+}
+
 /** Rounds a time up to whole milliseconds. Throws a TypeError unless it is a time or undefined. */
 function milliseconds(name, time) {
   if (time === undefined) return undefined
@@ -70,13 +81,30 @@ function milliseconds(name, time) {
   return Math.ceil(time)
 }
 
+function jsonOf(key, value) {
+  const json = JSON.stringify(value)
+  if (json === undefined) throw new TypeError(`the value of ${key} cannot be written as JSON`)
+  return json
+}
+
+/** A handler for rejections that ignores errors with this code. */
+function unless(code) {
+  return (error) => {
+    if (error.code !== code) throw error
+  }
+}
+
 module.exports = {
   GrapevineError,
   aborted,
   checkOptions,
+  checkString,
   copyOf,
   errorOf,
+  jsonOf,
   milliseconds,
   refused,
+  signalOf,
   traced,
+  unless,
 }

@@ -66,6 +66,11 @@ declare namespace Gossip {
     /** The current state, and then events. `missed` reports a gap, also after a reconnection. */
     subscribe(prefix?: string, options?: Abortable): Stream<Event>
 
+    /** The keys that belong to the whole cluster, rather than to one member. */
+    readonly shared: SharedKeys
+    /** A topic for messages of type `T`. Its name is 1 to 128 bytes long. */
+    topic<T = unknown>(name: string): Topic<T>
+
     /** Calls an action. If both have a key, `pattern` wins, so put input from users in `data`. */
     act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
     /** Calls every handler for the message. Resolves by the deadline, with each one's result or error. */
@@ -109,6 +114,38 @@ declare namespace Gossip {
     /** The same as `leave`. */
     close(options?: WaitOptions): Promise<void>
     [Symbol.asyncDispose](): Promise<void>
+  }
+
+  /**
+   * Keys that any member can set or delete, and that outlive their writer. The last write wins.
+   * Reads and writes wait for the join, and otherwise reject with `not_joined`. A write is never
+   * repeated: if the agent ends before it replies, the write rejects with `connection_lost`.
+   */
+  interface SharedKeys {
+    set(key: string, value: unknown, options?: SharedWriteOptions & { ttl?: number }): Promise<void>
+    /** Succeeds even if the key is not set. */
+    delete(key: string, options?: SharedWriteOptions): Promise<void>
+    /** The latest value that this member knows. Undefined if the key is not set. */
+    get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined>
+    /** The entries with this key prefix. */
+    list<T = unknown>(prefix?: string, options?: Abortable): Promise<SharedEntry<T>[]>
+    /** The entries that `list` returns, and their changes. A slow reader gets the latest value. */
+    watch<T = unknown>(prefix?: string, options?: Abortable): Stream<SharedChange<T>>
+  }
+
+  interface Topic<T = unknown> {
+    readonly name: string
+    /**
+     * Sends a message to every subscriber, including those of this member. Waits for the join for
+     * up to `timeout` (10000). Rejects with `overloaded` if this member publishes too fast.
+     */
+    publish(value: T, options?: WaitOptions): Promise<void>
+    /**
+     * Resolves once the agent has joined, however long that takes. Every message published from
+     * then on arrives once and in its sender's order, or is reported as missed. `signal` ends both
+     * the wait and the stream.
+     */
+    subscribe(options?: Abortable): Promise<Stream<Delivery<T>>>
   }
 
   /** The class of the original `grapevine` package. docs/MIGRATING.md lists the differences. */
@@ -233,6 +270,16 @@ declare namespace Gossip {
   }
 
   interface WaitOptions extends Abortable {
+    timeout?: number
+  }
+
+  interface SharedWriteOptions extends Abortable {
+    /**
+     * Waits until another member has a copy, so that the write would survive a crash of the agent.
+     * Rejects with `not_replicated` after `timeout`, but the write still stands.
+     */
+    wait?: boolean
+    /** Covers both the join and `wait`. Default: 10000. */
     timeout?: number
   }
 
@@ -404,6 +451,21 @@ declare namespace Gossip {
   interface Change<T = unknown> extends Entry<T> {
     change: 'added' | 'updated' | 'removed'
   }
+
+  interface SharedEntry<T = unknown> {
+    key: string
+    value: T
+    ttl_ms?: number
+  }
+
+  interface SharedChange<T = unknown> extends SharedEntry<T> {
+    change: Change['change']
+  }
+
+  /** A message, or the number of messages missed. 0 means unknown, because the agent restarted. */
+  type Delivery<T = unknown> =
+    | { event: 'message'; topic: string; peer: string; name: string; value: T }
+    | { event: 'missed'; count: number }
 
   /** docs/PROGRAM.md lists the events and their fields. */
   interface Event {

@@ -52,7 +52,7 @@ class Link {
    * function of the connection.
    */
   async request(name, fields, deadline, { isIdempotent = true } = {}) {
-    const isCall = CALL_REQUESTS.has(name)
+    const hasEffect = CALL_REQUESTS.has(name) || !isIdempotent
     let agent = this.agent ?? (await this.connected(deadline))
     let mayHaveRun = false
     for (;;) {
@@ -61,14 +61,19 @@ class Link {
         return await agent.request(name, current, deadline)
       } catch (error) {
         const isLost = error === agent.problem
-        const isRefused = error.code === 'stopped' && (!isCall || error.notRun)
-        mayHaveRun ||= isLost && isCall
+        const isRefused = error.code === 'stopped' && (!hasEffect || error.notRun)
+        mayHaveRun ||= isLost && hasEffect
         const fail = (problem) => {
           throw mayHaveRun ? afterLoss(problem) : problem
         }
         if (isLost && !isIdempotent) throw lost(error)
         if (!isLost && !isRefused) fail(error)
-        agent = await this.connected(deadline, agent).catch(fail)
+        // With `.catch`, this would take a tick longer, and later requests would overtake this one.
+        try {
+          agent = await this.connected(deadline, agent)
+        } catch (problem) {
+          fail(problem)
+        }
       }
     }
   }
@@ -114,7 +119,7 @@ class Link {
 }
 
 function lost({ message }) {
-  return new GrapevineError('connection_lost', `the call may have run: ${message}`)
+  return new GrapevineError('connection_lost', `the request may have taken effect: ${message}`)
 }
 
 /** The error of a repeated call. It cannot be `notRun`, because the first try may have run. */

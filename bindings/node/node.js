@@ -9,12 +9,23 @@ const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
 const { Calls, DRAIN_MS, OutgoingCall } = require('./calls')
 const { currentCall, runFor } = require('./context')
-const { checkOptions, errorOf, milliseconds, refused, traced } = require('./errors')
+const {
+  checkOptions,
+  checkString,
+  errorOf,
+  jsonOf,
+  milliseconds,
+  refused,
+  signalOf,
+  traced,
+  unless,
+} = require('./errors')
 const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram } = require('./locate')
 const { parsePattern } = require('./pattern')
 const { argumentsOf, environment, findUnknown } = require('./settings')
+const { SharedKeys, Topic } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
 const { Deadline, repeatIfOverloaded } = require('./waiting')
 
@@ -51,6 +62,13 @@ class Node extends EventEmitter {
   #events
   #leaving
   #isDrained = false
+  // What shared keys and topics need of this node.
+  #access = {
+    request: (...args) => this.#request(...args),
+    write: (...args) => this.#write(...args),
+    stream: (...args) => this.#stream(...args),
+  }
+  #shared = new SharedKeys(this.#access)
 
   /** Use `start` or `attach`. */
   constructor({ open, connect, timeout, isAttached }) {
@@ -173,16 +191,26 @@ class Node extends EventEmitter {
   }
 
   async findKey(key, options = {}) {
-    if (typeof key !== 'string') throw new TypeError('the key must be a string')
+    checkString('key', key)
     return (await this.#request('find', { key }, signalOf(options))).found
   }
 
   watch(prefix = '', options = {}) {
-    return this.#stream(prefix, new View(prefix), signalOf(options))
+    return this.#stream(new View('watch', prefix), signalOf(options))
   }
 
   subscribe(prefix = '', options = {}) {
-    return this.#stream(prefix, new EventQueue(prefix), signalOf(options))
+    return this.#stream(new EventQueue(prefix), signalOf(options))
+  }
+
+  // Shared keys and topics
+
+  get shared() {
+    return this.#shared
+  }
+
+  topic(name) {
+    return new Topic(this.#access, name)
   }
 
   // Calls
@@ -355,12 +383,20 @@ class Node extends EventEmitter {
 
   /** Sends a request that waits in the agent for up to the option `timeout`. */
   #wait(name, fields, options) {
-    const { timeout, signal } = checkOptions(options, ['timeout', 'signal'])
-    const ms = milliseconds('timeout', timeout) ?? WAIT_MS
-    const deadline = new Deadline(ms, signal, { isEstimate: true })
+    const deadline = waitDeadline(checkOptions(options, ['timeout', 'signal']))
     const fieldsFor = () => ({ ...fields, timeout_ms: deadline.left })
     const send = () => this.#link.request(name, fieldsFor, deadline)
     return traced(() => repeatIfOverloaded(deadline, send))
+  }
+
+  /**
+   * Like `#wait`, but never repeats a request that may have taken effect, and doesn't retry after
+   * `overloaded`. The former could overwrite a later write, and the latter would change the order.
+   */
+  #write(name, fields, options) {
+    const deadline = waitDeadline(options)
+    const fieldsFor = () => ({ ...fields, timeout_ms: deadline.left })
+    return traced(() => this.#link.request(name, fieldsFor, deadline, { isIdempotent: false }))
   }
 
   async #setUp(agent) {
@@ -396,10 +432,9 @@ class Node extends EventEmitter {
     await Promise.all(this.#actions.served.map(serve))
   }
 
-  #stream(prefix, source, signal) {
-    if (typeof prefix !== 'string') throw new TypeError('the prefix must be a string')
+  #stream(source, signal) {
     if (this.#isDrained) throw refused('stopped', 'the node was closed')
-    const reconnects = () => this.#isAttached
+    const reconnects = ({ code }) => this.#isAttached && code !== 'invalid_topic'
     const stream = new Stream(source, { open: this.#connect, reconnects, signal })
     this.#streams.add(stream)
     stream.ended.then(() => this.#streams.delete(stream))
@@ -458,9 +493,9 @@ async function attach(options = {}) {
   return node
 }
 
-/** The signal in the options of a method that has no others. */
-function signalOf(options) {
-  return checkOptions(options, ['signal']).signal
+/** The deadline in the options of a request that waits in the agent. */
+function waitDeadline({ timeout, signal }) {
+  return new Deadline(milliseconds('timeout', timeout) ?? WAIT_MS, signal, { isEstimate: true })
 }
 
 /** The deadline in the options of `withdraw` or `leave`. */
@@ -499,19 +534,6 @@ function entriesOf(name, object) {
 function removeFolder(folder) {
   folders.delete(folder)
   rmSync(folder, { recursive: true, force: true })
-}
-
-function jsonOf(key, value) {
-  const json = JSON.stringify(value)
-  if (json === undefined) throw new TypeError(`the value of ${key} cannot be written as JSON`)
-  return json
-}
-
-/** A handler for rejections that ignores errors with this code. */
-function unless(code) {
-  return (error) => {
-    if (error.code !== code) throw error
-  }
 }
 
 module.exports = { Node, attach, start }

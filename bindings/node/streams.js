@@ -1,16 +1,18 @@
 'use strict'
-// `watch` and `subscribe` as async iterators. Each has its own connection to the agent.
+// Watches and subscriptions as async iterators. Each has its own connection to the agent.
 
-const { aborted, copyOf } = require('./errors')
+const { aborted, checkString, copyOf } = require('./errors')
 const { Link } = require('./link')
-const { onAbort } = require('./waiting')
+const { Deadline, onAbort } = require('./waiting')
 
-// With so many unread events, reading stops. The agent then drops events, and reports `missed`.
+// With so many unread events, or so much text in them, reading stops. Once its own buffer is full
+// too, the agent drops events, and reports their number as `missed`.
 const MAX_EVENTS = 512
+const MAX_CHARS = 1 << 20
 // Node.js defines the symbol in this way from version 18.18 on.
 const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('nodejs.asyncDispose')
 
-/** An async iterator over the items of a source: a `View` or an `EventQueue`. */
+/** An async iterator over the items of a source: a `View` or a `Queue`. */
 class Stream {
   #source
   #link
@@ -27,8 +29,10 @@ class Stream {
     this.#link = new Link({
       open,
       reconnects,
+      timeout: Infinity,
       setUp: (agent) => source.follow(agent),
       onEvent: (event, agent, line) => {
+        if (this.#isClosed) return
         source.add(event, agent, line)
         this.#wake()
       },
@@ -44,6 +48,11 @@ class Stream {
       this.#problem = problem
       this.#wake()
     })
+  }
+
+  /** Resolves once the agent has confirmed the stream. Rejects if the stream ends before that. */
+  async confirmed() {
+    await this.#link.connected(new Deadline(Infinity, this.#signal))
   }
 
   next() {
@@ -79,21 +88,24 @@ class Stream {
 
 /** The live view. It keeps one pending change for each entry, however slow the reader is. */
 class View {
+  #request
   #prefix
   #hasFollowed = false
   // The agent's last line about each entry. A restarted agent reports what differs from them.
   #known = new Map()
   #pending = new Map()
 
-  constructor(prefix) {
-    this.#prefix = prefix
+  /** `request` is `watch` or `shared_watch`. */
+  constructor(request, prefix) {
+    this.#request = request
+    this.#prefix = checkString('prefix', prefix)
   }
 
   async follow(agent) {
     const resume = this.#hasFollowed
     this.#hasFollowed = true
     await agent.requestInParts('known', this.#known.values())
-    await agent.request('watch', { prefix: this.#prefix, resume })
+    await agent.request(this.#request, { prefix: this.#prefix, resume })
   }
 
   add({ event, ...entry }, _agent, line) {
@@ -117,31 +129,64 @@ class View {
   }
 }
 
-/** The current state as events, and all events from then on. */
-class EventQueue {
-  #prefix
+/** Events in the order of their arrival. It stops reading from the agent while it is full. */
+class Queue {
   #agent
   #events = []
+  #chars = 0
 
-  constructor(prefix) {
-    this.#prefix = prefix
-  }
-
-  async follow(agent) {
-    const resume = this.#agent !== undefined
+  add(event, agent, { length }) {
     this.#agent = agent
-    await agent.request('subscribe', { prefix: this.#prefix, resume })
-  }
-
-  add(event, agent) {
-    this.#events.push(event)
-    if (this.#events.length >= MAX_EVENTS) agent.setPaused(true)
+    this.#events.push({ event, length })
+    this.#chars += length
+    const isFull = this.#events.length >= MAX_EVENTS || this.#chars >= MAX_CHARS
+    if (isFull) agent.setPaused(true)
   }
 
   take() {
     if (this.#events.length <= 1) this.#agent?.setPaused(false)
-    return this.#events.shift()
+    const { event, length = 0 } = this.#events.shift() ?? {}
+    this.#chars -= length
+    return event
   }
 }
 
-module.exports = { ASYNC_DISPOSE, EventQueue, Stream, View }
+/** The current state as events, and all events from then on. */
+class EventQueue extends Queue {
+  #prefix
+  #hasFollowed = false
+
+  constructor(prefix) {
+    super()
+    this.#prefix = checkString('prefix', prefix)
+  }
+
+  async follow(agent) {
+    const resume = this.#hasFollowed
+    this.#hasFollowed = true
+    await agent.request('subscribe', { prefix: this.#prefix, resume })
+  }
+}
+
+/** The messages of a topic, and the gaps between them. */
+class MessageQueue extends Queue {
+  #topic
+  // There is no gap to report before the first confirmation.
+  #wasConfirmed = false
+
+  constructor(topic) {
+    super()
+    this.#topic = topic
+  }
+
+  async follow(agent) {
+    await agent.request('subscribe_topic', { topic: this.#topic, resume: this.#wasConfirmed })
+    this.#wasConfirmed = true
+  }
+
+  add(event, agent, line) {
+    if (event.event === 'message' || event.event === 'missed') super.add(event, agent, line)
+  }
+}
+
+module.exports = { ASYNC_DISPOSE, EventQueue, MessageQueue, Stream, View }

@@ -1,0 +1,66 @@
+'use strict'
+// Shared keys and topics. Both reach the agent through three functions of their node:
+// `request(name, fields, signal)`, `write(name, fields, options)` and `stream(source, signal)`.
+
+const { checkOptions, checkString, jsonOf, milliseconds, signalOf, unless } = require('./errors')
+const { MessageQueue, View } = require('./streams')
+
+const WRITE_OPTIONS = ['wait', 'timeout', 'signal']
+
+class SharedKeys {
+  #node
+
+  constructor(node) {
+    this.#node = node
+  }
+
+  async set(key, value, options = {}) {
+    const { ttl, wait } = checkOptions(options, ['ttl', ...WRITE_OPTIONS])
+    const copy = JSON.parse(jsonOf(key, value))
+    const fields = { key, value: copy, ttl_ms: milliseconds('ttl', ttl), wait }
+    await this.#node.write('shared_set', fields, options)
+  }
+
+  async delete(key, options = {}) {
+    const { wait } = checkOptions(options, WRITE_OPTIONS)
+    await this.#node.write('shared_delete', { key, wait }, options)
+  }
+
+  async get(key, options = {}) {
+    const reply = this.#node.request('shared_get', { key }, signalOf(options))
+    return (await reply.catch(unless('not_found')))?.value
+  }
+
+  async list(prefix = '', options = {}) {
+    return (await this.#node.request('shared_list', { prefix }, signalOf(options))).entries
+  }
+
+  watch(prefix = '', options = {}) {
+    return this.#node.stream(new View('shared_watch', prefix), signalOf(options))
+  }
+}
+
+class Topic {
+  #node
+
+  constructor(node, name) {
+    this.#node = node
+    this.name = checkString('topic', name)
+  }
+
+  async publish(value, options = {}) {
+    checkOptions(options, ['timeout', 'signal'])
+    const copy = JSON.parse(jsonOf(`a message to ${this.name}`, value))
+    await this.#node.write('publish', { topic: this.name, value: copy }, options)
+  }
+
+  // A subscription has its own connection, so it would race with a `publish` that follows it if
+  // the caller could not wait for the agent's confirmation.
+  async subscribe(options = {}) {
+    const stream = this.#node.stream(new MessageQueue(this.name), signalOf(options))
+    await stream.confirmed()
+    return stream
+  }
+}
+
+module.exports = { SharedKeys, Topic }
