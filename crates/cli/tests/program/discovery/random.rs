@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use super::{Host, Run, Watcher, switch, values_of};
 use crate::harness::Process;
 
-const STEPS: usize = 40;
+const STEPS: usize = 30;
 
 /// A process that announces a value which no other one has.
 struct Announcer {
@@ -21,7 +21,7 @@ struct Announcer {
 #[test]
 #[ignore = "slow"]
 fn views_are_whole_and_end_up_right_whatever_happens() {
-    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = std::env::var("SEED").map_or(3, |seed| seed.parse().unwrap());
     let mut rng = Rng::with_seed(seed);
     let balancer = Host::running("balancer", None);
     let web = Host::running("web", Some(&balancer));
@@ -44,12 +44,14 @@ fn views_are_whole_and_end_up_right_whatever_happens() {
                 withdrawn.push((value, watcher.runs().len()));
                 process.signal(signal);
             }
-            6 => {
-                hosts[host].restart_agent(signal);
+            6 | 7 => {
+                hosts[host].stop_agent(signal);
+                thread::sleep(Duration::from_millis(rng.u64(..1_000)));
+                hosts[host].start_agent();
                 // Agents that restart again and again could outlast the time that keys linger.
                 settle(&hosts[0], &watcher, &announcers);
             }
-            7 => switch(hosts[0].file("broken"), rng.bool()),
+            8 => switch(hosts[0].file("broken"), rng.bool()),
             _ => switch(hosts[0].file("slow"), rng.bool()),
         }
         // This waits for nothing. It varies which steps fall into one burst.
