@@ -262,7 +262,8 @@ impl Liar {
         let version = if self.rng.bool() { max_version.max(next) } else { next };
         let value = Value::from_bytes([0xa4, b'l', b'i', b'e', b's']);
         let content = if self.rng.u8(0..4) > 0 { Content::Value(value) } else { Content::Deleted };
-        let key = Key::from(self.rng.choice(["a", "b", "c", "forged"]).unwrap_or("a"));
+        let keys = ["a", "b", "c", "forged", "grapevine/shared/0", "grapevine/message/0"];
+        let key = Key::from(self.rng.choice(keys).unwrap_or("a"));
         let mut entries = Vec::new();
         put_entry(
             &mut entries,

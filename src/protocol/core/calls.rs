@@ -194,7 +194,10 @@ impl Core {
     }
 
     /// [`Core::set`] for all keys, reserved ones included.
-    pub(crate) fn set_any(
+    ///
+    /// # Errors
+    /// The same as [`Core::set`], except for reserved keys.
+    pub fn set_any(
         &mut self,
         now: Instant,
         key: &str,

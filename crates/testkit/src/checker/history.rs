@@ -70,7 +70,8 @@ impl History {
                 format!("its own map went back from {before:?} to {now:?}")
             })?;
             let by_datagram = matches!(view.cause, Cause::Datagram(_));
-            ensure(before == now || !by_datagram, Rule::OwnMapIsOwn, || {
+            let is_allowed = before == now || !by_datagram || is_work_of_a_layer(view, before);
+            ensure(is_allowed, Rule::OwnMapIsOwn, || {
                 format!("a datagram changed its own map from {before:?} to {now:?}")
             })?;
         }
@@ -80,6 +81,14 @@ impl History {
             {
                 let deadline = ttl.map(|ttl| view.local + ttl);
                 let entry = Entry::new(*version, Content::Value(value.clone()), deadline);
+                run.write(view, before.max_version, key, &entry)?;
+            }
+            // A step may delete a key and set it again, which leaves no tombstone in the map.
+            if let Event::Delete { peer, key, version, .. } = event
+                && *peer == view.me
+                && *version > before.max_version
+            {
+                let entry = Entry::new(*version, Content::Deleted, None);
                 run.write(view, before.max_version, key, &entry)?;
             }
         }
@@ -191,6 +200,16 @@ impl Run {
         version <= self.progress.gc_version
             && self.writes.get(&version).is_some_and(|write| !is_value(&write.content))
     }
+}
+
+/// Whether a step has written only records of shared keys and markers of topics. A node decides on
+/// those itself, at the end of any step.
+fn is_work_of_a_layer(view: &View, before: Progress) -> bool {
+    let entries = view.own.entries.iter().flatten();
+    let mut written = entries.filter(|(_, entry)| entry.version > before.max_version).peekable();
+    let is_of_a_layer =
+        |key: &str| key.starts_with("grapevine/shared/") || key.starts_with("grapevine/message/");
+    written.peek().is_some() && written.all(|(key, _)| is_of_a_layer(key))
 }
 
 fn is_value(content: &Content) -> bool {

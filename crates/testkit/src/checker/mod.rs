@@ -118,6 +118,36 @@ pub enum Rule {
     WritersKeepToTheBudget,
     /// An idle cluster sends little besides heartbeats, and has no work left.
     IdleClustersAreQuiet,
+    /// All members that take part list the same shared keys soon after the last fault.
+    SharedKeysAgree,
+    /// A shared key shows only values that were written. It never goes back to an older write, and
+    /// disappears only through a later deletion or a TTL.
+    SharedKeysNeverGoBack,
+    /// A write of a shared key takes effect at once, and beats what its writer had seen.
+    LaterWritesWin,
+    /// A shared key expires on time. Once deleted or expired, it returns only after an outage that
+    /// was longer than the grace period.
+    DeletedKeysStayGone,
+    /// A write counts as replicated once another member has it, and no earlier.
+    ReplicatedWritesSurvive,
+    /// When a member has left on a healthy network, another one has all the writes that it had seen.
+    LeavingLosesNoWrite,
+    /// A node that becomes ready has the shared keys of its cluster.
+    NewcomersHaveSharedKeys,
+    /// At rest, three members keep a copy of each shared key, and nobody keeps an outdated one.
+    SharedKeysHaveThreeCopies,
+    /// A table that is kept from a watch of the shared keys equals `list`.
+    SharedWatchMatchesList,
+    /// Only messages that were accepted arrive, at most once, and in the order of their publisher.
+    MessagesArriveInOrder,
+    /// No message arrives that was published before the subscription began.
+    OldMessagesAreNotReplayed,
+    /// The received and the missed messages add up to the published ones.
+    MissedMessagesAreCounted,
+    /// Messages are missed only after a long outage, or because their publisher has stopped.
+    MessagesAreRarelyMissed,
+    /// Malformed records and messages in the map of a member are counted.
+    JunkIsCounted,
 }
 
 impl Rule {
@@ -144,6 +174,9 @@ pub trait Checks {
     /// equal the maps of the owners, with TTLs as exact as clocks and delays permit.
     fn disagreement(&self) -> Option<String>;
 
+    /// Returns how far off a TTL of this length may be, given the delays and clocks so far.
+    fn ttl_tolerance(&self, ttl: Duration) -> Duration;
+
     /// [Ends all faults](Engine::calm) and runs until all nodes agree on the live members and their
     /// maps. Returns the time that this took.
     ///
@@ -167,6 +200,10 @@ impl Checks for Engine {
 
     fn disagreement(&self) -> Option<String> {
         agreement::first_disagreement(self)
+    }
+
+    fn ttl_tolerance(&self, ttl: Duration) -> Duration {
+        Checker::of(self).map_or(Duration::ZERO, |checker| checker.tolerance(ttl))
     }
 
     fn settle(&mut self, within: Duration) -> Result<Duration, Violation> {

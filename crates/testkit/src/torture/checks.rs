@@ -45,14 +45,18 @@ impl Run<'_> {
             self.check_event(id, *time, event);
         }
         self.check_readiness(id);
+        self.read_shared_changes(id);
+        self.read_messages(id);
         let have_members_changed = events.iter().any(|(_, event)| event.key().is_none());
         if have_members_changed || looks % COMPARE_EVERY == 0 {
             self.check_tables(id);
+            self.check_shared_table(id);
             self.check_names(id);
             self.check_spread_owners(id);
         }
         if looks % SLOW_EVERY == 0 {
             self.check_slow_tables(id);
+            self.check_slow_shared_table(id);
         }
         let is_about_group = |event: &Event| event.key().is_some_and(|key| GROUP.contains(&key));
         if have_members_changed || events.iter().any(|(_, event)| is_about_group(event)) {
@@ -304,7 +308,9 @@ impl Run<'_> {
         if self.must_have_found_the_cluster(id) {
             let problem = self.missing_fact(id, &self.processes[id].expected);
             self.check(Rule::ReadyMeansWhole, id, problem);
+            self.check_shared_keys_of_newcomer(id);
         }
+        self.begin_subscriptions(id);
         let has_joined_someone = self.running().into_iter().any(|other| {
             let other = &self.processes[other];
             other.ready.is_some() && self.processes[id].lists_as_alive(other)

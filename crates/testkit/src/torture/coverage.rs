@@ -41,6 +41,18 @@ pub(super) enum Operation {
     Forget,
     CheckKeyring,
     SetKeyring,
+    SetShared,
+    SetSharedWithTtl,
+    SetSharedBeyondLimit,
+    DeleteShared,
+    WaitReplicated,
+    ListShared,
+    WatchShared,
+    Publish,
+    PublishTooFast,
+    SubscribeToTopic,
+    MissMessages,
+    WriteJunk,
 }
 
 /// One thing that is counted.

@@ -15,8 +15,11 @@ const POLL: Duration = Duration::from_millis(200);
 
 impl Run<'_> {
     pub(super) fn finale(&mut self) -> Result<(), Violation> {
-        self.agenda
-            .retain(|(_, action)| matches!(action, Action::Work { .. } | Action::SteadyWrite(_)));
+        use Action::{Share, SharingTick, SteadyWrite, Work};
+        self.agenda.retain(|(_, action)| {
+            matches!(action, Work { .. } | SteadyWrite(_) | Share { .. } | SharingTick)
+        });
+        self.unobserved_since = Some(self.now());
         self.engine().calm();
         self.apply_network_faults();
         for member in 0..self.members.len() {
@@ -39,6 +42,7 @@ impl Run<'_> {
         self.check_subscribers();
         self.check_idle_cluster()?;
         self.check_views();
+        self.check_sharing_at_rest();
         self.check_detection()
     }
 
@@ -66,6 +70,9 @@ impl Run<'_> {
         self.check(Rule::JoinsEnd, id, not_joined.map(|error| error.to_string()));
         let disagreement = self.engine().disagreement();
         self.check(Rule::Agreement, id, disagreement);
+        if agrees {
+            self.shared_keys_must_agree()?;
+        }
         Ok(agrees)
     }
 
@@ -73,6 +80,7 @@ impl Run<'_> {
     /// promises to find the way by itself, it gets no help.
     fn help_where_nothing_else_can(&mut self) {
         let now = self.now();
+        self.unobserved_since = Some(now);
         let can_be_ready = |id: &usize| {
             let process = &self.processes[*id];
             process.ready.is_some() || self.has_seed(process, process.peer, now)
@@ -158,6 +166,8 @@ impl Run<'_> {
             self.look(id);
             self.check_tables(id);
             self.check_slow_tables(id);
+            self.check_shared_table(id);
+            self.check_slow_shared_table(id);
             for other in self.running() {
                 self.check_zone(id, other);
             }

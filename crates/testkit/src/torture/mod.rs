@@ -11,9 +11,12 @@ mod finale;
 mod operator;
 mod plan;
 mod run;
+mod shared_keys;
+mod sharing;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod workload;
 mod write_loop;
 mod zones;
@@ -28,6 +31,7 @@ pub use deployment::{Batching, Deployment, Seeding};
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 use run::Run;
+pub use sharing::Sharing;
 pub use zones::Zoning;
 
 /// A run of a [`Plan`].
@@ -45,6 +49,8 @@ pub struct Torture {
     /// Whether the applications write again after the faults. Default: in half of the runs. In the
     /// others, nothing helps the nodes to get over what they have measured during the faults.
     pub writes_afterwards: bool,
+    /// How the applications use shared keys and topics. Default: they do in two runs out of five.
+    pub sharing: Option<Sharing>,
     /// The number of intervals within which all nodes must agree after the last fault. Default
     /// 150.
     pub settle_within: u32,
@@ -79,6 +85,7 @@ impl Torture {
         let mut rng = Draws::new(plan.seed, [u64::MAX, 3]).rng(Purpose::Plan);
         Torture {
             deployment: Deployment::random(&plan),
+            sharing: Sharing::random(plan.seed),
             plan,
             steady_writes: rng.u8(..5) == 0,
             writes_per_second: pick(&mut rng, [0.05, 0.5, 0.5, 2.0]),

@@ -307,6 +307,7 @@ impl Run<'_> {
         self.note(format_args!("starts process {id}: {name} at {peer}, {role:?}, {seeds:?}"));
         let blob_bytes =
             [0, 3_000, 0, 40_000, 0][(self.torture.plan.seed as usize / 7 + member) % 5];
+        let grace = config.grace;
         let mut builder = Builder::from(config)
             .bind(peer.socket_addr())
             .seeds(&seeds)
@@ -363,6 +364,7 @@ impl Run<'_> {
         }
         self.engine().drift(peer, drift);
         self.generations.insert((peer, node.generation()), id);
+        let shares_from = self.draw_participation(member).filter(|_| !is_foreign);
         self.processes.push(Process {
             member,
             role,
@@ -375,11 +377,17 @@ impl Run<'_> {
             ready: None,
             ended: None,
             left_cleanly: false,
+            left_in_sync: false,
             is_paused: false,
+            grace,
             last_conflict: None,
             expected,
             tables,
+            shares_from,
+            shared: None,
+            topics: Vec::new(),
         });
+        self.take_part_if_due(id);
         self.look(id);
         Some(id)
     }
@@ -405,13 +413,16 @@ impl Run<'_> {
     pub(super) fn stop(&mut self, id: usize, exit: Exit) {
         self.note(format_args!("stops process {id}: {exit:?}"));
         self.look(id);
+        self.share_last_words(id);
         let node = self.processes[id].node.clone();
         if exit == Exit::Leave && !self.processes[id].is_paused {
             self.count(Operation::Leave);
             let must_succeed = self.can_leave_cleanly(id);
+            let is_in_sync = self.outages.are_absent(self.now() - self.intervals(5));
             let result = node.leave(LEAVE_TIMEOUT);
             if must_succeed {
                 self.processes[id].left_cleanly = result.is_ok();
+                self.processes[id].left_in_sync = result.is_ok() && is_in_sync;
                 self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
             }
         } else {
@@ -422,6 +433,7 @@ impl Run<'_> {
         self.engine().take_events(self.processes[id].peer);
         self.processes[id].ended = Some(self.now());
         self.processes[id].tables = None;
+        self.check_handover(id);
         self.publish_hostnames();
     }
 

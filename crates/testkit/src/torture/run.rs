@@ -5,15 +5,18 @@ use std::ops::DerefMut;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation};
+use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation, with_core};
 use grapevine::sim::Sim;
-use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
+use grapevine::{Entry, Key, MemberState, Name, Node, PeerAddr, Subscription, Value};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
 use crate::torture::plan::{Fault, FaultKind};
+use crate::torture::shared_keys::{SharedUser, Write};
+use crate::torture::sharing::Outages;
 use crate::torture::tables::{EventTable, Incidents, WatchTable};
+use crate::torture::topics::{Publication, TopicUser};
 use crate::torture::{Outcome, Torture, write_loop};
 
 pub(super) struct Run<'a> {
@@ -41,6 +44,13 @@ pub(super) struct Run<'a> {
     pub(super) stalled: Vec<Subscription>,
     /// The write loops that are running, by their index in the plan.
     pub(super) write_loops: BTreeMap<usize, write_loop::Start>,
+    /// Every attempt to write a shared key.
+    pub(super) writes: Vec<Write>,
+    /// Every attempt to publish a message.
+    pub(super) publications: Vec<Publication>,
+    pub(super) outages: Outages,
+    /// The start of the current action. Time may pass in it without any application looking.
+    pub(super) unobserved_since: Option<Instant>,
     pub(super) coverage: Coverage,
     pub(super) violations: Vec<Violation>,
     pub(super) settled: Duration,
@@ -76,12 +86,19 @@ pub(super) struct Process {
     pub(super) ended: Option<Instant>,
     /// Whether it left on a healthy network.
     pub(super) left_cleanly: bool,
+    /// Whether all members had also been keeping up with each other when it left.
+    pub(super) left_in_sync: bool,
     pub(super) is_paused: bool,
+    pub(super) grace: Duration,
     /// The last time that it reported a name conflict.
     pub(super) last_conflict: Option<Instant>,
     /// What the whole cluster knew when this process started.
     pub(super) expected: Vec<Fact>,
     pub(super) tables: Option<Tables>,
+    /// When the application begins to use shared keys and topics. `None` for never.
+    pub(super) shares_from: Option<Instant>,
+    pub(super) shared: Option<SharedUser>,
+    pub(super) topics: Vec<TopicUser>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +146,12 @@ pub(super) enum Action {
         count: u64,
     },
     SteadyWrite(usize),
+    /// An application makes its operation on shared keys or topics with this number.
+    Share {
+        member: usize,
+        count: u64,
+    },
+    SharingTick,
     /// The operator looks at the readiness of all members.
     Monitor,
     /// One member pings another.
@@ -152,6 +175,21 @@ impl Process {
 
     pub(super) fn lists_as_alive(&self, other: &Process) -> bool {
         self.state_of(other) == Some(MemberState::Alive)
+    }
+
+    /// Whether its map has room for another key.
+    pub(super) fn has_room(&self) -> bool {
+        with_core(&self.node, |core, now| {
+            core.members().own().map().readable("", now).count() < core.config().limits.keys
+        })
+    }
+
+    /// The entries of its own map under a reserved prefix, with the prefix removed.
+    pub(super) fn reserved_entries(&self, prefix: &str) -> Vec<(Key, Value)> {
+        with_core(&self.node, |core, now| {
+            let entries = core.members().own().map().readable(prefix, now);
+            entries.map(|(key, _, value)| (key[prefix.len()..].into(), value.clone())).collect()
+        })
     }
 }
 
@@ -186,6 +224,10 @@ impl<'a> Run<'a> {
             last_founding: None,
             stalled: Vec::new(),
             write_loops: BTreeMap::new(),
+            writes: Vec::new(),
+            publications: Vec::new(),
+            outages: Outages::default(),
+            unobserved_since: None,
             coverage: Coverage::default(),
             violations: Vec::new(),
             settled: Duration::ZERO,
@@ -203,6 +245,7 @@ impl<'a> Run<'a> {
             let delay = deployment.start_spread.mul_f64(self.rng(Action::Start(member)).f64());
             self.schedule(delay, Action::Start(member));
             self.schedule(delay, Action::Work { member, count: 0 });
+            self.schedule(delay, Action::Share { member, count: 0 });
             if self.torture.steady_writes {
                 self.schedule(delay, Action::SteadyWrite(member));
             }
@@ -215,6 +258,9 @@ impl<'a> Run<'a> {
         }
         self.schedule(Duration::ZERO, Action::Monitor);
         self.schedule(Duration::ZERO, Action::Ping);
+        if self.torture.sharing.is_some() {
+            self.schedule(Duration::ZERO, Action::SharingTick);
+        }
         self.work_for(plan.duration)
     }
 
@@ -241,6 +287,7 @@ impl<'a> Run<'a> {
         while let Some(&(due, action)) = self.agenda.first().filter(|(due, _)| *due <= end) {
             self.agenda.pop_first();
             self.idle_until(due)?;
+            self.unobserved_since = Some(self.now());
             self.act(action);
         }
         self.idle_until(end)
@@ -256,6 +303,7 @@ impl<'a> Run<'a> {
                     self.look(id);
                 }
             }
+            self.unobserved_since = None;
             if !self.engine().step(end)? {
                 return Ok(());
             }
@@ -272,6 +320,8 @@ impl<'a> Run<'a> {
             Action::JoinByHand(member) => self.join_by_hand(member, &mut rng),
             Action::Work { member, count } => self.work(member, count, &mut rng),
             Action::SteadyWrite(member) => self.steady_write(member),
+            Action::Share { member, count } => self.share(member, count, &mut rng),
+            Action::SharingTick => self.sharing_tick(),
             Action::Monitor => self.monitor(),
             Action::Ping => {
                 self.schedule(self.intervals(7), Action::Ping);
@@ -286,7 +336,7 @@ impl<'a> Run<'a> {
 
     /// Returns the random choices for an action. They don't depend on other actions, so that a run
     /// stays much the same when a fault is removed.
-    fn rng(&self, action: Action) -> Rng {
+    pub(super) fn rng(&self, action: Action) -> Rng {
         let start_of = |index: usize| self.torture.plan.faults[index].from.as_micros() as u64;
         let which = match action {
             Action::BeginFault(index) => [0, start_of(index)],
@@ -294,6 +344,7 @@ impl<'a> Run<'a> {
             Action::Continue { fault, step } => [2, start_of(fault) + step as u64],
             Action::Start(member) => [3, member as u64],
             Action::Work { member, count } => [4, ((member as u64) << 32) + count],
+            Action::Share { member, count } => [6, ((member as u64) << 32) + count],
             _ => [5, self.now().as_micros()],
         };
         Draws::new(self.torture.plan.seed, which).rng(Purpose::Program)
@@ -358,7 +409,15 @@ impl<'a> Run<'a> {
 
     /// Counts a check at a process, and keeps the first problem of each rule.
     pub(super) fn check(&mut self, rule: Rule, id: usize, problem: Option<String>) {
-        let holds_among_liars = matches!(rule, Rule::Agreement | Rule::EventsMatchTheState);
+        let holds_among_liars = matches!(
+            rule,
+            Rule::Agreement
+                | Rule::EventsMatchTheState
+                | Rule::SharedKeysAgree
+                | Rule::SharedKeysNeverGoBack
+                | Rule::SharedWatchMatchesList
+                | Rule::LaterWritesWin
+        );
         if self.torture.plan.has(FaultKind::Lies) && !holds_among_liars {
             return;
         }

@@ -16,13 +16,9 @@ pub(super) const GROUP: [&str; 3] = ["group/a", "group/m", "group/z"];
 impl Run<'_> {
     /// Makes one random operation, and schedules the next.
     pub(super) fn work(&mut self, member: usize, count: u64, rng: &mut Rng) {
-        let mean = 1.0 / self.torture.writes_per_second.max(1e-6);
-        let pause = Duration::from_secs_f64(-mean * libm::log(1.0 - rng.f64()));
+        let pause = random_pause(self.torture.writes_per_second, rng);
         self.schedule(pause, Action::Work { member, count: count + 1 });
-        // A clone runs the same program.
-        let mut awake = self.running();
-        awake.retain(|id| self.processes[*id].member == member && !self.processes[*id].is_paused);
-        let Some(id) = rng.choice(awake) else { return };
+        let Some(id) = self.any_awake(member, rng) else { return };
         if rng.u8(..40) == 0 {
             // An impatient operator asks whether a step is safe without thinking about it.
             return self.check_key_step(id, self.members[member].key_step + rng.u8(1..=2));
@@ -30,6 +26,13 @@ impl Run<'_> {
         let key_bytes = self.torture.deployment.config.limits.key_bytes;
         let operation = operate(&self.processes[id].node, key_bytes, rng);
         self.count(operation);
+    }
+
+    /// The process of a member or one of its clones, which run the same program.
+    pub(super) fn any_awake(&self, member: usize, rng: &mut Rng) -> Option<usize> {
+        let mut awake = self.running();
+        awake.retain(|id| self.processes[*id].member == member && !self.processes[*id].is_paused);
+        rng.choice(awake)
     }
 
     pub(super) fn steady_write(&mut self, member: usize) {
@@ -40,6 +43,12 @@ impl Run<'_> {
         let _ = node.set("time", &self.now().as_micros());
         let _ = node.set_with("lease", &lease, SetOptions::new().ttl(Duration::from_secs(3)));
     }
+}
+
+/// Draws the time until the next of some operations that occur independently at this rate.
+pub(super) fn random_pause(per_second: f64, rng: &mut Rng) -> Duration {
+    let mean = 1.0 / per_second.max(1e-6);
+    Duration::from_secs_f64(-mean * libm::log(1.0 - rng.f64()))
 }
 
 /// Mostly writes small values under a few keys. Errors are ignored, because the map may be full

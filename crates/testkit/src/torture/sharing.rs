@@ -1,0 +1,234 @@
+//! What the applications do with shared keys and topics, and which of them take part.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use fastrand::Rng;
+use grapevine::internals::{Draws, Instant, Purpose, START_MS};
+use grapevine::{Refusal, Value};
+
+use crate::checker::Rule;
+use crate::torture::coverage::Operation;
+use crate::torture::plan::{Fault, log_uniform, pick};
+use crate::torture::run::{Action, Run};
+use crate::torture::shared_keys::{Content, RECORD_PREFIX};
+use crate::torture::topics::TOPICS;
+use crate::torture::workload::random_pause;
+
+/// The time between two checks of whether every member is within reach.
+const TICK: Duration = Duration::from_secs(2);
+/// The reserved keys under which a process keeps its messages.
+const MESSAGE_PREFIX: &str = "grapevine/message/";
+
+/// How the applications of a run use shared keys and topics.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Sharing {
+    /// How many operations each application makes per second.
+    pub operations_per_second: f64,
+    /// The number of different shared keys. With the limits of a run, 16 can have a value at once.
+    pub keys: usize,
+    /// Whether all processes take part from their start. Otherwise some begin late, and some never.
+    pub all_take_part: bool,
+}
+
+/// The periods in which some running process was out of reach, overloaded, or had no room for
+/// copies of shared keys.
+#[derive(Default)]
+pub(super) struct Outages {
+    /// Each one lasts from the last check before it to the first check after it.
+    past: Vec<Range<Instant>>,
+    last_whole: Instant,
+    is_whole: bool,
+}
+
+impl Sharing {
+    /// Draws a setup for two runs out of five.
+    pub(super) fn random(seed: u64) -> Option<Sharing> {
+        let mut rng = Draws::new(seed, [u64::MAX, 4]).rng(Purpose::Plan);
+        (rng.u8(..5) < 2).then(|| Sharing {
+            operations_per_second: pick(&mut rng, [0.05, 0.2, 0.2, 0.5]),
+            keys: pick(&mut rng, [2, 6, 6, 28]),
+            all_take_part: rng.bool(),
+        })
+    }
+}
+
+impl Outages {
+    /// The length of the longest outage, counting only the time from `since` to `now`.
+    pub(super) fn longest(&self, since: Instant, now: Instant) -> Duration {
+        let current = self.last_whole..now;
+        let outages = self.past.iter().chain([&current]);
+        outages.map(|outage| outage.end - outage.start.max(since)).max().unwrap_or_default()
+    }
+
+    /// Whether no check has found an outage since then.
+    pub(super) fn are_absent(&self, since: Instant) -> bool {
+        self.is_whole && self.past.last().is_none_or(|outage| outage.end <= since)
+    }
+
+    fn record(&mut self, now: Instant, is_whole: bool) {
+        if is_whole {
+            if !self.is_whole {
+                self.past.push(self.last_whole..now);
+            }
+            self.last_whole = now;
+        }
+        self.is_whole = is_whole;
+    }
+}
+
+impl Run<'_> {
+    /// Draws the time from which a new process uses shared keys and topics. `None` for never.
+    pub(super) fn draw_participation(&self, member: usize) -> Option<Instant> {
+        let sharing = self.torture.sharing?;
+        let which = [u64::MAX - member as u64, self.processes.len() as u64];
+        let mut rng = Draws::new(self.torture.plan.seed, which).rng(Purpose::Program);
+        match rng.u8(..4) {
+            0 if !sharing.all_take_part => None,
+            1 if !sharing.all_take_part => {
+                Some(self.now() + log_uniform(&mut rng, TICK, Duration::from_secs(100)))
+            }
+            _ => Some(self.now()),
+        }
+    }
+
+    pub(super) fn take_part_if_due(&mut self, id: usize) {
+        let process = &self.processes[id];
+        if !process.is_paused && process.shares_from.is_some_and(|from| from <= self.now()) {
+            self.open_shared_keys(id);
+            self.subscribe_to_topics(id);
+        }
+    }
+
+    /// Does the periodic work of all applications, and notes whether they are within reach.
+    pub(super) fn sharing_tick(&mut self) {
+        self.schedule(TICK, Action::SharingTick);
+        self.note_outages();
+        for id in self.running() {
+            self.take_part_if_due(id);
+            self.read_shared_changes(id);
+            self.poll_shared_writes(id);
+        }
+    }
+
+    pub(super) fn note_outages(&mut self) {
+        let is_slow_link = |fault: &Fault| match fault {
+            Fault::Network(faults) | Fault::AtNode(_, faults) | Fault::OnLink(_, _, faults) => {
+                faults.bytes_per_second.is_some()
+            }
+            _ => false,
+        };
+        let running = self.running();
+        let processes = || running.iter().map(|id| &self.processes[*id]);
+        let is_whole = !self.active_faults().any(|it| it.blocks_members() || is_slow_link(it))
+            && processes().all(|one| one.ready.is_some() && !one.node.stats().overloaded)
+            && processes().all(|one| one.shared.is_none() || one.has_room())
+            && processes().all(|one| processes().all(|other| one.lists_as_alive(other)));
+        let now = self.now();
+        self.outages.record(now, is_whole);
+    }
+
+    /// Makes one random operation, and schedules the next.
+    pub(super) fn share(&mut self, member: usize, count: u64, rng: &mut Rng) {
+        let Some(sharing) = self.torture.sharing else { return };
+        let pause = random_pause(sharing.operations_per_second, rng);
+        self.schedule(pause, Action::Share { member, count: count + 1 });
+        let Some(id) = self.any_awake(member, rng) else { return };
+        if self.processes[id].shares_from.is_some() {
+            self.share_something(id, rng);
+        } else if rng.u8(..8) == 0 {
+            self.write_junk(id, rng);
+        }
+    }
+
+    /// Lets an application write right before its process ends, which is when most can go wrong.
+    pub(super) fn share_last_words(&mut self, id: usize) {
+        let mut rng = self.rng(Action::SharingTick);
+        for _ in 0..rng.usize(..4) {
+            self.share_something(id, &mut rng);
+        }
+        self.read_shared_changes(id);
+    }
+
+    /// Writes a shared key or publishes a message, if the process takes part and has joined.
+    fn share_something(&mut self, id: usize, rng: &mut Rng) {
+        let Some(sharing) = self.torture.sharing else { return };
+        let process = &self.processes[id];
+        if process.ready.is_none() || process.is_paused {
+            return;
+        }
+        let key = rng.usize(..sharing.keys);
+        let topic = rng.usize(..TOPICS.len());
+        let bytes = if rng.u8(..8) == 0 { rng.usize(1_000..8_000) } else { rng.usize(..200) };
+        match rng.u8(..32) {
+            0..9 => self.write_shared(id, key, Content::Value { bytes, ttl: None }),
+            9..13 => {
+                let ttl = log_uniform(rng, Duration::from_millis(50), Duration::from_secs(50));
+                self.write_shared(id, key, Content::Value { bytes, ttl: Some(ttl) });
+            }
+            13..18 => self.write_shared(id, key, Content::Tombstone),
+            18..31 => self.publish(id, topic, bytes),
+            _ => {
+                // Small messages must not overtake the large one, and some are too many.
+                self.publish(id, topic, 3_000);
+                for _ in 0..rng.usize(..20) {
+                    self.publish(id, topic, 0);
+                }
+            }
+        }
+    }
+
+    /// Lets a process that doesn't take part put a malformed record or message in its map.
+    fn write_junk(&mut self, id: usize, rng: &mut Rng) {
+        let key = if rng.bool() {
+            format!("{RECORD_PREFIX}{}", self.shared_key(rng.usize(..2)))
+        } else {
+            format!("{MESSAGE_PREFIX}{}", rng.usize(..2))
+        };
+        let next_year = (START_MS + 366 * 86_400_000) * 1_000;
+        let junk = match rng.u8(..6) {
+            0 => Value::encode("junk"),
+            1 => Value::encode(&(next_year,)),
+            // A tombstone and a message that would never expire.
+            2 => Value::encode(&(next_year, 1)),
+            3 => Value::encode(&(TOPICS[0], 1, 5, 0, "junk")),
+            // No later write could beat this one.
+            4 => Value::encode(&(u64::MAX, 1, "junk")),
+            _ => Ok(Value::from_bytes([0x93, 0xcf])),
+        };
+        let Ok(junk) = junk else { return };
+        let peer = self.processes[id].peer;
+        let _ = self.engine().act(peer, |core, now, out| core.set_any(now, &key, junk, None, out));
+        self.count(Operation::WriteJunk);
+    }
+
+    /// Checks shared keys and topics once the cluster is at rest.
+    pub(super) fn check_sharing_at_rest(&mut self) {
+        self.check_shared_keys_at_rest();
+        self.check_topics_at_rest();
+        let running = self.running();
+        let has_junk = |id: &usize| {
+            let process = &self.processes[*id];
+            let has_any = |prefix| !process.reserved_entries(prefix).is_empty();
+            process.shares_from.is_none() && (has_any(RECORD_PREFIX) || has_any(MESSAGE_PREFIX))
+        };
+        if !running.iter().any(has_junk) {
+            return;
+        }
+        for id in self.participants() {
+            let refused = self.processes[id].node.stats().refused.get(Refusal::Malformed);
+            let problem = (refused == 0).then(|| "it hasn't counted the junk of a peer".to_owned());
+            self.check(Rule::JunkIsCounted, id, problem);
+        }
+    }
+}
+
+/// A value of at least `bytes` bytes that identifies one write or message.
+pub(super) fn numbered(number: usize, bytes: usize) -> String {
+    format!("{number} {}", "x".repeat(bytes))
+}
+
+/// The number in a value from [`numbered`].
+pub(super) fn number_of(value: &Value) -> Option<usize> {
+    value.as_str()?.split_once(' ')?.0.parse().ok()
+}
