@@ -43,6 +43,9 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 struct Position {
     next_sequence: u64,
+    /// Whether the stream has had a message that wasn't old. Later ones can't be old then, although
+    /// they may seem so after this node's clock has stood still.
+    is_current: bool,
     /// From this time on, no entry that this node has seen can arrive again.
     ends: Instant,
 }
@@ -121,8 +124,9 @@ impl Inbox {
         };
         // A TTL travels as the time that is left, so it tells the age without any wall clock.
         let ttl = if payload.is_some() { RETENTION } else { RETENTION + MARKER_TTL };
+        let is_current = self.streams.get(&(sender, header.stream)).is_some_and(|it| it.is_current);
         let was_old = |earlier: Duration| {
-            self.listening_since.is_none_or(|since| deadline < since + ttl + earlier)
+            !is_current && self.listening_since.is_none_or(|since| deadline < since + ttl + earlier)
         };
         let is_old = was_old(Duration::ZERO);
         let received = Received {
@@ -161,6 +165,7 @@ impl Inbox {
         // A map may be transferred again, and a marker repeats the last message.
         let Some(skipped) = header.sequence.checked_sub(position.next_sequence) else { return };
         position.next_sequence = header.sequence.saturating_add(1);
+        position.is_current |= !is_old;
 
         let Some(subscribers) = self.subscribers.get(&header.topic) else { return };
         let mut missed = if follows_old { 0 } else { skipped };

@@ -138,6 +138,30 @@ fn subscriber_is_told_that_it_missed_the_last_messages() {
     }
 }
 
+/// By the clock of the subscriber, these messages were published before it had joined.
+#[test]
+fn subscriber_whose_clock_stood_still_counts_what_it_missed() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 2, builder);
+        let mut reader = Reader::new(&nodes[1]);
+        let mut publisher = Publisher::new(&nodes[0]);
+        publisher.publish(1);
+        sim.run_for(secs(1));
+        let sleeper = nodes[1].addr();
+        sim.isolate(sleeper);
+        sim.engine().sleep(sleeper);
+        sim.run_for(secs(1));
+        publisher.publish(2);
+        sim.run_for(RETENTION);
+        publisher.publish(3);
+        sim.run_for(secs(20));
+        sim.heal();
+        sim.run_for(TIMEOUT);
+        reader.assert_has(&nodes[0], (0..1).chain(3..6));
+        assert_eq!(reader.missed, 2);
+    });
+}
+
 #[test]
 fn messages_of_other_topics_do_not_count_as_missed() {
     let sim = &Sim::new(1);
