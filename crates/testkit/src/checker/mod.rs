@@ -130,7 +130,7 @@ pub enum Rule {
     DeletedKeysStayGone,
     /// A write counts as replicated once another member has it, and no earlier.
     ReplicatedWritesSurvive,
-    /// When a member has left on a healthy network, another one has all the writes that it had seen.
+    /// When a member has left on a healthy network, others have all the writes that it had seen.
     LeavingLosesNoWrite,
     /// A node that becomes ready has the shared keys of its cluster.
     NewcomersHaveSharedKeys,

@@ -433,7 +433,7 @@ impl Run<'_> {
         self.engine().take_events(self.processes[id].peer);
         self.processes[id].ended = Some(self.now());
         self.processes[id].tables = None;
-        self.check_handover(id);
+        self.close_shared_keys(id);
         self.publish_hostnames();
     }
 

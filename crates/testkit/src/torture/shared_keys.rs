@@ -52,6 +52,8 @@ pub(super) struct SharedUser {
     seen: BTreeMap<Key, Seen>,
     /// Its own writes that haven't been replicated yet.
     pending: Vec<(usize, SharedWrite)>,
+    /// The keys that it had when its process ended.
+    last_values: BTreeMap<Key, Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,7 @@ impl Run<'_> {
             since,
             seen: BTreeMap::new(),
             pending: Vec::new(),
+            last_values: BTreeMap::new(),
         });
         self.count(Operation::WatchShared);
     }
@@ -186,8 +189,13 @@ impl Run<'_> {
         }
     }
 
-    /// Checks that a process that has left cleanly has taken no write with it.
-    pub(super) fn check_handover(&mut self, id: usize) {
+    /// Notes what a process knew when it ended. If it has left cleanly, checks that it has taken no
+    /// write with it.
+    pub(super) fn close_shared_keys(&mut self, id: usize) {
+        let last_values = self.listed_by(id);
+        if let Some(user) = &mut self.processes[id].shared {
+            user.last_values = last_values;
+        }
         let Process { shared: Some(user), left_in_sync: true, .. } = &self.processes[id] else {
             return;
         };
@@ -401,12 +409,12 @@ impl Run<'_> {
     fn has_caught_up(&self, id: usize, write: &Write) -> bool {
         let process = &self.processes[id];
         let Some(user) = &process.shared else { return false };
-        let number = match process.ended {
+        let value = match process.ended {
             Some(ended) if ended < write.at => return false,
-            Some(_) => user.seen.get(&write.key).filter(|it| !it.is_gone).map(|it| it.write),
-            None => user.handle.get(&write.key).and_then(|value| number_of(&value)),
+            Some(_) => user.last_values.get(&write.key).cloned(),
+            None => user.handle.get(&write.key),
         };
-        match number.and_then(|number| self.writes.get(number)) {
+        match value.and_then(|value| self.writes.get(number_of(&value)?)) {
             Some(read) => read.timestamp >= write.timestamp,
             None => self.writes.iter().any(|other| self.has_removed(other, write)),
         }

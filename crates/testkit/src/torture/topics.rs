@@ -189,11 +189,7 @@ impl Run<'_> {
         let most = debts.iter().filter(may_count).count() as u64;
         let problem = (!(fewest..=most).contains(&user.missed)).then(|| {
             let example = required().next_back().map(|(it, _)| self.publications[*it].to_string());
-            let Range { end, .. } = user.began.clone().unwrap_or_default();
-            format!(
-                "it has counted {} messages since {end:?}, not {fewest} to {most}, such as {example:?}",
-                user.missed
-            )
+            format!("it has counted {}, not {fewest} to {most}, such as {example:?}", user.missed)
         });
         self.check(Rule::MissedMessagesAreCounted, id, problem);
     }

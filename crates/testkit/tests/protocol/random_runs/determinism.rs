@@ -66,6 +66,7 @@ fn failing_run_is_shrunk_to_the_faults_that_it_needs() {
     let kinds = [FaultKind::Loss, FaultKind::Cut, FaultKind::Crash, FaultKind::Pause];
     let mut failing = Torture::new(Plan::of_kinds(4, 4, SHORT, kinds));
     failing.steady_writes = true;
+    failing.sharing = None;
     failing.settle_within = 0;
     assert!(!torture(&failing).unwrap().violations.is_empty());
     let all = failing.plan.faults.len();
