@@ -9,6 +9,8 @@ from typing import NamedTuple, Optional
 
 from plan import WORKERS, Call
 
+SHARING_EVENTS = ("done", "following", "subscribed", "unwatched", "changed", "delivered")
+
 
 class Line(NamedTuple):
     time: float
@@ -62,6 +64,8 @@ class Ledger:
         self.accounts = {}
         self.ready = set()
         self.strays = []
+        # Pairs of an id and a line, until sharing.py takes them.
+        self.sharing_lines = []
         self.outages = collections.deque(maxlen=100)
         # When the machine was overloaded, and how much time that has cost a worker.
         self.stalls = collections.deque(maxlen=2000)
@@ -78,6 +82,8 @@ class Ledger:
             when, worker, event, id, data = text.split(" ", 4)
             if event == "ready":
                 self.ready.add(worker)
+            elif event in SHARING_EVENTS:
+                self.sharing_lines.append((id, Line(float(when), worker, event, parse(data))))
             elif id in self.accounts:
                 self.accounts[id].lines.append(Line(float(when), worker, event, parse(data)))
             elif event != "finished":

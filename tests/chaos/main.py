@@ -14,9 +14,10 @@ from pathlib import Path
 
 import raw_clients
 from ledger import Ledger
-from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, WORKERS
-from plan import Call, Plan
+from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, SHARERS, WORKERS
+from plan import Call, Operation, Plan
 from rules import Audit, Report, check_ejection, is_due
+from sharing import Sharing
 from units import GRAPEVINE, Unit, Usage
 
 # The time for a unit to start, to shut down, to be back in service, or to release its resources.
@@ -39,6 +40,7 @@ class Driver:
         self.plan = Plan(options.seed, options.without)
         self.ledger = Ledger(directory / "ledger")
         self.report = Report(options.seed)
+        self.sharing = Sharing(self.ledger, self.report)
         self.units = {}
         # The workers that have been sent a signal, and get no commands until they are back.
         self.away = set()
@@ -59,6 +61,8 @@ class Driver:
                 played += 1
                 if watcher.done():
                     watcher.result()
+            await self.come_to_rest()
+            await self.check_sharing()
             await self.check_resources()
         if is_full_length:
             self.check_coverage()
@@ -114,6 +118,7 @@ class Driver:
             print(f"{time.time():.3f}", round.signal, round.unit, round.trouble, round.agent)
         self.round_start = time.time()
         tasks = [self.make_outlier_calls(round.outlier_calls), self.make_calls(round)]
+        tasks.append(self.share(round))
         if round.signal:
             tasks.append(self.disturb(round))
         if round.agent:
@@ -125,14 +130,19 @@ class Driver:
             check_ejection(accounts, self.report)
         self.report.coverage["mischief"].update({round.signal, round.trouble} - {None, "exit"})
         self.audit()
+        self.sharing.check_views()
 
     async def make_calls(self, round):
-        start = self.round_start
         for call in round.calls:
-            if start + call.at > time.time():
-                await asyncio.sleep(start + call.at - time.time())
+            await sleep_until(self.round_start + call.at)
             if call.caller not in self.away:
                 self.issue(call)
+
+    async def share(self, round):
+        for operation in round.operations:
+            await sleep_until(self.round_start + operation.at)
+            if operation.worker not in self.away:
+                self.attempt(operation)
 
     async def make_outlier_calls(self, calls):
         """One at a time, because otherwise the victim's pending calls would keep others away."""
@@ -154,6 +164,11 @@ class Driver:
         account = self.ledger.open(call, is_probe=is_probe)
         self.units[call.caller].send(call.command())
         return account
+
+    def attempt(self, operation):
+        attempt = self.sharing.open(operation)
+        self.units[operation.worker].send(operation.command())
+        return attempt
 
     async def disturb(self, round):
         await asyncio.sleep(round.signal_at)
@@ -264,11 +279,32 @@ class Driver:
             self.report.fail("ends-once", worker, "a call went on long after its end", [line])
         self.ledger.strays.clear()
 
-    async def check_resources(self):
-        """Lets the deployment come to rest, and compares each unit with its first measurement."""
+    async def come_to_rest(self):
         while self.ledger.accounts:
             await asyncio.sleep(1)
             self.audit()
+
+    async def check_sharing(self):
+        """Waits until the workers agree on the shared keys, and have all of their messages."""
+        end = time.time() + PATIENCE
+        while (violations := await self.sharing_violations()) and time.time() < end:
+            await asyncio.sleep(1)
+        for violation in violations:
+            self.report.fail(*violation)
+        self.sharing.close_epoch()
+
+    async def sharing_violations(self):
+        listings = [self.attempt(Operation(name, "list")) for name in SHARERS]
+
+        def have_ended():
+            self.sharing.read()
+            return all(listing.done for listing in listings)
+
+        await until(have_ended, PATIENCE)
+        return self.sharing.violations_at_rest(listings)
+
+    async def check_resources(self):
+        """Compares each unit with its first measurement."""
         measured = [unit for unit in self.units.values() if unit.baseline]
         await until(lambda: not any(map(has_grown, measured)), PATIENCE, interval=0.5)
         for unit in measured:
@@ -285,6 +321,9 @@ class Driver:
         front_ends = {worker.front_end for worker in WORKERS.values()}
         mischief = set(MISCHIEF) - set(self.options.without)
         expected = {"calls by": front_ends, "runs in": front_ends, "mischief": mischief}
+        if "sharing" not in self.options.without:
+            sharers = {WORKERS[name].front_end for name in SHARERS}
+            expected.update(dict.fromkeys(["writes by", "messages by", "messages to"], sharers))
         for title, kinds in expected.items():
             for kind in kinds - set(self.report.coverage[title]):
                 self.report.fail("coverage", kind, f"it is missing from `{title}`")
@@ -302,6 +341,11 @@ def pairs_with(workers):
 
 def has_grown(unit):
     return any(now > then + more for now, then, more in zip(unit.usage(), unit.baseline, ALLOWANCE))
+
+
+async def sleep_until(moment):
+    if moment > time.time():
+        await asyncio.sleep(moment - time.time())
 
 
 async def until(condition, seconds, interval=TICK):
@@ -346,7 +390,7 @@ def main():
     if driver.report.violations:
         sys.exit(f"seed {options.seed} has failed; the ledger and the logs are in {directory}")
     shutil.rmtree(directory, ignore_errors=True)
-    print("all calls are accounted for")
+    print("all calls, writes and messages are accounted for")
 
 
 main()

@@ -33,6 +33,8 @@ WORKERS = {
     ]
 }
 AGENTS = ["agent-east", "agent-west", "agent-shell"]
+# The workers that use shared keys and topics. The others are members that don't take part.
+SHARERS = [name for name in WORKERS if name not in ("c", "seneca")]
 # The workers that offer each pool. A handler in the caller's own process or agent is preferred, so
 # calls cross the network only because no pool includes everybody.
 POOLS = {name: [name] for name in WORKERS}
@@ -49,14 +51,18 @@ LOADS = "storm burst jam flood".split()
 RAW_CLIENTS = "deaf hog garbage".split()
 OUTLIERS = "fail-on hang-on".split()
 MISCHIEF = BEHAVIORS + BULK + OPTIONS + STYLES + SIGNALS + LOADS + RAW_CLIENTS + OUTLIERS
-# Without "async", the workers that would use asyncio use threads.
-OPTIONAL = [*MISCHIEF, "async"]
+# Without "async", the workers that would use asyncio use threads. Without "sharing", nobody writes
+# shared keys or publishes.
+OPTIONAL = [*MISCHIEF, "async", "sharing"]
 
 ROUND_SECONDS = 2.5
 # A worker carries on for this long after SIGTERM, and then leaves.
 DRAIN_SECONDS = 1
 # After this many rounds, every kind of mischief has had its turn.
 CYCLE = len(SIGNALS) + len(OUTLIERS) + 1
+# Each round writes its own shared keys, because a later write would hide the loss of an earlier
+# one. The keys are used again after this many rounds.
+KEY_ROUNDS = 20
 
 
 def patterns(name):
@@ -91,6 +97,20 @@ class Call:
 
 
 @dataclass
+class Operation:
+    """A `set`, `delete` or `list` of shared keys, or a `publish`. Its id is also its value."""
+
+    worker: str
+    verb: str
+    key: str = "-"
+    at: float = 0
+    id: int = field(default_factory=itertools.count(1).__next__)
+
+    def command(self):
+        return f"{self.verb} {self.id} {self.key}"
+
+
+@dataclass
 class Round:
     calls: list
     # One of SIGNALS, and the unit that it hits.
@@ -104,6 +124,7 @@ class Round:
     outlier_calls: list = field(default_factory=list)
     # These are made one after the other.
     bulk_calls: list = field(default_factory=list)
+    operations: list = field(default_factory=list)
 
 
 class Plan:
@@ -111,6 +132,7 @@ class Plan:
         self.random = random.Random(seed)
         self.without = set(without)
         self.has_keys = self.random.random() < 0.5
+        self.sharing = SharingPlan(seed)
         self.decks = {}
         self.spared = []
         self.units = [name for name in WORKERS if name != "shell"] + AGENTS
@@ -140,6 +162,8 @@ class Plan:
             round.agent = self.draw("agents", [name for name in AGENTS if name != round.unit])
         if trouble in OUTLIERS:
             round.outlier_calls = self.outlier(trouble)
+        if "sharing" not in self.without:
+            round.operations = self.sharing.operations(round)
         round.calls.sort(key=lambda call: call.at)
         return round
 
@@ -300,3 +324,35 @@ class Plan:
         outsiders = POOLS["east" if pool == "west" else "west"]
         caller = self.random.choice([name for name in outsiders if name != "shell"])
         return [Call(caller, "outlier", pool, behavior, 1000, 400, victim=victim) for _ in range(240)]
+
+
+class SharingPlan:
+    """It has its own random numbers, so that `--without sharing` leaves the calls as they are."""
+
+    def __init__(self, seed):
+        self.random = random.Random(f"sharing {seed}")
+        self.prefixes = itertools.cycle(range(KEY_ROUNDS))
+
+    def operations(self, round):
+        prefix = next(self.prefixes)
+        steps = []
+        for name in SHARERS:
+            verb = self.random.choice(["set", "set", "set", "delete"])
+            key = self.random.choice(["hot", *(f"{prefix}/{number}" for number in range(3))])
+            steps.append((self.moment(), name, verb, key))
+            steps += [(self.moment(), name, "publish", "-")] * self.random.randint(1, 4)
+            if round.unit in (name, WORKERS[name].agent):
+                steps += self.around_signal(round, name, f"{prefix}/{name}")
+        # The ids grow with time, so they also tell the order of each worker's messages.
+        return [Operation(name, verb, key, at) for at, name, verb, key in sorted(steps)]
+
+    def around_signal(self, round, name, prefix):
+        """Makes sure that the signal finds writes and messages at every stage."""
+        steps = []
+        for number, offset in enumerate([-0.1, -0.02, -0.005, 0.05]):
+            at = round.signal_at + offset
+            steps += [(at, name, "set", f"{prefix}/{number}"), (at, name, "publish", "-")]
+        return steps
+
+    def moment(self):
+        return self.random.uniform(0, ROUND_SECONDS)

@@ -104,6 +104,30 @@ async function handle({ plan }, left, send) {
   }
 }
 
+/** Watches the shared keys and subscribes. Returns a function that carries out an operation. */
+async function share(node) {
+  const topic = node.topic('chaos')
+  const follow = async (event, stream) => {
+    for await (const item of stream) record(event, '-', item)
+  }
+  record('following', '-')
+  follow('changed', node.shared.watch())
+  follow('delivered', await topic.subscribe())
+  record('subscribed', '-')
+  // Messages don't wait for earlier ones, because the package promises to keep their order.
+  const operations = {
+    set: (id, key) => node.shared.set(key, Number(id), { wait: true }),
+    delete: (_, key) => node.shared.delete(key, { wait: true }),
+    list: async () => ({ entries: await node.shared.list() }),
+    publish: (id) => topic.publish(Number(id)),
+  }
+  return async (command) => {
+    const [verb, id, key] = command.split(' ')
+    const report = operations[verb](id, key).catch((error) => ({ error: describe(error) }))
+    record('done', id, await report)
+  }
+}
+
 async function startNode(settings) {
   const node = await (CHAOS_CONTROL
     ? grapevine.attach({ control: CHAOS_CONTROL })
@@ -129,7 +153,7 @@ async function startNode(settings) {
   for (const pattern of patterns) {
     await node.serve(pattern, (message, { timeout }) => handle(message, timeout, send))
   }
-  return { send, leave: () => node.leave() }
+  return { send, operate: await share(node), leave: () => node.leave() }
 }
 
 async function startSeneca(settings) {
@@ -162,7 +186,7 @@ async function startSeneca(settings) {
 
 async function main() {
   const settings = Object.fromEntries(CHAOS_SETTINGS.split(' ').map((pair) => pair.split('=')))
-  const { send, leave } = await (CHAOS_SENECA ? startSeneca(settings) : startNode(settings))
+  const { send, operate, leave } = await (CHAOS_SENECA ? startSeneca : startNode)(settings)
   process.on('SIGTERM', async () => {
     await sleep(1000)
     await leave().catch(console.error)
@@ -171,7 +195,8 @@ async function main() {
   })
   record('ready', '-')
   for await (const command of createInterface({ input: process.stdin })) {
-    call(command, send).catch(() => {})
+    if (/^(set|delete|list|publish) /.test(command)) operate(command)
+    else call(command, send).catch(() => {})
   }
   process.exit(1)
 }

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import json
 import os
+import queue
 import signal
 import sys
 import threading
@@ -19,6 +20,7 @@ LEDGER = os.open(os.environ["CHAOS_LEDGER"], os.O_WRONLY | os.O_APPEND)
 IS_ASYNC = "CHAOS_ASYNC" in os.environ
 CANCEL_AFTER = 0.05
 calls_under_way = set()
+operations = queue.SimpleQueue()
 
 
 class Unprintable(Exception):
@@ -178,8 +180,66 @@ def run_quietly(command):
         command.run()
 
 
+def follow(event, stream, convert):
+    def read():
+        for item in stream:
+            record(event, "-", convert(item))
+
+    threading.Thread(target=read, daemon=True).start()
+
+
+def change_line(item):
+    change, entry = item
+    return {"change": change, **entry._asdict()}
+
+
+def delivery_line(item):
+    if isinstance(item, grapevine.Missed):
+        return {"event": "missed", "count": item.count or 0}
+    return {"event": "message", **item._asdict()}
+
+
+def operate(loop):
+    """Carries out the operations on shared keys and the topic, one after the other."""
+
+    def perform(target, method, *arguments, **options):
+        if IS_ASYNC:
+            coroutine = getattr(target, f"{method}_async")(*arguments, **options)
+            asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+        else:
+            getattr(target, method)(*arguments, **options)
+
+    while True:
+        verb, id, key = operations.get().split()
+        report = {}
+        try:
+            if verb == "set":
+                perform(node.shared, "set", key, int(id), wait=True)
+            elif verb == "delete":
+                perform(node.shared, "delete", key, wait=True)
+            elif verb == "publish":
+                perform(node.topic("chaos"), "publish", int(id))
+            else:
+                report["entries"] = [entry._asdict() for entry in node.shared.list()]
+        except grapevine.Error as error:
+            report["error"] = describe(error)
+        record("done", id, report)
+
+
+def share(loop):
+    record("following", "-")
+    follow("changed", node.shared.watch(), change_line)
+    follow("delivered", node.topic("chaos").subscribe(), delivery_line)
+    node.wait_joined()
+    record("subscribed", "-")
+    threading.Thread(target=operate, args=[loop], daemon=True).start()
+
+
 def read_commands(loop):
     for line in sys.stdin:
+        if line.split()[0] in ("set", "delete", "list", "publish"):
+            operations.put(line)
+            continue
         command = Command(line)
         if IS_ASYNC:
             asyncio.run_coroutine_threadsafe(command.run_async(), loop)
@@ -194,6 +254,7 @@ async def main():
     loop.add_signal_handler(signal.SIGTERM, terminated.set)
     for pattern in sys.argv[1:]:
         node.serve(pattern, handle_async if IS_ASYNC else handle)
+    await asyncio.to_thread(share, loop)
     record("ready", "-")
     threading.Thread(target=read_commands, args=[loop], daemon=True).start()
 

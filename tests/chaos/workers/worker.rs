@@ -4,10 +4,11 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock, RwLock};
+use std::sync::{Arc, LazyLock, OnceLock, RwLock, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{env, panic, process, thread};
 
+use grapevine::{Node, SharedKeys, Topic};
 use grapevine_embed::settings::Settings;
 use grapevine_service::{ActError, Context, Failure, Service};
 use serde_json::{Value, json};
@@ -19,6 +20,7 @@ static LEDGER: LazyLock<File> =
 static SERVICE: OnceLock<Service> = OnceLock::new();
 /// Each call holds a read lock, so that the process can wait for all of them before it exits.
 static CALLS: RwLock<()> = RwLock::new(());
+const WAIT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let terminated = Arc::new(AtomicBool::new(false));
@@ -33,11 +35,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     for pattern in env::args().skip(1) {
         service.add(pattern.as_str(), handle)?;
     }
+    let operations = share(service.node())?;
     record("ready", "-", json!({}));
 
-    thread::spawn(|| {
+    thread::spawn(move || {
         for command in io::stdin().lines().map_while(Result::ok) {
-            thread::spawn(move || call(&command));
+            if matches!(command.split(' ').next(), Some("set" | "delete" | "list" | "publish")) {
+                operations.send(command).unwrap();
+            } else {
+                thread::spawn(move || call(&command));
+            }
         }
         process::exit(1);
     });
@@ -50,6 +57,51 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let _no_calls = CALLS.write();
     process::exit(0)
+}
+
+/// Watches the shared keys and subscribes. Returns the queue of operations to carry out.
+fn share(node: &Node) -> Result<mpsc::Sender<String>, grapevine::Error> {
+    record("following", "-", json!({}));
+    let shared = SharedKeys::new(node)?;
+    let topic = Topic::new(node, "chaos")?;
+    let changes = shared.watch("");
+    let deliveries = topic.subscribe();
+    node.wait_joined(3 * WAIT)?;
+    record("subscribed", "-", json!({}));
+    thread::spawn(move || {
+        for change in changes.iter() {
+            record("changed", "-", json!(change));
+        }
+    });
+    thread::spawn(move || {
+        for delivery in deliveries.iter() {
+            record("delivered", "-", json!(delivery));
+        }
+    });
+
+    let (sender, commands) = mpsc::channel::<String>();
+    thread::spawn(move || {
+        for command in commands {
+            let words: Vec<&str> = command.split(' ').collect();
+            let [verb, id, key] = words[..] else { panic!("{command}") };
+            let value: u64 = id.parse().unwrap();
+            let outcome = match verb {
+                "set" => shared.set(key, &value).and_then(|write| write.wait_replicated(WAIT)),
+                "delete" => shared.delete(key).and_then(|write| write.wait_replicated(WAIT)),
+                "publish" => topic.publish(&value),
+                _ => Ok(()),
+            };
+            let report = match outcome {
+                Ok(()) if verb == "list" => json!({ "entries": shared.list("") }),
+                Ok(()) => json!({}),
+                Err(error) => {
+                    json!({ "error": { "code": error.code(), "message": error.to_string() } })
+                }
+            };
+            record("done", id, report);
+        }
+    });
+    Ok(sender)
 }
 
 fn call(command: &str) -> Result<(), ActError> {

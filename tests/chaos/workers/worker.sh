@@ -61,10 +61,49 @@ handle() {
   echo "{\"id\":\"$id\",\"by\":\"$CHAOS_WORKER\"}"
 }
 
+operate() { # VERB ID KEY
+  local command report
+  case $1 in
+    set) command=(shared set "$3" "$2") ;;
+    delete) command=(shared delete "$3") ;;
+    list) command=(shared list) ;;
+    publish) command=(publish chaos "$2") ;;
+  esac
+  report=$("$GRAPEVINE" "${command[@]}" --json) || report=${report:-'{"error":{"code":"failed"}}'}
+  record done "$2" "${report//$'\n'/ }"
+}
+
+watch() {
+  local line
+  while true; do
+    while read -r line; do record changed - "$line"; done < <("$GRAPEVINE" shared watch --json)
+    record unwatched -
+    sleep 0.2
+  done
+}
+
+subscribe() {
+  local line
+  # The command doesn't say when its subscription is in effect, but its first line proves it.
+  read -r line
+  record subscribed -
+  record delivered - "$line"
+  while read -r line; do record delivered - "$line"; done
+}
+
 if [ "$1" = handle ]; then
   handle
 else
   export GRAPEVINE_CONTROL=$CHAOS_CONTROL
+  record following -
+  watch &
+  "$GRAPEVINE" subscribe chaos --json | subscribe &
+  exec {operations}> >(while read -r command; do operate $command; done)
   record ready -
-  while read -r command; do call $command & done
+  while read -r command; do
+    case ${command%% *} in
+      set | delete | list | publish) echo "$command" >&"$operations" ;;
+      *) call $command & ;;
+    esac
+  done
 fi
