@@ -23,7 +23,12 @@ pub(crate) const RESERVED_PREFIX: &str = "grapevine/";
 pub(crate) const NAME_KEY: &str = "grapevine/name";
 
 /// The reserved key under which a node publishes the ids of its pre-shared keys.
+#[cfg(feature = "encryption")]
 pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";
+
+/// A member has this reserved key, always with a TTL, while it knows shared keys that are in no live
+/// member's map. Joins wait until it has expired.
+pub(crate) const RESTORING_KEY: &str = "grapevine/restoring";
 
 /// Whether entries and events of this key are reported to a program that selects `prefix`.
 ///

@@ -6,7 +6,10 @@ use std::sync::{Arc, Weak};
 use crate::error::Error;
 use crate::node::Node;
 use crate::sync::Mutex;
-use crate::value::{IntoValue, KEYRING_KEY, NAME_KEY, RESERVED_PREFIX};
+use crate::value::{IntoValue, RESERVED_PREFIX};
+
+/// The node uses the reserved keys with these names, and those below them.
+const USED_BY_THE_NODE: [&str; 5] = ["keyring", "message", "name", "restoring", "shared"];
 
 /// The exclusive right to write one reserved key of a node. [`Node::extension`] returns it.
 ///
@@ -44,6 +47,7 @@ impl Node {
     /// assert!(node.get(node.addr(), "grapevine/cache").is_some());
     /// assert!(node.extension("cache").is_none());
     /// assert!(node.extension("keyring").is_none());
+    /// assert!(node.extension("shared/log_level").is_none());
     /// assert!(node.extension("").is_none());
     ///
     /// drop(cache);
@@ -52,7 +56,8 @@ impl Node {
     /// ```
     pub fn extension(&self, name: &str) -> Option<Extension> {
         let key = format!("{RESERVED_PREFIX}{name}");
-        if name.is_empty() || key == NAME_KEY || key == KEYRING_KEY {
+        let (first_part, _) = name.split_once('/').unwrap_or((name, ""));
+        if name.is_empty() || USED_BY_THE_NODE.contains(&first_part) {
             return None;
         }
         let key = self.inner.claims.claim(key)?;

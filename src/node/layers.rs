@@ -10,7 +10,7 @@ use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
 
 /// How long a write through a layer waits for the node to join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a node that wants to leave asks its layers whether they are ready.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
@@ -23,13 +23,28 @@ impl Node {
         self.write(|core, now, out| core.add_layer(now, out, create))
     }
 
-    /// Waits until the node has joined, and then lets a layer write.
+    /// How much longer a cluster may take to find this node. Zero once one has.
+    ///
+    /// A node without seeds counts as joined from its start, but if it has a fixed port, it may be
+    /// the restarted first node of a cluster that is still running.
+    pub(crate) fn time_to_be_found(&self) -> Duration {
+        if !self.inner.may_have_unknown_cluster {
+            return Duration::ZERO;
+        }
+        self.with_core(|core, now| {
+            let members = core.members();
+            let has_all_maps = members.pending().chain(members.awaiting()).next().is_none();
+            let was_found = !members.alive().is_empty() && has_all_maps;
+            if was_found { Duration::ZERO } else { core.end_of_first_wait() - now }
+        })
+    }
+
+    /// Lets a layer write.
     pub(crate) fn write_through<L: Layer, R>(
         &self,
         unless_overloaded: bool,
         write: impl FnOnce(&mut L, &mut Maps<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        self.wait_joined(JOIN_TIMEOUT)?;
         self.write(|core, now, out| {
             if unless_overloaded {
                 core.check_not_overloaded(now)?;
@@ -60,10 +75,10 @@ impl Node {
     /// waited.
     pub(super) fn hand_over(&self, timeout: Duration) -> Duration {
         let now = || self.with_core(|_, now| now);
-        let is_ready = |node: &Node| node.with_core(|core, now| core.is_ready_to_leave(now));
         let start = now();
+        let is_ready = || self.with_core(|core, now| core.is_ready_to_leave(now, now - start));
         // Not everything that makes a layer ready is an event, so this has to poll.
-        while self.ensure_running().is_ok() && now() - start < timeout && !is_ready(self) {
+        while self.ensure_running().is_ok() && now() - start < timeout && !is_ready() {
             self.wait_until(HANDOVER_POLL.min(timeout), |_| false);
         }
         now() - start

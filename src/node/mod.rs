@@ -11,7 +11,7 @@ mod key_file;
 mod keyring;
 mod health;
 mod joining;
-mod layers;
+pub(crate) mod layers;
 pub(crate) mod metrics;
 mod owners;
 mod ping;
@@ -102,6 +102,8 @@ impl WeakNode {
 struct Inner {
     backend: Arc<Backend>,
     bound: SocketAddr,
+    /// Whether the node started without seeds, at a port where an earlier run may have been.
+    may_have_unknown_cluster: bool,
     events: usize,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_ids: OnceLock<Vec<ThreadId>>,
@@ -130,6 +132,7 @@ impl Node {
             );
         }
         let peer = PeerAddr::from(advertise);
+        let has_fixed_port = config.bind.port() != 0;
         config.bind = bound;
         // The application may change its working directory later.
         config.remember = config.remember.map(|file| std::path::absolute(&file).unwrap_or(file));
@@ -138,7 +141,7 @@ impl Node {
         recalled.hand_to(&mut core);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
         let shared = Shared::new(core, transport, chooser);
-        let node = Node::new(Backend::Threads(shared.clone()), bound);
+        let node = Node::new(Backend::Threads(shared.clone()), bound, has_fixed_port);
         let prepared = prepare(&node);
         node.ensure_running()?;
         shared.start_clock();
@@ -151,11 +154,13 @@ impl Node {
         Ok((node, prepared))
     }
 
-    pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
+    pub(crate) fn new(backend: Backend, bound: SocketAddr, has_fixed_port: bool) -> Node {
         #[cfg(feature = "encryption")]
         backend.act(keyring::publish);
         let inner = Inner {
             bound,
+            may_have_unknown_cluster: has_fixed_port
+                && backend.read(|core, _| core.has_joined(None)),
             events: backend.read(|core, _| core.config().limits.events),
             threads: Mutex::default(),
             thread_ids: OnceLock::new(),
@@ -272,14 +277,17 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::LeaveUnconfirmed`] if too few peers confirmed it; the node has stopped anyway.
+    /// [`Error::NotReplicated`] if no other member has confirmed a shared key that this node wrote,
+    /// and [`Error::LeaveUnconfirmed`] if too few peers confirmed the leave. The node has stopped
+    /// anyway.
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had stopped before.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
         self.ensure_running()?;
         let remaining = timeout.saturating_sub(self.hand_over(timeout / 2));
-        self.write(|core, now, out| {
+        let handed_over = self.write(|core, now, out| {
+            let handed_over = core.check_handover();
             core.leave(now, out);
-            Ok(())
+            Ok(handed_over)
         })?;
         let is_confirmed =
             self.wait_until(remaining, |node| node.with_core(|core, _| core.is_leave_confirmed()));
@@ -289,7 +297,7 @@ impl Node {
             self.ensure_running().and(Err(Error::LeaveUnconfirmed(timeout)))
         };
         self.stop();
-        ended
+        handed_over.and(ended)
     }
 
     /// Stops the node without leaving the cluster. Its peers report it as failed.

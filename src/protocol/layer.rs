@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::time::Duration;
 
 use log::Level;
 
@@ -28,8 +29,14 @@ pub(crate) trait Layer: Any + Debug + Send {
     /// The time at which [`Layer::update`] has something to do, even without news.
     fn next_deadline(&self) -> Option<Instant>;
 
-    /// Whether the node can leave now without losing anything that it has written.
-    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool;
+    /// Whether the node can leave now without losing anything, or further waiting is pointless. It
+    /// has already `waited` for so long.
+    fn is_ready_to_leave(&self, now: Instant, members: &Members, waited: Duration) -> bool;
+
+    /// Returns an error if something that the application has written hasn't reached anyone else.
+    fn check_handover(&self, _members: &Members) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Ends the layer's subscriptions, because the node has stopped.
     fn stop(&mut self);
@@ -170,8 +177,17 @@ impl Layers {
         }
     }
 
-    pub(super) fn are_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
-        self.list.iter().all(|layer| layer.is_ready_to_leave(now, members))
+    pub(super) fn are_ready_to_leave(
+        &self,
+        now: Instant,
+        members: &Members,
+        waited: Duration,
+    ) -> bool {
+        self.list.iter().all(|layer| layer.is_ready_to_leave(now, members, waited))
+    }
+
+    pub(super) fn check_handover(&self, members: &Members) -> Result<(), Error> {
+        self.list.iter().try_for_each(|layer| layer.check_handover(members))
     }
 
     pub(super) fn stop(&mut self) {

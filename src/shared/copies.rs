@@ -15,7 +15,7 @@ use crate::protocol::Limiter;
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Members;
 use crate::shared::record::{PARTICIPANT_KEY, Record, Timestamp, map_key};
-use crate::value::Key;
+use crate::value::{Key, RESTORING_KEY, Value};
 
 /// The number of live members that should hold each record.
 const HOLDERS: usize = 3;
@@ -44,7 +44,9 @@ struct Holders {
     short_since: Option<Instant>,
     /// The key's place in the agenda.
     review_at: Option<Instant>,
-    /// The latest write that a live peer has held.
+    /// Whether a live peer has ever held the latest record.
+    had_holder: bool,
+    /// The latest write that a peer has held while it was alive.
     replicated: Timestamp,
 }
 
@@ -54,6 +56,7 @@ impl Copies {
     pub(super) fn reset(&mut self, key: &Key, short_since: Option<Instant>) {
         let holders = self.by_key.entry(key.clone()).or_default();
         holders.members.clear();
+        holders.had_holder = false;
         holders.short_since = short_since;
     }
 
@@ -62,6 +65,13 @@ impl Copies {
             && !holders.members.contains(&member)
         {
             holders.members.push(member);
+        }
+    }
+
+    /// Notes that a live peer holds this write, although this node already has a later one.
+    pub(super) fn add_outdated(&mut self, key: &str, timestamp: Timestamp) {
+        if let Some(holders) = self.by_key.get_mut(key) {
+            holders.replicated = holders.replicated.max(timestamp);
         }
     }
 
@@ -117,6 +127,7 @@ impl Copies {
         let mut live_peers = holders.members.clone();
         live_peers.retain(|member| *member != me && members.is_listed_alive(*member));
         if !live_peers.is_empty() {
+            holders.had_holder = true;
             holders.replicated = holders.replicated.max(record.timestamp);
         }
         if !maps.has_joined() {
@@ -132,12 +143,16 @@ impl Copies {
         }
         let is_fading = record.is_fading(maps.now(), maps.config().grace);
         let needs_copies = live_peers.len() < HOLDERS && !is_fading;
+        let is_orphan = holders.had_holder && live_peers.is_empty();
         let mut turn = None;
         if needs_copies && members.is_listed_alive(me) {
             let short_since = *holders.short_since.get_or_insert(maps.now());
             turn = self.delay(maps, key, &live_peers).map(|delay| short_since + delay);
         } else {
             holders.short_since = None;
+        }
+        if is_orphan && let Some(turn) = turn {
+            hold_up_joins(maps, turn);
         }
         if turn.is_some_and(|turn| turn <= maps.now()) {
             self.copy(maps, key, record);
@@ -151,12 +166,17 @@ impl Copies {
     /// Writes a copy of a record to the map of this node.
     pub(super) fn copy(&mut self, maps: &mut Maps<'_>, key: &Key, record: &Record) {
         let map_key = map_key(key);
-        let Err(error) = maps.set(&map_key, record.encoded().clone(), record.deadline) else {
+        if has_room_for_copies(maps)
+            && maps.set(&map_key, record.encoded().clone(), record.deadline).is_ok()
+        {
             return self.add_holder(key, maps.members().me());
-        };
+        }
         maps.delete(&map_key);
         if self.warnings.allows_once_a_minute(maps.now()) {
-            maps.warn(format!("cannot keep a copy of the shared key {key:?}: {error}"));
+            maps.warn(format!(
+                "cannot keep a copy of the shared key {key:?}, because the map of this node is \
+                 nearly full; delete keys, or raise `limits.keys` or `limits.map_bytes` on every node"
+            ));
         }
         self.schedule(key, Some(maps.now() + maps.config().interval * PATIENCE));
     }
@@ -166,7 +186,7 @@ impl Copies {
         let members = maps.members();
         let own_weight = members.name(members.me()).weight(key.as_bytes());
         let participants = self.participants.get_or_insert_with(|| {
-            let peers = other_participants(maps.now(), members);
+            let peers = other_participants(members);
             peers.map(|peer| (peer, members.name(peer))).collect()
         });
         let others = participants.iter().filter(|(peer, _)| !holders.contains(peer));
@@ -189,14 +209,38 @@ impl Copies {
 }
 
 /// The live peers that keep copies of shared keys.
-pub(super) fn other_participants(
-    now: Instant,
-    members: &Members,
-) -> impl Iterator<Item = PeerAddr> {
-    members.listed_alive().filter(move |peer| {
-        let entry = members.get(*peer).and_then(|member| member.map().get(PARTICIPANT_KEY));
-        entry.is_some_and(|entry| entry.readable(now).is_some())
-    })
+pub(super) fn other_participants(members: &Members) -> impl Iterator<Item = PeerAddr> {
+    members.listed_alive().filter(|peer| takes_part(members, *peer))
+}
+
+/// Whether a peer keeps copies of shared keys, or did so while it was alive.
+pub(super) fn takes_part(members: &Members, peer: PeerAddr) -> bool {
+    let entry = members.get(peer).and_then(|member| member.map().get(PARTICIPANT_KEY));
+    entry.is_some_and(|entry| entry.content.size() > 0)
+}
+
+/// Keeps newcomers from becoming ready until a record that has lost all of its holders is back in
+/// the maps. This node will see to that at `turn` if nobody else has.
+fn hold_up_joins(maps: &mut Maps<'_>, turn: Instant) {
+    let margin = maps.config().interval.max(Duration::from_millis(500));
+    let needed = turn.max(maps.now()) + margin / 2;
+    let own = maps.read(maps.members().me(), RESTORING_KEY);
+    if own.and_then(|(entry, _)| entry.deadline).is_some_and(|deadline| deadline >= needed) {
+        return;
+    }
+    // Some extra time saves rewriting the entry for every key. With a full map, joins just go
+    // ahead.
+    if let Ok(value) = Value::encode(&true) {
+        let _ = maps.set(RESTORING_KEY, value, Some(needed + margin / 2));
+    }
+}
+
+/// Whether the map of this node is less than three quarters full. The rest is for the application.
+fn has_room_for_copies(maps: &Maps<'_>) -> bool {
+    let size = maps.members().own().map().live_size();
+    let limits = &maps.config().limits;
+    size.keys < limits.keys - limits.keys / 4
+        && size.bytes < limits.map_bytes - limits.map_bytes / 4
 }
 
 fn holds(maps: &Maps<'_>, member: PeerAddr, map_key: &str, record: &Record) -> bool {

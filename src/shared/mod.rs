@@ -20,9 +20,11 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{MemberState, milliseconds_if_any};
 use crate::node::backend::Backend;
+use crate::node::layers::JOIN_TIMEOUT;
 use crate::node::{Node, SetOptions, Watch};
 use crate::protocol::Core;
 use crate::protocol::layer::Maps;
+use crate::sync;
 use crate::value::{IntoValue, Key, Value};
 
 use record::{Record, Timestamp};
@@ -110,13 +112,37 @@ impl SharedKeys {
         Ok(SharedKeys { node: node.clone() })
     }
 
+    /// Waits until this node has the cluster's shared keys, for at most `timeout`.
+    ///
+    /// This is [`Node::wait_joined`], with one addition. A node without seeds has joined from its
+    /// start, but if it has a fixed port, it may be the restarted first node of a running cluster.
+    /// So it waits until that cluster has found it, or for the first three intervals of its life.
+    ///
+    /// # Errors
+    /// The same as [`Node::wait_joined`].
+    pub fn wait_ready(&self, timeout: Duration) -> Result<(), Error> {
+        self.node.wait_joined(timeout)?;
+        let is_ready = |node: &Node| node.time_to_be_found().is_zero();
+        // The node's clock and that of the wait may differ by a tick.
+        let wait = self.node.time_to_be_found() + Duration::from_millis(10);
+        if self.node.wait_until(timeout.min(wait), is_ready) {
+            return Ok(());
+        }
+        self.node.ensure_running()?;
+        Err(Error::NotJoined(
+            "this node has no seeds and has only just started, so a running cluster may still find \
+             it; try again in a few seconds"
+                .to_owned(),
+        ))
+    }
+
     /// Sets a key for the whole cluster.
     ///
     /// The call returns before the other members have the value. [`Node::leave`] passes it on
     /// first, and [`SharedWrite::wait_replicated`] tells you when it would also survive a crash.
     ///
     /// A node that hasn't joined yet can't know which value it has to beat, so the call waits up to
-    /// 10 seconds for the join. To wait longer, call [`Node::wait_joined`] first.
+    /// 10 seconds for the join. To wait longer, call [`SharedKeys::wait_ready`] first.
     ///
     /// # Errors
     /// [`Error::NotJoined`], [`Error::Encode`], [`Error::KeyTooLong`], [`Error::ValueTooLarge`],
@@ -163,7 +189,7 @@ impl SharedKeys {
 
     /// Returns the latest value of a key that this node has seen.
     ///
-    /// Reads never wait, so call [`Node::wait_joined`] before you conclude that a key doesn't
+    /// Reads never wait, so call [`SharedKeys::wait_ready`] before you conclude that a key doesn't
     /// exist.
     pub fn get(&self, key: &str) -> Option<Value> {
         self.entry(key).map(|entry| entry.value)
@@ -207,8 +233,13 @@ impl SharedKeys {
         value: Option<&Value>,
         options: SetOptions,
     ) -> Result<SharedWrite, Error> {
-        let write =
-            |state: &mut State, maps: &mut Maps<'_>| state.write(maps, key, value, options.ttl);
+        self.wait_ready(JOIN_TIMEOUT)?;
+        // The node's own idea of the time doesn't follow corrections of the system's clock.
+        let system_clock = self.node.threads().map(|_| sync::wall_clock().saturating_mul(1_000));
+        let write = |state: &mut State, maps: &mut Maps<'_>| {
+            let wall_clock = system_clock.unwrap_or(maps.wall_clock_micros());
+            state.write(maps, key, value, options.ttl, wall_clock)
+        };
         let timestamp = self.node.write_through(options.unless_overloaded, write)?;
         Ok(SharedWrite { node: self.node.clone(), key: key.into(), timestamp })
     }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
-use crate::member::PeerAddr;
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::Limiter;
 use crate::protocol::layer::{Layer, Maps, News};
 use crate::protocol::state::Members;
 use crate::runtime::subscription::{Subscribers, Subscription};
-use crate::shared::copies::{Copies, other_participants};
+use crate::shared::copies::{Copies, other_participants, takes_part};
 use crate::shared::record::{PARTICIPANT_KEY, PREFIX, Record, Timestamp, map_key};
-use crate::shared::table::{Share, Table};
+use crate::shared::table::Table;
 use crate::stats::Refusal;
 use crate::sync::Mutex;
 use crate::value::{Key, Value};
@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Timestamps that are further ahead (about 285 years) are refused, so that there is always room
 /// for a later one.
 const MAX_MICROS_AHEAD: u64 = 1 << 53;
+/// Even in a full table, a tombstone stays for this many intervals.
+const SPREADING_INTERVALS: u32 = 60;
 
 #[derive(Debug)]
 pub(super) struct State {
@@ -33,12 +35,14 @@ pub(super) struct State {
     copies: Copies,
     writer: u32,
     grace: Duration,
+    /// How long a node that is leaving waits for a former participant to return.
+    successor_wait: Duration,
     has_joined: bool,
     /// After a change of the members, every key is reviewed, a few at a time.
     sweep: Sweep,
     /// Until when the remaining work waits.
     paused_until: Instant,
-    /// Whether a record was skipped because the table was full.
+    /// Whether a record was skipped for lack of memory.
     has_skipped: bool,
     watches: Arc<Mutex<Subscribers>>,
     watch_capacity: usize,
@@ -61,6 +65,7 @@ impl State {
             copies: Copies::default(),
             writer: maps.random(),
             grace: maps.config().grace,
+            successor_wait: (maps.config().interval * 2).max(Duration::from_secs(1)),
             has_joined: false,
             sweep: Sweep::default(),
             paused_until: Instant::ZERO,
@@ -89,6 +94,7 @@ impl State {
         key: &str,
         value: Option<&Value>,
         ttl: Option<Duration>,
+        wall_clock_micros: u64,
     ) -> Result<Timestamp, Error> {
         let limits = maps.config().limits;
         let limit = limits.key_bytes - PREFIX.len();
@@ -99,7 +105,7 @@ impl State {
             maps.check_size(value)?;
         }
         let after_latest = self.table.get(key).map_or(0, |latest| latest.timestamp.micros + 1);
-        let micros = maps.wall_clock_micros().max(after_latest);
+        let micros = wall_clock_micros.max(after_latest);
         let timestamp = Timestamp { micros, writer: self.writer };
         let record = match value {
             Some(value) if ttl != Some(Duration::ZERO) => {
@@ -107,7 +113,7 @@ impl State {
             }
             _ => Record::tombstone(timestamp, maps.now(), self.grace),
         };
-        if !self.table.fits(key, &record, Share::Quarter, &limits) {
+        if !self.table.admits_write(key, &record, &limits) {
             let size = self.table.size_of_values();
             return Err(Error::SharedKeysFull { keys: size.keys, bytes: size.bytes });
         }
@@ -149,7 +155,14 @@ impl State {
     fn merge(&mut self, maps: &mut Maps<'_>, holder: PeerAddr, key: &Key, record: Record) {
         let latest = self.table.get(key);
         match latest.map_or(Ordering::Greater, |latest| record.compare(latest)) {
-            Ordering::Less => return,
+            Ordering::Less => {
+                // A key that is rewritten all the time may never have a copy of its very latest
+                // record.
+                if holder != maps.members().me() && maps.members().is_listed_alive(holder) {
+                    self.copies.add_outdated(key, record.timestamp);
+                }
+                return;
+            }
             Ordering::Equal => {
                 // Deadlines only get later on their way, so the earliest is the most accurate.
                 if latest.is_some_and(|latest| record.ends_before(latest)) {
@@ -157,9 +170,9 @@ impl State {
                 }
             }
             Ordering::Greater => {
-                if !self.table.fits(key, &record, Share::Half, &maps.config().limits) {
+                if !self.table.has_memory_for(key, &record, &maps.config().limits) {
                     self.has_skipped = true;
-                    maps.refuse(Refusal::MapFull, holder);
+                    maps.refuse(Refusal::MemoryFull, holder);
                     return;
                 }
                 self.table.insert(key, record);
@@ -176,7 +189,7 @@ impl State {
         let if_due = |(time, key): &(Instant, Key)| (*time <= now).then(|| key.clone());
         if let Some(key) = self.table.next_deadline().and_then(if_due) {
             self.expire(maps, &key);
-        } else if let Some(key) = self.table.excess_tombstone(&maps.config().limits) {
+        } else if let Some(key) = self.tombstone_to_evict(maps) {
             self.warn_of_early_drop(maps, &key);
             self.drop_tombstone(maps, &key);
         } else if let Some(key) = self.copies.next_review().and_then(if_due) {
@@ -187,6 +200,13 @@ impl State {
             return false;
         }
         true
+    }
+
+    /// The tombstone to drop early to make room. It must have had time to reach all members.
+    fn tombstone_to_evict(&self, maps: &Maps<'_>) -> Option<Key> {
+        let (deadline, key) = self.table.excess_tombstone(&maps.config().limits)?;
+        let age = (self.grace * 2).saturating_sub(*deadline - maps.now());
+        (age >= maps.config().interval * SPREADING_INTERVALS).then(|| key.clone())
     }
 
     fn review(&mut self, maps: &mut Maps<'_>, key: &Key) {
@@ -272,7 +292,7 @@ impl Layer for State {
                 self.read_map(maps, *member);
             }
         }
-        if self.has_skipped && self.table.is_within(Share::Quarter, &maps.config().limits) {
+        if self.has_skipped && self.table.is_within_quota(&maps.config().limits) {
             self.has_skipped = false;
             for member in maps.members().alive().to_vec() {
                 self.read_map(maps, member);
@@ -305,12 +325,30 @@ impl Layer for State {
         planned.into_iter().flatten().map(|(time, _)| *time).min()
     }
 
-    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
+    fn is_ready_to_leave(&self, now: Instant, members: &Members, waited: Duration) -> bool {
         let is_safe = |(key, record): (&Key, &Record)| {
             self.copies.is_held_by_a_peer(members, key) || record.is_fading(now, self.grace)
         };
-        let has_no_successor = other_participants(now, members).next().is_none();
-        !self.has_joined || has_no_successor || self.table.records().iter().all(is_safe)
+        if !self.has_joined || self.table.records().iter().all(is_safe) {
+            return true;
+        }
+        if other_participants(members).next().is_some() {
+            return false;
+        }
+        // In a rolling restart, a seed may be back already without this node having found it yet.
+        let mut absent = members.ended().chain(members.pending());
+        waited >= self.successor_wait || !absent.any(|peer| takes_part(members, peer))
+    }
+
+    fn check_handover(&self, members: &Members) -> Result<(), Error> {
+        let mut peers = members.alive().iter().chain(members.in_state(MemberState::Failed));
+        if !peers.any(|peer| takes_part(members, *peer)) {
+            return Ok(());
+        }
+        let lost = self.table.records().iter().find(|(key, record)| {
+            record.timestamp.writer == self.writer && !self.is_replicated(key, record.timestamp)
+        });
+        lost.map_or(Ok(()), |(key, _)| Err(Error::NotReplicated { key: key.to_string() }))
     }
 
     fn stop(&mut self) {

@@ -23,21 +23,10 @@ pub(super) struct Table {
     tombstones: BTreeSet<(Instant, Key)>,
 }
 
-/// The part of a map's limits that shared values may take. In a small cluster every member holds
-/// all of them, and its application still needs room for its own keys.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Share {
-    /// The limit for writes.
-    Quarter = 4,
-    /// The limit for what is received. It is higher because members may write concurrently.
-    Half = 2,
-}
-
-impl Share {
-    fn admits(self, size: MapSize, limits: &Limits) -> bool {
-        let parts = self as usize;
-        size.keys <= limits.keys.div_ceil(parts) && size.bytes <= limits.map_bytes / parts
-    }
+/// Whether shared values are within the limit for writes: a quarter of a map. In a small cluster
+/// every member holds all of them, and its application still needs room for its own keys.
+fn is_within_quota(size: MapSize, limits: &Limits) -> bool {
+    size.keys <= limits.keys.div_ceil(4) && size.bytes <= limits.map_bytes / 4
 }
 
 impl Table {
@@ -54,21 +43,32 @@ impl Table {
         self.values
     }
 
-    pub(super) fn is_within(&self, share: Share, limits: &Limits) -> bool {
-        share.admits(self.values, limits)
+    pub(super) fn is_within_quota(&self, limits: &Limits) -> bool {
+        is_within_quota(self.values, limits)
     }
 
-    /// Whether a record fits. One that is no larger than the value it replaces always does.
-    pub(super) fn fits(&self, key: &str, record: &Record, share: Share, limits: &Limits) -> bool {
+    /// Whether this node may write a record.
+    pub(super) fn admits_write(&self, key: &str, record: &Record, limits: &Limits) -> bool {
+        self.grown_by(key, record).is_none_or(|size| is_within_quota(size, limits))
+    }
+
+    /// Whether there is memory for a record of another member. Concurrent writers can exceed the
+    /// quota together, and all members still have to agree.
+    pub(super) fn has_memory_for(&self, key: &str, record: &Record, limits: &Limits) -> bool {
+        self.grown_by(key, record).is_none_or(|size| size.bytes <= limits.total_bytes)
+    }
+
+    /// The size that the values would have with a record. `None` if it wouldn't make them larger.
+    fn grown_by(&self, key: &str, record: &Record) -> Option<MapSize> {
         if record.is_tombstone() {
-            return true;
+            return None;
         }
         let mut size = self.values;
         size.add_entry(bytes_of(key, record));
         if let Some(old) = self.get(key).filter(|old| !old.is_tombstone()) {
             size.remove_entry(bytes_of(key, old));
         }
-        size.bytes <= self.values.bytes || share.admits(size, limits)
+        (size.bytes > self.values.bytes).then_some(size)
     }
 
     pub(super) fn insert(&mut self, key: &Key, record: Record) {
@@ -97,18 +97,13 @@ impl Table {
         self.expiring.first().into_iter().chain(self.tombstones.first()).min()
     }
 
-    /// The oldest tombstone, if values and tombstones together take more than half of a map.
-    pub(super) fn excess_tombstone(&self, limits: &Limits) -> Option<Key> {
+    /// The oldest tombstone with its deadline, if values and tombstones together take more than
+    /// half of a map.
+    pub(super) fn excess_tombstone(&self, limits: &Limits) -> Option<&(Instant, Key)> {
         let largest_tombstone = limits.key_bytes + Entry::OVERHEAD;
-        let size = MapSize {
-            keys: self.records.len(),
-            bytes: self.values.bytes + self.tombstones.len() * largest_tombstone,
-        };
-        // The newest tombstone always stays, or a full table would ignore deletions.
-        if Share::Half.admits(size, limits) || self.tombstones.len() < 2 {
-            return None;
-        }
-        self.tombstones.first().map(|(_, key)| key.clone())
+        let bytes = self.values.bytes + self.tombstones.len() * largest_tombstone;
+        let is_full = self.records.len() > limits.keys / 2 || bytes > limits.map_bytes / 2;
+        self.tombstones.first().filter(|_| is_full)
     }
 
     fn deadlines_for(&mut self, record: &Record) -> &mut BTreeSet<(Instant, Key)> {

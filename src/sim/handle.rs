@@ -69,7 +69,7 @@ impl Sim {
         };
         drop(engine);
         let process = Process { sim: self.clone(), peer, ended: Mutex::default() };
-        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.socket_addr()))
+        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.socket_addr(), addr.port() != 0))
     }
 
     /// Returns the virtual time since the simulation was created.

@@ -15,8 +15,9 @@ pub(super) const MAX_TOPIC_BYTES: usize = 128;
 /// protocol rather than settings.
 pub(super) const RETENTION: Duration = Duration::from_secs(60);
 /// When the last message of a stream expires, its header stays behind as a *marker* for this long.
-/// It lets a subscriber that was out of reach count what it has missed.
-pub(super) const MARKER_TTL: Duration = Duration::from_secs(3600);
+/// It lets a subscriber that was out of reach count what it has missed, and lasts as long as the
+/// longest grace period.
+pub(super) const MARKER_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Places a message in its *stream*: the messages of one process to one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::Node;
+use crate::node::layers::JOIN_TIMEOUT;
 use crate::protocol::layer::{Layer, Maps, News};
 use crate::protocol::state::Members;
 use crate::runtime::subscription::{Published, Subscription};
@@ -30,9 +31,6 @@ use outbox::Outbox;
 const QUEUE_MESSAGES: usize = 16_384;
 /// The most bytes of payload that wait for one subscriber, unless they are a single message.
 const QUEUE_BYTES: usize = 16 << 20;
-/// A node stays this long after its last message before it leaves. Members don't fetch the map of a
-/// node that has left before they have heard of it.
-const LINGER: Duration = Duration::from_millis(500);
 
 /// A named channel on which any member can send messages to all subscribers in the cluster.
 ///
@@ -143,6 +141,7 @@ impl Topic {
 
     /// Separate from [`Topic::publish`], which is compiled once for each type of value.
     fn publish_encoded(&self, payload: &Value) -> Result<(), Error> {
+        self.node.wait_joined(JOIN_TIMEOUT)?;
         let unless_overloaded = true;
         self.node.write_through(unless_overloaded, |topics: &mut Topics, maps| {
             topics.outbox.publish(maps, &self.name, payload)
@@ -218,9 +217,8 @@ impl Layer for Topics {
         self.inbox.next_deadline().into_iter().chain(self.outbox.next_deadline()).min()
     }
 
-    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
-        let has_lingered = self.outbox.last_published().is_none_or(|last| now - last >= LINGER);
-        has_lingered || members.alive().is_empty()
+    fn is_ready_to_leave(&self, now: Instant, members: &Members, _waited: Duration) -> bool {
+        now >= self.outbox.spread_by() || members.alive().is_empty()
     }
 
     fn stop(&mut self) {

@@ -20,6 +20,9 @@ const BURST_PERIOD: Duration = Duration::from_secs(1);
 const BURST_BUDGET: Duration = Duration::from_secs(16);
 /// The most members that get a message directly from its sender.
 const RECEIVERS: usize = 8;
+/// The time that a small message is given to reach everyone before its sender leaves. Members don't
+/// fetch the map of a node that has left before they have heard of it.
+const SPREADING_TIME: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -31,6 +34,7 @@ pub(super) struct Outbox {
     markers: BTreeSet<(Instant, Key)>,
     free_slots: BTreeSet<usize>,
     burst: Burst,
+    spread_by: Instant,
 }
 
 /// Limits what is published at once.
@@ -86,11 +90,16 @@ impl Outbox {
         self.retained.push_back(Retained { topic: topic.clone(), published: now, slot, bytes });
         self.retained_bytes += bytes;
         self.burst.bytes += bytes;
+        let config = maps.config();
+        let budgets = self.burst.bytes as f64 / config.rumor_bytes as f64;
+        let sending_time = config.budget_period().mul_f64(budgets);
+        self.spread_by = self.spread_by.max(now + SPREADING_TIME + sending_time);
         Ok(())
     }
 
-    pub(super) fn last_published(&self) -> Option<Instant> {
-        self.retained.back().map(|message| message.published)
+    /// The time by which the messages should have reached the other members.
+    pub(super) fn spread_by(&self) -> Instant {
+        self.spread_by
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

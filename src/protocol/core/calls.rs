@@ -145,6 +145,11 @@ impl Core {
         self.joiner.is_done(id)
     }
 
+    /// The time by which a running cluster would have found this node as its seed.
+    pub(crate) fn end_of_first_wait(&self) -> Instant {
+        self.joiner.started() + self.joiner.patience()
+    }
+
     /// The error of a join that has not ended.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
         Error::NotJoined(self.joiner.report(&self.cx, id))

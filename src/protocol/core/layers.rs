@@ -1,5 +1,7 @@
 //! The calls that add and use [layers](crate::protocol::layer).
 
+use std::time::Duration;
+
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
@@ -53,8 +55,13 @@ impl Core {
     }
 
     /// Whether the layers have handed over everything that would be lost with this node.
-    pub(crate) fn is_ready_to_leave(&self, now: Instant) -> bool {
-        self.has_left() || self.layers.are_ready_to_leave(now, self.members())
+    pub(crate) fn is_ready_to_leave(&self, now: Instant, waited: Duration) -> bool {
+        self.has_left() || self.layers.are_ready_to_leave(now, self.members(), waited)
+    }
+
+    /// Returns an error if a write through a layer hasn't reached any other member.
+    pub(crate) fn check_handover(&self) -> Result<(), Error> {
+        self.layers.check_handover(self.members())
     }
 
     /// Ends the subscriptions of the layers.

@@ -108,6 +108,10 @@ impl Joiner {
         self.initial.began()
     }
 
+    pub(super) fn patience(&self) -> Duration {
+        self.initial.patience()
+    }
+
     // Requests of the application.
 
     /// Begins a join through these seeds, which are `HOST:PORT`.

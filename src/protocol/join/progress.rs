@@ -18,6 +18,7 @@ use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::Heartbeat;
+use crate::value::RESTORING_KEY;
 
 /// The backoff after the first attempt. It doubles up to one interval.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
@@ -266,7 +267,7 @@ impl Join {
         if self.seeds.iter().any(|seed| seed.includes(cx.me())) {
             self.is_seed = true;
         }
-        self.advance_phase(&cx.members, is_fetching);
+        self.advance_phase(cx.now, &cx.members, is_fetching);
         // A newcomer yields its name once at first sight, before the others hand the name over, and
         // once at the end. If it did so more often, two newcomers would keep outbidding each other.
         let may_yield = self.is_newcomer && (!self.has_yielded || self.is_done());
@@ -275,7 +276,12 @@ impl Join {
         }
     }
 
-    fn advance_phase(&mut self, members: &Members, is_fetching: impl Fn(Instant) -> bool) {
+    fn advance_phase(
+        &mut self,
+        now: Instant,
+        members: &Members,
+        is_fetching: impl Fn(Instant) -> bool,
+    ) {
         if members.alive().is_empty() {
             self.phase = Phase::Searching;
         }
@@ -300,7 +306,10 @@ impl Join {
                 members.is_alive(*peer) && member.map().lacks_values_up_to(*version)
             });
             if versions.is_empty() && over_limit(members).is_none() {
-                self.phase = Phase::Done;
+                let is_incomplete =
+                    members.alive().iter().any(|it| is_restoring(members, *it, now));
+                self.phase =
+                    if is_incomplete { Phase::Entries { agreed: now } } else { Phase::Done };
             }
         }
     }
@@ -334,4 +343,10 @@ impl Join {
 fn over_limit(members: &Members) -> Option<PeerAddr> {
     let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Member::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)
+}
+
+/// Whether a peer is putting state back into the maps, from which a newcomer has to get it.
+fn is_restoring(members: &Members, peer: PeerAddr, now: Instant) -> bool {
+    let entry = members.get(peer).and_then(|member| member.map().get(RESTORING_KEY));
+    entry.is_some_and(|entry| entry.deadline.is_some() && entry.readable(now).is_some())
 }

@@ -117,6 +117,10 @@ impl Run<'_> {
         let number = self.writes.len();
         let process = &self.processes[id];
         let Some(user) = &process.shared else { return };
+        if user.handle.wait_ready(Duration::ZERO).is_err() {
+            // The write would let time pass.
+            return;
+        }
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
                 (Operation::SetShared, user.handle.set(&key, &numbered(number, bytes)))
@@ -313,11 +317,8 @@ impl Run<'_> {
         let since = started - self.intervals(10);
         let is_old = |it: &Process| it.shared.as_ref().is_some_and(|user| user.since < since);
         let others = || self.processes[..id].iter().filter(|it| it.shared.is_some());
-        // After a crash, it takes some intervals until the lost copies are replaced.
-        let crashes = others().filter(|it| it.ended > Some(since)).count();
         let witnesses: Vec<&Process> = others().filter(|it| it.is_running()).collect();
         let is_settled = self.outages.longest(since, started) < self.intervals(5)
-            && crashes < COPIES.min(witnesses.len() + crashes)
             && witnesses.iter().all(|it| is_old(it) && self.processes[id].lists_as_alive(it));
         let witness = witnesses.first().and_then(|it| it.shared.as_ref());
         let Some(witness) = witness.filter(|_| is_settled) else { return };

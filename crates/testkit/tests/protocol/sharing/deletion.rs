@@ -180,3 +180,49 @@ fn write_and_remove_keys(sim: &Sim, members: &[Member]) {
     }
     sim.run_for(secs(2));
 }
+
+/// Starts three members whose shared values may take 25 keys.
+fn small_cluster(sim: &Sim) -> Vec<Member> {
+    let mut limits = grapevine::Limits::default();
+    limits.keys = 100;
+    let nodes = start_all(sim, 3, |number| builder(number).limits(limits));
+    let members = nodes.into_iter().map(Member::new).collect();
+    sim.run_for(secs(5));
+    members
+}
+
+#[test]
+fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
+    let sim = &Sim::new(1);
+    let members = small_cluster(sim);
+    for (number, member) in members.iter().enumerate() {
+        for key in 0..25 {
+            member.shared.set(&format!("{number}/{key}"), "value").unwrap();
+        }
+    }
+    sim.run_for(secs(5));
+    assert!(members.iter().all(|member| member.shared.list("").len() == 75));
+    for (number, member) in members.iter().enumerate() {
+        member.node.set("own", "there is still room").unwrap();
+        for key in 0..25 {
+            member.shared.delete(&format!("{number}/{key}")).unwrap();
+        }
+    }
+    sim.run_for(secs(90));
+    assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+}
+
+#[test]
+fn burst_of_deletions_does_not_push_out_tombstones_before_they_have_spread() {
+    let sim = &Sim::new(1);
+    let members = small_cluster(sim);
+    for key in 0..25 {
+        members[0].shared.set(&key.to_string(), "value").unwrap();
+    }
+    sim.run_for(secs(5));
+    for key in 0..90 {
+        members[0].shared.delete(&key.to_string()).unwrap();
+    }
+    sim.run_for(secs(90));
+    assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+}

@@ -210,3 +210,85 @@ fn replace_everyone(sim: &Sim, size: u8, end: impl Fn(&Node)) {
     }
     assert_nothing_is_lost(sim, &members);
 }
+
+#[test]
+fn members_that_restart_together_are_ready_only_with_all_keys() {
+    each_seed(|sim| {
+        sim.set_faults(Faults::NONE.with_delay(ms(1)..ms(3)));
+        let seeded = |number| builder(number).seed(addr(5));
+        let mut members: Vec<Member> =
+            start_all(sim, 6, seeded).into_iter().map(Member::new).collect();
+        for key in 0..120 {
+            members[key % 6].shared.set(&key.to_string(), "value").unwrap();
+        }
+        sim.run_for(secs(5));
+        for batch in [0..3, 3..6] {
+            for number in batch.clone() {
+                members[number].node.stop();
+            }
+            for number in batch.clone() {
+                members[number] = Member::start(sim, seeded(number as u8));
+            }
+            let are_ready = sim.run_until(TIMEOUT, || {
+                let mut ready =
+                    members[batch.clone()].iter().filter(|it| it.node.health().is_ready());
+                assert!(ready.clone().all(|member| member.shared.list("").len() == 120));
+                ready.nth(2).is_some()
+            });
+            assert!(are_ready);
+        }
+    });
+}
+
+#[test]
+fn keys_survive_a_rolling_restart_that_begins_with_a_seedless_first_node() {
+    each_seed(|sim| {
+        let first = Member::start(sim, at(0));
+        let second = Member::join(sim, builder(1));
+        second.shared.set("level", "debug").unwrap().wait_replicated(TIMEOUT).unwrap();
+        first.node.leave(TIMEOUT).unwrap();
+        sim.run_for(secs(5));
+        let first = Member::join(sim, at(0));
+        second.node.leave(TIMEOUT).unwrap();
+        assert_eq!(first.get("level").as_deref(), Some("debug"));
+    });
+}
+
+#[test]
+fn write_on_a_restarted_seedless_node_waits_for_its_cluster() {
+    each_seed(|sim| {
+        let first = Member::start(sim, at(0));
+        let second = Member::join(sim, builder(1));
+        second.shared.set("level", "old").unwrap().wait_replicated(TIMEOUT).unwrap();
+        first.node.leave(TIMEOUT).unwrap();
+        sim.run_for(secs(5));
+        let first = Member::new(sim.start_with_clock(at(0), -30_000).unwrap());
+        first.shared.set("level", "new").unwrap().wait_replicated(TIMEOUT).unwrap();
+        first.node.stop();
+        assert_stays(sim, &[second], "level", Some("new"), secs(5));
+    });
+}
+
+#[test]
+fn write_to_a_key_that_changes_all_the_time_is_confirmed() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 5);
+    sim.set_faults(Faults::NONE.with_delay(ms(20)..ms(21)));
+    let write = members[0].shared.set("load", "first").unwrap();
+    for count in 0..100 {
+        members[0].shared.set("load", &count).unwrap();
+        sim.run_for(ms(20));
+    }
+    write.wait_replicated(Duration::ZERO).unwrap();
+}
+
+#[test]
+fn leave_reports_a_write_that_it_could_not_hand_over() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 3);
+    sim.isolate(members[2].node.addr());
+    sim.run_for(secs(20));
+    members[2].shared.set("level", "debug").unwrap();
+    let error = members[2].node.leave(secs(5)).unwrap_err();
+    assert!(matches!(error, Error::NotReplicated { key } if key == "level"));
+}

@@ -138,6 +138,22 @@ fn subscriber_is_told_that_it_missed_the_last_messages() {
     }
 }
 
+#[test]
+fn subscriber_that_was_suspended_for_hours_is_told_what_it_missed() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 2, builder);
+    let mut reader = Reader::new(&nodes[1]);
+    let mut publisher = Publisher::new(&nodes[0]);
+    sim.isolate(nodes[1].addr());
+    sim.pause(nodes[1].addr());
+    publisher.publish(5);
+    sim.run_for(secs(2 * 3_600));
+    sim.heal();
+    sim.run_for(TIMEOUT);
+    reader.assert_has(&nodes[0], 0..0);
+    assert_eq!(reader.missed, 5);
+}
+
 /// By the clock of the subscriber, these messages were published before it had joined.
 #[test]
 fn subscriber_whose_clock_stood_still_counts_what_it_missed() {
