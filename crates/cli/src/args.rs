@@ -275,7 +275,7 @@ pub enum Command {
     },
     /// List the entries of live members whose keys start with a prefix, or that have one key.
     Find {
-        /// The prefix, such as service/ or service/web. An empty one selects all keys.
+        /// The prefix, such as service/ or service/web/. An empty one selects all keys.
         #[arg(required_unless_present = "key", conflicts_with = "key")]
         prefix: Option<String>,
         /// List the entries with exactly this key instead.
@@ -412,7 +412,7 @@ pub enum Command {
 
 #[derive(Debug, Group)]
 pub struct AnnounceArgs {
-    /// The key, such as service/web.
+    /// The key, such as service/web/80.
     pub key: String,
     /// The value, such as 10.0.0.7:80, written as for `grapevine set`.
     #[arg(allow_negative_numbers = true)]
@@ -435,7 +435,8 @@ pub struct AnnounceArgs {
 
 #[derive(Debug, Group)]
 pub struct WatchArgs {
-    /// The prefix, such as service/ or service/web. An empty one selects all keys.
+    /// The prefix, such as service/web/. Without the last slash, it would also match
+    /// service/webhooks. An empty one selects all keys.
     pub prefix: Option<String>,
     /// A shell command to run once the agent has joined, and again after each change. It reads all
     /// entries from standard input, as a JSON array of objects with name, peer, key and value. Runs

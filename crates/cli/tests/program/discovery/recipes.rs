@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Host, is_same_set};
@@ -32,7 +32,10 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
     let mut balancer = Host::running("balancer", None);
     let [mut first, drained, killed] =
         ["first", "drained", "killed"].map(|name| Backend::start(name, &balancer));
-    balancer.finds("service/web", &[&first.address, &drained.address, &killed.address]);
+    balancer.finds("service/web/80", &[&first.address, &drained.address, &killed.address]);
+
+    let _strangers = [("service/webhooks/80", "127.0.0.1:2"), ("service/web/typo", "db:80")]
+        .map(|(key, value)| balancer.start(&["announce", key, value]));
 
     let address = free_tcp_address();
     let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
@@ -42,7 +45,7 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
     fs::create_dir_all(Path::new(&upstream).parent().unwrap()).unwrap();
     let command =
         format!("{RECIPES}/nginx-upstream {upstream} -e stderr -p {folder} -c nginx.conf");
-    let _watcher = balancer.start(&["watch", "service/web", "--exec", &command]);
+    let _watcher = balancer.start(&["watch", "service/web/", "--exec", &command]);
     nginx.reloads(1);
     let load = Load::start(&address);
     load.reaches(&["first", "drained", "killed"]);
@@ -62,12 +65,12 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
 
     for signal in [Signal::TERM, Signal::KILL] {
         balancer.restart_agent(signal);
-        balancer.finds("service/web", &[&first.address, &added.address]);
+        balancer.finds("service/web/80", &[&first.address, &added.address]);
         first.host.stop_agent(signal);
-        balancer.finds("service/web", &[&added.address]);
+        balancer.finds("service/web/80", &[&added.address]);
         load.reaches(&["first", "added"]);
         first.host.start_agent();
-        balancer.finds("service/web", &[&first.address, &added.address]);
+        balancer.finds("service/web/80", &[&first.address, &added.address]);
         load.reaches(&["first", "added"]);
     }
 
@@ -79,6 +82,55 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
     load.reaches(&["first"]);
     nginx.reloads(5);
     println!("{} requests", load.answers.lock().len());
+}
+
+#[test]
+fn nginx_gets_only_addresses_and_keeps_its_last_good_list() {
+    if skip_without(&["jq", "-V"]) {
+        return;
+    }
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("servers.conf");
+    // `nginx` is the command that plays nginx, and so decides whether the file is accepted.
+    let apply = |values: Value, nginx: &str| {
+        let script = format!("nginx() {{ {nginx}; }}\n{}", recipe("nginx-upstream"));
+        let values = values.as_array().unwrap().iter();
+        let entries: Value = values.map(|value| json!({"value": value})).collect();
+        let mut command = Command::new("sh");
+        command.args(["-c", &script, "sh"]).arg(&file).stdin(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = Process::start(&mut command);
+        write!(process.input.take().unwrap(), "{entries}").unwrap();
+        process.end()
+    };
+    let good = ["10.0.0.7:65535", "[1:2:3:4:5:6:7:8]:1", "[::1]:80", "[fd00::7]:80"];
+    let servers = good.map(|address| format!("server {address};"));
+    let bad = json!([
+        "db:80",
+        "10.0.0.7:80800",
+        "10.0.0.7:0",
+        "10.0.0.256:80",
+        "255.255.255.255:80",
+        "10.0.7:80",
+        "fd00::7:80",
+        "[1::2::3]:80",
+        "[:::]:80",
+        "[1:2]:80",
+        "[]:80",
+        "10.0.0.7:80\nserver x",
+        "",
+        80
+    ]);
+    let mut all = bad.as_array().unwrap().clone();
+    all.extend(good.map(Value::from));
+    let ended = apply(all.into(), "true");
+    assert_eq!(ended.status, Some(0), "{ended:?}");
+    assert_eq!(ended.err.matches("skipping").count(), bad.as_array().unwrap().len());
+    assert_eq!(lines(&file), servers);
+
+    for (values, status) in [(json!([]), 0), (bad, 0), (json!(["10.0.0.8:80"]), 1)] {
+        assert_eq!(apply(values, "false").status, Some(status));
+        assert_eq!(lines(&file), servers);
+    }
 }
 
 #[test]
@@ -95,14 +147,14 @@ fn prometheus_discovers_and_scrapes_every_member() {
         host.options.extend(options.map(str::to_owned));
         host.start_agent();
         let address = host.agent.as_ref().unwrap().ready["http"].as_str().unwrap();
-        host.start(&["announce", "metrics/grapevine", address])
+        host.start(&["announce", "metrics/grapevine/9100", address])
     };
     let [mut staying, mut leaving, mut late] =
         ["staying", "leaving", "late"].map(|name| Host::new(name, Some(&monitor)));
     let _announcers = [&mut monitor, &mut staying, &mut leaving].map(start);
 
     let command = format!("{RECIPES}/prometheus-targets grapevine.json");
-    let _watcher = monitor.start(&["watch", "metrics/grapevine", "--exec", &command]);
+    let _watcher = monitor.start(&["watch", "metrics/grapevine/", "--exec", &command]);
     let configuration = recipe("prometheus.yml").replace("15s", "1s");
     fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
     let address = free_tcp_address();
@@ -148,7 +200,7 @@ impl Backend {
         let site = format!("server {{ listen {address}; return 200 {name}; }}");
         let server = Nginx::start("master_process off;", &site);
         let check = format!("curl -fsS http://{address}/");
-        let announcer = host.start(&["announce", "service/web", &address, "--check", &check]);
+        let announcer = host.start(&["announce", "service/web/80", &address, "--check", &check]);
         Backend { address, server, announcer, host }
     }
 }
