@@ -3,13 +3,13 @@
 use std::io;
 use std::process::ExitStatus;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, never};
 use grapevine::{EventFilter, EventKind, Node};
 use grapevine_service::Service;
-use parking_lot::Mutex;
 
 use crate::agent::Agent;
 use crate::agent::renewals::Renewals;
@@ -19,6 +19,9 @@ use crate::failure::Failure;
 use crate::protocol::services::SERVICE_EVENTS;
 use crate::protocol::{EventLine, line};
 use crate::shell::{self, FINISH_TIME, Groups};
+
+/// The number of events that can wait for a command.
+const QUEUE_LENGTH: usize = 512;
 
 /// A command, its events and its limits.
 #[derive(Clone)]
@@ -37,11 +40,12 @@ pub struct Running {
     groups: Groups,
 }
 
-/// The events that wait for a command. The threads take turns, because renewals can only be
-/// recognized in the order of the events.
+/// The events that wait for a command. When it is full, the oldest ones are dropped.
+#[derive(Clone)]
 struct Queue {
-    events: Events,
-    renewals: Renewals,
+    waiting: Receiver<EventLine>,
+    /// The number of dropped events that haven't been reported yet.
+    dropped: Arc<AtomicU64>,
 }
 
 impl Hook {
@@ -76,10 +80,11 @@ impl Hook {
         Events::new(node.subscribe(EventFilter::all().kinds(kinds)), of_services.then_some(service))
     }
 
-    /// Runs the command for these events, on `jobs` threads. Events wait in the subscription, which
-    /// drops the oldest ones when it is full.
+    /// Runs the command for these events, on `jobs` threads. Another thread selects the events as
+    /// they happen, so that only those which need a command take up room in the queue.
     pub fn start(self, agent: &Arc<Agent>, events: Events, groups: Groups) -> io::Result<Running> {
-        let queue = Arc::new(Mutex::new(Queue { events, renewals: Renewals::default() }));
+        let (sender, waiting) = bounded(QUEUE_LENGTH);
+        let queue = Queue { waiting, dropped: Arc::default() };
         let (working, ended) = bounded::<()>(0);
         for _ in 0..self.jobs {
             let hook = self.clone();
@@ -92,18 +97,34 @@ impl Hook {
                 hook.work(&queue, &agent, &groups);
             })?;
         }
+        let agent = agent.clone();
+        let select = move || self.select(&events, &agent.node, &queue, &sender);
+        thread::Builder::new().name("select-events".to_owned()).spawn(select)?;
         Ok(Running { ended, groups })
     }
 
-    fn work(&self, queue: &Mutex<Queue>, agent: &Agent, groups: &Groups) {
+    fn select(&self, events: &Events, node: &Node, queue: &Queue, sender: &Sender<EventLine>) {
+        let mut renewals = Renewals::default();
+        while let Some(event) = events.next(&never()) {
+            let is_renewal = renewals.observe(&event, node);
+            // The subscription also has `stopped`, and the events that `Renewals` needs.
+            let is_selected = self.names.contains(&event.name());
+            if (is_selected && !is_renewal) || matches!(event, EventLine::Missed { .. }) {
+                queue.make_room();
+                let _ = sender.send(event);
+            }
+        }
+    }
+
+    fn work(&self, queue: &Queue, agent: &Agent, groups: &Groups) {
         loop {
-            let Some(line) = queue.lock().next(&agent.node) else { return };
+            let Some(line) = queue.next() else { return };
             if let EventLine::Missed { count } = line {
                 log::warn!(
                     "missed {count} events, because the commands for earlier ones take too long"
                 );
             }
-            // The subscription also has `missed`, `stopped`, and the events that `Renewals` needs.
+            // `missed` is queued for the log even if it isn't selected.
             if !self.names.contains(&line.name()) {
                 continue;
             }
@@ -141,13 +162,20 @@ impl Hook {
 }
 
 impl Queue {
-    /// Waits for the next event that is more than the renewal of a TTL.
-    fn next(&mut self, node: &Node) -> Option<EventLine> {
-        loop {
-            let event = self.events.next(&never())?;
-            if !self.renewals.observe(&event, node) {
-                return Some(event);
-            }
+    fn make_room(&self) {
+        if self.waiting.is_full()
+            && let Ok(oldest) = self.waiting.try_recv()
+        {
+            let count = if let EventLine::Missed { count } = oldest { count } else { 1 };
+            self.dropped.fetch_add(count, Ordering::SeqCst);
+        }
+    }
+
+    /// Waits for the next event. Returns `None` after the last one.
+    fn next(&self) -> Option<EventLine> {
+        match self.dropped.swap(0, Ordering::SeqCst) {
+            0 => self.waiting.recv().ok(),
+            count => Some(EventLine::Missed { count }),
         }
     }
 }

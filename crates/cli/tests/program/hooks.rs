@@ -351,3 +351,21 @@ fn renewal_of_a_ttl_runs_no_command() {
     let value = |event: &String| serde_json::from_str::<Value>(event).unwrap()["value"].take();
     assert_eq!(events.iter().map(value).collect::<Vec<_>>(), ["a", "b", "b", "end"]);
 }
+
+#[test]
+fn renewals_take_no_room_in_the_queue() {
+    let command = "cat >> $FOLDER/events; until [ -e $FOLDER/go ]; do sleep 0.01; done";
+    let hooked = Hooked::start(command, &["--on-event-names", "update", "--on-event-jobs", "1"]);
+    let mut talk = hooked.agent.connect();
+    let renewal = json!({"do": "set", "key": "lease", "value": 1, "ttl_ms": 600_000});
+    talk.done(renewal.clone());
+    hooked.has_lines("events", 1);
+    talk.done(json!({"do": "set", "key": "real", "value": 1}));
+    for _ in 0..1_000 {
+        talk.done(renewal.clone());
+    }
+    talk.done(json!({"do": "set", "key": "last", "value": 1}));
+    fs::write(hooked.folder.path().join("go"), "").unwrap();
+    let events = hooked.has_lines("events", 2);
+    assert!(events[1].contains("\"real\""), "{events:?}");
+}
