@@ -77,7 +77,7 @@ class Agent {
    * Sends a request. Resolves to the reply; rejects with the agent's error. With a `Deadline`, it
    * also rejects if the agent doesn't reply in time.
    */
-  request(name, fields, deadline) {
+  request(name, fields, deadline, onEffect) {
     const id = ++this.#lastId
     let line
     try {
@@ -86,7 +86,7 @@ class Agent {
       const text = `it cannot be written as JSON: ${describe(error).message}`
       return Promise.reject(refused('invalid_message', text))
     }
-    return this.#send(id, name, line, deadline)
+    return this.#send(id, name, line, deadline, onEffect)
   }
 
   /** Sends `entries`, which are JSON already, in several requests. Resolves to the replies. */
@@ -180,7 +180,8 @@ class Agent {
     await this.ended
   }
 
-  #send(id, name, line, deadline) {
+  /** `onEffect` is called when the agent has carried out the request, even after an abort. */
+  #send(id, name, line, deadline, onEffect) {
     return new Promise((resolve, reject) => {
       deadline?.throwIfAborted()
       if (this.#problem) throw this.#problem
@@ -188,12 +189,24 @@ class Agent {
         throw refused('message_too_large', `it is over ${MAX_LINE_BYTES} bytes long as JSON`)
       }
       const request = { name, resolve, reject, deadline, timer: undefined, unlisten: undefined }
+      if (onEffect) {
+        request.resolve = (reply) => {
+          onEffect()
+          resolve(reply)
+        }
+        request.reject = (error) => {
+          // A `delete` has reached its goal if there is no such key.
+          if (error.code === 'not_found') onEffect()
+          reject(error)
+        }
+      }
       this.#pending.set(id, request)
       if (deadline) {
         request.timer = startTimer(deadline.left + GRACE_MS, () => this.#onOverdue(id))
         request.unlisten = onAbort(deadline.signal, () => {
           const notRun = this.#unsent.has(id)
-          this.#remove(id).reject(aborted(deadline.signal, { notRun }))
+          if (notRun || !onEffect) this.#remove(id)
+          reject(aborted(deadline.signal, { notRun }))
         })
       }
       this.#unsent.set(id, line + '\n')

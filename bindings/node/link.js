@@ -51,14 +51,14 @@ class Link {
    * Sends a request, and sends it again to the next agent if that is safe. `fields` may be a
    * function of the connection.
    */
-  async request(name, fields, deadline, { isIdempotent = true } = {}) {
+  async request(name, fields, deadline, { isIdempotent = true, onEffect } = {}) {
     const hasEffect = CALL_REQUESTS.has(name) || !isIdempotent
     let agent = this.agent ?? (await this.connected(deadline))
     let mayHaveRun = false
     for (;;) {
       try {
         const current = typeof fields === 'function' ? fields(agent) : fields
-        return await agent.request(name, current, deadline)
+        return await agent.request(name, current, deadline, onEffect)
       } catch (error) {
         const isLost = error === agent.problem
         const isRefused = error.code === 'stopped' && (!hasEffect || error.notRun)

@@ -150,9 +150,8 @@ class Node extends EventEmitter {
     const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
     const fields = { key, value: JSON.parse(json), ttl_ms: ttl }
-    const { version } = await this.#request('set', fields, options.signal)
-    this.#keys?.set(key, json, ttl)
-    return version
+    const remember = () => this.#keys?.set(key, json, ttl)
+    return (await this.#request('set', fields, options.signal, remember)).version
   }
 
   async announce(key, value, options = {}) {
@@ -160,24 +159,25 @@ class Node extends EventEmitter {
     // A spawned agent ends with this process, and so do all its keys.
     if (!this.#isAttached) return this.set(key, value, { signal })
     const json = jsonOf(key, value)
-    const { version } = await this.#request('announce', { key, value: JSON.parse(json) }, signal)
-    this.#keys.announce(key, json)
-    return version
+    const fields = { key, value: JSON.parse(json) }
+    const remember = () => this.#keys.announce(key, json)
+    return (await this.#request('announce', fields, signal, remember)).version
   }
 
   async update(changes, options = {}) {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = Object.fromEntries(entries.map(([key, json]) => [key, JSON.parse(json)]))
-    await this.#request('update', { set: copy, delete: deleted }, signalOf(options))
-    const group = ++this.#updates
-    for (const key of deleted) this.#keys?.delete(key)
-    for (const [key, json] of entries) this.#keys?.set(key, json, undefined, group)
+    await this.#request('update', { set: copy, delete: deleted }, signalOf(options), () => {
+      const group = ++this.#updates
+      for (const key of deleted) this.#keys?.delete(key)
+      for (const [key, json] of entries) this.#keys?.set(key, json, undefined, group)
+    })
   }
 
   async delete(key, options = {}) {
-    await this.#request('delete', { key }, signalOf(options)).catch(unless('not_found'))
-    this.#keys?.delete(key)
+    const forget = () => this.#keys?.delete(key)
+    await this.#request('delete', { key }, signalOf(options), forget).catch(unless('not_found'))
   }
 
   async get(key, options = {}) {
@@ -377,8 +377,8 @@ class Node extends EventEmitter {
     return new Deadline(this.#timeout, signal, { isEstimate: true })
   }
 
-  #request(name, fields, signal) {
-    return traced(() => this.#link.request(name, fields, this.#deadline(signal)))
+  #request(name, fields, signal, onEffect) {
+    return traced(() => this.#link.request(name, fields, this.#deadline(signal), { onEffect }))
   }
 
   /** Sends a request that waits in the agent for up to the option `timeout`. */

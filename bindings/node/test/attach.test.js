@@ -46,6 +46,26 @@ describe('an attached node', { concurrency: 4 }, () => {
     assert.equal(await view(started), 'own=1')
   })
 
+  test('remembers the writes that were aborted after they were sent', async (t) => {
+    const { control, stop } = await startAgent(t)
+    const node = await attach(t, { control })
+    const view = async () => (await node.find('')).map(({ key }) => key).join()
+    await node.announce('deleted', 1)
+    const controller = new AbortController()
+    const { signal } = controller
+    const writes = [
+      node.announce('announced', 1, { signal }),
+      node.set('plain', 1, { signal }),
+      node.delete('deleted', { signal }),
+    ]
+    controller.abort()
+    await Promise.all(writes.map((write) => assert.rejects(write, { name: 'AbortError' })))
+    assert.equal(await view(), 'announced,plain')
+    await stop()
+    await startAgent(t, { control })
+    assert.equal(await view(), 'announced,plain')
+  })
+
   test('keeps its listeners and withdrawals across a restart', async (t) => {
     const { control, stop } = await startAgent(t)
     const node = await attach(t, { control })

@@ -53,9 +53,9 @@ class Agent:
         self.control, self.bind, self.seed = f"{folder}/control", free_address(), seed
         self.start()
 
-    def start(self):
+    def start(self, *more):
         options = ["--bind", self.bind, "--listen", LOCAL, "--seed", self.seed, "--name", "subject"]
-        command = [PROGRAM, "agent", "--control", self.control, *options]
+        command = [PROGRAM, "agent", "--control", self.control, *options, *more]
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
     def crash(self):

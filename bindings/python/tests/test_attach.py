@@ -132,6 +132,14 @@ def test_announced_key_returns_after_a_restart_and_still_ends_with_its_node(agen
     assert other["embedded"] == 1
 
 
+def test_warning_names_the_key_that_a_restarted_agent_refuses(agent, caplog):
+    with attach(agent.control, LONG) as node:
+        node.announce("k/long", "x" * 2000)
+        agent.crash()
+        agent.start("--limits-value-bytes", "1000")
+        until(lambda: "cannot announce `k/long` again: " in caplog.text)
+
+
 def test_burst_of_calls_shares_one_connection(agent, other):
     offers = [other.offer(f"cmd:slow,part:{part}") for part in range(4)]
     with attach(agent.control, LONG) as node:

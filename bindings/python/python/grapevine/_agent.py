@@ -514,7 +514,9 @@ class Agent:
 
     def _greet(self) -> Iterable[str]:
         restored = _in_parts("restore", self._own_entries())
-        return [fields("resume"), *restored, *self._announced.values()]
+        # With the key as its id, the link can say which announcement was refused.
+        announced = [f'"id":{dumps(key)},{text}' for key, text in self._announced.items()]
+        return [fields("resume"), *restored, *announced]
 
     def _own_entries(self) -> Iterator[str]:
         """The keys of this process. Each group is one item, so it is never split up."""

@@ -297,6 +297,9 @@ class Link:
             self._on_event(form, connection)
         elif form.get("id") in self._requests:
             self._reply(form)
+        elif problem and isinstance(form.get("id"), str):
+            if problem["code"] != "stopped":
+                log.warning("cannot announce `%s` again: %s", form["id"], problem["message"])
         elif problem and form.get("id") is None:
             if problem["code"] not in ("unknown_call", "stopped"):
                 log.warning("the agent has refused a request: %s", problem["message"])
