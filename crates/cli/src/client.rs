@@ -1,12 +1,13 @@
 //! A client of an agent's control socket.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
@@ -122,18 +123,18 @@ impl Client {
         &self.path
     }
 
-    /// Waits until the agent sends something, and drops it. Returns `false` after the timeout.
-    /// No further lines can be read afterward.
-    pub fn discard(&mut self, timeout: Duration) -> Result<bool, Failure> {
-        self.stream.set_read_timeout(Some(timeout)).map_err(|error| self.broken(&error))?;
-        match self.stream.read(&mut [0; 8 << 10]) {
-            Ok(0) => Err(self.gone()),
-            Ok(_) => Ok(true),
-            Err(error) => match error.kind() {
-                ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted => Ok(false),
-                _ => Err(self.broken(&error)),
-            },
+    /// Returns the next line, or `None` if none begins within the timeout or a signal arrives.
+    pub fn line_within(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<Map<String, Value>>, Failure> {
+        let timeout = Timespec::try_from(timeout).ok();
+        let is_ready = self.lines.has_buffered_input()
+            || poll(&mut [PollFd::new(&self.stream, PollFlags::IN)], timeout.as_ref()) == Ok(1);
+        if !is_ready {
+            return Ok(None);
         }
+        self.line()?.ok_or_else(|| self.gone()).map(Some)
     }
 
     /// Removes the time limit on waiting.

@@ -44,6 +44,11 @@ impl<R: Read> Lines<R> {
         self.next_within(|_| true)
     }
 
+    /// Whether a part of the next line has been read already.
+    pub fn has_buffered_input(&self) -> bool {
+        !self.unused.is_empty()
+    }
+
     /// Like [`Lines::next`], but also skips the line if `has_room` refuses its length so far.
     pub fn next_within(
         &mut self,

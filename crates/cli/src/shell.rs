@@ -1,15 +1,18 @@
 //! Runs commands of the user in the shell. Each has an input, its own process group and a time
 //! limit.
 
-use std::io::{self, Seek, Write};
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{self, PipeReader, PipeWriter, Seek, Write};
 use std::ops::RangeInclusive;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process_group, waitpgid};
 use shared_child::SharedChild;
 
 use crate::failure::Failure;
@@ -20,6 +23,8 @@ const LIMIT: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::fro
 pub const FINISH_TIME: Duration = Duration::from_secs(3);
 /// Every pipe can hold this much before anything is read.
 const PIPE_BYTES: usize = 4_096;
+/// How long to wait for the processes of a killed command to end.
+const REAP_TIME: Duration = Duration::from_secs(1);
 
 /// Checks the options that limit the number of concurrent commands and their time.
 pub fn check(
@@ -61,6 +66,8 @@ struct Inner {
     groups: Vec<Pid>,
     /// Whether further commands are refused.
     closed: bool,
+    /// The input of the guards. Nothing is written to it, and it ends with this process.
+    lifeline: Option<(PipeReader, PipeWriter)>,
 }
 
 impl Groups {
@@ -75,8 +82,11 @@ impl Groups {
         let child = SharedChild::spawn(&mut command)?;
         let group = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         inner.groups.extend(group);
+        let lifeline = inner.lifeline();
         drop(inner);
-        Ok(Started { child, group, groups: self.clone() })
+        // The command is running already, so it has to do without a guard if none can be started.
+        let guard = group.and_then(|group| start_guard(group, lifeline.ok()?).ok());
+        Ok(Started { child, group, guard, was_killed: Cell::new(false), groups: self.clone() })
     }
 
     /// Kills the commands with everything that they started, and prevents further ones. Returns the
@@ -93,10 +103,22 @@ impl Groups {
     }
 }
 
-/// A running command. Dropping this kills it.
+impl Inner {
+    fn lifeline(&mut self) -> io::Result<PipeReader> {
+        let (reader, _) = match &mut self.lifeline {
+            Some(pipe) => pipe,
+            none => none.insert(io::pipe()?),
+        };
+        reader.try_clone()
+    }
+}
+
+/// A running command. Dropping this kills it, and so does the death of this process.
 pub struct Started {
     child: SharedChild,
     group: Option<Pid>,
+    guard: Option<Child>,
+    was_killed: Cell<bool>,
     groups: Groups,
 }
 
@@ -118,6 +140,7 @@ impl Started {
 
     /// Kills the command with everything that it started, including background processes.
     pub fn kill(&self) {
+        self.was_killed.set(true);
         self.group.into_iter().for_each(kill);
     }
 }
@@ -129,11 +152,40 @@ impl Drop for Started {
             let _ = self.child.wait();
         }
         self.groups.lock().groups.retain(|other| Some(*other) != self.group);
+        if let Some(guard) = &mut self.guard {
+            let _ = guard.kill();
+            let _ = guard.wait();
+        }
+        if let Some(group) = self.group.filter(|_| self.was_killed.get()) {
+            reap(group);
+        }
     }
 }
 
 fn kill(group: Pid) {
     let _ = kill_process_group(group, Signal::KILL);
+}
+
+/// Adds a shell to a process group that kills the group when its input ends. After a `kill -9` of
+/// this process, nothing else would enforce the command's time limit, and a late result could
+/// overwrite the result of a successor.
+fn start_guard(group: Pid, lifeline: PipeReader) -> io::Result<Child> {
+    let mut guard = command("read -r line; kill -s KILL 0", None);
+    guard.stdin(lifeline).stdout(Stdio::null()).stderr(Stdio::null());
+    guard.process_group(group.as_raw_nonzero().get()).spawn()
+}
+
+/// Collects the rest of a killed group. There is any only if this process inherits orphans, as
+/// PID 1 of a container does.
+fn reap(group: Pid) {
+    let deadline = Instant::now() + REAP_TIME;
+    while Instant::now() < deadline {
+        match waitpgid(group, WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Ok(None) => thread::sleep(Duration::from_millis(1)),
+            Err(_) => return,
+        }
+    }
 }
 
 /// Prepares a standard input with this text. No thread has to write while the command reads.
@@ -143,8 +195,38 @@ fn stdin(text: &str) -> io::Result<Stdio> {
         writer.write_all(text.as_bytes())?;
         return Ok(Stdio::from(reader));
     }
-    let mut file = tempfile::tempfile()?;
+    let mut file = unnamed_file()?;
     file.write_all(text.as_bytes())?;
     file.rewind()?;
     Ok(Stdio::from(file))
+}
+
+/// Prefers a file in memory, because a container may have no writable directory.
+fn unnamed_file() -> io::Result<File> {
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC) {
+        return Ok(file.into());
+    }
+    tempfile::tempfile()
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::io::Read;
+
+    use rustix::process::{getpid, set_child_subreaper, test_kill_process_group};
+
+    use super::*;
+
+    #[test]
+    fn killed_pipeline_leaves_no_zombies_in_a_process_that_inherits_orphans() {
+        set_child_subreaper(Some(getpid())).unwrap();
+        let mut pipeline = command("sleep 60 | { echo; sleep 60; }", None);
+        pipeline.stdout(Stdio::piped());
+        let started = Groups::default().start(pipeline, "").unwrap();
+        started.take_outputs().0.unwrap().read_exact(&mut [0]).unwrap();
+        let group = started.group.unwrap();
+        drop(started);
+        assert!(test_kill_process_group(group).is_err());
+    }
 }

@@ -19,8 +19,10 @@ use crate::shell::{self, Groups, Started};
 
 /// The errors of `announce` that may go away by themselves.
 const TEMPORARY: [&str; 4] = ["stopped", "overloaded", "too_many_connections", "map_full"];
+/// The time between two checks whether the agent is a duplicate.
+const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// Runs until SIGINT or SIGTERM, or until the agent refuses the key for good.
+/// Runs until a signal arrives, or until the agent refuses the key for good.
 pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
     shell::check_time("--check-interval", args.check_interval)?;
     shell::check_time("--check-limit", args.check_limit)?;
@@ -30,6 +32,7 @@ pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
         key: args.key,
         control: Control(args.agent.control),
         client: None,
+        name_check: None,
         status: Status::default(),
     };
     let stop = Stop::on_signal()?;
@@ -54,6 +57,8 @@ struct Announcer {
     control: Control,
     /// The connection that holds the key.
     client: Option<Client>,
+    /// When to ask whether the agent is a duplicate. `None` once it has joined under its own name.
+    name_check: Option<Instant>,
     status: Status,
 }
 
@@ -62,6 +67,7 @@ impl Announcer {
     fn hold(&mut self) -> Result<(), Failure> {
         self.client.take_if(|client| client.has_ended());
         if self.client.is_some() {
+            self.check_name();
             return Ok(());
         }
         let fields = [("key", self.key.as_str().into()), ("value", self.value.clone())];
@@ -73,6 +79,7 @@ impl Announcer {
             Ok((client, reply)) => match reply.get("error") {
                 None => {
                     self.client = Some(client);
+                    self.name_check = Some(Instant::now());
                     self.status.report(&format!("`{}` is announced", self.key));
                 }
                 Some(error) if TEMPORARY.iter().any(|code| error["code"] == *code) => {
@@ -85,12 +92,41 @@ impl Announcer {
         Ok(())
     }
 
+    /// Warns while another member has the agent's name, because nobody sees the key then.
+    fn check_name(&mut self) {
+        let is_due = self.name_check.is_some_and(|time| time <= Instant::now());
+        let Some(client) = self.client.as_mut().filter(|_| is_due) else { return };
+        self.name_check = Some(Instant::now() + NAME_CHECK_PERIOD);
+        match is_duplicate(client) {
+            Some(true) => self.status.report(&format!(
+                "`{}` is hidden, because another member has the name of this agent; stop that \
+                 member, or give the agent another --name",
+                self.key
+            )),
+            Some(false) => {
+                self.name_check = None;
+                self.status.report(&format!("`{}` is announced", self.key));
+            }
+            None => {}
+        }
+    }
+
     fn withdraw(&mut self, reason: &str) {
         if let Some(client) = self.client.take() {
             client.close();
         }
         self.status.report(&format!("`{}` is not announced, because {reason}", self.key));
     }
+}
+
+/// Returns `None` if the agent can't tell yet.
+fn is_duplicate(client: &mut Client) -> Option<bool> {
+    if client.request("health", &[]).ok()?.get("health")? == "joining" {
+        return None;
+    }
+    let reply = client.request("members", &[]).ok()?;
+    let own = reply.get("members")?.as_array()?.iter().find(|member| member["self"] == true)?;
+    Some(own["duplicate"] == true)
 }
 
 /// The command of `--check`. Dropping this kills a running one.

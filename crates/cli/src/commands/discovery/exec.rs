@@ -27,7 +27,7 @@ const MAX_BURST_TIME: Duration = Duration::from_secs(1);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Runs until SIGINT or SIGTERM.
+/// Runs until a signal arrives.
 pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure> {
     shell::check_time("--exec-limit", args.exec_limit)?;
     if !args.linger.is_zero() {
@@ -51,8 +51,10 @@ pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure>
         let Some(input) = follower.view.json().filter(|input| schedule.is_due(input)) else {
             continue;
         };
+        let input = &input.to_owned();
         let started = groups.start(shell::command(command, follower.control.path()), input);
-        let ended = started.and_then(|started| wait(&started, args.exec_limit, &stop));
+        let ended =
+            started.and_then(|started| wait(&started, args.exec_limit, &stop, &mut follower));
         if stop.is_requested() {
             return Ok(());
         }
@@ -68,7 +70,12 @@ pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure>
 
 /// Waits for a command. After a signal it gets a little more time, because a configuration that is
 /// half applied is worse than a late exit. Returns `None` if the time is up.
-fn wait(started: &Started, limit: Duration, stop: &Stop) -> io::Result<Option<ExitStatus>> {
+fn wait(
+    started: &Started,
+    limit: Duration,
+    stop: &Stop,
+    follower: &mut Follower<'_>,
+) -> io::Result<Option<ExitStatus>> {
     let deadline = Instant::now() + limit;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -78,6 +85,7 @@ fn wait(started: &Started, limit: Duration, stop: &Stop) -> io::Result<Option<Ex
         if let Some(status) = started.wait(TICK)? {
             return Ok(Some(status));
         }
+        follower.keep_up();
     }
 }
 
@@ -92,9 +100,9 @@ struct Follower<'a> {
 
 struct Connection {
     requests: Client,
-    /// A `watch`. Its changes only say when to read the view again, because a stream that is cut
-    /// off halfway would leave a view that never existed.
-    changes: Client,
+    /// A subscription. Its events only say when to read the view again and why an entry is gone,
+    /// because a stream that is cut off halfway would leave a view that never existed.
+    events: Client,
     is_outdated: bool,
 }
 
@@ -108,20 +116,27 @@ impl Follower<'_> {
         }
     }
 
+    /// Reads the events that have arrived during a run, so that the agent doesn't drop any.
+    fn keep_up(&mut self) {
+        self.connection.take_if(|connection| {
+            connection.read_events(&mut self.view, Duration::ZERO, TICK).is_err()
+        });
+    }
+
     fn try_advance(&mut self) -> Result<(), Failure> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             none => none.insert(Connection::open(&mut self.control, self.prefix)?),
         };
-        connection.wait_for_changes()?;
-        if !connection.is_outdated && !self.view.has_expired_entries(Instant::now()) {
+        connection.read_events(&mut self.view, QUIET_TIME, MAX_BURST_TIME)?;
+        if !connection.is_outdated && !self.view.needs_update(Instant::now()) {
             return Ok(());
         }
         match connection.snapshot(self.prefix)? {
             Ok(snapshot) => {
                 connection.is_outdated = false;
                 self.view.update(&snapshot, Instant::now());
-                self.status.report(&format!("watching `{}`", self.prefix));
+                self.status.report(&format!("watching all keys that start with `{}`", self.prefix));
             }
             Err(state) => self.status.report(&format!("waiting for the agent, which is {state}")),
         }
@@ -132,15 +147,23 @@ impl Follower<'_> {
 impl Connection {
     fn open(control: &mut Control, prefix: &str) -> Result<Connection, Failure> {
         let requests = control.connect()?;
-        let mut changes = control.connect()?;
-        changes.request("watch", &[("prefix", prefix.into())])?;
-        Ok(Connection { requests, changes, is_outdated: true })
+        let mut events = control.connect()?;
+        events.request("subscribe", &[("prefix", prefix.into())])?;
+        Ok(Connection { requests, events, is_outdated: true })
     }
 
-    /// Waits briefly for a change, and then for the end of its burst.
-    fn wait_for_changes(&mut self) -> Result<(), Failure> {
+    /// Reads events until there is none for the time `quiet`, but no longer than `limit`.
+    fn read_events(
+        &mut self,
+        view: &mut View,
+        quiet: Duration,
+        limit: Duration,
+    ) -> Result<(), Failure> {
         let start = Instant::now();
-        while start.elapsed() < MAX_BURST_TIME && self.changes.discard(QUIET_TIME)? {
+        while start.elapsed() < limit
+            && let Some(event) = self.events.line_within(quiet)?
+        {
+            view.observe(&Value::Object(event));
             self.is_outdated = true;
         }
         Ok(())

@@ -9,28 +9,44 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 use std::time::Duration;
 
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
 
+use crate::agent::is_ignored;
 use crate::client::Client;
 use crate::commands::note;
 use crate::failure::Failure;
+use crate::shell::FINISH_TIME;
 
 /// The time between two attempts to reach the agent, and between two checks for a signal.
 const TICK: Duration = Duration::from_millis(100);
+/// The time from a signal to the exit, even if the agent doesn't answer.
+const STOP_TIME: Duration = FINISH_TIME.saturating_add(Duration::from_secs(1));
 
-/// Whether SIGINT or SIGTERM has arrived.
+/// Whether SIGINT, SIGTERM or SIGHUP has arrived.
 struct Stop(Arc<AtomicBool>);
 
 impl Stop {
     fn on_signal() -> Result<Stop, Failure> {
+        let failed = |error| Failure::Failed(format!("cannot handle signals: {error}"));
+        // `nohup` makes a process ignore SIGHUP.
+        let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
+        let mut signals =
+            Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(failed)?;
         let flag = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register(signal, flag.clone())
-                .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
-        }
-        Ok(Stop(flag))
+        let stop = Stop(flag.clone());
+        let wait = move || {
+            signals.forever().next();
+            flag.store(true, Ordering::SeqCst);
+            thread::sleep(STOP_TIME);
+            note("stopping without an answer from the agent; check whether it is suspended");
+            std::process::exit(0);
+        };
+        thread::Builder::new().name("signals".to_owned()).spawn(wait).map_err(failed)?;
+        Ok(stop)
     }
 
     fn is_requested(&self) -> bool {

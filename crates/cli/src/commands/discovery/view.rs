@@ -40,6 +40,8 @@ struct Listed {
     generation: Option<u64>,
     /// Set while the entry is missing.
     lingers_until: Option<Instant>,
+    /// Whether an event has reported that this generation deleted the entry.
+    was_deleted: bool,
 }
 
 impl Snapshot {
@@ -59,9 +61,29 @@ impl View {
         self.json.as_deref()
     }
 
-    /// Whether an update would remove entries that have lingered long enough.
-    pub fn has_expired_entries(&self, now: Instant) -> bool {
-        self.entries.values().any(|listed| listed.lingers_until.is_some_and(|end| end <= now))
+    /// Whether an update is due without any event: an entry has lingered long enough, or its
+    /// generation is still unknown. No event says that a restarted member has confirmed a value.
+    pub fn needs_update(&self, now: Instant) -> bool {
+        self.entries.values().any(|listed| match listed.lingers_until {
+            Some(end) => end <= now,
+            None => listed.generation.is_none(),
+        })
+    }
+
+    /// Takes note of an event. If a member deletes a key and then leaves, the next snapshot alone
+    /// can't tell that from a key that went missing with its member.
+    pub fn observe(&mut self, event: &Value) {
+        let Some(listed) = self.entries.get_mut(&Place::of(event)) else { return };
+        let generation = event["generation"].as_u64();
+        match text(&event["event"]) {
+            "update" if event["version"] != 0 => {
+                listed.generation = generation;
+                listed.was_deleted = false;
+            }
+            // A later generation reports the keys that it lacks as deleted, too.
+            "delete" | "expire" => listed.was_deleted |= generation == listed.generation,
+            _ => {}
+        }
     }
 
     pub fn update(&mut self, snapshot: &Snapshot, now: Instant) {
@@ -74,7 +96,7 @@ impl View {
         let found = found.map(|entry| (Place::of(entry), Listed::new(entry, member_of(entry))));
         let earlier = std::mem::replace(&mut self.entries, found.collect());
         for (place, mut listed) in earlier {
-            if self.entries.contains_key(&place) {
+            if listed.was_deleted || self.entries.contains_key(&place) {
                 continue;
             }
             let time = listed.time_to_linger(member_of(&listed.entry), self.linger);
@@ -102,6 +124,7 @@ impl Listed {
             entry: fields.map(|field| (field, entry[field].clone())).collect(),
             generation: owner.and_then(|member| member["generation"].as_u64()),
             lingers_until: None,
+            was_deleted: false,
         }
     }
 
@@ -171,6 +194,28 @@ mod tests {
     }
 
     #[test]
+    fn entry_that_was_deleted_before_its_member_left_does_not_linger() {
+        for (events, expected) in [
+            (&[("delete", 1)][..], EMPTY),
+            (&[("expire", 1)], EMPTY),
+            (&[("delete", 1), ("update", 1)], FULL),
+            (&[("delete", 2)], FULL),
+            (&[("delete", 2), ("update", 2), ("delete", 2)], EMPTY),
+        ] {
+            let now = Instant::now();
+            let mut view = View::new(LINGER);
+            view.update(&with_entry(2, member("alive", 1, 10)), now);
+            for (event, generation) in events {
+                view.observe(
+                    &json!({"event": event, "name": "web", "key": "k", "generation": generation}),
+                );
+            }
+            view.update(&without_entry(member("left", 2, 10)), now);
+            assert_eq!(view.json(), expected, "{events:?}");
+        }
+    }
+
+    #[test]
     fn further_restarts_do_not_extend_the_time() {
         let now = Instant::now();
         let mut view = View::new(LINGER);
@@ -178,7 +223,7 @@ mod tests {
         view.update(&without_entry(member("alive", 2, 10)), now);
         view.update(&without_entry(member("alive", 3, 10)), now + LINGER / 2);
         assert_eq!(view.json(), FULL);
-        assert!(view.has_expired_entries(now + LINGER));
+        assert!(view.needs_update(now + LINGER));
         view.update(&without_entry(member("alive", 4, 10)), now + LINGER);
         assert_eq!(view.json(), EMPTY);
     }
@@ -191,6 +236,6 @@ mod tests {
         view.update(&without_entry(member("left", 1, 10)), now);
         view.update(&with_entry(7, member("alive", 2, 10)), now);
         assert_eq!(view.json(), FULL);
-        assert!(!view.has_expired_entries(now + LINGER));
+        assert!(!view.needs_update(now + LINGER));
     }
 }

@@ -141,14 +141,15 @@ fn key_follows_the_check() {
 }
 
 #[test]
-fn key_ends_with_a_killed_command_although_its_check_lives_on() {
+fn key_ends_with_a_killed_command_although_a_process_from_its_check_lives_on() {
     let host = Host::running("web", None);
-    let check = "[ ! -e hangs ] || { echo $$ > check; exec sleep 120; }";
+    let check = "if [ -e check ]; then touch again
+        elif [ -e spawns ]; then sleep 120 & echo $! > check; fi";
     let times = ["--check-interval", "20ms", "--check-limit", "1h"];
     let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
     host.finds("k", &["v"]);
-    switch(host.file("hangs"), true);
-    until("the check hangs", || !lines(&host.file("check")).is_empty());
+    switch(host.file("spawns"), true);
+    until("a check has left a process behind", || host.file("again").exists());
     announcer.signal(Signal::KILL);
     host.finds("k", &[]);
     signal_to(lines(&host.file("check"))[0].parse().unwrap(), Signal::KILL);
@@ -160,4 +161,27 @@ fn command_fails_if_a_retry_would_not_help() {
     assert!(agent.run(&["announce", "grapevine/k", "v"]).failed().contains("grapevine/k"));
     let error = run(&["announce", "k", "v", "--check", "true", "--check-interval", "0s"]).misused();
     assert!(error.starts_with("--check-interval"), "{error}");
+}
+
+#[test]
+fn command_warns_while_its_agent_is_a_duplicate() {
+    let mut old = Host::running("web", None);
+    let new = Host::running("web", Some(&old));
+    let announcer = new.start(&["announce", "k", "v"]);
+    says(&announcer, "`k` is hidden, because another member has the name of this agent");
+    old.stop_agent(Signal::TERM);
+    until("the warning is taken back", || announcer.errors().ends_with("`k` is announced\n"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn command_stops_although_its_agent_is_suspended() {
+    let host = Host::running("web", None);
+    let announcer = host.start(&["announce", "k", "v"]);
+    says(&announcer, "is announced");
+    host.agent.as_ref().unwrap().process.pause();
+    announcer.signal(Signal::TERM);
+    let ended = announcer.end();
+    assert_eq!(ended.status, Some(0));
+    assert!(ended.err.contains("stopping without an answer from the agent"), "{ended:?}");
 }

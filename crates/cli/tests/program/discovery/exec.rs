@@ -4,7 +4,8 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Host, Watcher, says, switch, values_of};
-use crate::harness::{Conversation, until};
+use crate::harness::process::{is_running, program_within};
+use crate::harness::{Conversation, Process, lines, program, skip_without, until};
 
 fn set(talk: &mut Conversation, key: &str, value: &str) {
     talk.done(json!({"do": "set", "key": key, "value": value, "ttl_ms": 600_000}));
@@ -65,6 +66,70 @@ fn keys_of_an_agent_that_does_not_return_are_dropped_after_lingering() {
     watcher.applies(&["web"]);
     web.stop_agent(Signal::TERM);
     watcher.applies(&[]);
+}
+
+/// This is the order in which a host shuts down.
+#[test]
+fn key_that_is_withdrawn_before_its_agent_leaves_does_not_linger() {
+    let host = Host::running("balancer", None);
+    let mut web = Host::running("web", Some(&host));
+    let announcer = web.start(&["announce", "k/a", "withdrawn"]);
+    set(&mut web.connect(), "k/b", "kept");
+    host.finds("k/", &["withdrawn", "kept"]);
+    switch(host.file("slow"), true);
+    let watcher = Watcher::start(&host, &["--linger", "1h"]);
+    until("the first run begins", || watcher.runs().len() == 1);
+    announcer.signal(Signal::TERM);
+    announcer.end();
+    web.stop_agent(Signal::TERM);
+    host.finds("k/", &[]);
+    switch(host.file("slow"), false);
+    watcher.applies(&["kept"]);
+}
+
+#[test]
+fn no_command_outlives_the_process_that_runs_it() {
+    // The tests may run under `nohup`, whose children ignore SIGHUP.
+    if skip_without(&["env", "--default-signal=HUP", "true"]) {
+        return;
+    }
+    let host = Host::running("balancer", None);
+    let hangs = "sleep 120 & echo $! > $FILE; wait";
+    let hook =
+        ["agent", "--bind", "127.0.0.1:0", "--on-event-names", "update", "--on-event", hangs];
+    let cases = [
+        (&["announce", "k", "v", "--check-limit", "1h", "--check", hangs][..], Signal::HUP),
+        (&["watch", "k/", "--exec", hangs], Signal::KILL),
+        (&hook, Signal::KILL),
+    ];
+    for (args, signal) in cases {
+        let file = host.file(args[0]);
+        let is_agent = args == hook;
+        let control = if is_agent { host.file("other") } else { host.file("control") };
+        let mut command = program_within(&["env", "--default-signal=HUP"], args);
+        let process = Process::start(command.arg("--control").arg(&control).env("FILE", &file));
+        if is_agent {
+            until("the agent takes a key", || {
+                let mut set = program(&["set", "k", "v", "--control"]);
+                Process::start(set.arg(&control)).end().status == Some(0)
+            });
+        }
+        until("the command runs", || !lines(&file).is_empty());
+        process.signal(signal);
+        until("the command has ended", || !is_running(&lines(&file)[0]));
+        assert_eq!(process.end().status, (signal == Signal::HUP).then_some(0));
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn large_view_needs_no_temporary_directory() {
+    let host = Host::running("balancer", None);
+    let large = "x".repeat(10_000);
+    set(&mut host.connect(), "k/a", &large);
+    let mut command = program(&["watch", "k/", "--exec", "cat", "--control", &host.control]);
+    let watcher = Process::start(command.env("TMPDIR", host.file("missing")));
+    assert!(watcher.next_line().contains(&large));
 }
 
 /// The balancer has no seeds, so it counts as joined before it has found the other member again.

@@ -1,8 +1,8 @@
-//! `announce` and `watch --exec` while announcers come and go, agents restart, and the command is
-//! slow or fails. `SEED=7` plays another story.
+//! `announce` and `watch --exec` while announcers come and go, agents restart, hosts shut down,
+//! and the command is slow or fails. `SEED=7` plays another story.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use rustix::process::Signal;
@@ -11,10 +11,13 @@ use super::{Host, Run, Watcher, switch, values_of};
 use crate::harness::Process;
 
 const STEPS: usize = 30;
+/// The default of `--linger`.
+const LINGER: Duration = Duration::from_secs(5);
 
 /// A process that announces a value which no other one has.
 struct Announcer {
     value: String,
+    host: usize,
     process: Process,
 }
 
@@ -33,14 +36,15 @@ fn views_are_whole_and_end_up_right_whatever_happens() {
     for step in 0..STEPS {
         let host = rng.usize(..hosts.len());
         let signal = if rng.bool() { Signal::KILL } else { Signal::TERM };
-        match rng.u32(..10) {
+        match rng.u32(..12) {
             0..4 => {
                 let value = format!("v{step}");
                 let process = hosts[host].start(&["announce", &format!("k/{step}"), &value]);
-                announcers.push(Announcer { value, process });
+                announcers.push(Announcer { value, host, process });
             }
             4..6 if !announcers.is_empty() => {
-                let Announcer { value, process } = announcers.remove(rng.usize(..announcers.len()));
+                let Announcer { value, process, .. } =
+                    announcers.remove(rng.usize(..announcers.len()));
                 withdrawn.push((value, watcher.runs().len()));
                 process.signal(signal);
             }
@@ -50,6 +54,21 @@ fn views_are_whole_and_end_up_right_whatever_happens() {
                 hosts[host].start_agent();
                 // Agents that restart again and again could outlast the time that keys linger.
                 settle(&hosts[0], &watcher, &announcers);
+            }
+            10 | 11 => {
+                settle(&hosts[0], &watcher, &announcers);
+                // The host of the backends stops its services, and then its agent.
+                let stopped = announcers.extract_if(.., |announcer| announcer.host == 1);
+                for Announcer { value, process, .. } in stopped {
+                    withdrawn.push((value, watcher.runs().len()));
+                    process.signal(Signal::TERM);
+                    process.end();
+                }
+                hosts[1].stop_agent(Signal::TERM);
+                let start = Instant::now();
+                settle(&hosts[0], &watcher, &announcers);
+                assert!(start.elapsed() < LINGER - LINGER / 5, "withdrawn keys have lingered");
+                hosts[1].start_agent();
             }
             8 => switch(hosts[0].file("broken"), rng.bool()),
             _ => switch(hosts[0].file("slow"), rng.bool()),
