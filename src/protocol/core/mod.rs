@@ -483,7 +483,10 @@ impl Core {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
                 }
-                Notice::Restarted(peer) => self.observers.restarted(cx, peer),
+                Notice::Restarted(peer) => {
+                    self.observers.restarted(cx, peer);
+                    self.joiner.restarted();
+                }
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx.awake, &cx.members, peer);

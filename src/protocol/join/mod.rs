@@ -285,6 +285,14 @@ impl Joiner {
         self.initial.wait_again(now);
     }
 
+    /// Notes that a peer has restarted.
+    pub(super) fn restarted(&mut self) {
+        self.initial.agree_again();
+        for request in &mut self.requests {
+            request.join.agree_again();
+        }
+    }
+
     /// Notes that someone is trying to reach this node. On a bad network that takes many attempts.
     pub(super) fn contacted(&mut self) {
         self.has_heard_of_a_cluster = true;

@@ -118,6 +118,15 @@ impl Join {
         self.phase = Phase::Done;
     }
 
+    /// Goes back to comparing members, because one has restarted since the last agreement. Its old
+    /// map may have had the last copy of a shared key, and only a peer that knows of the restart
+    /// can tell.
+    pub(super) fn agree_again(&mut self) {
+        if !self.is_done() {
+            self.phase = Phase::Searching;
+        }
+    }
+
     /// Starts the wait for the seeds over, because they couldn't have answered so far.
     pub(super) fn wait_again(&mut self, now: Instant) {
         self.waiting_since = now;

@@ -202,13 +202,13 @@ impl Run {
     }
 }
 
-/// Whether a step has written only records of shared keys and markers of topics. A node decides on
+/// Whether a step has written only the entries of shared keys and topics. A node decides on
 /// those itself, at the end of any step.
 fn is_work_of_a_layer(view: &View, before: Progress) -> bool {
     let entries = view.own.entries.iter().flatten();
     let mut written = entries.filter(|(_, entry)| entry.version > before.max_version).peekable();
-    let is_of_a_layer =
-        |key: &str| key.starts_with("grapevine/shared/") || key.starts_with("grapevine/message/");
+    let prefixes = ["grapevine/shared/", "grapevine/restoring", "grapevine/message/"];
+    let is_of_a_layer = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix));
     written.peek().is_some() && written.all(|(key, _)| is_of_a_layer(key))
 }
 

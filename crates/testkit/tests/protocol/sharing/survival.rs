@@ -292,3 +292,28 @@ fn leave_reports_a_write_that_it_could_not_hand_over() {
     let error = members[2].node.leave(secs(5)).unwrap_err();
     assert!(matches!(error, Error::NotReplicated { key } if key == "level"));
 }
+
+/// The first node may agree with a peer on the members just before both learn of the other
+/// restarts.
+#[test]
+#[ignore = "slow"]
+fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
+    for seed in 0..12 {
+        let sim = &Sim::new(seed);
+        let seeded = |number| at(number).name(format!("n{number}")).seeds((0..10).map(addr));
+        let members: Vec<Member> =
+            start_all(sim, 10, seeded).into_iter().map(Member::new).collect();
+        for key in 0..300 {
+            members[key % 10].shared.set(&key.to_string(), "value").unwrap();
+        }
+        sim.run_for(secs(5));
+        for member in &members[..3] {
+            member.node.stop();
+        }
+        sim.run_for(ms(200));
+        let restarted = [0, 1, 2]
+            .map(|number| Member::new(sim.start_with_clock(seeded(number), -60_000).unwrap()));
+        restarted[0].node.wait_joined(TIMEOUT).unwrap();
+        assert_eq!(restarted[0].shared.list("").len(), 300, "seed {seed}");
+    }
+}
