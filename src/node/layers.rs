@@ -77,6 +77,7 @@ impl Node {
         let now = || self.with_core(|_, now| now);
         let start = now();
         let is_ready = || self.with_core(|core, now| core.is_ready_to_leave(now, now - start));
+        self.inner.backend.act(|core, now, out| core.begin_handover(now, out));
         // Not everything that makes a layer ready is an event, so this has to poll.
         while self.ensure_running().is_ok() && now() - start < timeout && !is_ready() {
             self.wait_until(HANDOVER_POLL.min(timeout), |_| false);

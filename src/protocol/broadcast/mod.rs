@@ -56,6 +56,8 @@ pub(super) struct Broadcast {
     /// The time from which the send budget allows another rumor.
     budget_at: Instant,
     ids: RumorIds,
+    /// Whether this node is leaving or about to, so that it may stop before the next batch.
+    is_in_a_hurry: bool,
     leave: Option<Leave>,
     warnings: Limiter,
 }
@@ -72,6 +74,7 @@ impl Broadcast {
             maps: Pacer::new(config.batch_period.unwrap_or(period)),
             budget_at: Instant::ZERO,
             ids: RumorIds::after(rng.u16(..)),
+            is_in_a_hurry: false,
             leave: None,
             warnings: Limiter::default(),
         }
@@ -236,8 +239,7 @@ impl Broadcast {
 
     /// The kinds of changes that the pacers allow now.
     fn due(&self, now: Instant) -> Due {
-        if self.has_left() {
-            // This node may stop before the next batch.
+        if self.is_in_a_hurry {
             return Due::ALL;
         }
         Due { records: now >= self.records.next(), maps: now >= self.maps.next() }
@@ -315,8 +317,14 @@ impl Broadcast {
         }
     }
 
+    /// Sends changes without waiting for the next batch from now on.
+    pub(super) fn hurry(&mut self) {
+        self.is_in_a_hurry = true;
+    }
+
     /// Begins to announce that this node is leaving.
     pub(super) fn leave(&mut self, now: Instant, members: &mut Members) {
+        self.hurry();
         let status = members.own_record().status;
         members.set_own_status(status.with(MemberState::Left));
         if self.leave.is_none() {

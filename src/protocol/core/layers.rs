@@ -54,6 +54,14 @@ impl Core {
         })?
     }
 
+    /// Sends the last writes of the layers at once. The handover may be shorter than a batch
+    /// period, and peers can fetch large values only while this node is still there.
+    pub(crate) fn begin_handover(&mut self, now: Instant, out: &mut Output) {
+        if !self.is_ready_to_leave(now, Duration::ZERO) {
+            self.step(now, out, |core| core.broadcast.hurry());
+        }
+    }
+
     /// Whether the layers have handed over everything that would be lost with this node.
     pub(crate) fn is_ready_to_leave(&self, now: Instant, waited: Duration) -> bool {
         self.has_left() || self.layers.are_ready_to_leave(now, self.members(), waited)

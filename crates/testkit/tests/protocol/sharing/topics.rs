@@ -99,6 +99,23 @@ fn large_message_survives_a_publisher_that_leaves_at_once() {
 }
 
 #[test]
+fn publisher_that_leaves_does_not_wait_for_its_next_batch() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 3, |number| builder(number).batch_period(secs(1)));
+        let messages = topic(&nodes[0]).subscribe();
+        let publisher = topic(&nodes[2]);
+        sim.run_for(secs(10));
+        for _ in 0..10 {
+            publisher.publish(value_of_size(5_000)).unwrap();
+        }
+        nodes[2].leave(TIMEOUT).unwrap();
+        sim.run_for(secs(5));
+        let arrived = std::iter::from_fn(|| messages.try_recv().ok());
+        assert_eq!(arrived.filter(|it| matches!(it, Delivery::Message(_))).count(), 10);
+    });
+}
+
+#[test]
 fn subscriber_is_told_exactly_how_many_messages_a_long_partition_cost() {
     each_seed(|sim| {
         let nodes = start_all(sim, 4, builder);
