@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{Cause, DnsFaults, Draws, Faults, Instant, Purpose, Scope, Violation};
-use grapevine::{Builder, Config, EventFilter, PeerAddr};
+use grapevine::{Builder, Config, Error, EventFilter, PeerAddr};
 
 use crate::checker::{Checks, Rule};
 use crate::liar::Liar;
@@ -418,11 +418,13 @@ impl Run<'_> {
         if exit == Exit::Leave && !self.processes[id].is_paused {
             self.count(Operation::Leave);
             let must_succeed = self.can_leave_cleanly(id);
-            let is_in_sync = self.outages.are_absent(self.now() - self.intervals(5));
+            let is_in_sync = self.is_in_sync();
             let result = node.leave(LEAVE_TIMEOUT);
-            if must_succeed {
+            // The confirmation of a last write may come too late, although the write has arrived.
+            let has_doubts = matches!(result, Err(Error::NotReplicated { .. }));
+            self.processes[id].left_in_sync = is_in_sync && (result.is_ok() || has_doubts);
+            if must_succeed && !has_doubts {
                 self.processes[id].left_cleanly = result.is_ok();
-                self.processes[id].left_in_sync = result.is_ok() && is_in_sync;
                 self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
             }
         } else {

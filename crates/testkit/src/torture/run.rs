@@ -86,7 +86,7 @@ pub(super) struct Process {
     pub(super) ended: Option<Instant>,
     /// Whether it left on a healthy network.
     pub(super) left_cleanly: bool,
-    /// Whether all members had also been keeping up with each other when it left.
+    /// Whether it left while all members were keeping up with each other.
     pub(super) left_in_sync: bool,
     pub(super) is_paused: bool,
     pub(super) grace: Duration,
@@ -177,10 +177,14 @@ impl Process {
         self.state_of(other) == Some(MemberState::Alive)
     }
 
-    /// Whether its map has room for another key.
+    pub(super) fn has_timers_due(&self) -> bool {
+        with_core(&self.node, |core, now| core.next_detect() <= now)
+    }
+
+    /// Whether its map has room for copies of shared keys. The last quarter is not for those.
     pub(super) fn has_room(&self) -> bool {
         with_core(&self.node, |core, now| {
-            core.members().own().map().readable("", now).count() < core.config().limits.keys
+            core.members().own().map().readable("", now).count() < core.config().limits.keys * 3 / 4
         })
     }
 

@@ -121,6 +121,9 @@ impl Run<'_> {
             // The write would let time pass.
             return;
         }
+        if user.handle.wait_ready(Duration::ZERO).is_err() {
+            return;
+        }
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
                 (Operation::SetShared, user.handle.set(&key, &numbered(number, bytes)))
@@ -287,7 +290,7 @@ impl Run<'_> {
         self.read_shared_changes(id);
         let Some(user) = &self.processes[id].shared else { return };
         let listed = user.handle.list("");
-        let difference = user.table.differs_from(&listed, |value| self.may_expire(value));
+        let difference = user.table.differs_from(&listed, self.processes[id].has_timers_due());
         let writes = listed.iter().filter_map(|entry| self.writes.get(number_of(&entry.value)?));
         let overdue = writes.into_iter().find(|write| match write.content {
             Content::Value { ttl: Some(ttl), .. } => {
@@ -306,7 +309,7 @@ impl Run<'_> {
         user.slow_table.catch_up();
         let Some(user) = &self.processes[id].shared else { return };
         let listed = user.handle.list("");
-        let difference = user.slow_table.differs_from(&listed, |value| self.may_expire(value));
+        let difference = user.slow_table.differs_from(&listed, self.processes[id].has_timers_due());
         let difference = difference.map(|text| format!("a slow reader: {text}"));
         self.check(Rule::SharedWatchMatchesList, id, difference);
     }
@@ -437,14 +440,8 @@ impl Run<'_> {
         })
     }
 
-    /// `list` hides a value when its TTL ends, a moment before the node gets to tell the watches.
-    fn may_expire(&self, value: &Value) -> bool {
-        let write = number_of(value).and_then(|number| self.writes.get(number));
-        write.is_some_and(|write| self.has_removed(write, write))
-    }
-
     /// The grace periods of all processes so far.
-    fn graces(&self) -> BTreeSet<Duration> {
+    pub(super) fn graces(&self) -> BTreeSet<Duration> {
         self.processes.iter().map(|process| process.grace).collect()
     }
 }
@@ -501,16 +498,13 @@ impl WatchTable {
         keys
     }
 
-    fn differs_from(
-        &self,
-        listed: &[SharedEntry],
-        may_expire: impl Fn(&Value) -> bool,
-    ) -> Option<String> {
+    /// `list` hides a value when its TTL ends, a moment before the node gets to tell the watches.
+    /// So the table may have more if the node `has_timers_due`.
+    fn differs_from(&self, listed: &[SharedEntry], has_timers_due: bool) -> Option<String> {
         let missing = listed.iter().find(|it| self.values.get(&it.key) != Some(&it.value));
-        let extra = self.values.iter().find(|(key, value)| {
-            !listed.iter().any(|entry| entry.key == **key) && !may_expire(value)
-        });
-        let key = missing.map(|entry| &entry.key).or(extra.map(|(key, _)| key));
+        let is_extra = |key: &&Key| !has_timers_due && listed.iter().all(|it| it.key != **key);
+        let extra = self.values.keys().find(is_extra);
+        let key = missing.map(|entry| &entry.key).or(extra);
         self.misfit.clone().or(key.map(|key| format!("the table and `list` differ in {key:.9}")))
     }
 }

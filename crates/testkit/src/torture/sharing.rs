@@ -10,7 +10,7 @@ use grapevine::{Refusal, Value};
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
 use crate::torture::plan::{Fault, log_uniform, pick};
-use crate::torture::run::{Action, Run};
+use crate::torture::run::{Action, Process, Run};
 use crate::torture::shared_keys::{Content, RECORD_PREFIX};
 use crate::torture::topics::TOPICS;
 use crate::torture::workload::random_pause;
@@ -62,7 +62,7 @@ impl Outages {
     }
 
     /// Whether no check has found an outage since then.
-    pub(super) fn are_absent(&self, since: Instant) -> bool {
+    fn are_absent(&self, since: Instant) -> bool {
         self.is_whole && self.past.last().is_none_or(|outage| outage.end <= since)
     }
 
@@ -128,6 +128,18 @@ impl Run<'_> {
         self.outages.record(now, is_whole);
     }
 
+    /// Whether all members have been keeping up with each other for a while.
+    pub(super) fn is_in_sync(&self) -> bool {
+        let since = self.now() - self.intervals(5);
+        let is_undisturbed = |it: &Process| match it.ended {
+            Some(ended) => it.left_in_sync || ended < since,
+            None => it.ready.is_some(),
+        };
+        self.outages.are_absent(since)
+            && self.is_network_healthy(since)
+            && self.processes.iter().all(is_undisturbed)
+    }
+
     /// Makes one random operation, and schedules the next.
     pub(super) fn share(&mut self, member: usize, count: u64, rng: &mut Rng) {
         let Some(sharing) = self.torture.sharing else { return };
@@ -135,7 +147,8 @@ impl Run<'_> {
         self.schedule(pause, Action::Share { member, count: count + 1 });
         let Some(id) = self.any_awake(member, rng) else { return };
         if self.processes[id].shares_from.is_some() {
-            self.share_something(id, rng);
+            let bytes = random_size(8, rng);
+            self.share_something(id, bytes, rng);
         } else if rng.u8(..8) == 0 {
             self.write_junk(id, rng);
         }
@@ -145,13 +158,14 @@ impl Run<'_> {
     pub(super) fn share_last_words(&mut self, id: usize) {
         let mut rng = self.rng(Action::SharingTick);
         for _ in 0..rng.usize(..4) {
-            self.share_something(id, &mut rng);
+            let bytes = random_size(2, &mut rng);
+            self.share_something(id, bytes, &mut rng);
         }
         self.read_shared_changes(id);
     }
 
     /// Writes a shared key or publishes a message, if the process takes part and has joined.
-    fn share_something(&mut self, id: usize, rng: &mut Rng) {
+    fn share_something(&mut self, id: usize, bytes: usize, rng: &mut Rng) {
         let Some(sharing) = self.torture.sharing else { return };
         let process = &self.processes[id];
         if process.ready.is_none() || process.is_paused {
@@ -159,7 +173,6 @@ impl Run<'_> {
         }
         let key = rng.usize(..sharing.keys);
         let topic = rng.usize(..TOPICS.len());
-        let bytes = if rng.u8(..8) == 0 { rng.usize(1_000..8_000) } else { rng.usize(..200) };
         match rng.u8(..32) {
             0..9 => self.write_shared(id, key, Content::Value { bytes, ttl: None }),
             9..13 => {
@@ -231,4 +244,9 @@ pub(super) fn numbered(number: usize, bytes: usize) -> String {
 /// The number in a value from [`numbered`].
 pub(super) fn number_of(value: &Value) -> Option<usize> {
     value.as_str()?.split_once(' ')?.0.parse().ok()
+}
+
+/// Draws the size of a value. One in `large_every` is so large that it is fetched separately.
+fn random_size(large_every: u8, rng: &mut Rng) -> usize {
+    if rng.u8(..large_every) == 0 { rng.usize(1_000..8_000) } else { rng.usize(..200) }
 }

@@ -197,13 +197,15 @@ impl Run<'_> {
     /// Checks that there is a reason why a subscriber has just missed messages.
     fn check_reason_for_missing(&mut self, id: usize, topic: usize) {
         let user = &self.processes[id].topics[topic];
+        // A subscriber stops waiting for a large payload when it forgets the publisher.
+        let long_outage = self.graces().into_iter().fold(LONG_OUTAGE, Duration::min);
         let has_reason = |(number, debt): (usize, Debt)| {
             let sent = &self.publications[number];
             // A large payload can be lost with its publisher, while later ones have got through.
             let is_cut_short =
                 self.processes[sent.publisher].ended.is_some_and(|it| it < sent.at + LONG_OUTAGE);
             debt != Debt::Old
-                && (is_cut_short || self.outages.longest(sent.at, self.now()) > LONG_OUTAGE)
+                && (is_cut_short || self.outages.longest(sent.at, self.now()) > long_outage)
         };
         let problem = (!self.debts(user, topic, &|_| false).any(has_reason))
             .then(|| "it has missed messages although everyone was within reach".to_owned());
