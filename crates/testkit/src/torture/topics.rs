@@ -18,7 +18,8 @@ use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
 
 pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
-/// Messages are retained for a minute. An outage that is shorter than this leaves time to catch up.
+const RETENTION: Duration = Duration::from_secs(60);
+/// An outage that is shorter than this leaves time to catch up on the retained messages.
 const LONG_OUTAGE: Duration = Duration::from_secs(40);
 
 /// One attempt to publish a message. Its index is its id, and part of its payload.
@@ -28,6 +29,8 @@ pub(super) struct Publication {
     at: Instant,
     bytes: usize,
     was_accepted: bool,
+    /// Whether its publisher may have dropped the marker by which subscribers count it.
+    is_uncountable: bool,
 }
 
 /// The part of an application that uses one topic.
@@ -85,14 +88,37 @@ impl Run<'_> {
         let number = self.publications.len();
         let result = user.handle.publish(&numbered(number, bytes));
         let was_accepted = result.is_ok();
-        let publication = Publication { topic, publisher: id, at: self.now(), bytes, was_accepted };
+        let publication = Publication {
+            topic,
+            publisher: id,
+            at: self.now(),
+            bytes,
+            was_accepted,
+            is_uncountable: false,
+        };
         self.note(format_args!("sees {publication}, number {number}: {result:?}"));
         self.publications.push(publication);
         self.count(Operation::Publish);
         match result {
-            Ok(()) | Err(Error::MapFull { .. }) => {}
+            Ok(()) => self.note_dropped_markers(id, topic),
+            Err(Error::MapFull { .. }) => {}
             Err(Error::Overloaded { .. }) => self.count(Operation::PublishTooFast),
             Err(error) => self.check(Rule::MessagesArriveInOrder, id, Some(error.to_string())),
+        }
+    }
+
+    /// A publisher that fills all of its slots with one topic drops the marker of the other.
+    fn note_dropped_markers(&mut self, id: usize, topic: usize) {
+        let slots = self.torture.deployment.config.limits.keys / 4;
+        // Clocks drift by up to 5 %.
+        let since = self.now() - RETENTION.mul_f64(1.06);
+        let is_retained = |it: &&Publication| {
+            it.was_accepted && (it.publisher, it.topic) == (id, topic) && it.at >= since
+        };
+        if self.publications.iter().filter(is_retained).count() >= slots {
+            for sent in &mut self.publications {
+                sent.is_uncountable |= sent.publisher == id && sent.topic != topic;
+            }
         }
     }
 
@@ -224,7 +250,8 @@ impl Run<'_> {
         };
         self.publications.iter().enumerate().filter(is_due).map(move |(number, sent)| {
             let has_later = user.ends.get(&sent.publisher).is_some_and(|(_, last)| *last > number);
-            let is_known = has_later || is_complete(&self.processes[sent.publisher]);
+            let is_known =
+                !sent.is_uncountable && (has_later || is_complete(&self.processes[sent.publisher]));
             let debt = if self.is_old(user, sent) {
                 Debt::Old
             } else if is_known && (user.has_earlier(number, self) || self.is_new(user, sent)) {
