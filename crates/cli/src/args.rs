@@ -298,7 +298,8 @@ pub enum Command {
         /// string. - reads it from standard input. Put -- before a value that starts with a dash.
         #[arg(allow_negative_numbers = true)]
         value: String,
-        /// The time after which the key expires, such as 10s or 500ms [default: never].
+        /// The time after which the key expires, such as 10s or 500ms; 0s removes it at once
+        /// [default: never].
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
@@ -460,11 +461,13 @@ pub struct WatchArgs {
 pub enum SharedCommand {
     /// Set a shared key, and wait until the value would survive a crash of the agent.
     Set {
+        #[arg(value_parser = shared_key)]
         key: String,
         /// The value, as for `grapevine set`. - reads it from standard input.
         #[arg(allow_negative_numbers = true)]
         value: String,
-        /// The time after which the key expires, such as 10s or 500ms [default: never].
+        /// The time after which the key expires, such as 10s or 500ms; 0s removes it at once
+        /// [default: never].
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
@@ -472,12 +475,14 @@ pub enum SharedCommand {
     },
     /// Print the value of a shared key.
     Get {
+        #[arg(value_parser = shared_key)]
         key: String,
         #[command(flatten)]
         client: ClientArgs,
     },
     /// Delete a shared key, and wait until the deletion would survive a crash of the agent.
     Delete {
+        #[arg(value_parser = shared_key)]
         key: String,
         #[command(flatten)]
         args: SharedWriteArgs,
@@ -498,6 +503,14 @@ pub enum SharedCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+}
+
+/// Refuses an empty key, which usually comes from a mistake in a script.
+fn shared_key(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err("the key is empty; check for an unset shell variable");
+    }
+    Ok(text.to_owned())
 }
 
 /// The options of the commands that change a shared key.

@@ -13,14 +13,16 @@ pub fn event(event: &Value) -> String {
         (Some(name), Some(peer)) if name != peer => Some(format!("{name} ({peer})")),
         (_, peer) => peer,
     });
-    match (text("key"), &event["value"]) {
-        (Some(key), Value::Null) => parts.push(key),
-        (Some(key), value) => parts.push(format!("{key} = {}", printable_json(value.to_string()))),
+    match (text("key"), event.get("value")) {
+        (Some(key), None) => parts.push(key),
+        (Some(key), Some(value)) => {
+            parts.push(format!("{key} = {}", printable_json(value.to_string())))
+        }
         (None, _) => {}
     }
-    parts.extend(
-        number("ttl_ms").map(|ttl| format!("for {}", duration(Duration::from_millis(ttl)))),
-    );
+    // A removed entry still has the TTL with which it was last reported.
+    let ttl = number("ttl_ms").filter(|_| event["change"] != "removed");
+    parts.extend(ttl.map(|ttl| format!("for {}", duration(Duration::from_millis(ttl)))));
     parts.extend(
         number("duration_ms").map(|ms| format!("for {}", duration(Duration::from_millis(ms)))),
     );

@@ -249,7 +249,7 @@ pub fn carry_out(
         }
         name if shared::NAMES.contains(&name) => {
             let request = shared::Request::parse(agent, name, fields)?;
-            if request.is_partial && !agent.has_joined() {
+            if request.is_partial && !agent.has_shared_keys() {
                 return request.answer(agent).map(Asked::Partial);
             }
             return Ok(Asked::Shared(request));

@@ -56,6 +56,21 @@ impl Agent {
         }
         Ok(())
     }
+
+    /// Whether the agent has the shared keys of its cluster. Once it does, this only reads a flag.
+    pub fn has_shared_keys(&self) -> bool {
+        self.wait_for_shared_keys(Duration::ZERO).is_ok()
+    }
+
+    /// Waits until the agent has the shared keys of its cluster. That takes longer than the join if
+    /// the agent has no seeds, because its cluster then has to find it.
+    pub fn wait_for_shared_keys(&self, timeout: Duration) -> Result<(), Error> {
+        if !self.got_shared_keys.load(Ordering::Acquire) {
+            self.shared.wait_ready(timeout)?;
+            self.got_shared_keys.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
 }
 
 /// Reads a number or a boolean. Serde would repeat an invalid value in its error, and in a keyring

@@ -86,6 +86,8 @@ pub struct Agent {
     call_timeout: Duration,
     /// Set once a request has found that the node has joined.
     joined: AtomicBool,
+    /// Set once a request has found that the node has the cluster's shared keys.
+    got_shared_keys: AtomicBool,
     end: Sender<End>,
     /// Threads with output to write hold a clone. At the end, `run` drops this one and waits for
     /// them.
@@ -200,6 +202,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         finish_time: args.leave_time.unwrap_or_default().max(FINISH_TIME),
         call_timeout,
         joined: AtomicBool::new(false),
+        got_shared_keys: AtomicBool::new(false),
         end,
         writing: Mutex::new(Some(writing)),
         started: Instant::now(),
@@ -398,7 +401,11 @@ impl Agent {
     /// Leaves the cluster. Before that, calls under way are answered.
     pub fn leave(&self) -> Result<(), Error> {
         self.finish_calls();
-        self.node.leave(self.leave_time)
+        let left = self.node.leave(self.leave_time);
+        if let Err(error @ Error::NotReplicated { .. }) = &left {
+            log::warn!("while leaving: {error}");
+        }
+        left
     }
 
     /// Withdraws all actions, and waits for calls under way for up to `finish_time`.
@@ -463,8 +470,8 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     agent.finish_calls();
     // From now on, clients cannot find this agent.
     drop(control);
-    match agent.node.leave(agent.leave_time) {
-        Ok(()) | Err(Error::Stopped) => Ok(()),
+    match agent.leave() {
+        Ok(()) | Err(Error::Stopped | Error::NotReplicated { .. }) => Ok(()),
         Err(error @ Error::LeaveUnconfirmed(_)) => {
             log::warn!("{error}: --leave-time");
             Ok(())

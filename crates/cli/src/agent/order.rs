@@ -20,6 +20,11 @@ pub struct Ticket {
 }
 
 impl Order {
+    /// Whether all requests have taken effect.
+    pub fn is_empty(&self) -> bool {
+        self.tickets.lock().is_empty()
+    }
+
     /// Takes the place behind all tickets that exist.
     pub fn ticket(self: &Arc<Order>) -> Ticket {
         let mut tickets = self.tickets.lock();

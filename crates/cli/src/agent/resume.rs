@@ -23,6 +23,9 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The time between two checks whether a client still waits for the join.
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
+/// What a stream waits for: [`Agent::wait_for_join`] or [`Agent::wait_for_shared_keys`].
+pub type Join = fn(&Agent, Duration) -> Result<(), Error>;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restore {
@@ -61,6 +64,9 @@ pub struct Place {
 
 /// An entry that a watch reports: a member's key, or a shared one.
 pub trait Watched: Serialize {
+    /// Waits until the agent has all entries of this kind.
+    const JOIN: Join;
+
     fn place(&self) -> Place;
 
     fn value(&self) -> &grapevine::Value;
@@ -70,6 +76,8 @@ pub trait Watched: Serialize {
 }
 
 impl Watched for Entry {
+    const JOIN: Join = Agent::wait_for_join;
+
     fn place(&self) -> Place {
         Place { peer: Some(self.peer.to_string()), key: self.key.to_string() }
     }
@@ -85,6 +93,8 @@ impl Watched for Entry {
 }
 
 impl Watched for SharedEntry {
+    const JOIN: Join = Agent::wait_for_shared_keys;
+
     fn place(&self) -> Place {
         Place { peer: None, key: self.key.to_string() }
     }
@@ -146,14 +156,14 @@ fn set_together(agent: &Agent, keys: &[&OwnKey]) -> Result<(), Error> {
 /// Waits until the agent has joined and other clients have had time to restore their keys. Before
 /// that, the agent would report entries as gone that are only late. Returns `false` if `stopped` is
 /// closed or the node stops first.
-pub fn wait_until_settled(agent: &Agent, stopped: &Receiver<()>) -> bool {
-    wait_until_joined(agent, stopped).is_ok()
+pub fn wait_until_settled(agent: &Agent, join: Join, stopped: &Receiver<()>) -> bool {
+    wait_until_joined(agent, join, stopped).is_ok()
         && stopped.recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
 }
 
 /// Waits until the agent has joined. Fails if `stopped` is closed or the node stops first.
-pub fn wait_until_joined(agent: &Agent, stopped: &Receiver<()>) -> Result<(), Error> {
-    while let Err(error) = agent.wait_for_join(CHECK_PERIOD) {
+pub fn wait_until_joined(agent: &Agent, join: Join, stopped: &Receiver<()>) -> Result<(), Error> {
+    while let Err(error) = join(agent, CHECK_PERIOD) {
         let is_wanted = stopped.try_recv() == Err(TryRecvError::Empty);
         if !is_wanted || !matches!(error, Error::NotJoined(_)) {
             return Err(error);

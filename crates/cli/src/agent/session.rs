@@ -287,7 +287,7 @@ impl Session {
 
     /// Carries out a request about shared keys or topics. Returns `None` if it has to wait.
     fn shared(&self, id: &RawValue, request: shared::Request) -> Result<Option<Reply>, Problem> {
-        if self.agent.has_joined() && !request.awaits_copy() {
+        if request.can_start(&self.agent, &self.order) && !request.awaits_copy() {
             // Earlier requests were only waiting for the join, so they are about to finish.
             return self.order.ticket().in_turn(|| request.answer(&self.agent)).map(Some);
         }
@@ -365,7 +365,7 @@ impl Session {
         }
         self.confirm_following(id)?;
         self.follow(writing, move |stopped, writer| {
-            if !resume::wait_until_settled(&agent, stopped) {
+            if !resume::wait_until_settled(&agent, Agent::wait_for_join, stopped) {
                 return Ok(());
             }
             let events = subscribe(&agent);
@@ -391,7 +391,7 @@ impl Session {
         }
         self.confirm_following(id)?;
         self.follow(writing, move |stopped, writer| {
-            if !resume::wait_until_settled(&agent, stopped) {
+            if !resume::wait_until_settled(&agent, E::JOIN, stopped) {
                 return Ok(());
             }
             let watch = start(&agent);
@@ -423,7 +423,7 @@ impl Session {
             unconfirmed = Some(id.to_owned());
         }
         self.follow(writing, move |stopped, writer| {
-            let joined = resume::wait_until_joined(&agent, stopped);
+            let joined = resume::wait_until_joined(&agent, Agent::wait_for_join, stopped);
             let has_joined = joined.is_ok();
             if let Some(id) = unconfirmed {
                 let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);

@@ -152,6 +152,13 @@ impl Request {
         self.awaits_copy
     }
 
+    /// Whether the request can take effect now. A message doesn't need the shared keys, but it must
+    /// not overtake a request that is waiting for them.
+    pub fn can_start(&self, agent: &Agent, order: &Order) -> bool {
+        let is_message = matches!(self.operation, Operation::Publish { .. });
+        agent.has_shared_keys() || (is_message && order.is_empty() && agent.has_joined())
+    }
+
     /// Carries out the request without waiting for the join or for a copy.
     pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
         match self.operation.apply(agent)? {
@@ -160,9 +167,10 @@ impl Request {
         }
     }
 
-    /// Carries out the request at once if the agent has joined, and otherwise reserves its place in
-    /// the order. Returns what is left to do on another thread.
+    /// Carries out the request at once if it can start, and otherwise reserves its place in the
+    /// order. Returns what is left to do on another thread.
     pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
+        let can_start = self.can_start(agent, order);
         let Request { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
         let finish = move |outcome| -> Wait {
@@ -178,11 +186,11 @@ impl Request {
             })
         };
         let ticket = order.ticket();
-        if agent.has_joined() {
+        if can_start {
             return ticket.in_turn(|| operation.apply(agent)).map(finish);
         }
         Ok(Box::new(move |agent, client| {
-            client.wait(timeout, |time| agent.wait_for_join(time))?;
+            client.wait(timeout, |time| agent.wait_for_shared_keys(time))?;
             let outcome = ticket.in_turn(|| operation.apply(agent))?;
             finish(outcome)(agent, client)
         }))

@@ -214,7 +214,11 @@ fn names(reply: &Map<String, Value>) -> Vec<String> {
 
 /// A string without quotes, and any other value as JSON, on one line.
 fn plain_text(value: &Value) -> String {
-    printable(&value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+    match value.as_str() {
+        // Otherwise, a backslash followed by `n` would look like an escaped newline.
+        Some(text) => printable(&text.replace('\\', "\\\\")),
+        None => printable_json(value.to_string()),
+    }
 }
 
 /// Makes the agent leave, and waits until it has ended and its address is free.

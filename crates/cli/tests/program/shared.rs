@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use crate::harness::agent::free_address;
@@ -47,6 +48,17 @@ fn commands_work_on_an_agent_without_peers() {
     agent.run(&["shared", "delete", "a"]).done();
     assert_eq!(watch.next_line(), "removed          a = \"1.10\"");
     assert_eq!(agent.run(&["shared", "get", "a"]).failed(), "there is no shared key `a`");
+
+    agent.run(&["shared", "set", "a", "null", "--ttl", "1h"]).done();
+    assert!(watch.next_line().starts_with("added            a = null  for "));
+    for set in [&["set"][..], &["shared", "set"]] {
+        agent.run(&[set, &["a", "1", "--ttl", "0s"]].concat()).done();
+    }
+    assert_eq!(watch.next_line(), "removed          a = null");
+    agent.run(&["get", "a"]).failed();
+    for args in [&["set", "", "1"][..], &["get", ""], &["delete", ""]] {
+        assert!(agent.run(&[&["shared"], args].concat()).refused().contains("the key is empty"));
+    }
 }
 
 #[test]
@@ -105,6 +117,48 @@ fn requests_that_wait_for_the_join_take_effect_in_order() {
         assert!(reply["ok"] == true && reply["id"] == reply["value"], "{reply}");
     }
     assert_eq!(agent.run(&["shared", "list"]).done(), "k  49\n");
+}
+
+/// The first agent of a cluster has no seeds, so after a restart the others have to find it.
+#[test]
+fn agent_without_seeds_waits_for_its_cluster_to_find_it() {
+    let address = free_address();
+    let first = Agent::start(&["--bind", &address, "--interval", "20s"]);
+    let mut watch = first.connect();
+    watch.done(json!({"do": "known", "entries": [{"key": "k", "value": 0}]}));
+    watch.done(json!({"do": "shared_watch", "resume": true}));
+    let mut talk = first.connect();
+    talk.done(json!({"do": "publish", "topic": "t", "value": 1, "timeout_ms": 0}));
+    assert_eq!(talk.done(json!({"do": "shared_list", "partial": true}))["joining"], true);
+    talk.refused("not_joined", json!({"do": "shared_delete", "key": "k", "timeout_ms": 1}));
+    // This outlasts the second for which any resumed watch is silent.
+    talk.refused("not_joined", json!({"do": "shared_get", "key": "k", "timeout_ms": 1200}));
+    talk.send(format!("{}\n", json!({"id": 1, "do": "shared_get", "key": "k"})));
+    talk.send(format!("{}\n", json!({"do": "publish", "topic": "t", "value": 2})));
+    assert_eq!(talk.done(json!({"do": "health"}))["health"], "alone");
+
+    let other = Agent::start(&[]);
+    other.run(&["shared", "set", "k", "1"]).done();
+    other.connect().done(json!({"do": "join", "seeds": [address]}));
+    for reply in [talk.reply(), talk.reply()] {
+        assert!(reply["ok"] == true && reply["id"] == reply["value"], "{reply}");
+    }
+    assert_eq!(watch.next_event().unwrap()["change"], "updated");
+}
+
+#[test]
+fn leaving_reports_a_write_that_reached_nobody() {
+    let peer = Agent::start(&[]);
+    let [asked, signaled] = [(); 2].map(|()| Agent::join(&peer, &["--leave-time", "100ms"]));
+    all_alive(&[&peer, &asked, &signaled]);
+    peer.process.pause();
+    signaled.process.pause();
+    asked.run(&["shared", "set", "a", "1", "--no-wait"]).done();
+    assert!(asked.run(&["leave"]).failed().contains("no other member has a copy"));
+    signaled.process.signal(Signal::CONT);
+    signaled.run(&["shared", "set", "b", "1", "--no-wait"]).done();
+    let ended = signaled.terminate();
+    assert!(ended.status == Some(0) && ended.err.contains("while leaving: "), "{ended:?}");
 }
 
 #[test]

@@ -149,6 +149,9 @@ fn subscribe_prints_one_line_per_message_and_survives_a_restart() {
     agent.run(&["publish", "t", "two\nlines"]).done();
     agent.run(&["publish", "t", "[1, 2]"]).done();
     assert_eq!([next(&plain), next(&plain)], ["two\\nlines", "[1,2]"]);
+    agent.run(&["publish", "t", r"C:\new"]).done();
+    agent.run(&["publish", "t", r#"["C:\\new"]"#]).done();
+    assert_eq!([next(&plain), next(&plain)], [r"C:\\new", r#"["C:\\new"]"#]);
     assert!(next(&as_json).ends_with(r#""value":"two\nlines"}"#));
 }
 

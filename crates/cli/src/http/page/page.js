@@ -40,6 +40,10 @@ function duration(ms) {
   return `${Math.round(ms / 1000)} s`;
 }
 
+function counted(number, noun) {
+  return `${number} ${noun}${number === 1 ? '' : 's'}`;
+}
+
 function count(list, of) {
   const counts = new Map();
   for (const item of list) counts.set(of(item), (counts.get(of(item)) || 0) + 1);
@@ -52,7 +56,7 @@ function drawHead() {
   $('health').textContent = HEALTH[state.health] || state.health;
   $('health').className = ['joined', 'alone'].includes(state.health) ? 'good' : 'bad';
   $('self').textContent = `as ${members[0].name} sees it`;
-  document.title = `${state.cluster}: ${members.length} members`;
+  document.title = `${state.cluster}: ${counted(members.length, 'member')}`;
   const states = count(members, member => member.state);
   const versions = count(members.filter(member => member.state === 'alive'), member => member.software);
   const counts = ['alive', 'failed', 'left'].map(name => [name, states.get(name) || 0]);
@@ -193,7 +197,7 @@ function drawHour() {
   const changes = KEYS.reduce((sum, name) => sum + number(name), 0);
   const words = [`${number('peer_alive')} joined or returned`, `${number('peer_failed')} failed`, `${number('peer_left')} left`];
   // The server keeps the last 1,000 changes of keys.
-  words.push(`${changes}${changes >= 1000 ? ' or more' : ''} changes of keys`);
+  words.push(changes >= 1000 ? `${changes} or more key changes` : counted(changes, 'key change'));
   $('hour').textContent = `In the last hour: ${words.join(', ')}.`;
 }
 
