@@ -188,11 +188,12 @@ int gv_join(gv_node *node, const char *const *seeds, int timeout);
  * Leaves the cluster and stops the node: the other members report it as left, not as failed. Calls
  * under way get `timeout` to finish, less a quarter or a second; a negative one stands for a minute.
  * If the program reads no call for a second, those that wait fail over. Fails with
- * "leave_unconfirmed" if too few members have confirmed in time; the node has stopped anyway.
+ * "not_replicated" if a shared key that this node wrote has reached no other member, and with
+ * "leave_unconfirmed" if too few members have confirmed in time. The node has stopped anyway.
  */
 int gv_leave(gv_node *node, int timeout);
 
-/* The same without waiting. The event GV_STOPPED follows. */
+/* The same without waiting. The event GV_STOPPED follows. "not_replicated" goes to the log. */
 int gv_leave_soon(gv_node *node, int timeout);
 
 /*
@@ -323,11 +324,21 @@ void gv_unwatch(gv_changes *changes);
 /* --- Shared keys: any member can write them, and they outlive their writer --- */
 
 /*
+ * Makes the node take part in shared keys, and waits until it has those of its cluster. Returns
+ * like gv_wait_joined. Call it at startup on the members that stay, so that they keep copies; a
+ * timeout of 0 is enough for that.
+ *
+ * A node with a fixed port and no seeds may be the restarted first node of a cluster. It is ready
+ * once that cluster has found it, or three intervals after its start.
+ */
+int gv_shared_wait_ready(gv_node *node, int timeout);
+
+/*
  * Sets a shared key to a string. It expires after `ttl`, unless that is 0. The last write wins.
  * This is not consensus, and shared keys are lost if all members stop; see docs/SHARING.md.
  *
- * Within `timeout`, it waits for the node to join, writes, and waits until another member has a
- * copy. It returns
+ * Within `timeout`, it waits like gv_shared_wait_ready, writes, and waits until another member has
+ * a copy. It returns
  *    1 if the value would survive a crash of this node, or if the node has no peers;
  *    0 if the value is written, but no copy is confirmed yet, which is usual with a timeout of 0;
  *   -1 if nothing was written, for example with the code "not_joined".
@@ -343,7 +354,7 @@ int gv_shared_set_json(gv_node *node, const char *key, const char *json, uint64_
 /* Deletes a shared key, and waits and returns like gv_shared_set. The key doesn't have to exist. */
 int gv_shared_delete(gv_node *node, const char *key, int timeout);
 
-/* Reads a shared key. Fails with "not_found". Reads never wait, so call gv_wait_joined first. */
+/* Reads a shared key. Fails with "not_found". Reads never wait; see gv_shared_wait_ready. */
 gv_entry *gv_shared_get(gv_node *node, const char *key);
 
 /* Lists the shared keys that start with `prefix`. The list ends like that of gv_find. */
@@ -381,7 +392,8 @@ int gv_publish_json(gv_node *node, const char *topic, const char *json, int time
 /*
  * Subscribes to the messages that are published from now on, or from the moment the node has
  * joined. Each arrives once, in its sender's order. Up to 16,384 messages or 16 MiB wait to be
- * read; beyond that, and after a long partition, `missed` reports how many were lost.
+ * read; beyond that, and after a long partition, `missed` reports how many were lost. Some losses
+ * go unreported, such as the last messages of a sender that crashes; see docs/SHARING.md.
  */
 gv_messages *gv_subscribe_topic(gv_node *node, const char *topic);
 

@@ -104,7 +104,7 @@ pub unsafe extern "C-unwind" fn gv_join(
 }
 
 /// Waits for the task that `start` returns, in a way that `pthread_cancel` can interrupt.
-fn wait_for_join(start: impl Copy + Fn() -> Result<Joining, Problem>) -> c_int {
+pub(crate) fn wait_for_join(start: impl Copy + Fn() -> Result<Joining, Problem>) -> c_int {
     thread_local! {
         /// A join cannot be made in steps. Here it is freed even if the thread is cancelled.
         static JOINING: RefCell<Option<Joining>> = const { RefCell::new(None) };
@@ -140,7 +140,12 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
         node.node().ensure_running()?;
-        Task::start(move || leave(&node, timeout))?;
+        Task::start(move || {
+            // There is no caller to tell.
+            if let Err(error @ Error::NotReplicated { .. }) = leave(&node, timeout) {
+                log::warn!("while leaving: {error}");
+            }
+        })?;
         Ok(0)
     })
 }

@@ -4,14 +4,23 @@ use std::ffi::{c_char, c_int};
 use std::time::Instant;
 
 use grapevine::{Error, SharedKeys, SharedWrite, Value};
+use grapevine_embed::host::Task;
 use grapevine_embed::value_from_json;
 
 use crate::boundary::{Problem, duration, keep, run, text};
 use crate::handles::{borrow, give};
 use crate::maps::{gv_entry, set_options, shared_entry_of};
-use crate::node::gv_node;
+use crate::node::{gv_node, wait_for_join};
 use crate::results::{list, one};
 use crate::watch::{Changes, gv_changes};
+
+#[unsafe(no_mangle)]
+pub extern "C-unwind" fn gv_shared_wait_ready(node: *mut gv_node, timeout: c_int) -> c_int {
+    wait_for_join(|| {
+        let shared = shared_keys(node)?;
+        Ok(Task::start(move || shared.wait_ready(duration(timeout)))?)
+    })
+}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_shared_set(
@@ -109,7 +118,7 @@ fn write(
 ) -> Result<c_int, Problem> {
     let begun = Instant::now();
     let shared = shared_keys(node)?;
-    borrow(node)?.node().wait_joined(duration(timeout))?;
+    shared.wait_ready(duration(timeout))?;
     let write = change(&shared)?;
     match write.wait_replicated(duration(timeout).saturating_sub(begun.elapsed())) {
         Ok(()) => Ok(1),

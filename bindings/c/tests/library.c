@@ -152,6 +152,7 @@ static void shared_keys_outlive_their_writer(void) {
     CHECK(gv_shared_delete(node, "config/mode", 20) == 0 && fails_with("not_replicated"));
     expect_change(changes, GV_REMOVED, "new");
     CHECK(!gv_shared_get(node, "config/mode") && fails_with("not_found"));
+    CHECK(gv_leave(node, 40) == -1 && fails_with("not_replicated"));
     gv_close(node);
     CHECK(!gv_next_change(changes, LONG) && fails_with("stopped"));
     gv_unwatch(changes);
@@ -162,6 +163,26 @@ static void nothing_is_written_before_the_join(void) {
     CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
     CHECK(gv_publish(node, "deploys", "v1", 20) == -1 && fails_with("not_joined"));
     CHECK(!gv_shared_get(node, "a") && fails_with("not_found"));
+    gv_close(node);
+}
+
+static void node_without_seeds_waits_for_its_cluster(void) {
+    gv_node *earlier = start(NULL);
+    char address[64];
+    snprintf(address, sizeof address, "%s", gv_addr(earlier));
+    gv_close(earlier);
+    const char *settings[] = {"bind", address, "interval", "20s", NULL};
+    gv_node *node = gv_start(settings);
+    CHECK(node && gv_shared_wait_ready(node, 0) == 0 && fails_with("not_joined"));
+    gv_entry *mark = gv_get(node, NULL, "grapevine/shared");
+    CHECK(mark);
+    gv_free(mark);
+    time_t begun = time(NULL);
+    CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
+    CHECK(time(NULL) - begun < 8);
+    gv_node *other = start(address);
+    CHECK(gv_shared_wait_ready(node, LONG) == 1);
+    gv_close(other);
     gv_close(node);
 }
 
@@ -564,6 +585,7 @@ int main(int argc, char **argv) {
     keys_and_members_reach_the_other_node(first, second);
     shared_keys_outlive_their_writer();
     nothing_is_written_before_the_join();
+    node_without_seeds_waits_for_its_cluster();
     messages_reach_the_other_node(first, second);
     if (!is_in_valgrind) /* in which it takes too long */
         a_slow_subscriber_is_told_how_many_it_missed();
