@@ -47,9 +47,11 @@ impl Member {
         Ok(self.with(|it| Topic::new(it.node(), name))??)
     }
 
-    /// Fails where the library would block until the node has joined. Python does that waiting.
-    fn ensure_joined(&self) -> Result<()> {
-        Ok(self.with(|it| it.node().wait_joined(Duration::ZERO))??)
+    /// Fails where the library would block until the node is ready. Python does that waiting.
+    fn shared_if_ready(&self) -> Result<SharedKeys> {
+        let shared = self.shared()?;
+        shared.wait_ready(Duration::ZERO)?;
+        Ok(shared)
     }
 }
 
@@ -171,6 +173,22 @@ impl Member {
         Ok(Source::new(Kind::Events(events.pollable()?)))
     }
 
+    fn take_part(&self) -> Result<()> {
+        self.shared().map(drop)
+    }
+
+    fn has_shared_keys(&self) -> bool {
+        self.shared_if_ready().is_ok()
+    }
+
+    fn wait_shared_keys(&self, timeout: u64) -> Result<Source> {
+        let shared = self.shared()?;
+        Source::reply(move || {
+            shared.wait_ready(Duration::from_millis(timeout))?;
+            Ok("{}".to_owned())
+        })
+    }
+
     fn shared_set(
         &self,
         key: &str,
@@ -181,14 +199,12 @@ impl Member {
     ) -> Result<Option<Source>> {
         let value = value_from_json(value)?;
         let options = SetOptions::new().ttl(ttl.map(Duration::from_millis));
-        self.ensure_joined()?;
-        let write = self.shared()?.set_with(key, value, options)?;
+        let write = self.shared_if_ready()?.set_with(key, value, options)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
 
     fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Source>> {
-        self.ensure_joined()?;
-        let write = self.shared()?.delete(key)?;
+        let write = self.shared_if_ready()?.delete(key)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
 
@@ -208,7 +224,8 @@ impl Member {
     /// Unlike with an agent, there is no reply to wait for.
     fn publish(&self, topic: &str, value: &str, _timeout: u64) -> Result<()> {
         let value = value_from_json(value)?;
-        self.ensure_joined()?;
+        // The library would block until the node has joined.
+        self.with(|it| it.node().wait_joined(Duration::ZERO))??;
         Ok(self.topic(topic)?.publish(value)?)
     }
 

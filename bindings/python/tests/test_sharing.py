@@ -117,8 +117,76 @@ def test_embedded_write_waits_for_the_join_without_blocking_the_loop():
 
 def test_embedded_node_takes_part_only_from_its_first_use(other):
     assert other.members(with_keys="grapevine/shared") == []
-    other.shared.get("k")
+    other.topic("deploys").publish(1)
+    assert other.members(with_keys="grapevine/shared") == []
+    assert other.shared
     assert len(other.members(with_keys="grapevine/shared")) == 1
+
+
+def test_embedded_writes_that_wait_for_the_join_keep_their_order():
+    async def main():
+        writes = []
+        for number in range(10):
+            writes += [topic.publish_async(number), node.shared.set_async("k", number)]
+        writing = asyncio.gather(*writes)
+        await asyncio.sleep(0)
+        with Node(bind=seed):
+            # This blocks the loop, so the earlier writes can't go ahead by themselves.
+            topic.publish(10, timeout=LONG)
+            assert node.shared.get("k").value == 9
+            await writing
+
+    seed = free_address()
+    node = Node(seed=seed, interval=0.1)
+    topic = node.topic("deploys")
+    messages = topic.subscribe()
+    try:
+        asyncio.run(main())
+        assert [messages.next(LONG).value for _ in range(11)] == list(range(11))
+    finally:
+        node.close()
+
+
+def test_node_without_seeds_waits_for_its_cluster_without_blocking_the_loop(other):
+    async def main():
+        writing = asyncio.ensure_future(node.shared.delete_async("gone", timeout=None))
+        assert not await node.shared.wait_ready_async(0.05) and not writing.done()
+        assert await other.join_async(node.addr, LONG)
+        await writing
+
+    other.shared.set("k", 1)
+    node = Node(bind=free_address(), interval=20)
+    try:
+        node.topic("deploys").publish(1, timeout=0)
+        asyncio.run(main())
+        assert node.shared.get("k").value == 1
+    finally:
+        node.close()
+
+
+def test_no_timeout_and_a_ttl_of_zero(node):
+    assert node.shared.wait_ready()
+    node.topic("deploys").publish(1, timeout=None)
+    node.shared.set("k", 1, timeout=None)
+    for keys in node, node.shared:
+        keys.set("k", 2, ttl=0)
+        assert keys.get("k") is None
+    with pytest.raises(TypeError, match="number of seconds"):
+        node.leave(None)
+
+
+def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch):
+    assert other.shared
+    nodes = [Node(seed=other.addr) for _ in range(2)]
+    assert all(node.wait_joined(LONG) for node in nodes)
+    other.close()
+    nodes[0].shared.set("a", 1)
+    assert code_of(nodes[0].leave, 0.05) == "not_replicated"
+    nodes[0].close()
+    monkeypatch.setattr(nodes[1], "leave", lambda: Node.leave(nodes[1], 0.05))
+    with nodes[1] as node:
+        node.shared.set("b", 1)
+    assert "while leaving" in caplog.text and code_of(node.health) == "closed"
 
 
 def test_attached_node_fails_while_the_agent_is_joining(agent):

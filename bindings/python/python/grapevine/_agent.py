@@ -301,7 +301,7 @@ class Agent:
     def __init__(self, control: str | os.PathLike[str] | None, timeout: float) -> None:
         control = control or os.environ.get("GRAPEVINE_CONTROL") or _native.default_control()
         self.control = os.path.abspath(control)
-        self.timeout = timeout
+        self.timeout = milliseconds(timeout) / 1000
         self.reply_time = max(timeout, 1)
         self._is_closed = False
         self.forget_parent()
@@ -381,6 +381,10 @@ class Agent:
 
     def subscribe(self, prefix: str) -> Feed:
         return self._follow(EventFeed, fields("subscribe", prefix=prefix))
+
+    def wait_shared_keys(self, timeout: int) -> Reply:
+        # Every read waits for them, and this one has next to nothing to return.
+        return self._soon(fields("shared_list", prefix="\0", timeout_ms=timeout), timeout)
 
     def shared_set(self, key: str, value: str, ttl: int | None, wait: bool, timeout: int) -> Reply:
         text = fields("shared_set", {"value": value}, key=key, ttl_ms=ttl, wait=wait)

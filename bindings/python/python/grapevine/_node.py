@@ -16,12 +16,14 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
 
 from . import _agent, _native
 from ._options import CallOptions, SendOptions, Settings
+from ._order import Order
 from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Encoder, Entry, Error, Member, Service
 from ._types import answer_of, dumps_with, log, member_of, milliseconds, service_of
-from ._waiting import Steps, run, run_async, start_thread, suppress_end, take
+from ._waiting import Steps, has_joined, run, run_async, start_thread, suppress_end, take
+from ._waiting import wait_steps
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -31,8 +33,6 @@ Message = Union[Mapping[str, Any], None]
 Opened = TypeVar("Opened", bound=Waitable)
 
 LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO}
-# Long waits are divided into steps of so many seconds, so that an abandoned one soon ends.
-WAIT_STEP = 5
 
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
@@ -60,6 +60,7 @@ class Node:
     def _start(self, member: _native.Member | _agent.Agent, encoder: Encoder | None) -> None:
         self._member = member
         self._dumps = dumps_with(encoder)
+        self._order = Order()
         self._opened: weakref.WeakSet[Waitable] = weakref.WeakSet()
         _open.add(self)
         _leave_at_exit_of_worker()
@@ -86,11 +87,11 @@ class Node:
         After the timeout, it logs what happened at each seed and returns False. The node keeps
         trying.
         """
-        return run(_has_joined(self._member.wait_joined, timeout))
+        return run(has_joined(self._member.wait_joined, timeout))
 
     async def wait_joined_async(self, timeout: float | None = None) -> bool:
         """`wait_joined` for asyncio."""
-        return await run_async(_has_joined(self._member.wait_joined, timeout))
+        return await run_async(has_joined(self._member.wait_joined, timeout))
 
     def join(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
         """Joins the cluster of these seeds, and returns like `wait_joined`.
@@ -107,7 +108,7 @@ class Node:
     def _join(self, seeds: Sequence[str], timeout: float | None) -> Steps[bool]:
         if not seeds:
             raise ValueError("`seeds` is empty; to wait for the configured seeds, use wait_joined")
-        return _has_joined(lambda step: self._member.join(_list(seeds), step), timeout)
+        return has_joined(lambda step: self._member.join(_list(seeds), step), timeout)
 
     def members(
         self,
@@ -182,7 +183,7 @@ class Node:
     # Keys
 
     def set(self, key: str, value: Any, ttl: float | None = None) -> None:
-        """Sets a key of this member, which expires after `ttl`."""
+        """Sets a key of this member, which expires after `ttl`. A `ttl` of 0 removes it at once."""
         self._member.set(key, self._dumps(value), None if ttl is None else milliseconds(ttl))
 
     def announce(self, key: str, value: Any) -> None:
@@ -238,7 +239,10 @@ class Node:
 
     @property
     def shared(self) -> SharedKeys:
-        """The keys that belong to the whole cluster: `node.shared.set("mode", "read-only")`."""
+        """The keys that belong to the whole cluster: `node.shared.set("mode", "read-only")`.
+
+        From the first access on, an embedded node keeps copies for the other members.
+        """
         return SharedKeys(self)
 
     def topic(self, name: str) -> Topic:
@@ -376,7 +380,7 @@ class Node:
         return await run_async(self._wait_for(pattern, timeout))
 
     def _wait_for(self, pattern: Pattern, timeout: float | None) -> Steps[bool]:
-        for step in _steps(timeout):
+        for step in wait_steps(timeout):
             reply = yield self._member.wait_for(self._pattern(pattern), step)
             if reply["found"]:
                 return True
@@ -434,7 +438,8 @@ class Node:
     def leave(self, timeout: float = 5) -> None:
         """Answers the calls under way, and leaves the cluster: others do not report a failure.
 
-        Fails with "leave_unconfirmed" if too few members have confirmed; the node has stopped
+        Fails with "not_replicated" if a shared key that this node wrote has reached no other
+        member, and with "leave_unconfirmed" if too few members have confirmed. The node has stopped
         anyway.
         An attached node only withdraws its own offers, and is closed. The agent stays a member.
         """
@@ -446,8 +451,9 @@ class Node:
         await run_async(self._leave(timeout))
 
     def _leave(self, timeout: float) -> Steps[None]:
+        left = milliseconds(timeout)
         if isinstance(self._member, _native.Member):
-            yield self._member.leave(milliseconds(timeout))
+            yield self._member.leave(left)
             return
         end = time.monotonic() + timeout
         try:
@@ -488,7 +494,9 @@ class Node:
         try:
             yield
         except Error as error:
-            if error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
+            if error.code == "not_replicated":
+                log.warning("while leaving: %s", error.text)
+            elif error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
         finally:
             self.close()
@@ -553,30 +561,6 @@ def _filter(zone: str | None, **conditions: Any) -> dict[str, Any]:
     if zone is not None:
         given["zone"] = zone
     return given
-
-
-def _has_joined(start: Callable[[int], Any], timeout: float | None) -> Steps[bool]:
-    """Waits for a join. `start` begins one step of the wait, and takes its milliseconds."""
-    problem = None
-    for step in _steps(timeout):
-        try:
-            yield start(step)
-            return True
-        except Error as error:
-            if error.code != "not_joined":
-                raise
-            problem = error.text
-    log.warning("%s", problem)
-    return False
-
-
-def _steps(timeout: float | None) -> Iterator[int]:
-    """Divides a wait into steps, in milliseconds."""
-    left = math.inf if timeout is None else timeout
-    while left > WAIT_STEP:
-        yield milliseconds(WAIT_STEP)
-        left -= WAIT_STEP
-    yield milliseconds(left)
 
 
 def _forward_log() -> None:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import builtins
-import time
-from typing import TYPE_CHECKING, Any, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from . import _native
+from ._order import Write
 from ._streams import Messages, SharedWatch
 from ._types import SharedEntry, milliseconds, shared_entry_of
-from ._waiting import Steps, run, run_async
+from ._waiting import Steps, has_joined, run, run_async, suppress_end
 
 if TYPE_CHECKING:
     from ._node import Node
 
-# The default timeout of a write, in seconds.
+# The default timeout of a write, in seconds. None waits without a limit, or an hour with an agent.
 TIMEOUT = 10
 
 
@@ -22,11 +23,27 @@ class SharedKeys:
     """Keys that any member can set or delete, and that outlive their writer. See `Node.shared`.
 
     The last write wins. This is not consensus, and the keys are lost if all members stop. An
-    embedded node keeps copies for other members from its first use of shared keys on.
+    embedded node keeps copies for other members from the first access to `Node.shared` on.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        if isinstance(node._member, _native.Member):
+            with suppress_end():
+                node._member.take_part()
+
+    def wait_ready(self, timeout: float | None = None) -> bool:
+        """Waits until this node has its cluster's shared keys, and returns like `wait_joined`.
+
+        A node with a fixed port and no seeds may be the restarted first node of a cluster. It is
+        ready once that cluster has found it, or three intervals after its start. The reads of an
+        embedded node never wait, so call this before you conclude that a key doesn't exist.
+        """
+        return run(has_joined(self._node._member.wait_shared_keys, timeout))
+
+    async def wait_ready_async(self, timeout: float | None = None) -> bool:
+        """`wait_ready` for asyncio."""
+        return await run_async(has_joined(self._node._member.wait_shared_keys, timeout))
 
     def set(
         self,
@@ -35,11 +52,11 @@ class SharedKeys:
         ttl: float | None = None,
         *,
         wait: bool = False,
-        timeout: float = TIMEOUT,
+        timeout: float | None = TIMEOUT,
     ) -> None:
-        """Sets a shared key, which expires after `ttl`.
+        """Sets a shared key, which expires after `ttl`. A `ttl` of 0 removes it at once.
 
-        It first waits for the node to join, and fails with "not_joined" after the timeout. With
+        It first waits like `wait_ready`, and fails with "not_joined" after the timeout. With
         `wait`, it then waits until another member has a copy, so that the value survives a crash.
         If that takes too long, it fails with "not_replicated", but the write stands.
         """
@@ -52,16 +69,18 @@ class SharedKeys:
         ttl: float | None = None,
         *,
         wait: bool = False,
-        timeout: float = TIMEOUT,
+        timeout: float | None = TIMEOUT,
     ) -> None:
         """`set` for asyncio. If it is canceled, the write may still take effect."""
         await run_async(self._set(key, value, ttl, wait, timeout))
 
-    def delete(self, key: str, *, wait: bool = False, timeout: float = TIMEOUT) -> None:
+    def delete(self, key: str, *, wait: bool = False, timeout: float | None = TIMEOUT) -> None:
         """Deletes a shared key, and waits like `set`. The key doesn't have to exist."""
         run(self._delete(key, wait, timeout))
 
-    async def delete_async(self, key: str, *, wait: bool = False, timeout: float = TIMEOUT) -> None:
+    async def delete_async(
+        self, key: str, *, wait: bool = False, timeout: float | None = TIMEOUT
+    ) -> None:
         """`delete` for asyncio."""
         await run_async(self._delete(key, wait, timeout))
 
@@ -79,16 +98,17 @@ class SharedKeys:
         return self._node._keep(SharedWatch(self._node._member.shared_watch(prefix)))
 
     def _set(
-        self, key: str, value: Any, ttl: float | None, wait: bool, timeout: float
+        self, key: str, value: Any, ttl: float | None, wait: bool, timeout: float | None
     ) -> Steps[None]:
         member = self._node._member
         text = self._node._dumps(value)
         expiry = None if ttl is None else milliseconds(ttl)
-        return _write(member, lambda ms: member.shared_set(key, text, expiry, wait, ms), timeout)
+        start = partial(member.shared_set, key, text, expiry, wait)
+        return _write(self._node, Write(start, timeout, needs_keys=True))
 
-    def _delete(self, key: str, wait: bool, timeout: float) -> Steps[None]:
-        member = self._node._member
-        return _write(member, lambda ms: member.shared_delete(key, wait, ms), timeout)
+    def _delete(self, key: str, wait: bool, timeout: float | None) -> Steps[None]:
+        start = partial(self._node._member.shared_delete, key, wait)
+        return _write(self._node, Write(start, timeout, needs_keys=True))
 
 
 class Topic:
@@ -98,7 +118,7 @@ class Topic:
         self._node = node
         self.name = name
 
-    def publish(self, value: Any, *, timeout: float = TIMEOUT) -> None:
+    def publish(self, value: Any, *, timeout: float | None = TIMEOUT) -> None:
         """Sends a message to every subscriber, including those of this node.
 
         It waits for the node to join, and fails with "not_joined" after the timeout. It doesn't
@@ -106,7 +126,7 @@ class Topic:
         """
         run(self._publish(value, timeout))
 
-    async def publish_async(self, value: Any, *, timeout: float = TIMEOUT) -> None:
+    async def publish_async(self, value: Any, *, timeout: float | None = TIMEOUT) -> None:
         """`publish` for asyncio. If it is canceled, the message may still be sent."""
         await run_async(self._publish(value, timeout))
 
@@ -114,19 +134,16 @@ class Topic:
         """The messages that are published from now on, or from the moment the node has joined."""
         return self._node._keep(Messages(self._node._member.subscribe_topic(self.name)))
 
-    def _publish(self, value: Any, timeout: float) -> Steps[None]:
-        member = self._node._member
-        text = self._node._dumps(value)
-        return _write(member, lambda ms: member.publish(self.name, text, ms), timeout)
+    def _publish(self, value: Any, timeout: float | None) -> Steps[None]:
+        start = partial(self._node._member.publish, self.name, self._node._dumps(value))
+        return _write(self._node, Write(start, timeout, needs_keys=False))
 
 
-def _write(member: object, start: Callable[[int], Any], timeout: float) -> Steps[None]:
-    """`start` takes the milliseconds that are left, and returns what to wait for, if anything."""
-    left = milliseconds(timeout)
-    # An agent waits for its join by itself.
-    if isinstance(member, _native.Member) and member.health()[0] == "joining":
-        end = time.monotonic() + timeout
-        yield member.wait_joined(left)
-        left = milliseconds(max(end - time.monotonic(), 0))
-    if reply := start(left):
+def _write(node: Node, write: Write) -> Steps[None]:
+    if isinstance(node._member, _native.Member):
+        reply = yield from node._order.carry_out(node._member, write)
+    else:
+        # An agent waits for its join and keeps the order by itself.
+        reply = write.start(write.timeout)
+    if reply:
         yield reply

@@ -168,6 +168,8 @@ def event_of(form: Any) -> Event:
 
 def milliseconds(seconds: float) -> int:
     """Rounds up, so that a short time does not become none."""
+    if seconds is None or isinstance(seconds, str):
+        raise TypeError(f"this time must be a number of seconds, and is {seconds!r}")
     if not seconds >= 0:
         raise ValueError(f"a time must be 0 or more seconds, and is {seconds}")
     return math.ceil(round(min(seconds, 1e15) * 1000, 6))

@@ -20,13 +20,15 @@ import time
 from collections.abc import Generator, Iterator
 from typing import Any, Callable, TypeVar
 
-from ._types import Error
+from ._types import Error, log, milliseconds
 
 Result = TypeVar("Result")
 Steps = Generator[Any, Any, Result]
 
 # The longest time until a waiting thread notices that another one has closed its source.
 STEP = 1.0
+# Long waits are divided into steps of so many seconds, so that an abandoned one soon ends.
+WAIT_STEP = 5
 ENDED = ("stopped", "closed")
 
 
@@ -159,6 +161,30 @@ async def run_async(steps: Steps[Result]) -> Result:
         except StopIteration as end:
             result: Result = end.value
             return result
+
+
+def has_joined(start: Callable[[int], Any], timeout: float | None) -> Steps[bool]:
+    """Waits for a join. `start` begins one step of the wait, and takes its milliseconds."""
+    problem = None
+    for step in wait_steps(timeout):
+        try:
+            yield start(step)
+            return True
+        except Error as error:
+            if error.code != "not_joined":
+                raise
+            problem = error.text
+    log.warning("%s", problem)
+    return False
+
+
+def wait_steps(timeout: float | None) -> Iterator[int]:
+    """Divides a wait into steps, in milliseconds."""
+    left = math.inf if timeout is None else timeout
+    while left > WAIT_STEP:
+        yield milliseconds(WAIT_STEP)
+        left -= WAIT_STEP
+    yield milliseconds(left)
 
 
 @contextlib.contextmanager

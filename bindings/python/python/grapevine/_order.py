@@ -1,0 +1,90 @@
+"""Keeps the shared writes and messages of an embedded node in order while they wait for the join.
+
+The waiters wake up in any order, so each one first carries out the writes that are ahead of its
+own. It can't wait for them instead, because they may belong to an event loop that it is blocking.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from typing import Any, Callable
+
+from . import _native
+from ._types import Error, milliseconds
+from ._waiting import WAIT_STEP, Steps
+
+
+class Write:
+    """`start` takes the milliseconds that are left, and returns what to wait for, if anything."""
+
+    def __init__(
+        self, start: Callable[[int], Any], timeout: float | None, *, needs_keys: bool
+    ) -> None:
+        self.timeout = milliseconds(math.inf if timeout is None else timeout)
+        self.start = start
+        self.needs_keys = needs_keys
+        self.reply: Any = None
+        self.error: Exception | None = None
+        self._end = time.monotonic() + self.timeout / 1000
+
+    def time_left(self) -> float:
+        return max(self._end - time.monotonic(), 0)
+
+    def carry_out(self) -> None:
+        try:
+            self.reply = self.start(milliseconds(self.time_left()))
+        except Exception as error:
+            self.error = error
+
+
+class Order:
+    def __init__(self) -> None:
+        self._waiting: list[Write] = []
+        # A signal handler may write, too.
+        self._lock = threading.RLock()
+
+    def carry_out(self, member: _native.Member, write: Write) -> Steps[Any]:
+        """Returns the write's reply."""
+        # This fails in a forked child, where the lock may be held forever.
+        member.health()
+        with self._lock:
+            # A message doesn't need the shared keys, but it must not overtake a write that does.
+            write.needs_keys |= any(earlier.needs_keys for earlier in self._waiting)
+            self._waiting.append(write)
+        try:
+            yield from _wait_until_possible(member, write)
+            with self._lock:
+                while write in self._waiting:
+                    self._waiting.pop(0).carry_out()
+        except Error:
+            # A later write may have carried this one out just after its timeout.
+            if self._withdraw(write):
+                raise
+        finally:
+            self._withdraw(write)
+        if write.error:
+            raise write.error
+        return write.reply
+
+    def _withdraw(self, write: Write) -> bool:
+        """Returns whether the write was still waiting."""
+        with self._lock:
+            is_waiting = write in self._waiting
+            if is_waiting:
+                self._waiting.remove(write)
+            return is_waiting
+
+
+def _wait_until_possible(member: _native.Member, write: Write) -> Steps[None]:
+    def is_possible() -> bool:
+        return member.has_shared_keys() if write.needs_keys else member.health()[0] != "joining"
+
+    wait = member.wait_shared_keys if write.needs_keys else member.wait_joined
+    while not is_possible():
+        try:
+            yield wait(milliseconds(min(write.time_left(), WAIT_STEP)))
+        except Error as error:
+            if error.code != "not_joined" or not write.time_left():
+                raise
