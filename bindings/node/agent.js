@@ -25,6 +25,8 @@ const SILENCE_MS = 2000
 const MAX_LOG_CHARS = 1000
 // Without confirmations, an agent leaves after one interval, but at least 5 s and at most 30 s.
 const LEAVE_MS = 35_000
+// The id of the request that ends a spawned agent. All others are numbers.
+const LEAVE_ID = 'leave'
 // A program that could not be started for one of these reasons may start later.
 const SHORTAGES = new Set(['EAGAIN', 'EMFILE', 'ENFILE', 'ENOMEM'])
 // The time for pending replies when a connection to a control socket is closed.
@@ -43,6 +45,8 @@ class Agent {
   #isProbing = false
   #problem
   #hasServed = false
+  /** The error with which a spawned agent has answered the request to leave, if any. */
+  leaveProblem
 
   /**
    * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event and
@@ -262,6 +266,7 @@ class Agent {
   #take(line, onEvent) {
     const message = attempt(() => JSON.parse(line))
     if (typeof message?.event === 'string') return onEvent(message, line)
+    if (message?.id === LEAVE_ID && message.error) this.leaveProblem = errorOf(message.error)
     const request = this.#remove(message?.id)
     if (!request) return
     if (message.error) request.reject(errorOf(message.error))
@@ -313,7 +318,7 @@ function spawnAgent(program, args, env) {
   })
   const close = () => {
     // Keep the input open: the agent first waits for the answers to running calls.
-    stdin.write('{"do":"leave"}\n')
+    stdin.write(`{"id":"${LEAVE_ID}","do":"leave"}\n`)
     const timer = setTimeout(() => child.kill('SIGKILL'), LEAVE_MS)
     ended.then(() => clearTimeout(timer))
   }

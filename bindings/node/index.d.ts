@@ -43,7 +43,7 @@ declare namespace Gossip {
     /** The round trip of one datagram to a member. Rejects with `no_answer` after `timeout` (2000). */
     ping(member: string, options?: WaitOptions): Promise<number>
 
-    /** Sets a key of this member. Resolves to its version. */
+    /** Sets a key of this member. Resolves to its version. A `ttl` of 0 removes it at once. */
     set(key: string, value: unknown, options?: Abortable & { ttl?: number }): Promise<number>
     /**
      * Sets a key that disappears when this node is closed or its process ends, even by a crash. If
@@ -108,10 +108,11 @@ declare namespace Gossip {
     /**
      * Withdraws all patterns, and waits for running handlers and outgoing calls until `timeout`
      * (30000) or `signal` cuts that short. Then it ends all streams; a started node leaves the cluster,
-     * and an attached one detaches. A handler must not await this.
+     * and an attached one detaches. A handler must not await this. A started node rejects with
+     * `not_replicated` if a shared key that it wrote has reached nobody else, but has ended anyway.
      */
     leave(options?: WaitOptions): Promise<void>
-    /** The same as `leave`. */
+    /** Like `leave`, but `not_replicated` is only a warning in the agent's log. */
     close(options?: WaitOptions): Promise<void>
     [Symbol.asyncDispose](): Promise<void>
   }
@@ -122,6 +123,7 @@ declare namespace Gossip {
    * repeated: if the agent ends before it replies, the write rejects with `connection_lost`.
    */
   interface SharedKeys {
+    /** A `ttl` of 0 removes the key at once. */
     set(key: string, value: unknown, options?: SharedWriteOptions & { ttl?: number }): Promise<void>
     /** Succeeds even if the key is not set. */
     delete(key: string, options?: SharedWriteOptions): Promise<void>
@@ -141,9 +143,9 @@ declare namespace Gossip {
      */
     publish(value: T, options?: WaitOptions): Promise<void>
     /**
-     * Resolves once the agent has joined, however long that takes. Every message published from
-     * then on arrives once and in its sender's order, or is reported as missed. `signal` ends both
-     * the wait and the stream.
+     * Resolves once the agent has joined, however long that takes. Messages published from then on
+     * arrive once and in their sender's order. Most losses are reported as missed; docs/SHARING.md
+     * lists the exceptions. `signal` ends both the wait and the stream.
      */
     subscribe(options?: Abortable): Promise<Stream<Delivery<T>>>
   }

@@ -357,12 +357,12 @@ class Node extends EventEmitter {
     await (this.#leaving ??= this.#leave(deadline))
   }
 
-  close(options) {
-    return this.leave(options)
+  async close(options) {
+    await this.leave(options).catch(unless('not_replicated'))
   }
 
   [ASYNC_DISPOSE]() {
-    return this.leave()
+    return this.close()
   }
 
   async #leave(deadline) {
@@ -370,6 +370,8 @@ class Node extends EventEmitter {
     this.#isDrained = true
     await Promise.all([...this.#streams].map((stream) => stream.return()))
     await this.#link.close()
+    const problem = this.#agent?.leaveProblem
+    if (problem?.code === 'not_replicated') throw problem
   }
 
   /** The deadline of a request that is not a call. The agent may be waiting for its join. */

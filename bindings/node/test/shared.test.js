@@ -39,6 +39,10 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     assert.deepEqual(changes.map(summary), ['added k/a 1', 'updated k/a 2', 'removed k/a 2'])
     assert.equal(await started.shared.get('k/a'), undefined)
     await started.shared.delete('never set')
+    for (const keys of [started, started.shared]) {
+      await keys.set('brief', 1, { ttl: 0 })
+      assert.equal(await keys.get('brief'), undefined)
+    }
 
     await started.shared.set('lease', null, { ttl: 600_000 })
     await started.shared.set('k/b', { port: 80 }, CONFIRMED)
@@ -53,6 +57,9 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     await agent.stop()
     await assert.rejects(started.shared.set('k', 1, { wait: true, timeout: 50 }), { code: 'not_replicated' })
     assert.equal(await started.shared.get('k'), 1)
+    await assert.rejects(started.leave(), { code: 'not_replicated' })
+    await assert.rejects(started.shared.get('k'), { code: 'stopped' })
+    await started.close()
   })
 
   test('every subscriber gets the messages that follow its subscription, in order', async (t) => {
