@@ -30,7 +30,7 @@ jobs:
       fail-fast: false
       matrix:
         # The long ones run once a week, and on request.
-        script: ${{ fromJSON(contains('schedule workflow_dispatch', github.event_name) && '[".ci/run", ".ci/restricted", ".ci/systems", "packaging/release"]' || '[".ci/run"]') }}
+        script: ${{ fromJSON(contains('schedule workflow_dispatch', github.event_name) && '[".ci/run", ".ci/compile --all", ".ci/restricted", ".ci/systems", "packaging/release"]' || '[".ci/run"]') }}
     runs-on: ubuntu-latest
     # The scripts install Debian's packages, and create network namespaces.
     container:
