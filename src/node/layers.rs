@@ -8,6 +8,7 @@ use crate::node::Node;
 use crate::node::backend::Backend;
 use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
+use crate::sync::Ordering;
 
 /// How long a write through a layer waits for the node to join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,14 +29,19 @@ impl Node {
     /// A node without seeds counts as joined from its start, but if it has a fixed port, it may be
     /// the restarted first node of a cluster that is still running.
     pub(crate) fn time_to_be_found(&self) -> Duration {
-        if !self.inner.may_have_unknown_cluster {
+        if !self.inner.may_have_unknown_cluster.load(Ordering::Relaxed) {
             return Duration::ZERO;
         }
         self.with_core(|core, now| {
             let members = core.members();
             let has_all_maps = members.pending().chain(members.awaiting()).next().is_none();
             let was_found = !members.alive().is_empty() && has_all_maps;
-            if was_found { Duration::ZERO } else { core.end_of_first_wait() - now }
+            if was_found {
+                // This must stay true when further members arrive, or the only peer goes.
+                self.inner.may_have_unknown_cluster.store(false, Ordering::Relaxed);
+                return Duration::ZERO;
+            }
+            core.end_of_first_wait() - now
         })
     }
 

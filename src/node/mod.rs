@@ -50,7 +50,7 @@ use crate::runtime::transport::Transport;
 use crate::runtime::{self, Shared};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
-use crate::sync::{self, Mutex};
+use crate::sync::{self, AtomicBool, Mutex};
 
 /// A running node.
 ///
@@ -102,8 +102,9 @@ impl WeakNode {
 struct Inner {
     backend: Arc<Backend>,
     bound: SocketAddr,
-    /// Whether the node started without seeds, at a port where an earlier run may have been.
-    may_have_unknown_cluster: bool,
+    /// Whether the node started without seeds, at a port where an earlier run may have been, and
+    /// no cluster has found it yet.
+    may_have_unknown_cluster: AtomicBool,
     events: usize,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_ids: OnceLock<Vec<ThreadId>>,
@@ -157,10 +158,10 @@ impl Node {
     pub(crate) fn new(backend: Backend, bound: SocketAddr, has_fixed_port: bool) -> Node {
         #[cfg(feature = "encryption")]
         backend.act(keyring::publish);
+        let is_first_node = backend.read(|core, _| core.has_joined(None));
         let inner = Inner {
             bound,
-            may_have_unknown_cluster: has_fixed_port
-                && backend.read(|core, _| core.has_joined(None)),
+            may_have_unknown_cluster: AtomicBool::new(has_fixed_port && is_first_node),
             events: backend.read(|core, _| core.config().limits.events),
             threads: Mutex::default(),
             thread_ids: OnceLock::new(),

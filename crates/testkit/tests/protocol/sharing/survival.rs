@@ -317,3 +317,14 @@ fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
         assert_eq!(restarted[0].shared.list("").len(), 300, "seed {seed}");
     }
 }
+
+#[test]
+fn seedless_node_stays_ready_once_it_has_been_found() {
+    let sim = &Sim::new(1);
+    let first = Member::start(sim, at(0));
+    assert!(first.shared.wait_ready(Duration::ZERO).is_err());
+    let second = Member::join(sim, builder(1));
+    first.shared.wait_ready(secs(1)).unwrap();
+    second.node.leave(secs(1)).unwrap();
+    first.shared.wait_ready(Duration::ZERO).unwrap();
+}
