@@ -392,7 +392,7 @@ impl Run<'_> {
             let key = expected
                 .keys()
                 .chain(listed.keys())
-                .find(|key| expected.get(*key) != listed.get(*key))?;
+                .find(|key| expected.get(*key) != listed.get(*key) && !self.is_stranded(key))?;
             let describe = |values: &BTreeMap<Key, Value>| {
                 let write = values.get(key).and_then(|value| self.writes.get(number_of(value)?));
                 write.map_or("nothing".to_owned(), Write::to_string)
@@ -400,6 +400,18 @@ impl Run<'_> {
             let peer = self.processes[id].peer;
             Some(format!("it has {}, and {peer} has {}", describe(&expected), describe(&listed)))
         })
+    }
+
+    /// Whether a participant can't pass a value on, because its last copy is lost and there is no
+    /// room for a new one.
+    fn is_stranded(&self, key: &Key) -> bool {
+        let participants = self.participants();
+        let processes = || participants.iter().map(|id| &self.processes[*id]);
+        let has_copy =
+            |it: &Process| it.reserved_entries(RECORD_PREFIX).iter().any(|(other, _)| other == key);
+        let knows_it =
+            |it: &Process| it.shared.as_ref().is_some_and(|user| user.handle.get(key).is_some());
+        !processes().any(has_copy) && processes().any(|it| knows_it(it) && !it.has_room())
     }
 
     // What really happened.
