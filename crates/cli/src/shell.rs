@@ -230,3 +230,12 @@ mod tests {
         assert!(test_kill_process_group(group).is_err());
     }
 }
+
+/// Whether this process was started with a signal ignored. `false` if the system does not report
+/// it.
+pub fn is_ignored(signal: i32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    mask >> (signal - 1) & 1 == 1
+}

@@ -53,7 +53,7 @@ use crate::logging;
 use crate::place;
 use crate::plain;
 use crate::protocol::{EventLine, Ready, line};
-use crate::shell::{FINISH_TIME, Groups};
+use crate::shell::{FINISH_TIME, Groups, is_ignored};
 use crate::variables;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
@@ -326,15 +326,6 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
         }
     })?;
     Ok(())
-}
-
-/// Whether this process was started with a signal ignored. `false` if the system does not report
-/// it.
-pub fn is_ignored(signal: i32) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    mask >> (signal - 1) & 1 == 1
 }
 
 /// Prints events on a separate thread, because standard output may block.

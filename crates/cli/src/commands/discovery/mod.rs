@@ -15,11 +15,10 @@ use std::time::Duration;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::agent::is_ignored;
 use crate::client::Client;
 use crate::commands::note;
 use crate::failure::Failure;
-use crate::shell::FINISH_TIME;
+use crate::shell::{FINISH_TIME, is_ignored};
 
 /// The time between two attempts to reach the agent, and between two checks for a signal.
 const TICK: Duration = Duration::from_millis(100);
