@@ -139,7 +139,8 @@ pub struct Config {
     /// ones if those get lost.
     pub max_datagram: usize,
     /// The send budget for spreading changes, in bytes per second (or per interval, if that is
-    /// shorter). Ranges from `max_datagram` to 1 GiB and defaults to 262,144 (256 KiB).
+    /// shorter). Ranges from `max_datagram` to 1 GiB and defaults to 1,048,576 (1 MiB). A node
+    /// sends each change about five times, so members can keep writing at a fifth of this rate.
     ///
     /// The budget covers rumors as well as the entries and large values that other members fetch.
     /// When it runs out, the members with pending changes take turns, overwritten values are
@@ -174,7 +175,7 @@ impl Default for Config {
             detector: DetectorConfig::default(),
             grace: Duration::from_secs(3600),
             max_datagram: 1_400,
-            rumor_bytes: 262_144,
+            rumor_bytes: 1 << 20,
             limits: Limits::default(),
             initial: Vec::new(),
         }

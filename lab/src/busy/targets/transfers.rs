@@ -231,10 +231,10 @@ pub fn runaway() -> Outcome<Vec<Figure>> {
     let sent = (stats(&sim).bytes_sent - before) as f64 / seconds / 1e3;
     let new = sim.join(Config::default(), &nodes[1..2])?;
     let ready = writer.until(&mut sim, RATE, |sim| sim.is_ready(new))?;
-    let what = "a write loop of 4 MB/s, with a send budget of 262 kB/s";
+    let what = "a write loop of 4 MB/s, with a send budget of 1 MiB/s";
     Ok(vec![
         Figure::new(format!("{what}: overload is reported"), reported, "s", 1.0),
-        Figure::new(format!("{what}: the writer then sends"), sent, "kB/s", 300.0),
+        Figure::new(format!("{what}: the writer then sends"), sent, "kB/s", 1_200.0),
         Figure::new(format!("{what}: a newcomer is ready"), ready, "s", 0.5),
     ])
 }

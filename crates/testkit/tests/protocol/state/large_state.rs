@@ -170,7 +170,9 @@ fn newcomer_on_a_slow_link_gets_the_quiet_maps_first_and_then_all_keys_of_a_writ
 #[ignore = "slow"]
 fn write_loop_is_held_to_the_send_budget_and_reported() {
     for size in [2, 6] {
-        let (mut sim, nodes) = cluster(size, Config::default());
+        // The default budget is enough to keep a single reader up to date.
+        let config = with!(Config { rumor_bytes: 256 << 10, ..Config::default() });
+        let (mut sim, nodes) = cluster(size, config);
         let writer = nodes[0];
         sim.record();
         write_until(&mut sim, writer, secs(2), |_| false);
@@ -273,6 +275,18 @@ fn bulk_write_does_not_wait_for_the_send_budget() {
         let (mut sim, nodes) = cluster(10, Config::default());
         fill(&mut sim, nodes[0], keys, size);
         sim.settle(secs(1)).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn member_can_rewrite_a_megabyte_every_ten_seconds_among_twenty() {
+    let (mut sim, nodes) = cluster(20, Config::default());
+    for _ in 0..6 {
+        let next_write = sim.now() + secs(10);
+        fill(&mut sim, nodes[0], 20, 50_000);
+        println!("{:?}", sim.settle(secs(1)).unwrap());
+        sim.run_for(next_write - sim.now()).unwrap();
     }
 }
 
