@@ -450,10 +450,8 @@ pub struct WatchArgs {
     /// value. Runs never overlap, and a failed run is retried.
     #[arg(long, value_name = "COMMAND", requires = "prefix", conflicts_with = "json")]
     pub exec: Option<String>,
-    /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    #[arg(default_value = "30s", requires = "exec")]
-    pub exec_limit: Duration,
+    #[command(flatten)]
+    pub limit: ExecLimit,
     /// How long to keep passing a member's entries to the --exec command after that member leaves,
     /// fails or restarts, in case they come back, up to 1h. Keys that were deleted or withdrawn
     /// never linger.
@@ -462,6 +460,14 @@ pub struct WatchArgs {
     pub linger: Duration,
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+#[derive(Debug, Group)]
+pub struct ExecLimit {
+    /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(default_value = "30s", requires = "exec")]
+    pub exec_limit: Duration,
 }
 
 #[derive(Debug, Subcommand)]
@@ -504,9 +510,18 @@ pub enum SharedCommand {
     /// Print the shared keys, followed by every change to them.
     ///
     /// The command exits with status 1 if the agent stops or restarts.
+    ///
+    /// With --exec, it runs a command instead of printing, and keeps going across agent restarts.
     Watch {
-        /// Print only the keys that start with this prefix.
+        /// Watch only the keys that start with this prefix.
         prefix: Option<String>,
+        /// A shell command to run once the agent has the shared keys, and again after each change.
+        /// It receives all matching entries on standard input, as a JSON array of objects with key
+        /// and value. Runs never overlap, and a failed run is retried.
+        #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
+        exec: Option<String>,
+        #[command(flatten)]
+        limit: ExecLimit,
         #[command(flatten)]
         client: ClientArgs,
     },

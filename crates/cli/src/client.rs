@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
@@ -185,6 +186,19 @@ impl Client {
             _ => Failure::Failed(format!("cannot talk to the agent at {path}: {error}")),
         }
     }
+}
+
+/// Reads one field of a reply.
+pub fn field_of<T: DeserializeOwned>(
+    mut reply: Map<String, Value>,
+    field: &str,
+) -> Result<T, Failure> {
+    serde_json::from_value(reply.remove(field).unwrap_or_default()).map_err(|error| {
+        Failure::Failed(format!(
+            "cannot read `{field}` in the agent's reply ({error}); check that the agent and the \
+             CLI are the same version"
+        ))
+    })
 }
 
 /// Converts the error in a reply.

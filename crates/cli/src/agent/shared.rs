@@ -18,8 +18,8 @@ use crate::agent::waits::{MAX_WAIT, Wait};
 use crate::protocol::{Fields, Problem, Reply, fields_of};
 
 /// The requests that [`Request::parse`] reads.
-pub const NAMES: [&str; 5] =
-    ["shared_set", "shared_delete", "shared_get", "shared_list", "publish"];
+pub const NAMES: [&str; 6] =
+    ["shared_set", "shared_delete", "shared_get", "shared_list", "shared_export", "publish"];
 
 /// A read or write of shared keys, or a message to publish.
 pub struct Request {
@@ -39,6 +39,7 @@ enum Operation {
     Delete { key: String },
     Get { key: String },
     List { prefix: String },
+    Export { prefix: String },
     Publish { topic: Topic, value: Value },
 }
 
@@ -76,6 +77,13 @@ struct Get {
 #[serde(deny_unknown_fields)]
 struct List {
     prefix: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Export {
+    prefix: Option<String>,
+    timeout_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -138,6 +146,10 @@ impl Request {
                 let List { prefix } = fields_of(name, fields)?;
                 let operation = Operation::List { prefix: prefix.unwrap_or_default() };
                 Request { is_partial: partial, ..request(operation, timeout_ms) }
+            }
+            "shared_export" => {
+                let Export { prefix, timeout_ms } = fields_of(name, fields)?;
+                request(Operation::Export { prefix: prefix.unwrap_or_default() }, timeout_ms)
             }
             _ => {
                 let Publish { topic, value, timeout_ms } = fields_of(name, fields)?;
@@ -209,6 +221,12 @@ impl Operation {
                 let missing =
                     || Problem::new("not_found", format!("there is no shared key `{key}`"));
                 Outcome::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
+            }
+            Operation::Export { prefix } => {
+                let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
+                // A node that has stopped no longer receives changes.
+                agent.node.ensure_running()?;
+                Outcome::Done(Reply::Exported { entries })
             }
             Operation::List { prefix } => {
                 Outcome::Done(Reply::SharedEntries { entries: shared.list(&prefix) })

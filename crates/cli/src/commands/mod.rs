@@ -66,7 +66,10 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Delete { key, client } => show(&client, "delete", &[("key", key.into())], version),
         Command::Announce(args) => discovery::announce::run(args),
         Command::Watch(args) => match (&args.prefix, &args.exec) {
-            (Some(prefix), Some(command)) => discovery::exec::run(prefix, command, &args),
+            (Some(prefix), Some(command)) => {
+                let view = discovery::view::MemberView::new(args.linger)?;
+                discovery::exec::run(view, prefix, command, &args.limit, &args.client.agent)
+            }
             (Some(prefix), None) => print_stream("watch", Some(prefix), &args.client),
             (None, _) => print_stream("subscribe", None, &args.client),
         },

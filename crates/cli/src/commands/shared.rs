@@ -5,6 +5,8 @@ use std::time::Duration;
 use grapevine_embed::whole_milliseconds;
 use serde_json::{Map, Value};
 
+use super::discovery::exec;
+use super::discovery::shared_view::SharedView;
 use super::{aligned, nothing, plain_text, print, print_stream, show, typed_value, value};
 use crate::args::{SharedCommand, SharedWriteArgs};
 use crate::client::{Client, refused};
@@ -32,7 +34,11 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::List { prefix, client } => {
             show(&client, "shared_list", &[("prefix", prefix.into())], entries)
         }
-        SharedCommand::Watch { prefix, client } => {
+        SharedCommand::Watch { prefix, exec: Some(command), limit, client } => {
+            let prefix = prefix.unwrap_or_default();
+            exec::run(SharedView::default(), &prefix, &command, &limit, &client.agent)
+        }
+        SharedCommand::Watch { prefix, exec: None, client, .. } => {
             print_stream("shared_watch", prefix.as_deref(), &client)
         }
     }

@@ -2,6 +2,7 @@
 
 pub mod keyring;
 pub mod services;
+pub mod shared;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -94,6 +95,9 @@ pub enum Reply {
     SharedEntry(SharedEntry),
     SharedEntries {
         entries: Vec<SharedEntry>,
+    },
+    Exported {
+        entries: Vec<shared::ExportedEntry>,
     },
     Members {
         members: Vec<MemberLine>,

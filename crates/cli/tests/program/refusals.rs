@@ -22,7 +22,8 @@ fn bad_request_names_the_problem() {
              members, owners, ping, join, wait_joined, services, stats, health, metrics, \
              subscribe, watch, act, act_all, tell_all, wait_for, serve, withdraw, reply, \
              announce, resume, restore, \
-             known, shared_set, shared_delete, shared_get, shared_list, shared_watch, publish, \
+             known, shared_set, shared_delete, shared_get, shared_list, shared_watch, \
+             shared_export, publish, \
              subscribe_topic, forget, keyring, keyring_add, keyring_use, keyring_remove, \
              keyring_encryption, keyring_off and leave",
         ),

@@ -1,4 +1,4 @@
-//! `grapevine watch PREFIX --exec COMMAND`: runs a command with the whole live view.
+//! `watch --exec` and `shared watch --exec`, which run a command with the whole live view.
 //!
 //! One thread reads the view and runs the command in turn, so runs never overlap, and all changes
 //! during a run are coalesced into one more run.
@@ -10,13 +10,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::args::WatchArgs;
+use crate::args::{ControlArgs, ExecLimit};
 use crate::client::Client;
-use crate::commands::discovery::view::{Snapshot, View};
 use crate::commands::discovery::{Control, Status, Stop, TICK, verdict};
 use crate::commands::note;
 use crate::failure::Failure;
-use crate::protocol::RESTORE_TIME;
 use crate::shell::{self, FINISH_TIME, Groups, Started};
 
 /// A burst of changes is over after this much silence.
@@ -27,18 +25,48 @@ const MAX_BURST_TIME: Duration = Duration::from_secs(1);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
+/// The entries that the command receives: the members' keys, or the shared keys.
+pub trait View {
+    /// Requests the events about the entries on a new connection.
+    fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure>;
+
+    /// Records one of those events.
+    fn observe(&mut self, event: &Value);
+
+    /// Whether a refresh is due without any event.
+    fn needs_refresh(&self, now: Instant) -> bool;
+
+    /// Reads all entries again, unless the agent can't be trusted to have them.
+    fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure>;
+
+    /// The entries as one line of JSON, or `None` before the first refresh. The command runs
+    /// whenever this text changes.
+    fn json(&self) -> Option<&str>;
+}
+
+/// The outcome of [`View::refresh`].
+pub enum Refresh {
+    Done,
+    /// The view is unchanged, because the agent is in this state.
+    Unready(String),
+}
+
 /// Runs until a signal arrives.
-pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure> {
-    shell::check_time("--exec-limit", args.exec_limit)?;
-    if !args.linger.is_zero() {
-        shell::check_time("--linger", args.linger)?;
-    }
+pub fn run(
+    view: impl View,
+    prefix: &str,
+    command: &str,
+    limit: &ExecLimit,
+    agent: &ControlArgs,
+) -> Result<(), Failure> {
+    let limit = limit.exec_limit;
+    shell::check_time("--exec-limit", limit)?;
     let stop = Stop::on_signal()?;
     let mut follower = Follower {
         prefix,
-        control: Control(args.client.agent.control.clone()),
+        control: Control(agent.control.clone()),
         connection: None,
-        view: View::new(args.linger),
+        view,
         status: Status::default(),
     };
     let groups = Groups::default();
@@ -53,12 +81,11 @@ pub fn run(prefix: &str, command: &str, args: &WatchArgs) -> Result<(), Failure>
         };
         let input = &input.to_owned();
         let started = groups.start(shell::command(command, follower.control.path()), input);
-        let ended =
-            started.and_then(|started| wait(&started, args.exec_limit, &stop, &mut follower));
+        let ended = started.and_then(|started| wait(&started, limit, &stop, &mut follower));
         if stop.is_requested() {
             return Ok(());
         }
-        match verdict(ended, args.exec_limit) {
+        match verdict(ended, limit) {
             Ok(()) => schedule.succeeded(input),
             Err(why) => {
                 let backoff = schedule.failed(input);
@@ -74,7 +101,7 @@ fn wait(
     started: &Started,
     limit: Duration,
     stop: &Stop,
-    follower: &mut Follower<'_>,
+    follower: &mut Follower<'_, impl View>,
 ) -> io::Result<Option<ExitStatus>> {
     let deadline = Instant::now() + limit;
     loop {
@@ -90,11 +117,11 @@ fn wait(
 }
 
 /// Keeps the view up to date, across restarts of the agent.
-struct Follower<'a> {
+struct Follower<'a, V> {
     prefix: &'a str,
     control: Control,
     connection: Option<Connection>,
-    view: View,
+    view: V,
     status: Status,
 }
 
@@ -106,7 +133,7 @@ struct Connection {
     is_outdated: bool,
 }
 
-impl Follower<'_> {
+impl<V: View> Follower<'_, V> {
     /// Waits about one tick for changes, and applies them.
     fn advance(&mut self) {
         if let Err(failure) = self.try_advance() {
@@ -126,36 +153,41 @@ impl Follower<'_> {
     fn try_advance(&mut self) -> Result<(), Failure> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
-            none => none.insert(Connection::open(&mut self.control, self.prefix)?),
+            none => none.insert(Connection::open(&mut self.control, &mut self.view, self.prefix)?),
         };
         connection.read_events(&mut self.view, QUIET_TIME, MAX_BURST_TIME)?;
-        if !connection.is_outdated && !self.view.needs_update(Instant::now()) {
+        if !connection.is_outdated && !self.view.needs_refresh(Instant::now()) {
             return Ok(());
         }
-        match connection.snapshot(self.prefix)? {
-            Ok(snapshot) => {
+        match self.view.refresh(&mut connection.requests, self.prefix)? {
+            Refresh::Done => {
                 connection.is_outdated = false;
-                self.view.update(&snapshot, Instant::now());
                 self.status.report(&format!("watching all keys that start with `{}`", self.prefix));
             }
-            Err(state) => self.status.report(&format!("waiting for the agent, which is {state}")),
+            Refresh::Unready(state) => {
+                self.status.report(&format!("waiting for the agent, which is {state}"))
+            }
         }
         Ok(())
     }
 }
 
 impl Connection {
-    fn open(control: &mut Control, prefix: &str) -> Result<Connection, Failure> {
+    fn open(
+        control: &mut Control,
+        view: &mut impl View,
+        prefix: &str,
+    ) -> Result<Connection, Failure> {
         let requests = control.connect()?;
         let mut events = control.connect()?;
-        events.request("subscribe", &[("prefix", prefix.into())])?;
+        view.subscribe(&mut events, prefix)?;
         Ok(Connection { requests, events, is_outdated: true })
     }
 
     /// Reads events until none has arrived for `quiet`, or until `limit` has passed.
     fn read_events(
         &mut self,
-        view: &mut View,
+        view: &mut impl View,
         quiet: Duration,
         limit: Duration,
     ) -> Result<(), Failure> {
@@ -167,44 +199,6 @@ impl Connection {
             self.is_outdated = true;
         }
         Ok(())
-    }
-
-    /// Reads the view, or returns the state of an agent whose view can't be trusted.
-    fn snapshot(&mut self, prefix: &str) -> Result<Result<Snapshot, String>, Failure> {
-        if let Some(state) = self.unready_state()? {
-            return Ok(Err(state));
-        }
-        let start = Instant::now();
-        let snapshot = Snapshot {
-            entries: self.list("find", &[("prefix", prefix.into())], "found")?,
-            members: self.list("members", &[], "members")?,
-            duration: start.elapsed(),
-        };
-        // Applications on this host may still be announcing their keys to a new agent.
-        if snapshot.agent_uptime() < RESTORE_TIME {
-            return Ok(Err("starting".to_owned()));
-        }
-        // The agent may have begun to leave in the meantime.
-        Ok(self.unready_state()?.map_or(Ok(snapshot), Err))
-    }
-
-    fn unready_state(&mut self) -> Result<Option<String>, Failure> {
-        let reply = Value::Object(self.requests.request("health", &[])?);
-        let state = reply["health"].as_str().unwrap_or_default();
-        Ok((reply["ready"] != true).then(|| state.to_owned()))
-    }
-
-    /// Sends a request, and returns the list in one field of its reply.
-    fn list(
-        &mut self,
-        name: &str,
-        fields: &[(&str, Value)],
-        field: &str,
-    ) -> Result<Vec<Value>, Failure> {
-        match self.requests.request(name, fields)?.remove(field) {
-            Some(Value::Array(items)) => Ok(items),
-            _ => Err(Failure::Failed(format!("its reply to `{name}` has no `{field}`"))),
-        }
     }
 }
 

@@ -2,7 +2,8 @@
 
 pub mod announce;
 pub mod exec;
-mod view;
+pub mod shared_view;
+pub mod view;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,17 +9,21 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::protocol::line;
+use crate::client::Client;
+use crate::commands::discovery::exec::{Refresh, View};
+use crate::failure::Failure;
+use crate::protocol::{RESTORE_TIME, line};
+use crate::shell;
 
 /// The replies to a `find` request and to the `members` request that follows it.
-pub struct Snapshot {
-    pub entries: Vec<Value>,
-    pub members: Vec<Value>,
+struct Snapshot {
+    entries: Vec<Value>,
+    members: Vec<Value>,
     /// The time that both requests took together.
-    pub duration: Duration,
+    duration: Duration,
 }
 
-pub struct View {
+pub struct MemberView {
     linger: Duration,
     entries: BTreeMap<Place, Listed>,
     /// `None` before the first snapshot.
@@ -45,25 +49,47 @@ struct Listed {
 }
 
 impl Snapshot {
-    pub fn agent_uptime(&self) -> Duration {
+    fn agent_uptime(&self) -> Duration {
         let own = self.members.iter().find(|member| member["self"] == true);
         own.map(since).unwrap_or_default()
     }
 }
 
-impl View {
-    pub fn new(linger: Duration) -> View {
-        View { linger, entries: BTreeMap::new(), json: None }
+impl View for MemberView {
+    fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
+        events.request("subscribe", &[("prefix", prefix.into())]).map(drop)
+    }
+
+    fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
+        if let Some(state) = unready_state(requests)? {
+            return Ok(Refresh::Unready(state));
+        }
+        let start = Instant::now();
+        let snapshot = Snapshot {
+            entries: list(requests, "find", &[("prefix", prefix.into())], "found")?,
+            members: list(requests, "members", &[], "members")?,
+            duration: start.elapsed(),
+        };
+        // Applications on this host may still be announcing their keys to a new agent.
+        if snapshot.agent_uptime() < RESTORE_TIME {
+            return Ok(Refresh::Unready("starting".to_owned()));
+        }
+        // The agent may have begun to leave in the meantime.
+        if let Some(state) = unready_state(requests)? {
+            return Ok(Refresh::Unready(state));
+        }
+        self.update(&snapshot, Instant::now());
+        Ok(Refresh::Done)
     }
 
     /// The entries as one line of JSON, sorted by name and key. Equal views have equal text.
-    pub fn json(&self) -> Option<&str> {
+    fn json(&self) -> Option<&str> {
         self.json.as_deref()
     }
 
-    /// Whether an update is due without any event: an entry has lingered long enough, or its
+    /// Whether a refresh is due without any event: an entry has lingered long enough, or its
     /// generation is still unknown. No event says that a restarted member has confirmed a value.
-    pub fn needs_update(&self, now: Instant) -> bool {
+    fn needs_refresh(&self, now: Instant) -> bool {
         self.entries.values().any(|listed| match listed.lingers_until {
             Some(end) => end <= now,
             None => listed.generation.is_none(),
@@ -72,7 +98,7 @@ impl View {
 
     /// Records an event. If a member deletes a key and then leaves, the next snapshot alone can't
     /// tell that from a key that went missing with its member.
-    pub fn observe(&mut self, event: &Value) {
+    fn observe(&mut self, event: &Value) {
         let Some(listed) = self.entries.get_mut(&Place::of(event)) else { return };
         let generation = event["generation"].as_u64();
         match text(&event["event"]) {
@@ -85,8 +111,17 @@ impl View {
             _ => {}
         }
     }
+}
 
-    pub fn update(&mut self, snapshot: &Snapshot, now: Instant) {
+impl MemberView {
+    pub fn new(linger: Duration) -> Result<MemberView, Failure> {
+        if !linger.is_zero() {
+            shell::check_time("--linger", linger)?;
+        }
+        Ok(MemberView { linger, entries: BTreeMap::new(), json: None })
+    }
+
+    fn update(&mut self, snapshot: &Snapshot, now: Instant) {
         // Ignore members that changed between the two requests, because their state may not match
         // the entries.
         let settled = snapshot.members.iter().filter(|member| since(member) > snapshot.duration);
@@ -141,6 +176,24 @@ impl Listed {
     }
 }
 
+fn unready_state(requests: &mut Client) -> Result<Option<String>, Failure> {
+    let reply = Value::Object(requests.request("health", &[])?);
+    Ok((reply["ready"] != true).then(|| text(&reply["health"]).to_owned()))
+}
+
+/// Sends a request, and returns the list in one field of its reply.
+fn list(
+    requests: &mut Client,
+    name: &str,
+    fields: &[(&str, Value)],
+    field: &str,
+) -> Result<Vec<Value>, Failure> {
+    match requests.request(name, fields)?.remove(field) {
+        Some(Value::Array(items)) => Ok(items),
+        _ => Err(Failure::Failed(format!("its reply to `{name}` has no `{field}`"))),
+    }
+}
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -187,7 +240,7 @@ mod tests {
             (0, member("alive", 1, 10), true),
         ] {
             let now = Instant::now();
-            let mut view = View::new(LINGER);
+            let mut view = MemberView::new(LINGER).unwrap();
             view.update(&with_entry(version, member("alive", 1, 10)), now);
             view.update(&without_entry(members.clone()), now);
             assert_eq!(view.json(), if lingers { FULL } else { EMPTY }, "{version} {members:?}");
@@ -204,7 +257,7 @@ mod tests {
             (&[("delete", 2), ("update", 2), ("delete", 2)], EMPTY),
         ] {
             let now = Instant::now();
-            let mut view = View::new(LINGER);
+            let mut view = MemberView::new(LINGER).unwrap();
             view.update(&with_entry(2, member("alive", 1, 10)), now);
             for (event, generation) in events {
                 view.observe(
@@ -219,12 +272,12 @@ mod tests {
     #[test]
     fn further_restarts_do_not_extend_the_time() {
         let now = Instant::now();
-        let mut view = View::new(LINGER);
+        let mut view = MemberView::new(LINGER).unwrap();
         view.update(&with_entry(2, member("alive", 1, 10)), now);
         view.update(&without_entry(member("alive", 2, 10)), now);
         view.update(&without_entry(member("alive", 3, 10)), now + LINGER / 2);
         assert_eq!(view.json(), FULL);
-        assert!(view.needs_update(now + LINGER));
+        assert!(view.needs_refresh(now + LINGER));
         view.update(&without_entry(member("alive", 4, 10)), now + LINGER);
         assert_eq!(view.json(), EMPTY);
     }
@@ -232,11 +285,11 @@ mod tests {
     #[test]
     fn entry_that_returns_stops_lingering() {
         let now = Instant::now();
-        let mut view = View::new(LINGER);
+        let mut view = MemberView::new(LINGER).unwrap();
         view.update(&with_entry(2, member("alive", 1, 10)), now);
         view.update(&without_entry(member("left", 1, 10)), now);
         view.update(&with_entry(7, member("alive", 2, 10)), now);
         assert_eq!(view.json(), FULL);
-        assert!(!view.needs_update(now + LINGER));
+        assert!(!view.needs_refresh(now + LINGER));
     }
 }

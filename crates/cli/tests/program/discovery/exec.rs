@@ -1,4 +1,4 @@
-//! `watch --exec`.
+//! `watch --exec` and `shared watch --exec`.
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -40,6 +40,37 @@ fn command_runs_once_the_agent_has_joined_and_after_real_changes() {
     seed.connect().done(json!({"do": "delete", "key": "k/a"}));
     assert_eq!(watcher.applies(&["last"]), 4);
     assert_eq!(watcher.runs()[1].has_succeeded, Some(true));
+}
+
+#[test]
+fn command_follows_shared_keys_across_agent_restarts() {
+    let mut seed = Host::running("seed", None);
+    let mut talk = seed.connect();
+    let mut share = |key: &str, value: &str| {
+        talk.done(json!({"do": "shared_set", "key": key, "value": value, "ttl_ms": 600_000}));
+    };
+    share("k/a", "first");
+    let seed_agent = seed.agent.take().unwrap();
+    seed_agent.process.pause();
+    let mut host = Host::running("web", Some(&seed));
+    let process = host.start(&["shared", "watch", "k/", "--exec", Watcher::COMMAND]);
+    let watcher = Watcher { process, log: host.file("runs") };
+    says(&watcher.process, "waiting for the agent, which is joining");
+    seed_agent.process.signal(Signal::CONT);
+    assert_eq!(watcher.applies(&["first"]), 1);
+
+    // Neither a renewal, another prefix nor a restart is a change.
+    share("k/a", "first");
+    share("other", "1");
+    host.restart_agent(Signal::TERM);
+    until("it watches again", || watcher.process.errors().matches("watching all").count() == 2);
+    share("k/b", "second");
+    assert_eq!(watcher.applies(&["first", "second"]), 2);
+
+    host.stop_agent(Signal::KILL);
+    talk.done(json!({"do": "shared_delete", "key": "k/a"}));
+    host.start_agent();
+    assert_eq!(watcher.applies(&["second"]), 3);
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! The view that `shared watch --exec` passes to its command.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use serde_json::{Value, json};
+
+use crate::client::{Client, field_of, refused};
+use crate::commands::discovery::exec::{Refresh, View};
+use crate::failure::Failure;
+use crate::plain::printable_json;
+use crate::protocol::shared::ExportedEntry;
+
+/// Keys, and their values as JSON.
+type Values = BTreeMap<String, String>;
+
+#[derive(Default)]
+pub struct SharedView {
+    /// The values in `json`.
+    listed: Values,
+    /// The values according to the events.
+    reported: Values,
+    /// A watch skips changes that cancel each other out. So if a refresh finds a value that no
+    /// event has reported, there may be no event when that value is gone, either.
+    is_ahead_of_events: bool,
+    json: Option<String>,
+}
+
+impl View for SharedView {
+    fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
+        self.reported.clear();
+        events.request("shared_watch", &[("prefix", prefix.into())]).map(drop)
+    }
+
+    fn observe(&mut self, event: &Value) {
+        let Some(key) = event["key"].as_str() else { return };
+        if event["change"] == "removed" {
+            self.reported.remove(key);
+        } else {
+            self.reported.insert(key.to_owned(), event["value"].to_string());
+        }
+    }
+
+    fn needs_refresh(&self, _: Instant) -> bool {
+        self.is_ahead_of_events
+    }
+
+    fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
+        let fields = [("prefix", prefix.into()), ("timeout_ms", 0.into())];
+        let reply = requests.exchange("shared_export", &fields)?;
+        match reply.get("error") {
+            Some(error) if error["code"] == "not_joined" => {
+                Ok(Refresh::Unready("joining".to_owned()))
+            }
+            Some(error) => Err(refused(error)),
+            None => {
+                self.update(field_of(reply, "entries")?);
+                Ok(Refresh::Done)
+            }
+        }
+    }
+
+    fn json(&self) -> Option<&str> {
+        self.json.as_deref()
+    }
+}
+
+impl SharedView {
+    fn update(&mut self, entries: Vec<ExportedEntry>) {
+        let mut values = Values::new();
+        let mut objects = Vec::new();
+        for ExportedEntry { key, msgpack, .. } in entries {
+            let object = json!({"key": key, "value": msgpack.to_json()});
+            values.insert(key, object["value"].to_string());
+            objects.push(object.to_string());
+        }
+        self.is_ahead_of_events = values != self.reported;
+        // Writing the same value again is not a change.
+        if self.json.is_none() || values != self.listed {
+            self.json = Some(printable_json(format!("[{}]", objects.join(","))) + "\n");
+            self.listed = values;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_that_no_event_has_reported_is_read_again() {
+        let entries = |msgpack: &str| {
+            let entry = json!({"key": "k", "msgpack": msgpack, "writer": "a", "written_ms": 1});
+            vec![serde_json::from_value(entry).unwrap()]
+        };
+        let mut view = SharedView::default();
+        view.observe(&json!({"change": "added", "key": "k", "value": 1}));
+        view.update(entries("Ag=="));
+        assert!(view.needs_refresh(Instant::now()));
+        view.update(entries("AQ=="));
+        assert!(!view.needs_refresh(Instant::now()));
+    }
+}

@@ -1,0 +1,55 @@
+//! Shared keys in the form in which they are exported and imported.
+//!
+//! Values stay in MessagePack, because JSON can't represent all of them, and can be six times as
+//! large.
+
+use base64ct::{Base64, Encoding};
+use grapevine::{SharedEntry, Value};
+use grapevine_embed::whole_milliseconds;
+use grapevine_service::json;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+/// An entry in the reply to `shared_export`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ExportedEntry {
+    pub key: String,
+    pub msgpack: Encoded,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+}
+
+/// A value that is serialized as its exact bytes, in Base64.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Encoded(pub Value);
+
+impl From<SharedEntry> for ExportedEntry {
+    fn from(entry: SharedEntry) -> ExportedEntry {
+        ExportedEntry {
+            key: entry.key.to_string(),
+            msgpack: Encoded(entry.value),
+            ttl_ms: entry.ttl.map(whole_milliseconds),
+        }
+    }
+}
+
+impl Encoded {
+    /// The value as a client reads it in other replies.
+    pub fn to_json(&self) -> serde_json::Value {
+        // Without the detour through text, a 32-bit 0.7 would become 0.699999988079071.
+        serde_json::to_vec(&self.0).and_then(json::parse).unwrap_or_default()
+    }
+}
+
+impl Serialize for Encoded {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&Base64::encode_string(self.0.as_bytes()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Encoded {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Error> {
+        let bytes = Base64::decode_vec(&String::deserialize(deserializer)?)
+            .map_err(|_| de::Error::custom("`msgpack` is not valid Base64"))?;
+        Ok(Encoded(Value::from_bytes(bytes)))
+    }
+}
