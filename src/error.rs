@@ -133,7 +133,7 @@ pub enum Error {
     /// will still spread, but it may be lost if the node crashes first.
     #[error(
         "the shared key {key:?} was written, but no other member has a copy yet, so it could be \
-         lost with this node; check that another member that uses shared keys is reachable"
+         lost with this node; check that another member is reachable"
     )]
     NotReplicated {
         /// The key.

@@ -169,7 +169,7 @@ mod config;
 mod protocol;
 mod runtime;
 mod node;
-// Layers on top of the maps.
+// Shared keys and topics, as applications see them.
 #[cfg_attr(not(test), deny(clippy::disallowed_methods))]
 mod shared;
 #[cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -207,7 +207,9 @@ pub use value::{IntoValue, Key, Value};
 #[doc(hidden)]
 pub mod internals {
     pub use crate::instant::Instant;
-    pub use crate::protocol::{Core, LogLine, Output, detector::*, state::*, wire::*};
+    pub use crate::protocol::{
+        Core, LogLine, Output, SharedChange, detector::*, state::*, wire::*,
+    };
     pub use crate::sim::{DnsFaults, Faults, Scope, internals::*};
     pub use crate::zone::Zone;
 

@@ -195,16 +195,21 @@ impl Name {
 
     /// Validates a configured name.
     pub(crate) fn given(text: &str) -> Result<Name, String> {
-        let is_plain = |c: char| c.is_ascii_graphic() || c.is_alphanumeric();
         if !(1..=Name::MAX_BYTES).contains(&text.len()) {
             Err(format!("the name is {} bytes long; use 1 to 253 bytes", text.len()))
-        } else if !text.chars().all(is_plain) {
+        } else if !text.chars().all(|c| c.is_ascii_graphic() || c.is_alphanumeric()) {
             Err(format!("{text:?} contains a space or special character; use a name like web-1"))
         } else if text.parse::<PeerAddr>().is_ok() {
             Err(format!("{text} is an address, which may belong to another member; omit the name"))
         } else {
             Ok(Name(Form::Given(text.into())))
         }
+    }
+
+    /// Whether a name from the network is safe to show. This accepts more than [`Name::given`],
+    /// whose idea of a letter depends on the version of Unicode.
+    pub(crate) fn is_printable(text: &str) -> bool {
+        text.len() <= Name::MAX_BYTES && !text.chars().any(char::is_control)
     }
 
     /// Returns the address if this name is one, or `None` for a configured name.

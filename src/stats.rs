@@ -55,7 +55,7 @@ pub enum Refusal {
     /// An entry exceeds [`Limits::keys`](crate::config::Limits::keys) or
     /// [`Limits::map_bytes`](crate::config::Limits::map_bytes).
     MapFull,
-    /// There is no memory left for an entry: the maps of live peers together exceed
+    /// There is no memory left for an entry: the maps of live peers, or the shared keys, exceed
     /// [`Limits::total_bytes`](crate::config::Limits::total_bytes).
     MemoryFull,
     /// The sender's address hasn't been validated yet, so it was given a token and asked to retry.
@@ -234,6 +234,12 @@ pub struct Stats {
     pub alive: usize,
     /// The current number of keys in this node's map, including tombstones and reserved keys.
     pub own_keys: usize,
+    /// The number of shared keys.
+    pub shared_keys: usize,
+    /// The size of the shared keys as their limit counts it: keys and values, plus 200 bytes each.
+    pub shared_bytes: usize,
+    /// The number of deleted and expired shared keys that this node remembers.
+    pub shared_tombstones: usize,
 }
 
 #[cfg(test)]

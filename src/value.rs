@@ -26,10 +26,6 @@ pub(crate) const NAME_KEY: &str = "grapevine/name";
 #[cfg(feature = "encryption")]
 pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";
 
-/// A member sets this reserved key, always with a TTL, while it knows shared keys that are in no
-/// live member's map. Joins wait until it has expired.
-pub(crate) const RESTORING_KEY: &str = "grapevine/restoring";
-
 /// Whether this key's entries and events are visible to an application that asks for `prefix`.
 ///
 /// Reserved keys are left out unless the prefix names them, like dot files.

@@ -24,7 +24,8 @@ impl Node {
         self.write(|core, now, out| core.add_layer(now, out, create))
     }
 
-    /// How much longer a cluster may take to find this node. Zero once one has.
+    /// How much longer a cluster may take to find this node and send it the shared keys. Zero once
+    /// one has.
     ///
     /// A node without seeds counts as joined from its start, but if it has a fixed port, it may be
     /// the restarted first node of a cluster that is still running.
@@ -33,6 +34,9 @@ impl Node {
             return Duration::ZERO;
         }
         self.with_core(|core, now| {
+            if core.awaits_table() {
+                return Duration::MAX;
+            }
             let members = core.members();
             let has_all_maps = members.pending().chain(members.awaiting()).next().is_none();
             let was_found = !members.alive().is_empty() && has_all_maps;

@@ -60,6 +60,18 @@ fn write(node: &Node) -> String {
         "Keys in this node's map, including tombstones and reserved keys.",
         stats.own_keys,
     );
+    let shared = [
+        ("shared_keys", "Shared keys.", stats.shared_keys),
+        ("shared_bytes", "Size of the shared keys, as their limit counts it.", stats.shared_bytes),
+        (
+            "shared_tombstones",
+            "Deleted and expired shared keys on record.",
+            stats.shared_tombstones,
+        ),
+    ];
+    for (name, help, value) in shared {
+        text.single(name, "gauge", help, value);
+    }
 
     let counters = [
         ("sent_bytes", "UDP payload bytes sent.", stats.bytes_sent),

@@ -329,7 +329,7 @@ impl Node {
         self.inner.backend.read(read)
     }
 
-    fn write<R>(
+    pub(crate) fn write<R>(
         &self,
         act: impl FnOnce(&mut Core, Instant, &mut Output) -> Result<R, Error>,
     ) -> Result<R, Error> {

@@ -203,13 +203,13 @@ fn note_contact(contact: &mut Contact, sender: &mut Sender, validated_until: Opt
 }
 
 /// Refuses replayed requests, and two kinds of messages from unvalidated addresses: requests,
-/// because the answer can be a hundred times larger, and a stranger's records, because they can add
-/// members.
+/// because the answer can be a hundred times larger, and a stranger's news, because it can add
+/// members or make this node send requests.
 fn check_address(cx: &mut Context, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
     let request_id = message.request_id();
-    let adds_members =
-        sender.is_stranger && matches!(message, Message::Rumor(_) | Message::Records(_));
-    let needs_validation = request_id.is_some() || adds_members;
+    let is_news_from_stranger = sender.is_stranger
+        && matches!(message, Message::Rumor(_) | Message::Records(_) | Message::Handover(_));
+    let needs_validation = request_id.is_some() || is_news_from_stranger;
     if needs_validation && !sender.path.is_validated {
         send_retry(cx, &sender.path, message);
         return Err(Refusal::UnvalidatedAddress);

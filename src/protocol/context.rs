@@ -15,7 +15,7 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
-use crate::protocol::state::{KeyCache, Members, Progress, Record};
+use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
     generation_hash, put_record, room_for_record,
@@ -30,6 +30,10 @@ pub(crate) enum Notice {
     RecordChanged(PeerAddr),
     /// A map has changed since this version, and peers may not know yet.
     MapChanged(PeerAddr, u64),
+    /// A shared key has changed, and peers other than `source` may not know yet.
+    SharedChanged { key: Key, source: PeerAddr },
+    /// This node has the changes to a peer's table, up to this one.
+    CaughtUp(Path, u64),
     /// A peer has become alive, or is no longer alive.
     StateChanged(PeerAddr),
     /// A known peer has a new generation.
@@ -61,6 +65,7 @@ pub(crate) enum Notice {
 pub(crate) struct Context {
     pub(crate) config: Config,
     pub(crate) members: Members,
+    pub(crate) table: Table,
     pub(crate) now: Instant,
     /// The current time on the awake clock, which stops during pauses.
     pub(crate) awake: Instant,
@@ -68,6 +73,8 @@ pub(crate) struct Context {
     pub(crate) epoch_ms: u64,
     /// Whether this node has received the state of its cluster, or has started a cluster.
     pub(crate) has_joined: bool,
+    /// Whether this node is fetching a peer's table for the first time.
+    pub(crate) awaits_table: bool,
     /// Whether this node's address is only a placeholder, which peers must not learn.
     pub(crate) is_provisional: bool,
     pub(crate) rng: Rng,
@@ -82,6 +89,10 @@ pub(crate) struct Context {
     pub(crate) out: Output,
     /// Reserved keys that have changed since the layers last ran. `None` if there are no layers.
     pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
+    /// Shared keys that have changed since the layers last ran.
+    pub(crate) shared_changes: Vec<Key>,
+    pub(crate) timestamp_warnings: Limiter,
+    pub(crate) tombstone_warnings: Limiter,
     notices: VecDeque<Notice>,
     last_request: u32,
     refusal_logs: [Limiter; Refusal::ALL.len()],
@@ -92,10 +103,12 @@ impl Context {
         Context {
             config,
             members,
+            table: Table::default(),
             now,
             awake: now,
             epoch_ms: 0,
             has_joined: false,
+            awaits_table: false,
             is_provisional: false,
             stats: Stats::default(),
             incidents: Incidents::default(),
@@ -105,6 +118,9 @@ impl Context {
             key_cache: KeyCache::default(),
             out: Output::new(),
             reserved_changes: None,
+            shared_changes: Vec::new(),
+            timestamp_warnings: Limiter::default(),
+            tombstone_warnings: Limiter::default(),
             notices: VecDeque::new(),
             last_request: rng.u32(..),
             refusal_logs: Default::default(),
@@ -123,6 +139,30 @@ impl Context {
     /// The wall clock in milliseconds since 1970, ignoring any adjustments since the node started.
     pub(crate) fn wall_clock(&self) -> u64 {
         self.epoch_ms.saturating_add(self.now.as_micros() / 1_000)
+    }
+
+    /// Like [`Context::wall_clock`], in microseconds.
+    pub(crate) fn wall_clock_micros(&self) -> u64 {
+        self.epoch_ms.saturating_mul(1_000).saturating_add(self.now.as_micros())
+    }
+
+    /// Whether newcomers can't rely on this node to have the cluster's state.
+    pub(crate) fn is_joining(&self) -> bool {
+        !self.has_joined || self.awaits_table
+    }
+
+    /// About how many bytes it takes to send all maps and shared keys.
+    pub(crate) fn bytes_on_the_wire(&self) -> usize {
+        self.members.bytes_on_the_wire().saturating_add(self.table.size().bytes)
+    }
+
+    /// Tells the layers and the waiting callers that a shared key has changed.
+    pub(crate) fn note_shared_change(&mut self, key: &Key) {
+        self.out.has_progress = true;
+        let has_layers = self.reserved_changes.is_some();
+        if has_layers {
+            self.shared_changes.push(key.clone());
+        }
     }
 
     pub(crate) fn notify(&mut self, notice: Notice) {

@@ -1,4 +1,4 @@
-//! Layers: state machines that are built on top of the maps, such as shared keys and topics.
+//! Layers: state machines that are built on top of the maps, such as topics.
 //!
 //! A layer reads every map and writes reserved keys in this node's map. It sends no datagrams and
 //! needs no thread, because the core runs it at the end of each step. A node has a layer only once
@@ -7,8 +7,6 @@
 use std::any::Any;
 use std::fmt::Debug;
 use std::time::Duration;
-
-use log::Level;
 
 use crate::config::Config;
 use crate::error::Error;
@@ -33,11 +31,6 @@ pub(crate) trait Layer: Any + Debug + Send {
     /// longer is pointless. `waited` is how long it has waited so far.
     fn is_ready_to_leave(&self, now: Instant, members: &Members, waited: Duration) -> bool;
 
-    /// Returns an error if something that the application has written hasn't reached anyone else.
-    fn check_handover(&self, _members: &Members) -> Result<(), Error> {
-        Ok(())
-    }
-
     /// Closes the layer's subscriptions, because the node has stopped.
     fn stop(&mut self);
 }
@@ -50,6 +43,8 @@ pub(crate) struct News {
     pub(crate) changes: Vec<(PeerAddr, Key)>,
     /// The members that have appeared, restarted, returned, failed, left or been forgotten.
     pub(crate) members: Vec<PeerAddr>,
+    /// The shared keys that were set, deleted or have expired.
+    pub(crate) shared: Vec<Key>,
 }
 
 /// A layer's access to the core.
@@ -58,11 +53,6 @@ pub(crate) struct Maps<'a>(pub(super) &'a mut Context);
 impl Maps<'_> {
     pub(crate) fn now(&self) -> Instant {
         self.0.now
-    }
-
-    /// The wall clock in microseconds since 1970, ignoring any adjustments since the node started.
-    pub(crate) fn wall_clock_micros(&self) -> u64 {
-        self.0.epoch_ms.saturating_mul(1_000).saturating_add(self.0.now.as_micros())
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -122,10 +112,6 @@ impl Maps<'_> {
     pub(crate) fn refuse(&mut self, reason: Refusal, member: PeerAddr) {
         self.0.refuse(reason, member.socket_addr());
     }
-
-    pub(crate) fn warn(&mut self, text: String) {
-        self.0.out.log(Level::Warn, text);
-    }
 }
 
 /// A node's layers, at most one of each type.
@@ -164,13 +150,14 @@ impl Layers {
         let mut news = News {
             members: about_members.filter_map(Event::peer).collect(),
             changes: cx.take_reserved_changes(),
+            shared: std::mem::take(&mut cx.shared_changes),
         };
         // A layer learns about its own writes in the same way, which takes another round.
         loop {
             for layer in &mut self.list {
                 layer.update(&mut Maps(cx), &news);
             }
-            news = News { changes: cx.take_reserved_changes(), members: Vec::new() };
+            news = News { changes: cx.take_reserved_changes(), ..News::default() };
             if news.changes.is_empty() {
                 return;
             }
@@ -184,10 +171,6 @@ impl Layers {
         waited: Duration,
     ) -> bool {
         self.list.iter().all(|layer| layer.is_ready_to_leave(now, members, waited))
-    }
-
-    pub(super) fn check_handover(&self, members: &Members) -> Result<(), Error> {
-        self.list.iter().try_for_each(|layer| layer.check_handover(members))
     }
 
     pub(super) fn stop(&mut self) {

@@ -55,7 +55,7 @@ pub(super) fn store(
     Ok(version)
 }
 
-fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
+pub(super) fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
     if key.len() > limits.key_bytes {
         return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
     }

@@ -25,12 +25,13 @@ mod broadcast;
 mod anti_entropy;
 mod join;
 mod transfer;
+mod shared;
 mod ping;
 pub(crate) mod layer;
 // The state machine that ties them together.
 mod core;
 
-pub(crate) use clock::Limiter;
 pub use core::Core;
 pub(crate) use join::JoinId;
 pub use output::{LogLine, Output};
+pub use shared::SharedChange;

@@ -22,10 +22,9 @@ pub struct Output {
     /// Seeds to resolve, as `HOST:PORT`. Pass the results to
     /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
     pub resolve: Vec<String>,
-    /// Whether a join has completed. There is no event for this.
-    pub join_has_ended: bool,
-    /// Whether a ping has been answered. There is no event for this either.
-    pub ping_was_answered: bool,
+    /// Whether something has happened that a caller may be waiting for, but that has no event, such
+    /// as the end of a join or the answer to a ping.
+    pub has_progress: bool,
     /// Log messages. Write them with no lock held, because a logger can run arbitrary code.
     pub log: Vec<LogLine>,
 }
@@ -107,8 +106,7 @@ impl Output {
         self.datagrams.clear();
         self.events.clear();
         self.resolve.clear();
-        self.join_has_ended = false;
-        self.ping_was_answered = false;
+        self.has_progress = false;
         self.log.clear();
     }
 

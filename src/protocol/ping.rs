@@ -58,7 +58,7 @@ impl Pings {
         let is_answered = |sent: &&mut Sent| sent.id.0 == ping.id && sent.peer == sender.peer;
         if let Some(sent) = self.sent.iter_mut().find(is_answered) {
             sent.round_trip.get_or_insert(cx.now - sent.at);
-            cx.out.ping_was_answered = true;
+            cx.out.has_progress = true;
         }
     }
 }

@@ -234,15 +234,11 @@ impl Shared {
         let next_detect = core.next_detect();
         let has_left = core.has_left();
         drop(core);
-        if has_left || out.join_has_ended || out.ping_was_answered {
-            // `Node::leave`, `Node::wait_joined` and `Node::ping` wait for changes that are not
-            // events.
-            self.notify();
-        }
         self.send_datagrams(out);
         self.gossip.set(next_gossip);
         self.detect.set(next_detect);
-        if !out.events.is_empty() {
+        // `Node::leave` waits for acks, which are not events.
+        if has_left || out.has_progress || !out.events.is_empty() {
             self.notify();
         }
         for line in &out.log {

@@ -1,34 +1,29 @@
 //! Shared keys: a last-writer-wins map that belongs to the whole cluster.
 //!
-//! A write is a timestamped record in the writer's own map, so gossip spreads it like any other
-//! entry. Each participant merges the records from all maps into its `table`, and `copies` keeps
-//! every record in the maps of three live members, from which newcomers get it.
+//! These are the handles that applications use. The table and its replication are part of the core,
+//! in `protocol::shared`.
 
-mod copies;
-mod record;
-mod state;
-mod table;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Serialize, Serializer};
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::member::{MemberState, milliseconds_if_any};
+use crate::member::{Name, milliseconds_if_any};
 use crate::node::backend::Backend;
 use crate::node::layers::JOIN_TIMEOUT;
 use crate::node::{Node, SetOptions, Watch};
-use crate::protocol::Core;
-use crate::protocol::layer::Maps;
+use crate::protocol::state::SharedRecord;
+use crate::protocol::{Core, SharedChange};
 use crate::sync;
 use crate::value::{IntoValue, Key, Value};
 
-use record::{Record, Timestamp};
-use state::State;
+use watch::Watches;
 
 /// Keys that belong to the cluster rather than to one member. Any member can set or delete them,
 /// and they outlive their writer.
@@ -55,19 +50,18 @@ use state::State;
 /// their wall clocks decide, and one of the writes is silently discarded. There is no
 /// compare-and-swap, so don't build locks or counters on shared keys.
 ///
-/// Nothing is written to disk. The keys are lost once every participating member has stopped.
+/// # How long keys last
+/// Every node holds all shared keys, whether or not its application uses them. They last as long as
+/// any member keeps running. With a `data_dir`, they also survive a restart of the whole cluster.
 ///
-/// # Deleted keys
-/// A deleted or expired key leaves a tombstone for twice the
-/// [`grace`](crate::config::Config::grace) period. A member that was cut off or suspended for
-/// longer than `grace` may bring the old value back.
+/// The cluster remembers the last 32,768 keys that were deleted or have expired, however long ago
+/// that was, so a member that returns with an old value doesn't bring it back.
 ///
 /// # Limits
-/// Shared values can use up to a quarter of [`Limits::keys`](crate::config::Limits::keys) and
+/// Keys and values can be as large as in a member's map. Together they can take a quarter of
+/// [`Limits::keys`](crate::config::Limits::keys) and
 /// [`Limits::map_bytes`](crate::config::Limits::map_bytes), which is 16,384 keys and 16 MiB by
-/// default. Values and tombstones together can use up to half; beyond that, the oldest tombstones
-/// are dropped early. The maximum key length is
-/// [`Limits::key_bytes`](crate::config::Limits::key_bytes) minus 17, or 239 bytes by default.
+/// default. They take no room from any member's own map.
 #[derive(Clone, Debug)]
 pub struct SharedKeys {
     node: Node,
@@ -75,7 +69,8 @@ pub struct SharedKeys {
 
 /// A shared key and its value.
 ///
-/// When serialized, the TTL becomes a `ttl_ms` field in whole milliseconds.
+/// When serialized, the TTL becomes a `ttl_ms` field in whole milliseconds, and the time of the
+/// write becomes `written_ms`, in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct SharedEntry {
@@ -87,6 +82,11 @@ pub struct SharedEntry {
     #[serde(rename = "ttl_ms", serialize_with = "milliseconds_if_any")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Duration>,
+    /// The member that wrote the value. It may have left long ago.
+    pub writer: Name,
+    /// When the value was written, by the writer's clock.
+    #[serde(rename = "written_ms", serialize_with = "unix_milliseconds")]
+    pub written: SystemTime,
 }
 
 /// A write to a shared key that has taken effect locally and is spreading to the other members.
@@ -97,23 +97,17 @@ pub struct SharedEntry {
 pub struct SharedWrite {
     node: Node,
     key: Key,
-    timestamp: Timestamp,
+    /// The number of changes to this node's table, including this write.
+    change: u64,
 }
 
 impl SharedKeys {
     /// Returns a handle to the cluster's shared keys. The handle keeps the node running.
     ///
-    /// The first call makes the node a *participant* for as long as it runs: it tracks every shared
-    /// key, and stores copies of some in its own map for members that join later. Shared keys
-    /// survive only while at least one participant is running, so call this at startup on your
-    /// long-lived members. Agents always participate.
-    ///
     /// # Errors
-    /// - [`Error::MapFull`] if the node's map has no room for the key that marks it as a
-    ///   participant.
-    /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn new(node: &Node) -> Result<SharedKeys, Error> {
-        node.add_layer(State::new)?;
+        node.add_layer(|maps| Ok(Watches::new(maps.config().limits.events)))?;
         Ok(SharedKeys { node: node.clone() })
     }
 
@@ -129,8 +123,12 @@ impl SharedKeys {
         self.node.wait_joined(timeout)?;
         let is_ready = |node: &Node| node.time_to_be_found().is_zero();
         // The node and the wait use different clocks, which may disagree by a tick.
-        let wait = self.node.time_to_be_found() + Duration::from_millis(10);
-        if self.node.wait_until(timeout.min(wait), is_ready) {
+        let until_alone = self.node.time_to_be_found().saturating_add(Duration::from_millis(10));
+        let first_wait = timeout.min(until_alone);
+        // The end of the first wait is not an event, but the arrival of the table is.
+        if self.node.wait_until(first_wait, is_ready)
+            || self.node.wait_until(timeout - first_wait, is_ready)
+        {
             return Ok(());
         }
         self.node.ensure_running()?;
@@ -154,8 +152,8 @@ impl SharedKeys {
     ///
     /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
     /// - [`Error::Encode`] if the value can't be serialized.
-    /// - [`Error::KeyTooLong`], [`Error::ValueTooLarge`], [`Error::SharedKeysFull`] or
-    ///   [`Error::MapFull`] if the write would exceed a limit.
+    /// - [`Error::KeyTooLong`], [`Error::ValueTooLarge`] or [`Error::SharedKeysFull`] if the write
+    ///   would exceed a limit.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set(&self, key: &str, value: impl IntoValue) -> Result<SharedWrite, Error> {
         self.set_with(key, value, SetOptions::new())
@@ -182,7 +180,38 @@ impl SharedKeys {
         value: impl IntoValue,
         options: SetOptions,
     ) -> Result<SharedWrite, Error> {
-        self.write(key, Some(&value.into_value()?), options)
+        let change =
+            SharedChange { key: key.into(), value: Some(value.into_value()?), ttl: options.ttl };
+        self.write(&[change], options)
+    }
+
+    /// Sets many keys, each with an optional TTL, for example to restore a backup.
+    ///
+    /// These are new writes, so they supersede whatever the cluster has. Other keys stay as they
+    /// are. If a key appears twice, its last value counts. Other members may see some of the keys
+    /// before the rest.
+    ///
+    /// ```
+    /// # use grapevine::{Node, SharedKeys};
+    /// # let old = SharedKeys::new(&Node::builder().start()?)?;
+    /// # let new = SharedKeys::new(&Node::builder().start()?)?;
+    /// let backup = old.list("");
+    /// new.import(backup.into_iter().map(|entry| (entry.key, entry.value, entry.ttl)))?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the same errors as [`SharedKeys::set`]. On error, none of the keys is written.
+    pub fn import<K: AsRef<str>>(
+        &self,
+        entries: impl IntoIterator<Item = (K, Value, Option<Duration>)>,
+    ) -> Result<SharedWrite, Error> {
+        let mut changes = BTreeMap::new();
+        for (key, value, ttl) in entries {
+            let key = Key::from(key.as_ref());
+            changes.insert(key.clone(), SharedChange { key, value: Some(value), ttl });
+        }
+        self.write(&Vec::from_iter(changes.into_values()), SetOptions::new())
     }
 
     /// Deletes a key for the whole cluster.
@@ -191,10 +220,11 @@ impl SharedKeys {
     ///
     /// # Errors
     /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
-    /// - [`Error::KeyTooLong`] or [`Error::MapFull`] if the tombstone would exceed a limit.
+    /// - [`Error::KeyTooLong`] if the key exceeds the limit.
+    /// - [`Error::Overloaded`] if more than 65,536 keys were deleted within the last minute.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn delete(&self, key: &str) -> Result<SharedWrite, Error> {
-        self.write(key, None, SetOptions::new())
+        self.write(&[SharedChange { key: key.into(), value: None, ttl: None }], SetOptions::new())
     }
 
     /// Returns the latest value that this node has seen for `key`.
@@ -205,7 +235,7 @@ impl SharedKeys {
         self.entry(key).map(|entry| entry.value)
     }
 
-    /// Like [`SharedKeys::get`], but also returns the TTL.
+    /// Like [`SharedKeys::get`], but also returns the TTL, the writer and the time of the write.
     pub fn entry(&self, key: &str) -> Option<SharedEntry> {
         self.node.with_core(|core, now| SharedEntry::read(core, now, key))
     }
@@ -236,25 +266,21 @@ impl SharedKeys {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch<SharedEntry> {
-        let events = self.node.subscribe_to(|state: &mut State| state.subscribe(prefix));
+        let events = self.node.subscribe_to(|watches: &mut Watches| watches.subscribe(prefix));
         Watch::new(events, watch::SharedView::new(Arc::downgrade(self.node.backend()), prefix))
     }
 
-    fn write(
-        &self,
-        key: &str,
-        value: Option<&Value>,
-        options: SetOptions,
-    ) -> Result<SharedWrite, Error> {
+    fn write(&self, changes: &[SharedChange], options: SetOptions) -> Result<SharedWrite, Error> {
         self.wait_ready(JOIN_TIMEOUT)?;
-        // The node's own idea of the time doesn't follow adjustments to the system clock.
         let system_clock = self.node.threads().map(|_| sync::wall_clock().saturating_mul(1_000));
-        let write = |state: &mut State, maps: &mut Maps<'_>| {
-            let wall_clock = system_clock.unwrap_or(maps.wall_clock_micros());
-            state.write(maps, key, value, options.ttl, wall_clock)
-        };
-        let timestamp = self.node.write_through(options.unless_overloaded, write)?;
-        Ok(SharedWrite { node: self.node.clone(), key: key.into(), timestamp })
+        let change = self.node.write(|core, now, out| {
+            if options.unless_overloaded {
+                core.check_not_overloaded(now)?;
+            }
+            core.write_shared(now, changes, system_clock, out)
+        })?;
+        let key = changes.last().map(|last| last.key.clone()).unwrap_or_default();
+        Ok(SharedWrite { node: self.node.clone(), key, change })
     }
 }
 
@@ -262,28 +288,23 @@ impl SharedWrite {
     /// Blocks until the write would survive this node crashing, or until `timeout` elapses.
     ///
     /// A write is safe once another live member has copied it, or has copied a later write to the
-    /// same key. That usually takes one round trip through the cluster. If the node has no peers at
-    /// all, alive or failed, this returns immediately.
+    /// same key. That usually takes one round trip, or a few in a busy cluster. If the node has no
+    /// peers at all, alive or failed, this returns immediately.
     ///
     /// # Errors
     /// - [`Error::NotReplicated`] on timeout. The write still stands, and spreads when it can.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn wait_replicated(&self, timeout: Duration) -> Result<(), Error> {
-        self.node.ensure_running()?;
-        let is_replicated = |node: &Node| node.with_core(|core, _| self.is_replicated(core));
+        self.node.write(|core, now, out| {
+            core.request_receipt(now, self.change, out);
+            Ok(())
+        })?;
+        let is_replicated = |node: &Node| node.with_core(|core, _| core.is_replicated(self.change));
         if self.node.wait_until(timeout, is_replicated) {
             return Ok(());
         }
         self.node.ensure_running()?;
         Err(Error::NotReplicated { key: self.key.to_string() })
-    }
-
-    fn is_replicated(&self, core: &Core) -> bool {
-        let members = core.members();
-        let is_alone =
-            members.alive().is_empty() && members.in_state(MemberState::Failed).is_empty();
-        let state = core.layer::<State>();
-        is_alone || state.is_some_and(|state| state.is_replicated(&self.key, self.timestamp))
     }
 }
 
@@ -296,21 +317,31 @@ impl SharedEntry {
         self.value.decode().map_err(|error| error.with_key(&self.key))
     }
 
-    fn new(now: Instant, key: Key, record: &Record) -> Option<SharedEntry> {
-        let ttl = record.deadline.map(|deadline| deadline - now);
-        Some(SharedEntry { key, value: record.value(now)?, ttl })
+    fn new(now: Instant, key: Key, record: &SharedRecord) -> Option<SharedEntry> {
+        let stamp = record.stamp();
+        let since_epoch = Duration::from_micros(stamp.timestamp.saturating_sub(stamp.lead));
+        Some(SharedEntry {
+            key,
+            value: Value::from_bytes(record.value(now)?),
+            ttl: record.ttl(now),
+            writer: stamp.writer.into(),
+            written: SystemTime::UNIX_EPOCH + since_epoch,
+        })
     }
 
     fn read(core: &Core, now: Instant, key: &str) -> Option<SharedEntry> {
-        SharedEntry::new(now, key.into(), core.layer::<State>()?.table().get(key)?)
+        SharedEntry::new(now, key.into(), core.table().get(key)?)
     }
 
     fn list(backend: &Backend, prefix: &str) -> Vec<SharedEntry> {
         // The entries are built from a snapshot, without the node's lock.
-        let snapshot =
-            backend.read(|core, now| Some((core.layer::<State>()?.table().records().clone(), now)));
-        let Some((records, now)) = snapshot else { return Vec::new() };
-        let selected = records.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
-        selected.filter_map(|(key, record)| SharedEntry::new(now, key.clone(), record)).collect()
+        let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
+        let selected = rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
+        selected.filter_map(|(key, row)| SharedEntry::new(now, key.clone(), &row.record)).collect()
     }
+}
+
+fn unix_milliseconds<S: Serializer>(time: &SystemTime, serializer: S) -> Result<S::Ok, S::Error> {
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    serializer.serialize_u64(since_epoch.as_millis() as u64)
 }

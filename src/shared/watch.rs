@@ -1,16 +1,67 @@
-//! The shared keys as a [`Watch`](crate::node::Watch) has reported them.
+//! Watches of shared keys.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use crate::event::Event;
+use crate::event::{Event, EventFilter};
+use crate::instant::Instant;
 use crate::node::Change;
 use crate::node::backend::Backend;
 use crate::node::watch::View;
+use crate::protocol::layer::{Layer, Maps, News};
+use crate::protocol::state::Members;
+use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::shared::SharedEntry;
-use crate::shared::record::PREFIX;
+use crate::sync::Mutex;
 use crate::value::Key;
 
+/// Goes before the key in an event, so that no shared key is hidden for looking like a reserved one.
+const PREFIX: &str = "/";
+
+/// The layer that tells the watches which keys to look at again.
+#[derive(Debug)]
+pub(super) struct Watches {
+    subscribers: Arc<Mutex<Subscribers>>,
+    capacity: usize,
+}
+
+impl Watches {
+    pub(super) fn new(capacity: usize) -> Watches {
+        Watches { subscribers: Arc::default(), capacity }
+    }
+
+    pub(super) fn subscribe(&self, prefix: &str) -> Subscription {
+        let filter = EventFilter::all().key_prefix(format!("{PREFIX}{prefix}"));
+        Subscribers::subscribe(&self.subscribers, filter, self.capacity)
+    }
+}
+
+impl Layer for Watches {
+    fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
+        let peer = maps.members().me();
+        for key in &news.shared {
+            // Only the event's key matters.
+            let key = format!("{PREFIX}{key}").into();
+            let event = Event::Delete { peer, name: peer.into(), generation: 0, key, version: 0 };
+            self.subscribers.lock().publish(&event);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        None
+    }
+
+    fn is_ready_to_leave(&self, _: Instant, _: &Members, _: Duration) -> bool {
+        true
+    }
+
+    fn stop(&mut self) {
+        self.subscribers.lock().close();
+    }
+}
+
+/// The shared keys as a [`Watch`](crate::node::Watch) has reported them.
 pub(super) struct SharedView {
     node: Weak<Backend>,
     prefix: String,

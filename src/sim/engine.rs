@@ -335,7 +335,7 @@ impl Engine {
             self.send(at, to, bytes);
         }
         let Some(host) = self.hosts.get_mut(&at) else { return };
-        if out.join_has_ended || !out.events.is_empty() {
+        if out.has_progress || !out.events.is_empty() {
             self.with_news.insert(at);
         }
         for line in out.log.drain(..) {

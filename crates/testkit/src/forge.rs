@@ -74,7 +74,7 @@ impl Forger<'_> {
     pub fn compare(&self, id: u32, records: &[Record]) -> Vec<u8> {
         let mut parts = Vec::new();
         put_list(&mut parts, None, &self.records(records));
-        self.encode(&Message::Compare(Compare { id, from: None, parts: &parts }))
+        self.encode(&Message::Compare(Compare { id, from: None, parts: &parts, table_sum: 0 }))
     }
 
     /// A delta with the request id 0, which `Net::hand` replaces.
@@ -100,6 +100,7 @@ impl Forger<'_> {
             fingerprint: 0,
             is_joining: false,
             is_answer: false,
+            table_sum: 0,
         }))
     }
 

@@ -9,10 +9,11 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::{
     AnswerLimit, Compare, Content, Delta, DeltaMessage, Digest, DigestMessage, Draws, End, Entry,
-    Fetch, Fragment, Header, Heartbeat, Instant, Intruder, Message, NO_KEY, Opened, Outbox, Part,
-    Piece, Progress, Purpose, Record, RecordsMessage, Report, Rumor, START_MS, Seal, Software,
-    Status, generation_hash, put_ack, put_delta, put_digest, put_entry, put_list, put_range,
-    put_record, put_sum,
+    Fetch, Fragment, Handover, Header, Heartbeat, Instant, Intruder, Message, NO_KEY, Opened,
+    Outbox, Page, Part, Piece, Progress, Pull, Purpose, Query, Receipt, Record, RecordsMessage,
+    Report, Rumor, START_MS, Seal, SharedRecord, Software, Stamp, Status, ValueId, generation_hash,
+    put_ack, put_delta, put_digest, put_entry, put_list, put_range, put_record, put_shared,
+    put_shared_id, put_sum,
 };
 use grapevine::{Config, Key, MemberState, PeerAddr, Value};
 
@@ -129,7 +130,7 @@ impl Liar {
 
     /// Makes one false claim.
     fn lie(&mut self, to: SocketAddr, outbox: &mut Outbox) {
-        let kind = self.rng.choice(0..6).unwrap_or(0);
+        let kind = self.rng.choice(0..7).unwrap_or(0);
         let about = match kind {
             0 => self.known.get(&PeerAddr::from(to)).copied().map(|about| self.distorted(about)),
             1 => self.exaggerated(),
@@ -139,6 +140,7 @@ impl Liar {
             }
             3 => self.random_member().map(|about| self.distorted(about)),
             4 => return self.repeat(to, outbox),
+            5 => return self.lie_about_shared_keys(to, outbox),
             _ => return self.impersonate(to, outbox),
         };
         let Some(about) = about else { return };
@@ -208,9 +210,15 @@ impl Liar {
                 fingerprint: number,
                 is_joining: number & 1 == 1,
                 is_answer: number & 2 == 2,
+                table_sum: number,
             }),
             2 => Message::Report(Report { peer: about.peer, counter: number, age: Duration::ZERO }),
-            3 => Message::Compare(Compare { id, from: None, parts: &parts }),
+            3 => Message::Compare(Compare {
+                id,
+                from: None,
+                parts: &parts,
+                table_sum: self.number(),
+            }),
             4 => Message::Records(RecordsMessage { records: &records }),
             _ => Message::Rumor(Rumor { id: id as u16, records: &records, ..Rumor::default() }),
         };
@@ -263,7 +271,7 @@ impl Liar {
         let version = if self.rng.bool() { max_version.max(next) } else { next };
         let value = Value::from_bytes([0xa4, b'l', b'i', b'e', b's']);
         let content = if self.rng.u8(0..4) > 0 { Content::Value(value) } else { Content::Deleted };
-        let keys = ["a", "b", "c", "forged", "grapevine/shared/0", "grapevine/message/0"];
+        let keys = ["a", "b", "c", "forged", "grapevine/message/0"];
         let key = Key::from(self.rng.choice(keys).unwrap_or("a"));
         let mut entries = Vec::new();
         put_entry(
@@ -289,6 +297,59 @@ impl Liar {
             Message::Rumor(Rumor { deltas: &deltas, ..Rumor::default() })
         };
         outbox.send(to, self.encode(to, &message));
+    }
+
+    fn lie_about_shared_keys(&mut self, to: SocketAddr, outbox: &mut Outbox) {
+        let shared = self.forged_shared_key();
+        let sums = vec![0; self.rng.usize(..200)];
+        let query = Query::Differences { after: None, sums }.encode();
+        let message = match self.rng.u8(..4) {
+            0 => Message::Rumor(Rumor { shared: &shared, ..Rumor::default() }),
+            1 => Message::Handover(Handover { changes: self.number(), table_sum: self.number() }),
+            2 => Message::Receipt(Receipt { changes: self.number(), is_leaving: self.rng.bool() }),
+            _ => Message::Pull(Pull { id: self.rng.u32(..), limit: self.limit(), query: &query }),
+        };
+        outbox.send(to, self.encode(to, &message));
+    }
+
+    /// Encodes or announces a record with extreme numbers. Any member may write a shared key, so the
+    /// liar keeps to keys of its own.
+    fn forged_shared_key(&mut self) -> Vec<u8> {
+        let key = format!("forged/{}", self.rng.u8(..8));
+        let stamp = Stamp {
+            timestamp: self.number(),
+            lead: self.number(),
+            writer: "liar",
+            keep: self.number(),
+        };
+        let encoded = stamp.encode(self.rng.bool().then_some(b"\xa4lies"));
+        let deadline = self.rng.bool().then(|| Instant::from_micros(self.number()));
+        let record = SharedRecord::new(&key, &encoded, deadline);
+        let mut item = Vec::new();
+        if self.rng.bool() {
+            put_shared(&mut item, &key, &record, Instant::ZERO);
+        } else {
+            put_shared_id(&mut item, &key, &record);
+        }
+        item
+    }
+
+    fn forge_page(&mut self, to: SocketAddr, id: u32, outbox: &mut Outbox) {
+        let items = &self.forged_shared_key();
+        let page = Page {
+            is_last: self.rng.bool(),
+            is_joining: self.rng.bool(),
+            changes: self.number(),
+            items,
+        };
+        let bytes = &page.encode();
+        let mut value = ValueId::of(bytes);
+        if self.rng.u8(..4) == 0 {
+            value.size = self.number() as usize;
+        }
+        let piece =
+            Piece { fragment: self.fragment(id), value, version: 0, ttl: None, offset: 0, bytes };
+        outbox.send(to, self.encode(to, &Message::Piece(piece)));
     }
 
     /// Requests as much data as possible.
@@ -347,9 +408,12 @@ impl Liar {
                     ..Rumor::default()
                 })
             }
-            Message::Compare(_) => {
-                Message::Compare(Compare { id: self.rng.u32(1..), from: None, parts: &parts })
-            }
+            Message::Compare(_) => Message::Compare(Compare {
+                id: self.rng.u32(1..),
+                from: None,
+                parts: &parts,
+                table_sum: self.number(),
+            }),
             _ => return,
         };
         outbox.send(to, self.encode(to, &answer));
@@ -409,6 +473,7 @@ impl Intruder for Liar {
                     }
                 }
             }
+            Message::Pull(pull) => self.forge_page(from, pull.id, outbox),
             Message::Fetch(fetch) => {
                 let bytes = [0xc0; 1_000];
                 let piece = Piece {
@@ -451,6 +516,7 @@ impl Intruder for Liar {
             fingerprint: self.number(),
             is_joining: false,
             is_answer: false,
+            table_sum: self.number(),
         };
         let datagram = self.encode(to, &Message::Heartbeat(heartbeat));
         outbox.send(to, datagram);

@@ -265,6 +265,7 @@ impl Net {
         match Message::decode(datagram) {
             Ok((_, Message::Digest(digest))) => requests.digest = digest.id,
             Ok((_, Message::Fetch(fetch))) => requests.fetch = fetch.id,
+            Ok((_, Message::Pull(pull))) => requests.fetch = pull.id,
             _ => {}
         }
     }

@@ -208,7 +208,8 @@ pub(super) fn send_comparison(cx: &mut Context, path: &Path) -> u32 {
     } else {
         put_sum(&mut parts, None, Some(cx.members.fingerprint()));
     }
-    cx.send(path, &Message::Compare(Compare { id, from: None, parts: &parts }));
+    let table_sum = cx.table.sum();
+    cx.send(path, &Message::Compare(Compare { id, from: None, parts: &parts, table_sum }));
     id
 }
 
@@ -297,7 +298,11 @@ fn describe_ranges(cx: &mut Context, path: &Path, mut spans: Vec<Span>) {
         let Some(from) = spans.front().map(|span| span.from) else { return };
         let parts = describe_next_ranges(&cx.members, from, &mut spans, cx.room());
         let id = cx.next_request();
-        cx.send(path, &Message::Compare(Compare { id, from: Some(from), parts: &parts }));
+        let table_sum = cx.table.sum();
+        cx.send(
+            path,
+            &Message::Compare(Compare { id, from: Some(from), parts: &parts, table_sum }),
+        );
     }
 }
 

@@ -107,7 +107,7 @@ impl Link {
             Item::Record(peer) if peer == self.peer => {
                 members.get(peer).is_some_and(|member| member.is_suspected())
             }
-            Item::Record(_) => true,
+            Item::Record(_) | Item::Shared(_) => true,
             Item::Map(owner, _) => owner != self.peer,
         };
         if is_needed {
@@ -117,7 +117,7 @@ impl Link {
 
     /// The changes that the neighbor has not acked.
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
-        self.queue.items().chain(self.sent.iter().flat_map(|sent| sent.items.iter().copied()))
+        self.queue.items().chain(self.sent.iter().flat_map(|sent| sent.items.iter().cloned()))
     }
 
     /// Whether the last rumor got no ack.
@@ -152,7 +152,7 @@ impl Link {
     /// Sends the next rumor, and returns its size.
     pub(super) fn send(&mut self, cx: &mut Context, id: u16, due: Due, is_behind: bool) -> usize {
         let ack_tenths = self.ack_tenths();
-        let batch = self.queue.take(cx.now, &cx.members, cx.room(), due);
+        let batch = self.queue.take(cx, due);
         let size = self.send_with_acks(cx, Rumor { id, is_behind, ack_tenths, ..batch.rumor() });
         if self.sent.len() == WINDOW {
             // The window is open, so the oldest one has timed out.

@@ -31,6 +31,7 @@ use crate::protocol::path::Sender;
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Deltas, Message, Rumor, put_ack};
+use crate::value::Key;
 
 use ids::RumorIds;
 use leave::{Leave, awaits_last_changes};
@@ -126,16 +127,39 @@ impl Broadcast {
             return;
         }
         for link in &mut self.links {
-            link.add(members, item);
+            link.add(members, item.clone());
         }
         let is_rare = match item {
             Item::Record(_) => self.records.count_change(now),
-            Item::Map(..) => self.maps.count_change(now),
+            Item::Map(..) | Item::Shared(_) => self.maps.count_change(now),
         };
         if is_rare || self.is_cut_off() {
-            self.shortcuts.add_random(item);
+            self.shortcuts.add_random(item.clone());
         }
-        self.shortcuts.add_if_own(now, members.me(), item);
+        if matches!(item, Item::Map(owner, _) if owner == members.me()) {
+            self.shortcuts.add_own(now, item);
+        }
+    }
+
+    /// Queues a shared key for all neighbors but `source`, which is this node for its own writes.
+    pub(super) fn add_shared(
+        &mut self,
+        now: Instant,
+        members: &Members,
+        key: Key,
+        source: PeerAddr,
+    ) {
+        self.add(now, members, Item::Shared(key.clone()));
+        if let Some(link) = self.link(source) {
+            link.queue.skip_shared(&key);
+        } else if source == members.me() {
+            self.shortcuts.add_own(now, Item::Shared(key));
+        }
+    }
+
+    /// A neighbor that is answering.
+    pub(super) fn neighbor(&self) -> Option<PeerAddr> {
+        self.links.iter().find(|link| !link.is_silent()).map(|link| link.peer)
     }
 
     /// Whether maps change so often that fingerprints rarely match.
@@ -185,6 +209,11 @@ impl Broadcast {
             link.handle_rumor(cx, rumor);
             for theirs in rumor.records(sender.generation).flatten() {
                 link.queue.skip_record(&cx.members, &theirs);
+            }
+            for theirs in rumor.shared().flatten() {
+                if cx.table.get(theirs.key).is_some_and(|mine| theirs.is(mine)) {
+                    link.queue.skip_shared(theirs.key);
+                }
             }
         } else if rumor.id != 0 && !awaits_last_changes(&cx.members, sender, rumor) {
             // The sender isn't a neighbor: it is leaving, or its view of the rings differs.
@@ -358,12 +387,14 @@ mod tests {
             broadcast.state_changed(cx, *peer);
         }
         let item = Item::Record(cx.me());
-        broadcast.add(cx.now, &cx.members, item);
+        broadcast.add(cx.now, &cx.members, item.clone());
         broadcast.flush(cx, false);
         let old = broadcast.links[0].peer;
         membership::report(cx, old, MemberState::Failed, None);
         broadcast.state_changed(cx, old);
         assert_eq!(broadcast.links.len(), 4);
-        assert!(broadcast.links.iter().all(|link| link.peer != old && link.items().eq([item])));
+        assert!(
+            broadcast.links.iter().all(|link| link.peer != old && link.items().eq([item.clone()]))
+        );
     }
 }

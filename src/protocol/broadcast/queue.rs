@@ -5,20 +5,29 @@ use std::ops::Bound;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::state::{Members, Progress, Record};
-use crate::protocol::wire::{Digest, Packed, Packer, Rumor, put_record, room_for_record};
+use crate::protocol::context::Context;
+use crate::protocol::state::{Members, Progress, Record, SortedMap, Table};
+use crate::protocol::wire::{
+    Digest, Packed, Packer, Rumor, SHARED_ITEM_BYTES, put_record, put_shared, put_shared_id,
+    room_for_record,
+};
+use crate::value::Key;
 
 /// The maximum number of queued records. It is only reached when thousands of members start
 /// together, and at that point anti-entropy is cheaper.
 const MAX_RECORDS: usize = 512;
+/// The maximum number of queued shared keys. Any more are left to anti-entropy too.
+const MAX_SHARED: usize = 16_384;
 
-/// Something about a member that has changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Something that has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Item {
-    /// Its record.
+    /// A member's record.
     Record(PeerAddr),
-    /// The entries of its map after this version.
+    /// The entries of a member's map after this version.
     Map(PeerAddr, u64),
+    /// A shared key. These are paced and budgeted together with the maps.
+    Shared(Key),
 }
 
 /// Which kinds of changes are due to be sent.
@@ -32,8 +41,8 @@ impl Due {
     pub(super) const ALL: Due = Due { records: true, maps: true };
 }
 
-/// Lists the members that have changed, but holds no entries. Its size is therefore bounded by the
-/// number of members, and overwritten values are never sent.
+/// Lists the members and shared keys that have changed, but holds no values, so overwritten values
+/// are never sent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     records: BTreeSet<PeerAddr>,
@@ -41,6 +50,11 @@ pub(super) struct Queue {
     maps: BTreeMap<PeerAddr, u64>,
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
+    shared: SortedMap<Key, ()>,
+    /// The shared key that was sent last. Keys take turns too.
+    last_shared: Option<Key>,
+    /// Shared keys go before the maps in every other rumor, so that neither can starve the other.
+    is_shared_first: bool,
 }
 
 /// The content of one rumor.
@@ -49,25 +63,28 @@ pub(super) struct Batch {
     pub(super) items: Vec<Item>,
     records: Vec<u8>,
     packer: Packer,
+    shared: Vec<u8>,
 }
 
 impl Batch {
     pub(super) fn rumor(&self) -> Rumor<'_> {
-        Rumor { records: &self.records, deltas: self.packer.deltas(), ..Rumor::default() }
+        let deltas = self.packer.deltas();
+        Rumor { records: &self.records, deltas, shared: &self.shared, ..Rumor::default() }
     }
 }
 
 impl Queue {
     pub(super) fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.maps.is_empty()
+        !self.has_records() && !self.has_maps()
     }
 
     pub(super) fn has_records(&self) -> bool {
         !self.records.is_empty()
     }
 
+    /// Whether any maps or shared keys have changed.
     pub(super) fn has_maps(&self) -> bool {
-        !self.maps.is_empty()
+        !self.maps.is_empty() || !self.shared.is_empty()
     }
 
     /// Whether any of the queued changes are due.
@@ -82,7 +99,8 @@ impl Queue {
 
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
         let maps = self.maps.iter().map(|(owner, from)| Item::Map(*owner, *from));
-        self.records.iter().copied().map(Item::Record).chain(maps)
+        let shared = self.shared.keys().cloned().map(Item::Shared);
+        self.records.iter().copied().map(Item::Record).chain(maps).chain(shared)
     }
 
     pub(super) fn add(&mut self, item: Item) {
@@ -98,6 +116,8 @@ impl Queue {
                 let queued_from = self.maps.entry(owner).or_insert(from);
                 *queued_from = from.min(*queued_from);
             }
+            Item::Shared(_) if self.shared.len() >= MAX_SHARED => {}
+            Item::Shared(key) => self.shared.insert(key, ()),
         }
     }
 
@@ -119,14 +139,22 @@ impl Queue {
         }
     }
 
-    /// Takes out as many changes as fit in `room` bytes, records first.
+    /// Notes that the receiver has the latest record of a shared key.
+    pub(super) fn skip_shared(&mut self, key: &str) {
+        self.shared.remove(key);
+    }
+
+    /// Takes out as many changes as fit in a rumor, records first.
     ///
     /// Records are included even if they aren't due, and each brings its member's map along. Other
     /// maps are only included if they are due.
-    pub(super) fn take(&mut self, now: Instant, members: &Members, room: usize, due: Due) -> Batch {
+    pub(super) fn take(&mut self, cx: &Context, due: Due) -> Batch {
+        let Context { now, ref members, ref table, .. } = *cx;
+        let room = cx.room();
         let own_generation = members.own().progress().generation;
         let packer = Packer::for_rumors(room);
-        let mut batch = Batch { items: Vec::new(), records: Vec::new(), packer };
+        let mut batch =
+            Batch { items: Vec::new(), records: Vec::new(), packer, shared: Vec::new() };
         while let Some(peer) = self.records.first().copied() {
             let record_bytes = batch.records.len() + room_for_record(members.zone(peer));
             let record_fits = record_bytes + batch.packer.deltas().len() <= room;
@@ -144,14 +172,50 @@ impl Queue {
         if !due.maps {
             return batch;
         }
+        self.is_shared_first = !self.is_shared_first;
+        if self.is_shared_first {
+            self.put_shared(now, table, room, &mut batch);
+        }
+        let used = batch.records.len() + batch.shared.len();
         while let Some(owner) = self.next_owner() {
-            let fits = self.put_map(now, members, owner, batch.records.len(), &mut batch);
+            let fits = self.put_map(now, members, owner, used, &mut batch);
             if !fits {
                 break;
             }
             self.last = Some(owner);
         }
+        self.put_shared(now, table, room, &mut batch);
         batch
+    }
+
+    /// Adds shared keys to a batch until it is full. A record that exceeds a whole datagram is only
+    /// announced, and the receiver fetches it.
+    fn put_shared(&mut self, now: Instant, table: &Table, room: usize, batch: &mut Batch) {
+        let space = room.saturating_sub(batch.records.len() + batch.packer.deltas().len());
+        while let Some(key) = self.next_shared() {
+            let before = batch.shared.len();
+            if let Some(record) = table.get(&key) {
+                if SHARED_ITEM_BYTES + key.len() + record.encoded().len() <= room {
+                    put_shared(&mut batch.shared, &key, record, now);
+                } else {
+                    put_shared_id(&mut batch.shared, &key, record);
+                }
+            }
+            if batch.shared.len() > space {
+                batch.shared.truncate(before);
+                return;
+            }
+            self.skip_shared(&key);
+            self.last_shared = Some(key.clone());
+            batch.items.push(Item::Shared(key));
+        }
+    }
+
+    /// The next shared key in line, wrapping around at the end.
+    fn next_shared(&self) -> Option<Key> {
+        let later =
+            self.last_shared.as_deref().and_then(|last| self.shared.iter_after(last).next());
+        later.map(|(key, ())| key).or(self.shared.first_key()).cloned()
     }
 
     /// The next owner in line, wrapping around at the end.
@@ -162,7 +226,7 @@ impl Queue {
         Some(*owner)
     }
 
-    /// Adds the changes of a map to a batch, leaving `record_bytes` for its records. Returns
+    /// Adds the changes of a map to a batch, in which other things take `used` bytes. Returns
     /// `false` if they have to wait for the next datagram. If they exceed a whole datagram, the
     /// receiver fetches the rest.
     fn put_map(
@@ -170,15 +234,15 @@ impl Queue {
         now: Instant,
         members: &Members,
         owner: PeerAddr,
-        record_bytes: usize,
+        used: usize,
         batch: &mut Batch,
     ) -> bool {
         let Some(from) = self.maps.get(&owner).copied() else { return true };
         let mine = members.map_to_serve(owner).map(|served| served.progress);
         let progress = Progress { max_version: from, ..mine.unwrap_or_default() };
-        let had_whole_datagram = record_bytes == 0 && batch.packer.deltas().is_empty();
+        let had_whole_datagram = used == 0 && batch.packer.deltas().is_empty();
         let mut digest = Digest { owner, progress, until: 0 };
-        let packed = batch.packer.put(members, now, &mut digest, record_bytes);
+        let packed = batch.packer.put(members, now, &mut digest, used);
         if packed != Packed::All && !had_whole_datagram {
             return false;
         }
@@ -191,7 +255,6 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::context::Context;
 
     #[test]
     fn full_queue_drops_a_new_member_together_with_its_map() {

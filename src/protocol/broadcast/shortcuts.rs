@@ -35,7 +35,7 @@ const RUMOR_OVERHEAD: usize = 80;
 pub(super) struct Shortcuts {
     /// Changes for random members.
     random: Queue,
-    /// Changes to this node's map, bound for one member of each other zone. Over the mesh, they
+    /// This node's own writes, bound for one member of each other zone. Over the mesh, they
     /// would have to cross the zones one by one.
     other_zones: Queue,
     /// `None` if this node has no zone.
@@ -69,11 +69,10 @@ impl Shortcuts {
         self.random.add(item);
     }
 
-    /// Queues a change for the other zones, if it concerns this node's own map.
-    pub(super) fn add_if_own(&mut self, now: Instant, me: PeerAddr, item: Item) {
-        let is_own = matches!(item, Item::Map(owner, _) if owner == me);
+    /// Queues one of this node's own writes for the other zones.
+    pub(super) fn add_own(&mut self, now: Instant, item: Item) {
         let has_zone = self.candidates.is_some();
-        if is_own && has_zone && now >= self.paused_until {
+        if has_zone && now >= self.paused_until {
             self.other_zones.add(item);
         }
     }
@@ -94,7 +93,7 @@ impl Shortcuts {
         if self.random.is_empty() {
             let batch = only_batch(cx, &mut self.other_zones);
             let receivers = self.one_of_each_other_zone(&cx.members);
-            let bytes = changed_bytes(&cx.members, &batch, cx.config.rumor_bytes);
+            let bytes = changed_bytes(cx, &batch);
             self.charge(cx.now, &cx.config, bytes.saturating_mul(receivers.len()));
             return send(cx, &batch, receivers, neighbors);
         }
@@ -137,17 +136,25 @@ impl Shortcuts {
 
 /// Takes one batch from a queue and drops the rest, which the mesh delivers anyway.
 fn only_batch(cx: &Context, queue: &mut Queue) -> Batch {
-    let batch = queue.take(cx.now, &cx.members, cx.room(), Due::ALL);
+    let batch = queue.take(cx, Due::ALL);
     *queue = Queue::default();
     batch
 }
 
-/// The size of a batch's changes to this node's map, including anything that a receiver has to
-/// fetch. Counting stops once it exceeds `limit`.
-fn changed_bytes(members: &Members, batch: &Batch, limit: usize) -> usize {
-    let Some(Item::Map(_, from)) = batch.items.first() else { return 0 };
-    let mut bytes = RUMOR_OVERHEAD;
-    for (key, entry) in members.own().map().after(*from) {
+/// The size of a batch of this node's writes, including anything that a receiver has to fetch.
+fn changed_bytes(cx: &Context, batch: &Batch) -> usize {
+    let size = |item: &Item| match item {
+        Item::Record(_) => 0,
+        Item::Map(_, from) => own_bytes_after(&cx.members, *from, cx.config.rumor_bytes),
+        Item::Shared(key) => key.len() + cx.table.get(key).map_or(0, |it| it.encoded().len()),
+    };
+    batch.items.iter().map(size).fold(RUMOR_OVERHEAD, usize::saturating_add)
+}
+
+/// The size of this node's entries after a version. Counting stops once it exceeds `limit`.
+fn own_bytes_after(members: &Members, from: u64, limit: usize) -> usize {
+    let mut bytes = 0;
+    for (key, entry) in members.own().map().after(from) {
         bytes += key.len();
         if !entry.is_renewal {
             bytes += entry.content.size();

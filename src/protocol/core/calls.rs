@@ -57,6 +57,9 @@ impl Core {
             peers: members.len() - members.in_state(MemberState::Forgotten).len(),
             alive: self.peers().filter(|(_, state)| *state == MemberState::Alive).count(),
             own_keys: members.own().map().len(),
+            shared_keys: self.table().size().keys,
+            shared_bytes: self.table().size().bytes,
+            shared_tombstones: self.table().tombstones(),
             backlog: backlogs.into_iter().max().unwrap_or(0),
             overloaded: self.broadcast.retry_after(self.cx.now).is_some() || self.is_behind(),
             isolated: self.is_isolated(),
@@ -150,7 +153,11 @@ impl Core {
 
     /// An error that explains why a join isn't complete.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
-        Error::NotJoined(self.joiner.report(&self.cx, id))
+        let mut report = self.joiner.report(&self.cx, id);
+        if self.repair.is_over_limit() {
+            report += "; the shared keys exceed this node's `limits.total_bytes` (raise it)";
+        }
+        Error::NotJoined(report)
     }
 
     /// Sends a ping to a peer. Call [`Core::end_ping`] afterward.

@@ -54,22 +54,28 @@ impl Core {
         })?
     }
 
-    /// Sends the layers' final writes immediately. The handover may be shorter than a batch period,
-    /// and peers can fetch large values only while this node is still running.
+    /// Starts handing over the shared keys, and sends the final writes immediately. The handover
+    /// may be shorter than a batch period, and peers can fetch large values only while this node is
+    /// still running.
     pub(crate) fn begin_handover(&mut self, now: Instant, out: &mut Output) {
-        if !self.is_ready_to_leave(now, Duration::ZERO) {
-            self.step(now, out, |core| core.broadcast.hurry());
-        }
+        self.step(now, out, |core| {
+            core.receipts.begin_departure(core.table().changes());
+            if !core.is_ready_to_leave(now, Duration::ZERO) {
+                core.broadcast.hurry();
+            }
+        });
     }
 
-    /// Whether the layers have handed over everything that would be lost with this node.
+    /// Whether everything that would be lost with this node has been handed over.
     pub(crate) fn is_ready_to_leave(&self, now: Instant, waited: Duration) -> bool {
-        self.has_left() || self.layers.are_ready_to_leave(now, self.members(), waited)
+        let is_handed_over = self.receipts.is_ready_to_leave(&self.cx, waited)
+            && self.layers.are_ready_to_leave(now, self.members(), waited);
+        self.has_left() || is_handed_over
     }
 
-    /// Returns an error if a write through a layer hasn't reached any other member.
+    /// Returns an error if shared keys haven't reached any other member.
     pub(crate) fn check_handover(&self) -> Result<(), Error> {
-        self.layers.check_handover(self.members())
+        self.receipts.check_handover(&self.cx)
     }
 
     /// Closes the layers' subscriptions.

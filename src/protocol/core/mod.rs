@@ -14,6 +14,7 @@
 mod address;
 mod calls;
 mod layers;
+mod table;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,6 +38,7 @@ use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ping::Pings;
+use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
@@ -66,6 +68,8 @@ pub struct Core {
     anti_entropy: AntiEntropy,
     transfers: Transfers,
     server: Server,
+    repair: Repair,
+    receipts: Receipts,
     pings: Pings,
     layers: Layers,
     /// Holds a decrypted datagram.
@@ -112,6 +116,8 @@ impl Core {
             anti_entropy: AntiEntropy::default(),
             transfers: Transfers::default(),
             server: Server::default(),
+            repair: Repair::default(),
+            receipts: Receipts::default(),
             pings: Pings::default(),
             layers: Layers::default(),
             opened: Vec::new(),
@@ -142,8 +148,13 @@ impl Core {
         if self.has_left() {
             return next_send;
         }
-        let next_join = self.joiner.next_deadline().unwrap_or(Instant::MAX);
-        next_send.min(next_join).min(self.observers.next_heartbeat())
+        earliest([
+            Some(next_send),
+            Some(self.observers.next_heartbeat()),
+            self.joiner.next_deadline(),
+            self.repair.next_deadline(),
+            self.receipts.next_deadline(&self.cx.members),
+        ])
     }
 
     /// Does the work that is due: heartbeats, joining, rumors, repeated requests. Call it at
@@ -171,6 +182,7 @@ impl Core {
         NameConflicts::handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
         self.transfers.handle_interval(cx);
+        self.repair.handle_interval(cx.now, &cx.table);
         self.server.handle_interval(cx.now, &cx.config.limits);
     }
 
@@ -189,7 +201,8 @@ impl Core {
     pub fn next_detect(&self) -> Instant {
         let forgotten = membership::next_forgotten(&self.cx.members, self.cx.config.grace);
         let in_maps = maps::next_deadline(&self.cx.members, self.cx.config.grace);
-        let next_expiry = earliest([forgotten.map(|(due, _)| due), in_maps]);
+        let in_table = self.cx.table.next_deadline();
+        let next_expiry = earliest([forgotten.map(|(due, _)| due), in_maps, in_table]);
         if self.has_left() {
             return next_expiry;
         }
@@ -237,6 +250,7 @@ impl Core {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
             maps::expire(cx);
+            shared::expire(cx);
             membership::forget_old_peers(cx);
             if core.broadcast.has_left() {
                 return;
@@ -357,6 +371,9 @@ impl Core {
             }
             Message::Compare(compare) => self.route_comparison(sender, compare),
             Message::Digest(message) => self.server.handle_digests(cx, sender, message),
+            Message::Delta(message) if self.repair.has_request(message.fragment.id) => {
+                self.repair.handle_queued(cx, message.fragment.id)?;
+            }
             Message::Delta(message) => {
                 self.transfers.handle_delta(cx, sender, message)?;
                 // Queue the changes for all neighbors first, so that the sender can be skipped.
@@ -368,8 +385,17 @@ impl Core {
                 );
             }
             Message::Fetch(fetch) => self.server.handle_fetch(cx, sender, fetch, &self.transfers),
+            Message::Piece(piece) if self.repair.has_request(piece.fragment.id) => {
+                self.repair.handle_piece(cx, sender, piece)?;
+            }
             Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
             Message::Retry(retry) => self.route_retry(sender, retry.id)?,
+            Message::Pull(pull) => {
+                self.receipts.handle_pull(cx, sender.peer);
+                self.server.handle_pull(cx, sender, pull);
+            }
+            Message::Handover(handover) => self.repair.handle_handover(cx, sender, *handover),
+            Message::Receipt(receipt) => self.receipts.handle_receipt(cx, sender, *receipt),
         }
         Ok(())
     }
@@ -385,6 +411,8 @@ impl Core {
         self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
         self.name_conflicts.handle_heartbeat(cx, peer);
         self.joiner.handle_heartbeat(cx, peer, heartbeat);
+        self.repair.handle_heartbeat(cx, sender, heartbeat, self.joiner.is_joining());
+        self.receipts.handle_heartbeat(cx, sender, heartbeat.table_sum);
         let is_busy = self.broadcast.is_busy(cx.now);
         self.anti_entropy.handle_heartbeat(cx, peer, heartbeat.fingerprint, is_busy);
     }
@@ -398,6 +426,7 @@ impl Core {
         }
         self.route_records(sender, &records, SentAs::Repair);
         anti_entropy::answer(&mut self.cx, sender, compare, &records);
+        self.repair.handle_introduction(&self.cx, sender, compare.table_sum);
     }
 
     /// Offers a retry to each component that sends requests, until one recognizes its ID.
@@ -410,6 +439,9 @@ impl Core {
         }
         if self.transfers.handle_retry(cx, sender, id).is_ok() {
             return Ok(());
+        }
+        if self.repair.has_request(id) {
+            return self.repair.handle_retry(cx, sender, id);
         }
         self.anti_entropy.handle_retry(cx, sender, id)
     }
@@ -435,6 +467,9 @@ impl Core {
             }
             let progress = part.delta.owner_progress();
             self.transfers.fetch_entries(cx, part.owner, progress, source, is_recent);
+        }
+        for item in rumor.shared().flatten() {
+            self.repair.handle_item(cx, sender, &item, self.clock.is_resuming());
         }
         // Queue the changes for all neighbors first, so that the sender can be skipped.
         self.route_notices();
@@ -480,19 +515,21 @@ impl Core {
                 Notice::MapChanged(owner, from) => {
                     self.broadcast.add(cx.now, &cx.members, Item::Map(owner, from))
                 }
+                Notice::SharedChanged { key, source } => {
+                    self.broadcast.add_shared(cx.now, &cx.members, key, source);
+                }
+                Notice::CaughtUp(path, changes) => self.receipts.send(cx, &path, changes),
                 Notice::StateChanged(peer) => {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
                 }
-                Notice::Restarted(peer) => {
-                    self.observers.restarted(cx, peer);
-                    self.joiner.restarted();
-                }
+                Notice::Restarted(peer) => self.observers.restarted(cx, peer),
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx.awake, &cx.members, peer);
                     self.suspicions.refuted(cx.awake, &cx.members);
                     self.anti_entropy.catch_up();
+                    self.repair.catch_up(cx.now);
                 }
                 Notice::MissingEntries { owner, progress, source, is_recent } => {
                     self.transfers.fetch_entries(cx, owner, progress, source, is_recent);
@@ -542,6 +579,7 @@ impl Core {
     fn resume(&mut self, pause: Duration) {
         self.cx.out.paused(pause);
         self.transfers.resume();
+        self.repair.resume(self.cx.now);
         self.anti_entropy.catch_up();
         self.joiner.wait_again(self.cx.now);
         self.observers.resume(self.cx.awake + AwakeClock::RESUMING);
@@ -557,11 +595,18 @@ impl Core {
         self.route_notices();
         let is_joining = self.joiner.needs_state(&self.cx.members);
         self.transfers.flush(&mut self.cx, is_joining);
+        if !self.has_left() {
+            self.repair.flush(&mut self.cx);
+        }
 
         // A transfer may have delivered a large value that a peer or a join is waiting for.
         self.route_notices();
         self.server.flush(&mut self.cx);
-        self.joiner.advance(&mut self.cx, |time| self.transfers.is_fetching_since(time));
+        let now = self.cx.now;
+        self.joiner.advance(&mut self.cx, |began, agreed| {
+            self.transfers.is_fetching_since(agreed)
+                || self.repair.holds_up_join(now, began, agreed)
+        });
 
         // A join may have changed this node's generation, or the holder of a name.
         self.route_notices();
@@ -578,8 +623,10 @@ impl Core {
         let is_behind = self.is_behind();
         let sent = self.cx.stats.bytes_sent;
         self.broadcast.flush(&mut self.cx, is_behind);
-        let cx = &self.cx;
-        self.server.count_rumors(cx.now, &cx.config, &cx.members, cx.stats.bytes_sent - sent);
+        self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
+        if !self.has_left() {
+            self.receipts.flush(&mut self.cx, self.broadcast.neighbor());
+        }
         std::mem::swap(&mut self.cx.out, out);
     }
 

@@ -169,7 +169,7 @@ impl Observers {
         if cx.members.alive().is_empty() {
             self.only_answers_since = None;
         }
-        let heartbeat = Message::Heartbeat(self.new_heartbeat(&cx.members, cx.has_joined));
+        let heartbeat = Message::Heartbeat(self.new_heartbeat(cx));
         for observer in self.ring.successors() {
             cx.send(&cx.path_to(observer).bare(), &heartbeat);
         }
@@ -177,14 +177,15 @@ impl Observers {
         self.reported.retain(|reported| cx.awake - reported.at < memory);
     }
 
-    fn new_heartbeat(&mut self, members: &Members, has_joined: bool) -> Heartbeat {
+    fn new_heartbeat(&mut self, cx: &Context) -> Heartbeat {
         self.counter += 1;
         Heartbeat {
             counter: self.counter,
-            status: members.own_record().status,
-            fingerprint: members.fingerprint(),
-            is_joining: !has_joined,
+            status: cx.members.own_record().status,
+            fingerprint: cx.members.fingerprint(),
+            is_joining: cx.is_joining(),
             is_answer: false,
+            table_sum: cx.table.sum(),
         }
     }
 
@@ -432,7 +433,7 @@ impl Observers {
     pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: PeerAddr) {
         let path = sender.path.bare();
         if peer == cx.me() {
-            let heartbeat = self.new_heartbeat(&cx.members, cx.has_joined);
+            let heartbeat = self.new_heartbeat(cx);
             cx.send(&path, &Message::Heartbeat(Heartbeat { is_answer: true, ..heartbeat }));
             return;
         }

@@ -132,6 +132,10 @@ impl Joiner {
         self.get(id).is_done()
     }
 
+    pub(super) fn is_joining(&self) -> bool {
+        self.joins().any(|join| !join.is_done())
+    }
+
     /// Whether a join is waiting for maps or values.
     pub(super) fn needs_state(&self, members: &Members) -> bool {
         self.joins().any(|join| join.needs_state(members))
@@ -284,14 +288,6 @@ impl Joiner {
         self.initial.wait_again(now);
     }
 
-    /// Notes that a peer has restarted.
-    pub(super) fn restarted(&mut self) {
-        self.initial.agree_again();
-        for request in &mut self.requests {
-            request.join.agree_again();
-        }
-    }
-
     /// Notes that someone is trying to reach this node. On a bad network that takes many attempts.
     pub(super) fn contacted(&mut self) {
         self.has_heard_of_a_cluster = true;
@@ -335,9 +331,12 @@ impl Joiner {
         }
     }
 
-    /// Finishes any joins that are complete. `is_fetching` tells whether entries that were missing
-    /// at a given time are still being fetched.
-    pub(super) fn advance(&mut self, cx: &mut Context, is_fetching: impl Fn(Instant) -> bool) {
+    /// Finishes any joins that are complete. See [`Join::advance`] for `is_fetching`.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        is_fetching: impl Fn(Instant, Instant) -> bool,
+    ) {
         if cx.is_provisional {
             return;
         }
@@ -347,7 +346,7 @@ impl Joiner {
             }
             join.advance(cx, &is_fetching);
             if join.is_done() {
-                cx.out.join_has_ended = true;
+                cx.out.has_progress = true;
                 self.initial.end();
             }
         }
@@ -545,7 +544,7 @@ fn become_ready(cx: &mut Context) {
     listing::settle_names(cx);
     cx.has_joined = true;
     listing::settle_names(cx);
-    cx.out.join_has_ended = true;
+    cx.out.has_progress = true;
     let text = match cx.members.alive().len() {
         0 => "no other seed has answered, so this node is starting a new cluster".to_owned(),
         peers => format!("joined a cluster of {} members", peers + 1),

@@ -18,7 +18,6 @@ use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::Heartbeat;
-use crate::value::RESTORING_KEY;
 
 /// The backoff after the first attempt. It doubles up to one interval.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
@@ -53,8 +52,8 @@ pub(super) struct Join {
 enum Phase {
     /// This node doesn't know all members yet.
     Searching,
-    /// This node has known all members since `agreed`, and is fetching their entries. Members that
-    /// arrive later don't count, or a growing cluster could never be joined.
+    /// This node has known all members since `agreed`, and is fetching their entries and the shared
+    /// keys. Members that arrive later don't count, or a growing cluster could never be joined.
     Entries {
         agreed: Instant,
     },
@@ -116,15 +115,6 @@ impl Join {
     /// Ends the join without a cluster, or because another join has found one.
     pub(super) fn end(&mut self) {
         self.phase = Phase::Done;
-    }
-
-    /// Goes back to comparing members, because one has restarted since the last agreement. Its old
-    /// map may have had the last copy of a shared key, and only a peer that knows of the restart
-    /// can tell.
-    pub(super) fn agree_again(&mut self) {
-        if !self.is_done() {
-            self.phase = Phase::Searching;
-        }
     }
 
     /// Restarts the wait for the seeds, because they haven't had a chance to answer.
@@ -268,16 +258,20 @@ impl Join {
         }
     }
 
-    /// Advances through as many phases as possible. `is_fetching` tells whether entries that were
-    /// missing at a given time are still being fetched.
-    pub(super) fn advance(&mut self, cx: &mut Context, is_fetching: impl Fn(Instant) -> bool) {
+    /// Advances through as many phases as possible. `is_fetching` tells whether state is still
+    /// missing, given when the join began and when it knew all members.
+    pub(super) fn advance(
+        &mut self,
+        cx: &mut Context,
+        is_fetching: impl Fn(Instant, Instant) -> bool,
+    ) {
         if self.is_done() {
             return;
         }
         if self.seeds.iter().any(|seed| seed.includes(cx.me())) {
             self.is_seed = true;
         }
-        self.advance_phase(cx.now, &cx.members, is_fetching);
+        self.advance_phase(&cx.members, is_fetching);
         // A newcomer yields its name once when it first sees the conflict, before peers hand the
         // name over, and once more at the end. Any more often, and two newcomers would keep
         // outbidding each other.
@@ -287,18 +281,14 @@ impl Join {
         }
     }
 
-    fn advance_phase(
-        &mut self,
-        now: Instant,
-        members: &Members,
-        is_fetching: impl Fn(Instant) -> bool,
-    ) {
+    fn advance_phase(&mut self, members: &Members, is_fetching: impl Fn(Instant, Instant) -> bool) {
         if members.alive().is_empty() {
             self.phase = Phase::Searching;
         }
         if let Phase::Entries { agreed } = self.phase {
             let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
-            let has_all_entries = !members.pending().any(was_there) && !is_fetching(agreed);
+            let has_all_entries =
+                !members.pending().any(was_there) && !is_fetching(self.began, agreed);
             if has_all_entries {
                 let mut versions = Vec::new();
                 for peer in members.awaiting() {
@@ -317,10 +307,7 @@ impl Join {
                 members.is_alive(*peer) && member.map().lacks_values_up_to(*version)
             });
             if versions.is_empty() && over_limit(members).is_none() {
-                let is_incomplete =
-                    members.alive().iter().any(|it| is_restoring(members, *it, now));
-                self.phase =
-                    if is_incomplete { Phase::Entries { agreed: now } } else { Phase::Done };
+                self.phase = Phase::Done;
             }
         }
     }
@@ -354,11 +341,4 @@ impl Join {
 fn over_limit(members: &Members) -> Option<PeerAddr> {
     let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Member::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)
-}
-
-/// Whether a peer is still writing shared state back into the maps, where a newcomer needs to find
-/// it.
-fn is_restoring(members: &Members, peer: PeerAddr, now: Instant) -> bool {
-    let entry = members.get(peer).and_then(|member| member.map().get(RESTORING_KEY));
-    entry.is_some_and(|entry| entry.deadline.is_some() && entry.readable(now).is_some())
 }

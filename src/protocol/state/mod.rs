@@ -1,4 +1,4 @@
-//! The shared state: the maps and the records of all members.
+//! The shared state: the maps and the records of all members, and the table of shared keys.
 //!
 //! Only the owner writes its map ([`OwnMap`]). All other members hold a copy ([`Replica`]), to
 //! which they apply [`Delta`]s. [`Progress`] decides what one copy can get from another.
@@ -13,14 +13,15 @@ mod own;
 mod progress;
 mod record;
 mod replica;
+mod shared_record;
 mod sorted;
+mod table;
 
 pub use contact::Contact;
 #[cfg(feature = "sim")]
 pub use contact::Window;
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
-pub(crate) use map::MapSize;
 pub use map::{Awaited, Map, MapSnapshot};
 pub use member::{Listed, Member};
 pub use members::{Members, ServedMap, Span};
@@ -28,4 +29,7 @@ pub use own::{Change, OwnMap};
 pub use progress::{Delta, DeltaEntry, Offer, Progress};
 pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};
+pub(crate) use shared_record::SharedFields;
+pub use shared_record::{SharedRecord, Stamp};
 pub(crate) use sorted::SortedMap;
+pub use table::{BUCKETS, MAX_TOMBSTONES, Table, TableSnapshot};

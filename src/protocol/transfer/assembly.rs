@@ -3,12 +3,16 @@
 use std::iter;
 use std::ops::Range;
 
+use crate::protocol::wire::put_range;
+
 /// The maximum number of gaps to track. A piece that would create more is dropped.
 const MAX_GAPS: usize = 256;
+/// The maximum encoded size of a byte range in a request.
+const RANGE_BYTES: usize = 10;
 
 /// Puts pieces together, and tracks which ranges are still missing.
 #[derive(Debug)]
-pub(super) struct Assembly {
+pub(crate) struct Assembly {
     size: usize,
     /// Empty before the first piece.
     bytes: Vec<u8>,
@@ -16,24 +20,33 @@ pub(super) struct Assembly {
 }
 
 impl Assembly {
-    pub(super) fn new(size: usize) -> Self {
+    pub(crate) fn new(size: usize) -> Self {
         Assembly { size, bytes: Vec::new(), missing: iter::once(0..size).collect() }
     }
 
-    pub(super) fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         !self.bytes.is_empty()
     }
 
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.missing.is_empty()
     }
 
-    pub(super) fn missing(&self) -> &[Range<usize>] {
+    pub(crate) fn missing(&self) -> &[Range<usize>] {
         &self.missing
     }
 
+    /// Encodes as many of the missing ranges as fit in `room` bytes.
+    pub(crate) fn encode_missing(&self, room: usize) -> Vec<u8> {
+        let mut ranges = Vec::new();
+        for range in self.missing.iter().take(room / RANGE_BYTES) {
+            put_range(&mut ranges, range);
+        }
+        ranges
+    }
+
     /// Adds a piece. Returns whether it filled in any missing bytes.
-    pub(super) fn put(&mut self, start: usize, piece: &[u8]) -> bool {
+    pub(crate) fn put(&mut self, start: usize, piece: &[u8]) -> bool {
         let end = start.saturating_add(piece.len());
         let mut gaps = Vec::new();
         for gap in &self.missing {
@@ -56,7 +69,7 @@ impl Assembly {
         true
     }
 
-    pub(super) fn take_bytes(&mut self) -> Vec<u8> {
+    pub(crate) fn take_bytes(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.bytes)
     }
 }

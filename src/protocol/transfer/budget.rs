@@ -6,9 +6,8 @@
 
 use std::time::Duration;
 
-use crate::config::Config;
 use crate::instant::Instant;
-use crate::protocol::state::Members;
+use crate::protocol::context::Context;
 
 /// How many members may fetch a change from this node, in addition to the `fanout` random ones: its
 /// four neighbors, plus one to make up for losses.
@@ -30,13 +29,14 @@ pub(super) struct Budget {
 
 impl Budget {
     /// Brings the budget up to date. Call it before the other methods.
-    pub(super) fn refill(&mut self, now: Instant, config: &Config, members: &Members) {
+    pub(super) fn refill(&mut self, cx: &Context) {
+        let Context { now, ref config, ref members, .. } = *cx;
         self.bytes_per_second = config.rumor_bytes as f64 / config.budget_period().as_secs_f64();
         let repaid = self.bytes_per_second * (now - self.updated).as_secs_f64();
         self.debt = (self.debt - repaid).max(0.0);
         let zones = if config.zone.is_some() { OTHER_ZONES } else { 0 };
         let copies = (RECEIVERS + config.fanout + zones).min(members.alive().len() + 1);
-        let held = members.bytes_on_the_wire();
+        let held = cx.bytes_on_the_wire();
         let allowance = held as f64 * copies as f64 + self.bytes_per_second * BURST.as_secs_f64();
         // Deleting a map must not leave a debt that blocks all answers until it is repaid.
         self.allowance = if self.debt > 0.0 { self.allowance.max(allowance) } else { allowance };

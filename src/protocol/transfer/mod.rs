@@ -7,6 +7,7 @@ mod assembly;
 mod budget;
 mod entries;
 mod helpers;
+mod pages;
 mod server;
 mod snapshots;
 mod value;
@@ -27,11 +28,13 @@ use crate::protocol::wire::{
 use crate::stats::Refusal;
 use crate::value::Key;
 
+pub(super) use assembly::Assembly;
 use entries::EntriesTransfer;
 use helpers::Helpers;
 pub(super) use server::Server;
 use value::{Name, ValueTransfer};
-use window::{FIRST_WINDOW, MIN_WINDOW, Window};
+use window::MIN_WINDOW;
+pub(super) use window::{FIRST_WINDOW, Window};
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
@@ -632,7 +635,7 @@ impl Transfers {
 }
 
 /// Begins a request for at most `most` datagrams. Returns its ID and its limit.
-fn begin_request(
+pub(super) fn begin_request(
     cx: &mut Context,
     window: &mut Window,
     server: PeerAddr,
@@ -645,7 +648,7 @@ fn begin_request(
 
 /// Learns the round trip from the first answer to a request. Call it before passing the answer to
 /// the window, whose deadlines depend on the estimate.
-fn measure_round_trip(cx: &mut Context, window: &mut Window, id: u32) {
+pub(super) fn measure_round_trip(cx: &mut Context, window: &mut Window, id: u32) {
     if let Some((server, sample)) = window.take_round_trip(cx.now, id) {
         cx.note_round_trip(server, sample);
     }

@@ -1,4 +1,4 @@
-//! Answers requests for entries and large values.
+//! Answers requests for entries, large values and pages of shared keys.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use crate::config::{Config, Limits};
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
@@ -14,12 +14,13 @@ use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
 use crate::protocol::transfer::Transfers;
 use crate::protocol::transfer::budget::Budget;
+use crate::protocol::transfer::pages::Pages;
 use crate::protocol::transfer::snapshots::Snapshots;
 use crate::protocol::transfer::value::Name;
 use crate::protocol::transfer::window::MIN_WINDOW;
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
-    Packer, Piece, UPDATE_ROOM,
+    Packer, Piece, Pull, UPDATE_ROOM,
 };
 
 /// The maximum number of values, and of snapshots, kept for running transfers. It also limits the
@@ -49,6 +50,7 @@ struct Request {
 enum Wanted {
     Entries { digests: Vec<Digest>, wants_snapshot: bool },
     Value(WantedValue),
+    Page { query: Vec<u8> },
 }
 
 #[derive(Debug)]
@@ -84,11 +86,12 @@ impl Request {
                 Turn { owner: digests.first().map(|digest| digest.owner), is_value: false }
             }
             Wanted::Value(wanted) => Turn { owner: Some(wanted.name.owner), is_value: true },
+            Wanted::Page { .. } => Turn { owner: None, is_value: true },
         }
     }
 
     /// Whether both requests belong to the same transfer. A receiver runs only one transfer at a
-    /// time for each map and for each large value.
+    /// time for each map, for each large value, and for this node's shared keys.
     fn repeats(&self, other: &Request) -> bool {
         if self.path.to != other.path.to {
             return false;
@@ -99,6 +102,7 @@ impl Request {
                 others.iter().any(|other| other.owner == first.owner)
             }
             (Wanted::Value(wanted), Wanted::Value(other)) => wanted.name == other.name,
+            (Wanted::Page { .. }, Wanted::Page { .. }) => true,
             _ => false,
         }
     }
@@ -111,6 +115,7 @@ pub(crate) struct Server {
     /// overwrites the value.
     served: VecDeque<ServedValue>,
     snapshots: Snapshots,
+    pages: Pages,
     /// Requests for values that this node is still fetching itself. Holding on to them means that
     /// each extra hop costs only half a round trip.
     waiting: Vec<Request>,
@@ -159,6 +164,12 @@ impl Server {
         }
     }
 
+    pub(crate) fn handle_pull(&mut self, cx: &mut Context, sender: &Sender, pull: &Pull<'_>) {
+        let Pull { id, limit, query } = *pull;
+        let wanted = Wanted::Page { query: query.to_vec() };
+        self.accept(cx, Request { arrived: cx.now, path: sender.path, id, limit, wanted });
+    }
+
     /// Answers the requests that were waiting for one of this owner's values.
     pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: PeerAddr) {
         for request in std::mem::take(&mut self.waiting) {
@@ -166,7 +177,7 @@ impl Server {
                 Wanted::Value(wanted) => {
                     wanted.name.owner == owner && self.find(&cx.members, wanted).is_some()
                 }
-                Wanted::Entries { .. } => false,
+                Wanted::Entries { .. } | Wanted::Page { .. } => false,
             };
             if has_arrived {
                 self.accept(cx, request);
@@ -180,6 +191,7 @@ impl Server {
         self.served.retain(|served| now - served.at < KEPT_FOR);
         self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
         self.queued.retain(|request| now - request.arrived < KEPT_FOR);
+        self.pages.drop_unused(now);
         self.trim_snapshots(now, limits);
     }
 
@@ -194,15 +206,9 @@ impl Server {
     }
 
     /// Counts rumors of this size against the send budget.
-    pub(crate) fn count_rumors(
-        &mut self,
-        now: Instant,
-        config: &Config,
-        members: &Members,
-        bytes: u64,
-    ) {
+    pub(crate) fn count_rumors(&mut self, cx: &Context, bytes: u64) {
         if bytes > 0 {
-            self.budget.refill(now, config, members);
+            self.budget.refill(cx);
             self.budget.spend_on_rumors(bytes);
         }
     }
@@ -214,7 +220,7 @@ impl Server {
     /// Answers the queued requests that the send budget allows.
     pub(crate) fn flush(&mut self, cx: &mut Context) {
         while !self.queued.is_empty() {
-            self.budget.refill(cx.now, &cx.config, &cx.members);
+            self.budget.refill(cx);
             // A leaving node has stopped writing, and has little time to pass on its last changes.
             let has_left = cx.members.own_record().status.state() == MemberState::Left;
             let available = if has_left { usize::MAX } else { self.budget.available() };
@@ -287,6 +293,10 @@ impl Server {
                 send_entries(cx, &request, digests, snapshots);
             }
             Wanted::Value(wanted) => self.send_value(cx, &request, wanted),
+            Wanted::Page { query } => match self.pages.answer(cx, request.path.to, query) {
+                Some((page, ranges)) => send_pieces(cx, &request, &page, ranges),
+                None => send_no_value(cx, &request, ValueId::default(), End::Complete),
+            },
         }
     }
 
@@ -314,32 +324,12 @@ impl Server {
         let Some(entry) = self.find(&cx.members, wanted).cloned() else {
             return send_no_value(cx, request, wanted.value, End::Complete);
         };
-        let Content::Value(bytes) = &entry.content else {
+        if !matches!(entry.content, Content::Value(_)) {
             return send_no_value(cx, request, wanted.value, End::Complete);
-        };
-        let value = entry.value_id();
-        let version = entry.version;
-        let ttl = entry.ttl(cx.now);
-        let mut ranges = wanted.ranges.clone();
-        ranges.retain(|range| value == wanted.value && range.end <= value.size);
-        if ranges.is_empty() {
-            ranges.push(0..value.size);
         }
-        let mut answer = Answer::new(cx, request);
-        let room = answer.room;
-        let split = |range: Range<usize>| {
-            let offsets = range.clone().step_by(room);
-            offsets.zip(bytes.as_bytes()[range].chunks(room))
-        };
-        let mut pieces = ranges.into_iter().flat_map(split).peekable();
-        while answer.left > 0
-            && let Some((offset, bytes)) = pieces.next()
-        {
-            let is_complete = pieces.peek().is_none();
-            let fragment = answer.next_fragment(is_complete);
-            let piece = Piece { fragment, value, version, ttl, offset, bytes };
-            cx.send(&request.path, &Message::Piece(piece));
-        }
+        let is_requested_value = entry.value_id() == wanted.value;
+        let ranges = if is_requested_value { wanted.ranges.clone() } else { Vec::new() };
+        send_pieces(cx, request, &entry, ranges);
         let served = ServedValue { at: cx.now, name: wanted.name.clone(), entry };
         self.keep_served(served, &cx.config.limits);
     }
@@ -382,6 +372,33 @@ fn within_budget(limit: AnswerLimit, available: usize) -> AnswerLimit {
     let affordable = (available / usize::from(limit.size.max(1))).max(MIN_WINDOW);
     let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
     AnswerLimit { datagrams: limit.datagrams.min(affordable), ..limit }
+}
+
+/// Sends these ranges of an entry's value, or all of it if there are none.
+fn send_pieces(cx: &mut Context, request: &Request, entry: &Entry, mut ranges: Vec<Range<usize>>) {
+    let Content::Value(bytes) = &entry.content else { return };
+    let value = entry.value_id();
+    let version = entry.version;
+    let ttl = entry.ttl(cx.now);
+    ranges.retain(|range| range.end <= value.size);
+    if ranges.is_empty() {
+        ranges.push(0..value.size);
+    }
+    let mut answer = Answer::new(cx, request);
+    let room = answer.room;
+    let split = |range: Range<usize>| {
+        let offsets = range.clone().step_by(room);
+        offsets.zip(bytes.as_bytes()[range].chunks(room))
+    };
+    let mut pieces = ranges.into_iter().flat_map(split).peekable();
+    while answer.left > 0
+        && let Some((offset, bytes)) = pieces.next()
+    {
+        let is_complete = pieces.peek().is_none();
+        let fragment = answer.next_fragment(is_complete);
+        let piece = Piece { fragment, value, version, ttl, offset, bytes };
+        cx.send(&request.path, &Message::Piece(piece));
+    }
 }
 
 fn send_no_value(cx: &mut Context, request: &Request, value: ValueId, end: End) {

@@ -10,11 +10,8 @@ use crate::protocol::maps;
 use crate::protocol::path::Path;
 use crate::protocol::state::{Awaited, Content, Entry, ValueId};
 use crate::protocol::transfer::assembly::Assembly;
-use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece, put_range};
+use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece};
 use crate::value::{Key, Value};
-
-/// The maximum encoded size of a byte range in a request.
-const RANGE_BYTES: usize = 10;
 
 /// Identifies a key in a particular generation of a member's map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,11 +45,7 @@ impl ValueTransfer {
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
         let Name { owner, generation, ref key } = self.name;
-        let mut ranges = Vec::new();
-        let most = cx.room().saturating_sub(key.len()) / RANGE_BYTES;
-        for range in self.assembly.missing().iter().take(most) {
-            put_range(&mut ranges, range);
-        }
+        let ranges = self.assembly.encode_missing(cx.room().saturating_sub(key.len()));
         let fetch = Fetch {
             id,
             limit,

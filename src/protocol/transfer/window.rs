@@ -14,7 +14,7 @@ use crate::protocol::path::RoundTrip;
 use crate::protocol::wire::{AnswerLimit, End, Fragment, SAFE_DATAGRAM};
 
 /// The maximum initial window in datagrams: about 64 kB, so that most values take one round trip.
-pub(super) const FIRST_WINDOW: usize = 64;
+pub(crate) const FIRST_WINDOW: usize = 64;
 pub(super) const MIN_WINDOW: usize = 4;
 /// The factor by which the window grows while nothing is lost.
 const GROWTH: usize = 4;
@@ -125,7 +125,7 @@ struct Request {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     size: usize,
     /// The number of datagrams that the last request allows.
     in_flight: usize,
@@ -145,7 +145,7 @@ impl Window {
         Window { size, max_occupancy: OCCUPANCY, ..Window::default() }
     }
 
-    pub(super) fn for_entries(size: usize) -> Self {
+    pub(crate) fn for_entries(size: usize) -> Self {
         Window { max_occupancy: MAX_OCCUPANCY, ..Window::new(size) }
     }
 
@@ -153,11 +153,11 @@ impl Window {
         self.size
     }
 
-    pub(super) fn in_flight(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    pub(super) fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }
 
@@ -166,13 +166,19 @@ impl Window {
         self.requested
     }
 
-    pub(super) fn has_request(&self, id: u32) -> bool {
+    pub(crate) fn has_request(&self, id: u32) -> bool {
         self.requests.iter().any(|request| request.id == id)
     }
 
     /// Stops accepting answers to any request sent so far.
-    pub(super) fn cancel_requests(&mut self) {
+    pub(crate) fn cancel_requests(&mut self) {
         self.requests.clear();
+    }
+
+    /// Stops waiting for answers, so that the next request is due.
+    pub(crate) fn end_answer(&mut self, now: Instant) {
+        self.cancel_requests();
+        self.deadline = now;
     }
 
     /// Begins a request for at most `most` datagrams.
@@ -243,14 +249,14 @@ impl Window {
     }
 
     /// Notes that a request won't be answered, although the server is there.
-    pub(super) fn rejected(&mut self, id: u32) {
+    pub(crate) fn rejected(&mut self, id: u32) {
         if self.is_last_request(id) {
             self.answer.is_refused = true;
         }
     }
 
     /// Notes that the server has queued a request.
-    pub(super) fn queued(&mut self, now: Instant, round_trip: &RoundTrip, id: u32) {
+    pub(crate) fn queued(&mut self, now: Instant, round_trip: &RoundTrip, id: u32) {
         if self.awaits_data(id) && !self.answer.is_queued {
             self.answer.is_queued = true;
             self.wait(now, round_trip.timeout() + QUEUE_DELAY);
@@ -258,7 +264,7 @@ impl Window {
     }
 
     /// Records one datagram of an answer. Set `is_useful` if it contained anything new.
-    pub(super) fn arrived(
+    pub(crate) fn arrived(
         &mut self,
         now: Instant,
         round_trip: &RoundTrip,
@@ -294,7 +300,7 @@ impl Window {
     }
 
     /// Adjusts the window once an answer is over. Returns whether to try another request.
-    pub(super) fn adapt(&mut self, round_trip: &RoundTrip, limits: &Limits) -> bool {
+    pub(crate) fn adapt(&mut self, round_trip: &RoundTrip, limits: &Limits) -> bool {
         self.in_flight = 0;
         if self.is_queued() {
             // The server has the data and is just busy. Other members may have had nothing to offer
@@ -369,7 +375,7 @@ impl Window {
     }
 
     /// The number of consecutive requests without progress, if it is time to try another server.
-    pub(super) fn failures(&self) -> Option<u32> {
+    pub(crate) fn failures(&self) -> Option<u32> {
         let tolerated = if self.answer.is_promised { MAX_ATTEMPTS / 2 } else { 1 };
         (self.attempts > tolerated).then_some(self.attempts)
     }

@@ -11,6 +11,7 @@ use crate::protocol::wire::records::{
     Acks, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary, read_peer,
 };
 use crate::protocol::wire::seal::Seal;
+use crate::protocol::wire::shared::{Query, SharedItems};
 use crate::stats::Refusal;
 
 /// The maximum size of any message's fields, excluding its sequences, acks and key. A fetch is the
@@ -37,6 +38,8 @@ pub struct Heartbeat {
     pub is_joining: bool,
     /// Whether it answers a probe.
     pub is_answer: bool,
+    /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
+    pub table_sum: u64,
 }
 
 /// Asks for a sign of life from a member. The member itself answers with a [`Heartbeat`], and
@@ -83,6 +86,8 @@ pub struct Rumor<'a> {
     pub records: &'a [u8],
     /// The changes to maps.
     pub deltas: &'a [u8],
+    /// The changes to shared keys.
+    pub shared: &'a [u8],
 }
 
 /// Member records for a single receiver, which replies with corrections for any that are outdated.
@@ -101,6 +106,8 @@ pub struct Compare<'a> {
     pub from: Option<PeerAddr>,
     /// The sender's sum or records for each part of the range.
     pub parts: &'a [u8],
+    /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
+    pub table_sum: u64,
 }
 
 /// Limits on the answer to a request.
@@ -168,8 +175,37 @@ pub struct Fetch<'a> {
     pub ranges: &'a [u8],
 }
 
-/// Part of the answer to a [`Fetch`]. In the answer to a [`DigestMessage`], it instead carries part
-/// of an encoded delta whose update is too large for one datagram.
+/// Asks for a page of shared keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pull<'a> {
+    /// Echoed in the answer. Increases with each request within a generation.
+    pub id: u32,
+    /// Limits on the answer.
+    pub limit: AnswerLimit,
+    /// An encoded [`Query`].
+    pub query: &'a [u8],
+}
+
+/// Asks the receiver to pull the shared keys that it lacks, and then to send a [`Receipt`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Handover {
+    /// The number of changes to the sender's table so far.
+    pub changes: u64,
+    /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
+    pub table_sum: u64,
+}
+
+/// Confirms that the sender has the receiver's shared keys, or later writes to them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The number of changes to the receiver's table that it covers.
+    pub changes: u64,
+    /// Whether the sender is about to leave.
+    pub is_leaving: bool,
+}
+
+/// Part of the answer to a [`Fetch`] or a [`Pull`]. In the answer to a [`DigestMessage`], it
+/// instead carries part of an encoded delta whose update is too large for one datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
     /// The answer that it belongs to.
@@ -235,6 +271,9 @@ pub enum Message<'a> {
     Piece(Piece<'a>),
     Retry(Retry),
     Ping(Ping),
+    Pull(Pull<'a>),
+    Handover(Handover),
+    Receipt(Receipt),
 }
 
 impl<'a> Message<'a> {
@@ -251,27 +290,33 @@ impl<'a> Message<'a> {
                 fingerprint,
                 is_joining,
                 is_answer,
+                table_sum,
             }) => {
                 let flags = flag(HEARTBEAT_JOINING, is_joining) | flag(HEARTBEAT_ANSWER, is_answer);
                 out.put_uints(&[counter, status.to_wire(), fingerprint, flags]);
+                put_table_sum(out, table_sum);
             }
             Message::Probe(Probe { peer }) => out.put_bin(&peer.to_wire()),
             Message::Report(Report { peer, counter, age }) => {
                 out.put_bin(&peer.to_wire());
                 out.put_uints(&[counter, millis(age)]);
             }
-            Message::Rumor(Rumor { id, is_behind, ack_tenths, acks, records, deltas }) => {
+            Message::Rumor(Rumor { id, is_behind, ack_tenths, acks, records, deltas, shared }) => {
                 let flags = flag(RUMOR_BEHIND, is_behind) | (u64::from(ack_tenths) << 1);
                 out.put_uints(&[id.into(), flags]);
                 out.put_bin(acks);
                 out.put_bin(records);
                 out.put_bin(deltas);
+                if !shared.is_empty() {
+                    out.put_bin(shared);
+                }
             }
             Message::Records(RecordsMessage { records }) => out.put_bin(records),
-            Message::Compare(Compare { id, from, parts }) => {
+            Message::Compare(Compare { id, from, parts, table_sum }) => {
                 out.put_uint(id.into());
                 put_boundary(out, from);
                 out.put_bin(parts);
+                put_table_sum(out, table_sum);
             }
             Message::Digest(DigestMessage { id, limit, wants_snapshot, digests }) => {
                 out.put_uint(id.into());
@@ -301,6 +346,17 @@ impl<'a> Message<'a> {
             }
             Message::Retry(Retry { id }) => out.put_uint(id.into()),
             Message::Ping(Ping { id, is_answer }) => out.put_uints(&[id.into(), is_answer.into()]),
+            Message::Pull(Pull { id, limit, query }) => {
+                out.put_uint(id.into());
+                limit.put(out);
+                out.put_bin(query);
+            }
+            Message::Handover(Handover { changes, table_sum }) => {
+                out.put_uints(&[changes, table_sum]);
+            }
+            Message::Receipt(Receipt { changes, is_leaving }) => {
+                out.put_uints(&[changes, is_leaving.into()]);
+            }
         }
         header.finish(start, out);
     }
@@ -345,6 +401,9 @@ impl<'a> Message<'a> {
             10 => Piece::read(reader).map(Message::Piece),
             11 => reader.uint().map(|id| Message::Retry(Retry { id })),
             12 => Ping::read(reader).map(Message::Ping),
+            13 => Pull::read(reader).map(Message::Pull),
+            14 => Handover::read(reader).map(Message::Handover),
+            15 => Receipt::read(reader).map(Message::Receipt),
             _ => return Err(Refusal::UnknownKind),
         };
         message.map_err(|Malformed| Refusal::Malformed)
@@ -357,12 +416,14 @@ impl<'a> Message<'a> {
                 rumor.acks().all(|ack| ack.is_ok())
                     && rumor.records(0).all(|record| record.is_ok())
                     && rumor.deltas(0).are_well_formed()
+                    && rumor.shared().are_well_formed()
             }
             Message::Records(message) => message.records(0).all(|record| record.is_ok()),
             Message::Compare(compare) => compare.parts(0).are_well_formed(),
             Message::Digest(message) => message.digests(0).all(|digest| digest.is_ok()),
             Message::Delta(message) => message.deltas(0).are_well_formed(),
             Message::Fetch(fetch) => fetch.ranges().all(|range| range.is_ok()),
+            Message::Pull(pull) => Query::decode(pull.query).is_ok(),
             _ => true,
         }
     }
@@ -372,7 +433,8 @@ impl<'a> Message<'a> {
         match self {
             Message::Compare(Compare { id, .. })
             | Message::Digest(DigestMessage { id, .. })
-            | Message::Fetch(Fetch { id, .. }) => Some(*id),
+            | Message::Fetch(Fetch { id, .. })
+            | Message::Pull(Pull { id, .. }) => Some(*id),
             _ => None,
         }
     }
@@ -399,6 +461,9 @@ impl<'a> Message<'a> {
             Message::Piece(_) => (10, "piece"),
             Message::Retry(_) => (11, "retry"),
             Message::Ping(_) => (12, "ping"),
+            Message::Pull(_) => (13, "pull"),
+            Message::Handover(_) => (14, "handover"),
+            Message::Receipt(_) => (15, "receipt"),
         }
     }
 }
@@ -411,7 +476,8 @@ impl Heartbeat {
         let flags: u64 = reader.uint()?;
         let is_joining = flags & HEARTBEAT_JOINING != 0;
         let is_answer = flags & HEARTBEAT_ANSWER != 0;
-        Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer })
+        let table_sum = read_table_sum(reader)?;
+        Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer, table_sum })
     }
 }
 
@@ -447,6 +513,11 @@ impl<'a> Rumor<'a> {
         Deltas::new(self.deltas, base)
     }
 
+    /// The changes to shared keys.
+    pub fn shared(&self) -> SharedItems<'a> {
+        SharedItems::new(self.shared)
+    }
+
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let id = reader.uint()?;
         let flags: u64 = reader.uint()?;
@@ -457,6 +528,7 @@ impl<'a> Rumor<'a> {
             acks: reader.bin()?,
             records: reader.bin()?,
             deltas: reader.bin()?,
+            shared: if reader.is_empty() { &[] } else { reader.bin()? },
         })
     }
 }
@@ -475,7 +547,12 @@ impl<'a> Compare<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        Ok(Compare { id: reader.uint()?, from: read_boundary(reader)?, parts: reader.bin()? })
+        Ok(Compare {
+            id: reader.uint()?,
+            from: read_boundary(reader)?,
+            parts: reader.bin()?,
+            table_sum: read_table_sum(reader)?,
+        })
     }
 }
 
@@ -526,6 +603,24 @@ impl<'a> Fetch<'a> {
     }
 }
 
+impl<'a> Pull<'a> {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+        Ok(Pull { id: reader.uint()?, limit: AnswerLimit::read(reader)?, query: reader.bin()? })
+    }
+}
+
+impl Handover {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Handover { changes: reader.uint()?, table_sum: reader.uint()? })
+    }
+}
+
+impl Receipt {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Receipt { changes: reader.uint()?, is_leaving: read_flag(reader)? })
+    }
+}
+
 impl<'a> Piece<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         Ok(Piece {
@@ -570,6 +665,17 @@ impl Fragment {
         };
         Ok(Fragment { id, sequence, end })
     }
+}
+
+/// The sum of an empty table is left out, so that a cluster without shared keys pays nothing.
+fn put_table_sum(out: &mut Vec<u8>, sum: u64) {
+    if sum != 0 {
+        out.put_uint(sum);
+    }
+}
+
+fn read_table_sum(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+    if reader.is_empty() { Ok(0) } else { reader.uint() }
 }
 
 fn flag(bit: u64, is_set: bool) -> u64 {

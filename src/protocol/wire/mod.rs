@@ -1,7 +1,7 @@
 //! The encoding of datagrams. docs/internals/PROTOCOL.md describes it, with test vectors.
 //!
-//! Decoding borrows from the datagram and allocates nothing. An invalid datagram leads to a
-//! [`Refusal`](crate::stats::Refusal), never to a panic.
+//! Decoding borrows from the datagram and allocates nothing, apart from the lists in a query. An
+//! invalid datagram leads to a [`Refusal`](crate::stats::Refusal), never to a panic.
 
 mod deltas;
 mod envelope;
@@ -15,6 +15,7 @@ mod message;
 mod pack;
 mod records;
 mod seal;
+mod shared;
 
 #[cfg(feature = "sim")]
 pub use crate::msgpack::Malformed;
@@ -22,9 +23,11 @@ pub use deltas::*;
 pub use envelope::*;
 pub use header::{Header, generation_hash, name_hash};
 pub use message::{
-    AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment,
-    Heartbeat, Message, Opened, Piece, Ping, Probe, RecordsMessage, Report, Retry, Rumor,
+    AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment, Handover,
+    Heartbeat, Message, Opened, Piece, Ping, Probe, Pull, Receipt, RecordsMessage, Report, Retry,
+    Rumor,
 };
 pub use pack::{Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM};
 pub use records::*;
 pub use seal::Seal;
+pub use shared::*;

@@ -240,6 +240,7 @@ impl Mutation {
             Table::Entries,
             Table::Parts,
             Table::Acks,
+            Table::Shared,
         ] {
             let found: Vec<Vec<Part>> = donor
                 .tables(|table| table == kind)

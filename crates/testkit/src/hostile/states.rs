@@ -266,6 +266,11 @@ impl Stage {
         self.set(other, "large", Value::from_bytes(vec![0xc3; 3_000]));
         self.act(other, Act::Delete("list".to_owned()));
         self.set_with_ttl(other, "brief", 9, secs(1));
+        self.act(other, Act::Share("flag", Some(encoded(&true))));
+        self.act(other, Act::Share("gone", None));
+        for (at, key) in [(other, "theirs"), (self.me, "mine")] {
+            self.act(at, Act::Share(key, Some(Value::from_bytes(vec![0xc3; 1_000]))));
+        }
         for key in ["mine", "too"] {
             self.set(self.me, key, Value::from_bytes(vec![0xc2; 3_800]));
         }

@@ -55,12 +55,18 @@ pub enum Table {
     Ranges,
     Deltas,
     Entries,
+    Shared,
+    /// The encoded record of a shared key, as a single row.
+    SharedRecord,
 }
 
 impl Table {
     /// Whether each row is an array.
     fn has_arrays(self) -> bool {
-        matches!(self, Table::Records | Table::Deltas | Table::Entries)
+        matches!(
+            self,
+            Table::Records | Table::Deltas | Table::Entries | Table::Shared | Table::SharedRecord
+        )
     }
 }
 
@@ -230,7 +236,10 @@ impl<'a> Reader<'a> {
         self.uint_or_nil(Role::Token)?;
         self.uint_or_nil(Role::Token)?;
         match kind {
-            1 => self.uints(&[Role::Counter, Role::Status, Role::Hash, Role::Flags]),
+            1 => {
+                self.uints(&[Role::Counter, Role::Status, Role::Hash, Role::Flags])?;
+                self.table_sum()
+            }
             2 => self.bytes(Role::Owner),
             3 => {
                 self.bytes(Role::Owner)?;
@@ -240,13 +249,15 @@ impl<'a> Reader<'a> {
                 self.uints(&[Role::Id, Role::Flags])?;
                 self.rows(Table::Acks)?;
                 self.rows(Table::Records)?;
-                self.rows(Table::Deltas)
+                self.rows(Table::Deltas)?;
+                if self.rest.is_empty() { Some(()) } else { self.rows(Table::Shared) }
             }
             5 => self.rows(Table::Records),
             6 => {
                 self.uint(Role::Id)?;
                 self.boundary()?;
-                self.rows(Table::Parts)
+                self.rows(Table::Parts)?;
+                self.table_sum()
             }
             7 => {
                 self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags, Role::Flags])?;
@@ -273,6 +284,12 @@ impl<'a> Reader<'a> {
             }
             11 => self.uint(Role::Id),
             12 => self.uints(&[Role::Id, Role::Flags]),
+            13 => {
+                self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags])?;
+                self.bytes(Role::Content)
+            }
+            14 => self.uints(&[Role::Counter, Role::Hash]),
+            15 => self.uints(&[Role::Counter, Role::Flags]),
             _ => None,
         }
     }
@@ -312,6 +329,21 @@ impl<'a> Reader<'a> {
                 self.rows(Table::Entries)?;
                 self.last_fields(fields.checked_sub(4)?, &[Role::Step, Role::GcVersion, Role::Step])
             }
+            Table::Shared => {
+                self.text(Role::Key)?;
+                if !matches!(self.rest.first()?, 0xc4..=0xc6) {
+                    return self.uints(&[Role::Counter, Role::Hash]);
+                }
+                self.rows(Table::SharedRecord)?;
+                self.uint_or_nil(Role::Ttl)
+            }
+            Table::SharedRecord => {
+                self.uints(&[Role::Flags, Role::Counter, Role::Counter])?;
+                self.text(Role::Key)?;
+                self.uint(Role::Ttl)?;
+                let has_value = fields > 5;
+                if has_value { self.bytes(Role::Content) } else { Some(()) }
+            }
             Table::Entries => {
                 self.text(Role::Key)?;
 
@@ -346,6 +378,10 @@ impl<'a> Reader<'a> {
     /// Reads this many optional trailing fields.
     fn last_fields(&mut self, count: u32, roles: &[Role]) -> Option<()> {
         roles.get(..count as usize)?.iter().try_for_each(|role| self.uint_or_nil(*role))
+    }
+
+    fn table_sum(&mut self) -> Option<()> {
+        if self.rest.is_empty() { Some(()) } else { self.uint(Role::Hash) }
     }
 
     fn owner(&mut self) -> Option<()> {

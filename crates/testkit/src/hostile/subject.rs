@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Instant};
+use grapevine::internals::{Engine, Instant, SharedChange};
 use grapevine::{Config, PeerAddr, Value};
 
 use super::invariants::Before;
@@ -19,6 +19,8 @@ pub enum Act {
     Set(String, Value, Option<Duration>),
     /// The application deletes a key.
     Delete(String),
+    /// The application sets a shared key with a TTL of a minute, or deletes it.
+    Share(&'static str, Option<Value>),
     /// The node leaves the cluster.
     Leave,
     /// Its process is suspended, so that no timer runs.
@@ -47,6 +49,11 @@ impl Act {
                 });
             }
             Act::Delete(key) => drop(Engine::delete(net, at, key)),
+            Act::Share(key, value) => {
+                let ttl = Some(Duration::from_secs(60));
+                let change = SharedChange { key: (*key).into(), value: value.clone(), ttl };
+                let _ = net.act(at, |node, now, out| node.write_shared(now, &[change], None, out));
+            }
             Act::Leave => net.leave(at),
             Act::Pause => net.pause(at),
             Act::Resume => net.resume(at),

@@ -77,7 +77,7 @@ fn decoded_datagrams_are_encoded_as_they_were() {
         ["records", "compare", "delta", "fetch", "heartbeat", "piece", "retry", "rumor", "digest"];
     let missing: Vec<_> = all.iter().filter(|kind| !kinds.contains(*kind)).collect();
     assert!(missing.is_empty(), "{missing:?} were not recorded, in {seen} datagrams");
-    assert_eq!(tables.len(), 7, "{tables:?}");
+    assert_eq!(tables.len(), 9, "{tables:?}");
 }
 
 #[test]

@@ -1,13 +1,15 @@
 //! The traffic, time and memory that shared keys and topics take. `--nocapture` shows the figures.
 
+use grapevine::internals::MAX_TOMBSTONES;
 use grapevine::{Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::ms;
+use grapevine_testkit::nodes::round_trip;
 
 use super::*;
 
 #[test]
 #[ignore = "slow"]
-fn change_of_a_shared_key_among_100_members_costs_at_most_500_kb() {
+fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
     let sim = &Sim::new(1);
     let members = cluster(sim, 100);
     let nodes = nodes_of(&members);
@@ -24,8 +26,9 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_500_kb() {
         ("delete", None),
     ];
     for (what, value) in changes {
-        // A writer without a copy adds a fourth one, which is the most expensive case.
-        let writer = members.iter().find(|member| !member.holds("key")).unwrap();
+        // Heartbeats grow with the first shared key, which counts toward the first write.
+        let idle = traffic(sim, &nodes, || {});
+        let writer = &members[50];
         let bytes = traffic(sim, &nodes, || {
             match &value {
                 Some(value) => writer.shared.set("key", value).unwrap(),
@@ -33,56 +36,108 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_500_kb() {
             };
         });
         assert_all_read(&members, "key", value.as_deref());
-        assert_eq!(holders(&members, "key"), COPIES);
         println!("{what}: {} kB", (bytes - idle) / 1_000);
-        assert!(bytes - idle <= 500_000, "{what}: {} bytes", bytes - idle);
+        assert!(bytes - idle <= 200_000, "{what}: {} bytes", bytes - idle);
     }
 }
 
-/// Each key has to be written once and copied twice. A few spare copies may be added and dropped.
 #[test]
 #[ignore = "slow"]
-fn bulk_write_of_shared_keys_causes_no_storm_of_copies() {
-    const KEYS: usize = 5_000;
+fn join_with_10_000_keys_costs_at_most_2_mb() {
     let sim = &Sim::new(1);
-    let members = cluster(sim, 10);
-    let nodes = nodes_of(&members);
-    let versions = || nodes.iter().map(version).sum::<u64>();
-    let before = versions();
-    for number in 0..KEYS {
-        members[0].shared.set(&format!("key/{number}"), &"x".repeat(100)).unwrap();
-    }
-    sim.run_for(secs(60));
-    let writes = (versions() - before) as usize;
-    println!("{writes} writes for {KEYS} keys");
-    assert!(writes <= KEYS * COPIES * 11 / 10, "{writes} writes");
-    for member in &members {
-        assert_eq!(member.shared.list("key/").len(), KEYS);
-        assert_eq!(member.node.stats().failures, 0);
-    }
-    let copies: usize = members.iter().map(Member::copies).sum();
-    assert_eq!(copies, KEYS * COPIES);
-
-    // Nothing moves when a member joins.
-    let before = versions();
-    let newcomer = Member::join(sim, builder(10));
-    sim.run_for(secs(60));
-    assert_eq!(versions(), before);
-    assert_eq!(newcomer.copies(), 0);
-    assert_eq!(newcomer.shared.list("key/").len(), KEYS);
+    let mut members = cluster(sim, 10);
+    let start = sim.elapsed();
+    let bytes = traffic(sim, &nodes_of(&members), || {
+        import(&members[0], 10_000, 100);
+        settle(sim, &members, 10_000);
+        println!("the import took {:?}", sim.elapsed() - start);
+    });
+    println!("import: {} kB", bytes / 1_000);
+    members.push(Member::start(sim, builder(10)));
+    let bytes = traffic(sim, &nodes_of(&members), || {
+        members[10].node.wait_joined(secs(1)).unwrap();
+        assert_eq!(members[10].shared.list("").len(), 10_000);
+    });
+    println!("join: {} kB", bytes / 1_000);
+    assert!(bytes <= 2_000_000);
 }
 
 #[test]
-fn settled_shared_keys_cause_no_writes() {
+fn outage_and_crash_resend_no_values() {
     let sim = &Sim::new(1);
     let members = cluster(sim, 6);
-    members[0].shared.set("kept", "value").unwrap();
-    members[1].shared.set_with("leased", "value", SetOptions::new().ttl(10 * GRACE)).unwrap();
+    import(&members[5], 20, 60_000);
     sim.run_for(TIMEOUT);
-    let versions = || -> Vec<u64> { members.iter().map(|it| version(&it.node)).collect() };
-    let before = versions();
-    sim.run_for(3 * GRACE);
-    assert_eq!(versions(), before);
+    let bytes = traffic(sim, &nodes_of(&members), || {
+        for peer in addrs(&members) {
+            sim.isolate(peer);
+        }
+        sim.run_for(secs(12));
+        sim.heal();
+        members[5].node.stop();
+        members[0].shared.set("one more", "value").unwrap();
+    });
+    settle(sim, &members[..5], 21);
+    println!("outage: {} kB", bytes / 1_000);
+    assert!(bytes < 300_000, "{bytes} bytes");
+}
+
+#[test]
+#[ignore = "slow"]
+fn join_beside_20_writers_of_a_shared_key_is_as_fast_as_beside_ordinary_writes() {
+    let time_to_join = |write: fn(&Member, &str)| {
+        let sim = &Sim::new(1);
+        let members = cluster(sim, 20);
+        sim.set_faults(round_trip(ms(2)));
+        let mut newcomers = Vec::new();
+        let mut waited = Duration::ZERO;
+        for tick in 0..2_000 {
+            if tick % 10 == 0 {
+                write(&members[tick / 10 % 20], &format!("{tick:02000}"));
+            }
+            if tick % 400 == 200 {
+                newcomers.push(sim.start(builder(20 + newcomers.len() as u8)).unwrap());
+            }
+            sim.run_for(ms(10));
+            if newcomers.iter().any(|it| !it.health().is_ready()) {
+                waited += ms(10);
+            }
+        }
+        waited / newcomers.len() as u32
+    };
+    let ordinary = time_to_join(|member, value| drop(member.node.set("key", value)));
+    let shared = time_to_join(|member, value| drop(member.shared.set("key", value)));
+    println!("a join takes {shared:?}, and {ordinary:?} beside ordinary writes");
+    assert!(shared <= ordinary + ms(50));
+}
+
+#[test]
+#[ignore = "slow"]
+fn heap_for_4_mb_of_large_values_stays_flat_through_rollouts() {
+    let sim = &Sim::new(1);
+    let mut members = Vec::new();
+    let mut heap = 0;
+    let mut per_member = Vec::new();
+    for rollout in 0..6 {
+        let counted = allocation_counter::measure(|| {
+            if rollout == 0 {
+                members.push(Member::join(sim, at(0).seed(addr(0))));
+                import(&members[0], 80, 50_000);
+            }
+            for number in 1..=3 {
+                members.push(Member::join(sim, at(3 * rollout + number).seed(addr(0))));
+                if rollout > 0 {
+                    members.remove(1).node.leave(TIMEOUT).unwrap();
+                }
+            }
+            sim.run_for(TIMEOUT);
+        });
+        heap += counted.bytes_current;
+        per_member.push(heap / 4);
+    }
+    settle(sim, &members, 80);
+    println!("heap per member after each rollout: {per_member:?}");
+    assert!(per_member[5] <= 8_000_000 && per_member[5] <= per_member[0] * 21 / 20);
 }
 
 #[test]
@@ -110,19 +165,23 @@ fn node_that_uses_neither_shared_keys_nor_topics_writes_nothing() {
 #[ignore = "slow"]
 fn memory_stays_flat_while_shared_keys_come_and_go() {
     let sim = &Sim::new(1);
-    let members = cluster(sim, 5);
+    let members = cluster(sim, 2);
     let watch = members[0].shared.watch("");
     let mut number = 0;
-    assert_memory_is_flat(4 * GRACE, || {
-        number += 2;
-        let writer = &members[number % 5].shared;
-        writer.set(&format!("key/{number}"), "deleted").unwrap();
-        let options = SetOptions::new().ttl(secs(5));
-        writer.set_with(&format!("key/{}", number + 1), "expires", options).unwrap();
+    assert_memory_is_flat(secs(200), || {
+        for _ in 0..200 {
+            number += 1;
+            let options = SetOptions::new().ttl(secs(5));
+            members[0].shared.set_with(&format!("brief/{number}"), "expires", options).unwrap();
+            members[1].shared.set(&format!("key/{number}"), "deleted").unwrap();
+            members[1].shared.delete(&format!("key/{number}")).unwrap();
+        }
         sim.run_for(secs(1));
-        members[(number + 1) % 5].shared.delete(&format!("key/{number}")).unwrap();
         assert!(!changes(&watch).is_empty());
     });
+    sim.run_for(secs(200));
+    settle(sim, &members, 0);
+    assert_eq!(members[0].node.stats().shared_tombstones, MAX_TOMBSTONES);
 }
 
 #[test]

@@ -1,21 +1,22 @@
-//! Deleted and expired shared keys stay gone, and leave nothing behind.
+//! Deleted and expired shared keys stay gone.
 
 use grapevine::SetOptions;
+use grapevine::internals::MAX_TOMBSTONES;
 use grapevine_testkit::ms;
-use grapevine_testkit::nodes::is_whole;
 
 use super::*;
 
 const KEYS: usize = 10;
-const ALMOST_GRACE: Duration = secs(GRACE.as_secs() - 5);
+/// Long enough for the members to forget each other.
+const LONG_ABSENCE: Duration = secs(3 * GRACE.as_secs());
 
 /// mimir#11275 and alertmanager#3457: a deleted key came back after a long partition.
 #[test]
-fn deleted_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
+fn deleted_key_stays_gone_through_a_long_partition() {
     each_seed(|sim| {
         let members = partitioned_after_a_write(sim);
         members[0].shared.delete("key").unwrap();
-        sim.run_for(ALMOST_GRACE);
+        sim.run_for(LONG_ABSENCE);
         assert_all_read(&members[4..], "key", Some("old"));
         assert_gone_after_healing(sim, &members);
     });
@@ -23,11 +24,11 @@ fn deleted_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
 
 /// The value that has expired must still hide the older one, which has no TTL.
 #[test]
-fn expired_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
+fn expired_key_stays_gone_through_a_long_partition() {
     each_seed(|sim| {
         let members = partitioned_after_a_write(sim);
         members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(2))).unwrap();
-        sim.run_for(ALMOST_GRACE);
+        sim.run_for(LONG_ABSENCE);
         assert_gone_after_healing(sim, &members);
     });
 }
@@ -35,32 +36,14 @@ fn expired_key_stays_gone_through_a_partition_shorter_than_the_grace_period() {
 #[test]
 fn deleted_key_stays_gone_when_a_paused_member_wakes_up() {
     each_seed(|sim| {
-        let mut members = cluster(sim, 6);
+        let members = cluster(sim, 6);
         members[0].shared.set("key", "old").unwrap();
         sim.run_for(secs(10));
-        members.sort_by_key(|member| member.holds("key"));
         sim.pause(members[5].node.addr());
         sim.isolate(members[5].node.addr());
         members[0].shared.delete("key").unwrap();
-        sim.run_for(ALMOST_GRACE);
+        sim.run_for(LONG_ABSENCE);
         assert_gone_after_healing(sim, &members);
-    });
-}
-
-#[test]
-fn deleted_key_can_return_after_a_longer_partition_but_all_members_agree() {
-    each_seed(|sim| {
-        let members = partitioned_after_a_write(sim);
-        members[0].shared.delete("key").unwrap();
-        sim.run_for(4 * GRACE);
-        sim.heal();
-        let nodes: Vec<Node> = members.iter().map(|member| member.node.clone()).collect();
-        assert!(sim.run_until(GRACE, || is_whole(&nodes)));
-        converge(sim, &members, "key", Some("old"));
-
-        members[0].shared.delete("key").unwrap();
-        converge(sim, &members, "key", None);
-        assert_stays(sim, &members, "key", None, secs(20));
     });
 }
 
@@ -81,7 +64,7 @@ fn key_expires_on_both_sides_of_a_partition_of_any_length() {
 
 /// cortex#1521 and mimir#2869: the entries of crashed writers never went away.
 #[test]
-fn shared_ttl_ends_on_time_although_the_writer_crashes_and_copies_move() {
+fn shared_ttl_ends_on_time_although_the_writer_crashes_and_members_change() {
     each_seed(|sim| {
         let mut members = cluster(sim, 5);
         let watch = members[0].shared.watch("");
@@ -108,42 +91,30 @@ fn shared_ttl_ends_on_time_although_the_writer_crashes_and_copies_move() {
 /// alertmanager#996 and #1624: expired entries kept returning from peers. Here, members keep
 /// joining and leaving, so that the tombstones are copied repeatedly.
 #[test]
-fn tombstones_disappear_although_members_come_and_go() {
+fn removed_keys_stay_gone_although_members_come_and_go() {
     let sim = &Sim::new(1);
     let mut members = cluster(sim, 5);
     write_and_remove_keys(sim, &members);
-    assert_eq!(members.iter().map(Member::copies).sum::<usize>(), KEYS * COPIES);
-    for number in 5..17 {
+    for number in 5..10 {
         members.push(Member::join(sim, builder(number)));
         members.remove(1).node.leave(TIMEOUT).unwrap();
         sim.run_for(GRACE / 4);
         assert!(members.iter().all(|member| member.shared.list("").is_empty()));
     }
     for member in &members {
-        assert_eq!(member.copies(), 0);
+        assert_eq!(member.node.stats().shared_tombstones, KEYS);
     }
 }
 
 /// alertmanager#1643: the fix for returning entries blocked new ones.
 #[test]
-#[ignore = "slow"]
-fn removed_key_can_be_set_again_at_any_time() {
-    // A new write arrives before, while and after the tombstones are dropped.
-    for pause in [secs(0), GRACE - secs(5), GRACE, 2 * GRACE - secs(5), 3 * GRACE] {
-        let sim = &Sim::new(1);
-        let mut members = cluster(sim, 5);
-        write_and_remove_keys(sim, &members);
-        sim.run_for(pause);
-        members.push(Member::new(sim.start_with_clock(builder(5), -86_400_000).unwrap()));
-        for number in 0..KEYS {
-            members[5].shared.set(&format!("key/{number}"), "new").unwrap();
-            sim.run_for(secs(1));
-        }
-        sim.run_for(3 * GRACE);
-        for number in 0..KEYS {
-            assert_all_read(&members, &format!("key/{number}"), Some("new"));
-        }
-    }
+fn removed_key_can_be_set_again_by_a_member_whose_clock_is_behind() {
+    let sim = &Sim::new(1);
+    let mut members = cluster(sim, 5);
+    write_and_remove_keys(sim, &members);
+    members.push(Member::new(sim.start_with_clock(builder(5), -86_400_000).unwrap()));
+    import(&members[5], KEYS, 3);
+    settle(sim, &members, KEYS);
 }
 
 /// Writes a key in a cluster of eight, and then cuts the first four members off from the others.
@@ -159,9 +130,8 @@ fn partitioned_after_a_write(sim: &Sim) -> Vec<Member> {
 #[track_caller]
 fn assert_gone_after_healing(sim: &Sim, members: &[Member]) {
     sim.heal();
-    assert_stays(sim, &members[..4], "key", None, TIMEOUT);
-    assert_stays(sim, members, "key", None, 3 * GRACE);
-    assert_eq!(holders(members, "key"), 0);
+    assert_stays(sim, &members[..4], "key", None, GRACE);
+    assert_stays(sim, members, "key", None, TIMEOUT);
 }
 
 /// Half of the keys are deleted, and the others expire.
@@ -213,16 +183,42 @@ fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn burst_of_deletions_does_not_push_out_tombstones_before_they_have_spread() {
     let sim = &Sim::new(1);
     let members = small_cluster(sim);
-    for key in 0..25 {
-        members[0].shared.set(&key.to_string(), "value").unwrap();
+    import(&members[0], 25, 3);
+    settle(sim, &members, 25);
+    for number in 0..MAX_TOMBSTONES + 1_000 {
+        members[0].shared.delete(&format!("key/{number}")).unwrap();
     }
-    sim.run_for(secs(5));
-    for key in 0..90 {
-        members[0].shared.delete(&key.to_string()).unwrap();
+    sim.run_for(GRACE);
+    settle(sim, &members, 0);
+    for member in &members {
+        assert_eq!(member.node.stats().shared_tombstones, MAX_TOMBSTONES);
+        assert_eq!(member.node.stats().own_keys, members[0].node.stats().own_keys);
     }
-    sim.run_for(secs(90));
-    assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_that_expire_do_not_push_out_the_tombstones_of_settings() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 2);
+    import(&members[0], 2, 3);
+    settle(sim, &members, 2);
+    sim.isolate(members[1].node.addr());
+    let brief = SetOptions::new().ttl(secs(1));
+    members[0].shared.delete("key/0").unwrap();
+    members[0].shared.set_with("key/1", "last value", brief).unwrap();
+    for number in 0..MAX_TOMBSTONES + 1_000 {
+        if number % 10_000 == 0 {
+            sim.run_for(TIMEOUT);
+        }
+        members[0].shared.set_with(&format!("session/{number}"), "value", brief).unwrap();
+    }
+    sim.run_for(GRACE);
+    assert_eq!(members[0].node.stats().shared_tombstones, MAX_TOMBSTONES);
+    sim.heal();
+    settle(sim, &members, 0);
 }

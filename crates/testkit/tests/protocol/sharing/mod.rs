@@ -13,18 +13,19 @@ mod topics;
 
 use std::time::Duration;
 
+use grapevine::internals::with_core;
 use grapevine::sim::Sim;
-use grapevine::{Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, Value, Watch};
+use grapevine::{
+    Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, SharedWrite, Value, Watch,
+};
 use grapevine_testkit::nodes::{addr, at, start_all};
 use grapevine_testkit::{secs, sized};
 
 const TIMEOUT: Duration = secs(30);
 /// A grace period that is short enough to simulate many times.
 const GRACE: Duration = secs(120);
-/// The number of members that keep a copy of each shared key.
-const COPIES: usize = 3;
 
-/// A node that takes part in shared keys.
+/// A node with a handle to the shared keys.
 struct Member {
     node: Node,
     shared: SharedKeys,
@@ -48,17 +49,6 @@ impl Member {
     fn get(&self, key: &str) -> Option<String> {
         self.shared.get(key).map(|value| value.decode().unwrap())
     }
-
-    /// The number of records in this member's own map, including tombstones.
-    fn copies(&self) -> usize {
-        let entries = self.node.find("grapevine/shared/");
-        entries.iter().filter(|entry| entry.peer == self.node.addr()).count()
-    }
-
-    /// Whether this member's own map has a record of the key, which may be a tombstone.
-    fn holds(&self, key: &str) -> bool {
-        self.node.get(self.node.addr(), &format!("grapevine/shared/{key}")).is_some()
-    }
 }
 
 /// Runs a scenario with fewer seeds than usual, because many of these take simulated minutes.
@@ -74,7 +64,7 @@ fn builder(number: u8) -> Builder {
     at(number).seed(addr(0)).grace(GRACE)
 }
 
-/// Starts a settled cluster in which every member takes part in shared keys.
+/// Starts a settled cluster.
 fn cluster(sim: &Sim, size: u8) -> Vec<Member> {
     let members = start_all(sim, size, builder).into_iter().map(Member::new).collect();
     sim.run_for(secs(5));
@@ -85,8 +75,19 @@ fn addrs(members: &[Member]) -> Vec<PeerAddr> {
     members.iter().map(|member| member.node.addr()).collect()
 }
 
-fn holders(members: &[Member], key: &str) -> usize {
-    members.iter().filter(|member| member.holds(key)).count()
+/// Sets the keys `key/0`, `key/1` and so on to values of about this size, all at once.
+fn import(writer: &Member, keys: usize, bytes: usize) -> SharedWrite {
+    let entry =
+        |number| (format!("key/{number}"), Value::encode(&"x".repeat(bytes)).unwrap(), None);
+    writer.shared.import((0..keys).map(entry)).unwrap()
+}
+
+/// Waits until all members have the same records, of which `keys` are values.
+#[track_caller]
+fn settle(sim: &Sim, members: &[Member], keys: usize) {
+    let sum = |member: &Member| with_core(&member.node, |core, _| core.table().sum());
+    assert!(sim.run_until(3 * TIMEOUT, || members.iter().all(|it| sum(it) == sum(&members[0]))));
+    assert_eq!(members[0].node.stats().shared_keys, keys);
 }
 
 /// Waits until every member reads this value.

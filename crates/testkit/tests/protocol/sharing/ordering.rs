@@ -127,7 +127,6 @@ fn member_reads_every_shared_key_as_soon_as_it_has_joined() {
         for number in 0..40 {
             members[number % 8].shared.set(&format!("key/{number}"), "value").unwrap();
         }
-        // Members join before, while and after the copies move to their owners.
         let mut newcomers = Vec::new();
         for number in 8..16 {
             sim.run_for(ms(400));
@@ -144,7 +143,7 @@ fn member_reads_every_shared_key_as_soon_as_it_has_joined() {
 
 /// dskit#612, #645 and #695: deletes didn't reach watchers, or reached them twice.
 #[test]
-fn watch_reports_each_change_once_although_copies_move() {
+fn watch_reports_each_change_once_although_members_change() {
     each_seed(|sim| {
         let mut members = cluster(sim, 8);
         members[0].shared.set("config/key", "1").unwrap();
@@ -195,4 +194,62 @@ fn shared_value_can_be_as_large_as_any_value() {
     for member in &members {
         assert!(member.shared.get("key") == Some(value.clone()));
     }
+}
+
+#[test]
+fn entry_names_its_writer_and_the_time_on_that_members_clock() {
+    let sim = &Sim::new(1);
+    let first = Member::join(sim, builder(0).name("first"));
+    let fast = Member::new(sim.start_with_clock(builder(1), DAY_MS).unwrap());
+    fast.shared.set("key", "ahead").unwrap();
+    sim.run_for(secs(1));
+    let ahead = first.shared.entry("key").unwrap();
+    assert_eq!(ahead.writer, fast.node.name());
+
+    first.shared.set("key", "now").unwrap();
+    sim.run_for(secs(1));
+    let entry = fast.shared.entry("key").unwrap();
+    assert_eq!(entry.writer, "first");
+    let difference = ahead.written.duration_since(entry.written).unwrap();
+    assert!(difference.abs_diff(secs(86_399)) < ms(5), "{difference:?}");
+}
+
+#[test]
+fn import_beyond_a_limit_changes_nothing() {
+    let sim = &Sim::new(1);
+    let mut limits = Limits::default();
+    limits.keys = 40;
+    let member = Member::join(sim, builder(0).limits(limits));
+    import(&member, 10, 1);
+    import(&member, 10, 2);
+    let before = member.shared.list("");
+    let with = |key, size| {
+        let entries = [("key/0", value_of_size(300), None), (key, value_of_size(size), None)];
+        member.shared.import(entries).unwrap_err()
+    };
+    assert!(matches!(with("one more", 300), Error::SharedKeysFull { .. }));
+    assert!(matches!(with("key/1", limits.value_bytes + 1), Error::ValueTooLarge { .. }));
+    assert_eq!(member.shared.list(""), before);
+}
+
+#[test]
+fn longest_keys_and_names_get_through_the_smallest_datagrams_despite_loss() {
+    each_seed(|sim| {
+        let mut config = grapevine::Config::default();
+        config.max_datagram = 576;
+        let start = |number: u8| {
+            let builder = Builder::from(config.clone())
+                .cluster("c".repeat(64))
+                .name(format!("{number:0253}"));
+            Member::join(sim, builder.bind(addr(number)).seed(addr(0)))
+        };
+        let mut members = vec![start(0), start(1)];
+        sim.set_faults(Faults::NONE.with_loss(0.1).with_delay(ms(1)..ms(10)));
+        for number in 0..40 {
+            members[1].shared.set(&format!("{number:0256}"), &"x".repeat(number * 200)).unwrap();
+        }
+        settle(sim, &members, 40);
+        members.push(start(2));
+        assert_eq!(members[2].shared.list("").len(), 40);
+    });
 }

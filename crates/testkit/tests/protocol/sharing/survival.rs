@@ -1,4 +1,4 @@
-//! Shared keys outlive the members that wrote them or kept their copies.
+//! Shared keys outlive the members that wrote them.
 
 use grapevine::Error;
 use grapevine::sim::Faults;
@@ -17,12 +17,11 @@ fn values_survive_30_writers_that_leave_at_once() {
 }
 
 #[test]
-fn values_survive_their_writers_although_most_members_do_not_take_part() {
+fn values_survive_their_writers_although_nobody_else_has_used_shared_keys() {
     each_seed(|sim| {
         let nodes = start_all(sim, 10, builder);
-        let members = [Member::new(nodes[7].clone())];
         write_and_leave_in_turn(sim);
-        assert_nothing_is_lost(sim, &members);
+        assert_nothing_is_lost(sim, &[Member::new(nodes[7].clone())]);
     });
 }
 
@@ -36,7 +35,6 @@ fn values_survive_their_writers_despite_loss() {
     });
 }
 
-/// Most of the members that should keep a copy are leaving too.
 #[test]
 #[ignore = "slow"]
 fn values_survive_30_writers_that_all_write_before_they_leave() {
@@ -92,39 +90,6 @@ fn isolated_writer_is_told_that_its_value_is_not_replicated() {
     sim.heal();
     write.wait_replicated(TIMEOUT).unwrap();
     converge(sim, &members, "key", Some("value"));
-}
-
-#[test]
-fn value_survives_a_crash_of_all_its_holders() {
-    each_seed(|sim| {
-        let (holders_of_key, mut others) = settled_value(sim);
-        for holder in &holders_of_key {
-            holder.node.stop();
-        }
-        assert_stays(sim, &others, "key", Some("value"), 2 * GRACE);
-        assert_eq!(holders(&others, "key"), COPIES);
-        others.push(Member::join(sim, builder(20).seed(others[0].node.addr())));
-        assert_all_read(&others, "key", Some("value"));
-    });
-}
-
-/// A restart replaces a member's map everywhere, so for a moment no map has the value.
-#[test]
-fn value_survives_a_restart_of_all_its_holders() {
-    each_seed(|sim| {
-        let (holders_of_key, mut others) = settled_value(sim);
-        for holder in &holders_of_key {
-            holder.node.stop();
-        }
-        let seed = others[0].node.addr();
-        let restart = |old: &Member| builder(0).bind(old.node.local_addr()).seed(seed);
-        let restarted: Vec<_> =
-            holders_of_key.iter().map(|old| Member::start(sim, restart(old))).collect();
-        assert_stays(sim, &others, "key", Some("value"), secs(20));
-        others.extend(restarted);
-        assert_all_read(&others, "key", Some("value"));
-        assert_eq!(holders(&others, "key"), COPIES);
-    });
 }
 
 #[test]
@@ -187,15 +152,6 @@ fn assert_nothing_is_lost(sim: &Sim, members: &[Member]) {
     for member in members.iter().chain([&newcomer]) {
         assert_eq!(member.shared.list("key/").len(), 30, "at {}", member.node.addr());
     }
-}
-
-/// Writes a key in a cluster of eight. Returns the members that keep a copy, and the others.
-fn settled_value(sim: &Sim) -> (Vec<Member>, Vec<Member>) {
-    let members = cluster(sim, 8);
-    members[0].shared.set("key", "value").unwrap();
-    sim.run_for(TIMEOUT);
-    assert_eq!(holders(&members, "key"), COPIES);
-    members.into_iter().partition(|member| member.holds("key"))
 }
 
 /// Replaces every member twice. Each one stops as soon as its successor has joined.
@@ -330,19 +286,69 @@ fn seedless_node_stays_ready_once_it_has_been_found() {
 }
 
 #[test]
-fn member_whose_map_is_nearly_full_restores_a_value_that_nobody_holds() {
+fn member_with_low_limits_holds_all_shared_keys_and_keeps_its_own_room() {
     let sim = &Sim::new(1);
     let mut limits = grapevine::Limits::default();
-    limits.keys = 100;
-    let start = |number| Member::join(sim, builder(number).limits(limits));
-    let crowded = start(0);
-    for number in 0..80 {
-        crowded.node.set(&format!("own/{number}"), &number).unwrap();
+    limits.keys = 10;
+    limits.value_bytes = 200;
+    let small = Member::join(sim, builder(0).limits(limits));
+    let writer = Member::join(sim, builder(1));
+    import(&writer, 30, 2_000);
+    writer.node.leave(TIMEOUT).unwrap();
+    small.node.set("own", "there is still room").unwrap();
+    assert_nothing_is_lost(sim, &[small]);
+}
+
+#[test]
+fn member_without_memory_for_the_shared_keys_says_so_and_confirms_nothing() {
+    let sim = &Sim::new(1);
+    let writer = Member::join(sim, builder(0));
+    let write = import(&writer, 3, 60_000);
+    let mut limits = grapevine::Limits::default();
+    limits.total_bytes = 150_000;
+    let small = Member::start(sim, builder(1).limits(limits));
+    let error = small.node.wait_joined(TIMEOUT).unwrap_err().to_string();
+    assert!(error.contains("shared keys exceed"), "{error}");
+    assert!(write.wait_replicated(TIMEOUT).is_err());
+    assert!(writer.node.stats().bytes_sent < 500_000);
+
+    writer.shared.delete("key/0").unwrap();
+    small.node.wait_joined(2 * TIMEOUT).unwrap();
+    assert_eq!(small.shared.list("").len(), 2);
+}
+
+#[test]
+fn join_goes_on_with_another_member_if_its_source_restarts() {
+    each_seed(|sim| {
+        let members = cluster(sim, 3);
+        import(&members[0], 30, 20_000);
+        settle(sim, &members, 30);
+        sim.set_faults(Faults::NONE.with_delay(ms(20)..ms(21)));
+        let newcomer = Member::start(sim, builder(3));
+        assert!(sim.run_until(TIMEOUT, || newcomer.node.stats().shared_keys > 0));
+        let received = |it: &&Member| newcomer.node.member(it.node.addr()).unwrap().bytes_received;
+        let source = &members.iter().max_by_key(received).unwrap().node;
+        source.stop();
+        let restarted = Member::start(sim, builder(0).bind(source.local_addr()).seed(addr(3)));
+        for member in [newcomer, restarted] {
+            member.node.wait_joined(TIMEOUT).unwrap();
+            assert_eq!(member.shared.list("").len(), 30);
+        }
+    });
+}
+
+#[test]
+fn last_holder_hands_over_other_members_writes_or_fails_to_leave() {
+    for timeout in [ms(500), TIMEOUT] {
+        let sim = &Sim::new(1);
+        let members = cluster(sim, 2);
+        import(&members[1], 30, 60_000);
+        members[1].node.leave(TIMEOUT).unwrap();
+        sim.set_faults(Faults::NONE.with_delay(ms(40)..ms(41)));
+        let newcomer = Member::start(sim, builder(2));
+        sim.run_for(ms(500));
+        let has_left = members[0].node.leave(timeout).is_ok();
+        assert_eq!(has_left, timeout == TIMEOUT);
+        assert_eq!(has_left, newcomer.shared.list("").len() == 30);
     }
-    let writer = start(1);
-    writer.shared.set("key", "value").unwrap();
-    sim.run_for(secs(5));
-    writer.node.stop();
-    sim.run_for(TIMEOUT);
-    converge(sim, &[crowded, start(2)], "key", Some("value"));
 }

@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 
 use grapevine::internals::{
     AnswerLimit, Compare, Content, Delta, DeltaMessage, Digest, DigestMessage, End, Entry, Fetch,
-    Fragment, Header, Heartbeat, Message, Piece, Ping, Probe, Progress, Record, RecordsMessage,
-    Report, Retry, Rumor, Software, Status, ValueId, WireContent, Zone, put_delta, put_digest,
-    put_entry, put_record,
+    Fragment, Handover, Header, Heartbeat, Message, Piece, Ping, Probe, Progress, Pull, Receipt,
+    Record, RecordsMessage, Report, Retry, Rumor, Software, Status, ValueId, WireContent, Zone,
+    put_delta, put_digest, put_entry, put_record,
 };
 use grapevine::{Key, MemberState, PeerAddr, Value};
 use grapevine_testkit::ms;
@@ -66,14 +66,18 @@ proptest! {
         let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0 };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
-            Message::Heartbeat(Heartbeat { counter, status, fingerprint, is_joining: counter & 1 == 1, is_answer: counter & 2 == 2 }),
+            Message::Heartbeat(Heartbeat {
+                counter, status, fingerprint, table_sum: hash,
+                is_joining: counter & 1 == 1, is_answer: counter & 2 == 2,
+            }),
             Message::Probe(Probe { peer }),
             Message::Report(Report { peer, counter, age: ms(millis) }),
             Message::Rumor(Rumor {
                 id: sequence, is_behind, ack_tenths, acks: &two, records: &one, deltas: &two,
+                shared: &one,
             }),
             Message::Records(RecordsMessage { records: &one }),
-            Message::Compare(Compare { id, from, parts: &two }),
+            Message::Compare(Compare { id, from, parts: &two, table_sum: hash }),
             Message::Digest(DigestMessage { id, limit, wants_snapshot: id % 2 == 0, digests: &one }),
             Message::Delta(DeltaMessage { fragment, deltas: &one }),
             Message::Fetch(Fetch {
@@ -86,6 +90,9 @@ proptest! {
             }),
             Message::Retry(Retry { id }),
             Message::Ping(Ping { id, is_answer: counter & 1 == 1 }),
+            Message::Pull(Pull { id, limit, query: &one }),
+            Message::Handover(Handover { changes: counter, table_sum: hash }),
+            Message::Receipt(Receipt { changes: counter, is_leaving: is_behind }),
         ];
         for message in messages {
             let mut bytes = vec![1, 2, 3];

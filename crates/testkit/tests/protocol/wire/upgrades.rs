@@ -1,6 +1,8 @@
 //! A node understands the datagrams of later versions, as far as it knows their fields.
 
-use grapevine::internals::{Message, Record, Rumor, START_MS, Software, put_delta};
+use grapevine::internals::{
+    Message, Record, Rumor, START_MS, SharedRecord, Software, Stamp, put_delta, put_shared,
+};
 use grapevine_testkit::forge::{Forger, delta, mend, record};
 use grapevine_testkit::{Net, config, secs};
 
@@ -15,7 +17,13 @@ fn grown(array: &[u8]) -> Vec<u8> {
 #[test]
 fn further_fields_at_the_end_of_every_message_are_skipped() {
     for (name, datagram) in super::vectors::vectors() {
-        let mut longer = [&datagram[..datagram.len() - 4], FURTHER, &[0; 4]].concat();
+        // Further fields follow all known ones, including those that could be left out.
+        let omitted: &[u8] = match name {
+            "heartbeat" | "compare" => &[0],
+            "rumor" => &[0xc4, 0],
+            _ => &[],
+        };
+        let mut longer = [&datagram[..datagram.len() - 4], omitted, FURTHER, &[0; 4]].concat();
         mend(&mut longer);
         assert_eq!(Message::decode(&longer), Message::decode(&datagram), "{name}");
     }
@@ -42,5 +50,33 @@ fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
     for at in nodes {
         let info = net.core(at).peer(net.local(at), owner).unwrap();
         assert_eq!((info.keys, info.protocol_min, info.protocol_max), (2, 1, 3));
+    }
+}
+
+#[test]
+fn shared_records_of_a_later_version_spread_unchanged() {
+    let mut net = Net::new(1);
+    let nodes = net.cluster(3, config());
+    net.run_for(secs(5));
+    let stamp = Stamp { timestamp: START_MS * 1_000, writer: "later", ..Stamp::default() };
+    let mut unknown = stamp.encode(Some(&[7]));
+    unknown[1] = 9;
+    let records = [
+        ("value", grown(&stamp.encode(Some(&[7]))), Some(&[7][..])),
+        ("tombstone", grown(&stamp.encode(None)), None),
+        ("unknown type", unknown, None),
+    ];
+    let forger = Forger::new();
+    for (key, encoded, value) in records {
+        let mut item = Vec::new();
+        put_shared(&mut item, key, &SharedRecord::new(key, &encoded, None), net.now());
+        let rumor = Rumor { shared: &grown(&item), ..Rumor::default() };
+        net.inject(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
+        net.run_for(secs(1));
+        for at in &nodes {
+            let record = net.core(*at).table().get(key).unwrap();
+            assert_eq!(record.encoded(), encoded);
+            assert_eq!(record.value(net.now()), value, "{key}");
+        }
     }
 }

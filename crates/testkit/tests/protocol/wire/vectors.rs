@@ -6,10 +6,11 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use grapevine::internals::{
-    AnswerLimit, Compare, Delta, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Header,
-    Heartbeat, Instant, Message, Opened, OwnMap, Piece, Ping, Probe, Progress, Record,
-    RecordsMessage, Report, Retry, Rumor, Seal, Software, Status, Zone, generation_hash, put_ack,
-    put_delta, put_digest, put_entry, put_list, put_range, put_record, put_sum,
+    AnswerLimit, Compare, Delta, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment,
+    Handover, Header, Heartbeat, Instant, Message, Opened, OwnMap, Page, Piece, Ping, Probe,
+    Progress, Pull, Query, Receipt, Record, RecordsMessage, Report, Retry, Rumor, Seal,
+    SharedRecord, Software, Stamp, Status, ValueId, Zone, generation_hash, put_ack, put_delta,
+    put_digest, put_entry, put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
 };
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::{MemberState, PeerAddr, Refusal, Value};
@@ -86,6 +87,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
             fingerprint,
             is_joining: false,
             is_answer: false,
+            table_sum: 0,
         }),
     );
     add("probe", Message::Probe(Probe { peer: other }));
@@ -115,7 +117,12 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_sum(&mut parts, None, Some(other_record().hash()));
     add(
         "compare",
-        Message::Compare(Compare { id: 4, from: Some(peer("10.0.0.1:1")), parts: &parts }),
+        Message::Compare(Compare {
+            id: 4,
+            from: Some(peer("10.0.0.1:1")),
+            parts: &parts,
+            table_sum: 0,
+        }),
     );
 
     let mut digests = Vec::new();
@@ -162,8 +169,33 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let digest =
         Message::Digest(DigestMessage { id: 9, limit, wants_snapshot: false, digests: &digests });
     add("digest", digest);
+    add_shared_keys(add, limit);
     vectors.insert("encrypted digest", encrypted(&digest));
     vectors
+}
+
+fn add_shared_keys(mut add: impl FnMut(&'static str, Message<'_>), limit: AnswerLimit) {
+    let stamp = Stamp { timestamp: GENERATION * 1_000, lead: 0, writer: "web-1", keep: 4 };
+    let deadline = Some(Instant::from_micros(4_000_000));
+    let value = SharedRecord::new("mode", &stamp.encode(Some(b"\xa4fast")), deadline);
+    let tombstone = SharedRecord::new("old", &Stamp { keep: 864_000, ..stamp }.encode(None), None);
+    let mut shared = Vec::new();
+    put_shared(&mut shared, "mode", &value, Instant::ZERO);
+    put_shared(&mut shared, "old", &tombstone, Instant::ZERO);
+    add("shared", Message::Rumor(Rumor { id: 4, shared: &shared, ..Rumor::default() }));
+
+    let table_sum = value.hash().wrapping_add(tombstone.hash());
+    add("handover", Message::Handover(Handover { changes: 2, table_sum }));
+    let query = Query::Differences { after: None, sums: vec![table_sum as u32] }.encode();
+    add("pull", Message::Pull(Pull { id: 11, limit, query: &query }));
+    let mut items = Vec::new();
+    put_shared_id(&mut items, "mode", &value);
+    put_shared_id(&mut items, "old", &tombstone);
+    let bytes = &Page { is_last: true, is_joining: false, changes: 2, items: &items }.encode();
+    let fragment = Fragment { id: 11, sequence: 0, end: End::Complete };
+    let value = ValueId::of(bytes);
+    add("page", Message::Piece(Piece { fragment, value, version: 0, ttl: None, offset: 0, bytes }));
+    add("receipt", Message::Receipt(Receipt { changes: 2, is_leaving: false }));
 }
 
 /// The keyring of the document. Its only key is the bytes 0 to 31.

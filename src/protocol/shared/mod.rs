@@ -1,0 +1,213 @@
+//! Shared keys: one last-writer-wins table, of which every node has a copy.
+//!
+//! This file writes to the table, merges other members' records into it, and expires them. Each
+//! change spreads as a rumor. `repair` fetches what the rumors have missed or couldn't carry, and
+//! `receipts` finds out whether a peer has everything that this node has.
+
+mod pull;
+mod receipts;
+mod repair;
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::protocol::clock::Limiter;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::maps;
+use crate::protocol::state::{MAX_TOMBSTONES, SharedRecord, Stamp, Table};
+use crate::protocol::wire::{SharedContent, SharedItem};
+use crate::stats::Refusal;
+use crate::value::{Key, Value};
+
+pub(super) use receipts::Receipts;
+pub(super) use repair::Repair;
+
+/// For how many seconds a deletion has priority over the tombstones of expired keys: ten days.
+const KEEP_DELETION: u64 = 10 * 24 * 3600;
+/// Even in a full table, a new tombstone gets this many intervals to reach the other members.
+const SPREADING_INTERVALS: u32 = 60;
+/// With this many tombstones, deletions are rejected until some have spread.
+const CROWDED_TOMBSTONES: usize = 3 * MAX_TOMBSTONES;
+/// With this many, new tombstones get no time to spread.
+const MOST_TOMBSTONES: usize = 4 * MAX_TOMBSTONES;
+/// Wall clocks that differ by more seconds than this get a warning.
+const MAX_SKEW: u64 = 600;
+/// Timestamps that are further ahead (about 285 years) are refused, so that there is always room
+/// for a later one.
+const MAX_MICROS_AHEAD: u64 = 1 << 53;
+
+/// A change that the application has asked for.
+#[derive(Debug)]
+pub struct SharedChange {
+    /// The shared key.
+    pub key: Key,
+    /// The new value, or `None` to delete the key.
+    pub value: Option<Value>,
+    /// The value's TTL, if it has one.
+    pub ttl: Option<Duration>,
+}
+
+/// Writes changes to distinct keys. If any exceeds a limit, nothing is changed. `wall_clock` is in
+/// microseconds since 1970.
+pub(super) fn write(
+    cx: &mut Context,
+    changes: &[SharedChange],
+    wall_clock: u64,
+) -> Result<(), Error> {
+    expire(cx);
+    let limits = cx.config.limits;
+    let writer = cx.members.name(cx.me()).to_string();
+    let before = cx.table.size();
+    let mut after = before;
+    let mut records = Vec::with_capacity(changes.len());
+    for change in changes {
+        let len = change.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        maps::check_entry(&limits, &change.key, len)?;
+        let record = new_record(&cx.table, cx.now, change, &writer, wall_clock);
+        if record.is_tombstone() && cx.table.tombstones() >= CROWDED_TOMBSTONES {
+            return Err(Error::Overloaded { retry_after: cx.config.interval });
+        }
+        cx.table.count_replacement(&mut after, &change.key, &record);
+        records.push(record);
+    }
+    // Concurrent writers can exceed the quota together. The table may then change, but not grow.
+    let most_keys = limits.keys.div_ceil(4).max(before.keys);
+    let most_bytes = (limits.map_bytes / 4).min(limits.total_bytes).max(before.bytes);
+    if after.keys > most_keys || after.bytes > most_bytes {
+        return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
+    }
+    for (SharedChange { key, .. }, record) in changes.iter().zip(records) {
+        warn_if_ahead(cx, key, &record, wall_clock);
+        store(cx, key, record, spreading_deadline(cx));
+        cx.notify(Notice::SharedChanged { key: key.clone(), source: cx.me() });
+    }
+    Ok(())
+}
+
+/// Creates a record that supersedes the one in the table.
+fn new_record(
+    table: &Table,
+    now: Instant,
+    change: &SharedChange,
+    writer: &str,
+    wall_clock: u64,
+) -> SharedRecord {
+    let old = table.get(&change.key);
+    let after_old = old.map_or(0, |old| old.stamp().timestamp.saturating_add(1));
+    let timestamp = wall_clock.max(after_old);
+    let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
+    let keep = match (value, change.ttl) {
+        (None, _) => KEEP_DELETION,
+        (Some(_), None) => 0,
+        // Once this value has expired, its tombstone must still hide whatever it has replaced.
+        (Some(_), Some(ttl)) => ttl.as_secs().max(old.map_or(0, |old| keep_for(old, timestamp))),
+    };
+    let stamp = Stamp { timestamp, lead: timestamp - wall_clock, writer, keep };
+    let deadline = change.ttl.map(|ttl| now + ttl);
+    SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_bytes)), deadline)
+}
+
+/// For how many seconds after `timestamp` this record, or a value that it hides, may turn up.
+fn keep_for(old: &SharedRecord, timestamp: u64) -> u64 {
+    let is_permanent = !old.is_tombstone() && old.deadline().is_none();
+    if is_permanent {
+        return KEEP_DELETION;
+    }
+    old.stamp().keep_until().saturating_sub(timestamp / 1_000_000).min(KEEP_DELETION)
+}
+
+/// Merges an item that was encoded `age` ago. Returns its key if that has changed the table.
+pub(super) fn merge(
+    cx: &mut Context,
+    item: &SharedItem<'_>,
+    age: Duration,
+) -> Result<Option<Key>, Refusal> {
+    let SharedContent::Record(encoded, ttl) = item.content else { return Ok(None) };
+    let old = cx.table.get(item.key);
+    if old.is_some_and(|old| item.is(old)) {
+        // Most changes arrive twice.
+        return Ok(None);
+    }
+    let wall_clock = cx.wall_clock_micros();
+    if item.timestamp.saturating_sub(wall_clock) >= MAX_MICROS_AHEAD {
+        return Err(Refusal::Malformed);
+    }
+    let key = Key::from(item.key);
+    let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
+    let mut record = SharedRecord::new(&key, encoded, deadline);
+    if record.has_expired(cx.now) {
+        record = record.to_tombstone(&key);
+    }
+    if !cx.table.is_news(&key, &record) {
+        return Ok(None);
+    }
+    // Only memory limits what a node accepts. A key outlives its writer, so a value beyond one of
+    // the other limits would keep this node from joining for good.
+    let mut size = cx.table.size();
+    cx.table.count_replacement(&mut size, &key, &record);
+    if size.bytes > cx.config.limits.total_bytes {
+        return Err(Refusal::MemoryFull);
+    }
+    // A tombstone that hides nothing here may be one that this node has dropped before. If it got
+    // time to spread again, the members could pass it around forever.
+    let spread_by = if old.is_some() { spreading_deadline(cx) } else { None };
+    warn_if_ahead(cx, &key, &record, wall_clock);
+    store(cx, &key, record, spread_by);
+    Ok(Some(key))
+}
+
+/// Replaces expired values with tombstones. Every member does so by itself, so this causes no
+/// rumors.
+pub(super) fn expire(cx: &mut Context) {
+    while let Some((key, record)) = cx.table.next_expired(cx.now) {
+        store(cx, &key, record.to_tombstone(&key), spreading_deadline(cx));
+    }
+    drop_excess_tombstones(cx);
+}
+
+fn store(cx: &mut Context, key: &Key, record: SharedRecord, spread_by: Option<Instant>) {
+    cx.table.insert(key, record, spread_by);
+    cx.note_shared_change(key);
+    drop_excess_tombstones(cx);
+}
+
+fn spreading_deadline(cx: &Context) -> Option<Instant> {
+    let time = cx.config.interval.max(Duration::from_secs(1)) * SPREADING_INTERVALS;
+    (cx.table.tombstones() < MOST_TOMBSTONES).then_some(cx.now + time)
+}
+
+fn drop_excess_tombstones(cx: &mut Context) {
+    while let Some(tombstone) = cx.table.drop_excess_tombstone() {
+        let is_early = tombstone.stamp().keep_until() > cx.wall_clock() / 1_000 + MAX_SKEW;
+        if is_early && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
+            let text = format!(
+                "more than {MAX_TOMBSTONES} different shared keys were deleted within ten days, so \
+                 the oldest deletions are being forgotten, and a member that has been away since \
+                 then could bring those keys back; give short-lived keys a TTL instead"
+            );
+            cx.out.log(Level::Warn, text);
+        }
+    }
+}
+
+fn allows_once_an_hour(limiter: &mut Limiter, now: Instant) -> bool {
+    limiter.allows(now, Duration::from_secs(3600), 1)
+}
+
+fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord, wall_clock: u64) {
+    let Stamp { timestamp, lead, writer, .. } = record.stamp();
+    let seconds = timestamp.saturating_sub(wall_clock) / 1_000_000;
+    if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
+        let is_inherited = lead / 1_000_000 > MAX_SKEW;
+        let culprit = if is_inherited { "its earlier writers" } else { writer };
+        let text = format!(
+            "the shared key {key:?} has a timestamp {seconds} s in the future, so of two \
+             concurrent writes to it, the earlier one may win; check the clocks of this host and \
+             of {culprit}"
+        );
+        cx.out.log(Level::Warn, text);
+    }
+}

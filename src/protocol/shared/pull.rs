@@ -1,0 +1,340 @@
+//! Fetches shared keys from one peer, a page at a time.
+//!
+//! A pull either asks for records that the peer has announced, or compares the whole table. In a
+//! comparison, this node sends the sums of its buckets, the peer lists what it has in those that
+//! differ, and this node asks for the listed records that it lacks. A page arrives like a large
+//! value, so records of any size take the same path.
+
+use crate::instant::Instant;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::path::{Path, Sender};
+use crate::protocol::shared::merge;
+use crate::protocol::state::{BUCKETS, SortedMap, Table, ValueId};
+use crate::protocol::transfer::{
+    Assembly, FIRST_WINDOW, Window, begin_request, measure_round_trip,
+};
+use crate::protocol::wire::{
+    self, AnswerLimit, Message, PAGE_BYTES, Page, Piece, Query, SUM_BYTES, SharedContent,
+    SharedItem, SharedItems, fold_sums,
+};
+use crate::stats::Refusal;
+use crate::value::Key;
+
+/// The maximum number of concurrent pulls. They share `limits.transfer_datagrams`.
+pub(super) const MAX_PULLS: usize = 4;
+/// The size of the largest value that any member can write.
+const LARGEST_VALUE: usize = 16 << 20;
+/// A pull ends after this many pages, in case its peer makes them up.
+const MAX_PAGES: usize = 1 << 16;
+/// The maximum size of a key's length in a query.
+const LENGTH_BYTES: usize = 3;
+
+/// Identifies a record that a peer has.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordId {
+    timestamp: u64,
+    hash: Option<u64>,
+}
+
+impl RecordId {
+    pub(super) fn of(item: &SharedItem<'_>) -> RecordId {
+        let hash = match item.content {
+            SharedContent::Hash(hash) => Some(hash),
+            SharedContent::Record(..) => None,
+        };
+        RecordId { timestamp: item.timestamp, hash }
+    }
+
+    /// Whether the record may supersede the one in the table.
+    pub(super) fn is_missing_from(&self, table: &Table, key: &str) -> bool {
+        let Some(own) = table.get(key) else { return true };
+        self.hash != Some(own.hash()) && self.timestamp >= own.stamp().timestamp
+    }
+}
+
+/// What a pull has found out.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Findings {
+    /// The peer's number of changes when it answered first.
+    pub(super) changes: u64,
+    /// Whether the peer was still joining then.
+    pub(super) is_joining: bool,
+    /// Whether a record didn't fit in this node's memory.
+    pub(super) is_over_limit: bool,
+    /// Whether a record was refused for any reason.
+    pub(super) has_refused: bool,
+    /// About how many of the received bytes were of no use.
+    pub(super) wasted_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    Running,
+    Complete,
+    Failed,
+}
+
+/// The part of a peer's table that remains to be compared.
+#[derive(Debug)]
+struct Listing {
+    /// This node's sums at the start. Buckets that were empty then keep getting whole records.
+    sums: Vec<u64>,
+    after: Option<Key>,
+}
+
+/// A page that has partly arrived.
+#[derive(Debug)]
+struct Partial {
+    id: ValueId,
+    assembly: Assembly,
+    /// The TTLs are measured from this time.
+    arrived: Instant,
+}
+
+#[derive(Debug)]
+pub(super) struct Pull {
+    pub(super) server: Path,
+    pub(super) findings: Findings,
+    window: Window,
+    wanted: SortedMap<Key, RecordId>,
+    /// The last of the wanted keys that the current query names.
+    asked_up_to: Option<Key>,
+    listing: Option<Listing>,
+    partial: Option<Partial>,
+    pages: usize,
+    /// Whether other members may be missing the records too.
+    is_recent: bool,
+    is_broken: bool,
+}
+
+impl Pull {
+    /// Prepares to fetch the records that [`Pull::want`] names.
+    pub(super) fn of_records(server: Path) -> Pull {
+        Pull {
+            server,
+            findings: Findings::default(),
+            window: Window::for_entries(FIRST_WINDOW),
+            wanted: SortedMap::new(),
+            asked_up_to: None,
+            listing: None,
+            partial: None,
+            pages: 0,
+            is_recent: true,
+            is_broken: false,
+        }
+    }
+
+    /// Prepares to fetch every record that the peer has and this table lacks.
+    pub(super) fn of_table(server: Path, table: &Table, is_recent: bool) -> Pull {
+        let listing = Listing { sums: table.bucket_sums().to_vec(), after: None };
+        Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
+    }
+
+    pub(super) fn want(&mut self, key: Key, id: RecordId) {
+        self.wanted.insert(key, id);
+    }
+
+    pub(super) fn wants(&self, key: &str) -> bool {
+        self.wanted.get(key).is_some()
+    }
+
+    pub(super) fn has_request(&self, id: u32) -> bool {
+        self.window.has_request(id)
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.window.deadline()
+    }
+
+    /// The number of consecutive requests without progress, or 0 if there was at most one.
+    pub(super) fn failures(&self) -> u32 {
+        self.window.failures().unwrap_or(0)
+    }
+
+    /// Discards answers that may have sat in the socket during a pause, because their TTLs would be
+    /// too long.
+    pub(super) fn resume(&mut self) {
+        self.window.cancel_requests();
+    }
+
+    pub(super) fn handle_queued(&mut self, cx: &mut Context, id: u32) {
+        measure_round_trip(cx, &mut self.window, id);
+        self.window.queued(cx.now, &cx.round_trip, id);
+    }
+
+    /// Takes the token from a refusal, so that the request can be repeated.
+    pub(super) fn handle_retry(&mut self, cx: &mut Context, sender: &Sender, id: u32) {
+        // A peer that has restarted no longer has the table that the earlier pages came from.
+        self.is_broken |= sender.path.receiver != self.server.receiver;
+        self.server.echo = sender.path.echo;
+        measure_round_trip(cx, &mut self.window, id);
+        self.ask_again(cx.now, id);
+    }
+
+    pub(super) fn handle_piece(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        piece: &Piece<'_>,
+    ) -> Result<(), Refusal> {
+        measure_round_trip(cx, &mut self.window, piece.fragment.id);
+        if !self.server.is_validated {
+            self.ask_again(cx.now, piece.fragment.id);
+            return Ok(());
+        }
+        let id = piece.value;
+        if piece.bytes.is_empty() {
+            // The peer no longer has the page.
+            self.is_broken = true;
+            return Ok(());
+        }
+        if id.size > 2 * PAGE_BYTES + LARGEST_VALUE.min(cx.config.limits.total_bytes) {
+            self.findings.is_over_limit = true;
+            self.is_broken = true;
+            return Err(Refusal::MemoryFull);
+        }
+        let begin = || Partial { id, assembly: Assembly::new(id.size), arrived: cx.now };
+        let partial = self.partial.get_or_insert_with(begin);
+        let is_useful = partial.id == id && partial.assembly.put(piece.offset, piece.bytes);
+        self.window.arrived(cx.now, &cx.round_trip, &piece.fragment, sender.size, is_useful);
+        let Some(mut whole) = self.partial.take_if(|it| it.assembly.is_complete()) else {
+            return Ok(());
+        };
+        self.window.end_answer(cx.now);
+        let bytes = whole.assembly.take_bytes();
+        let Some(page) = Page::decode(&bytes).ok().filter(|_| ValueId::of(&bytes) == id) else {
+            self.is_broken = true;
+            return Err(Refusal::Malformed);
+        };
+        self.read_page(cx, &page, whole.arrived);
+        Ok(())
+    }
+
+    /// Sends the next request if it is due. An urgent one doesn't wait for the peer's send budget.
+    pub(super) fn advance(&mut self, cx: &mut Context, is_urgent: bool) -> Status {
+        if self.is_broken || self.pages >= MAX_PAGES {
+            return Status::Failed;
+        }
+        if self.wanted.is_empty() && self.listing.is_none() {
+            return Status::Complete;
+        }
+        if cx.now < self.window.deadline() {
+            return Status::Running;
+        }
+        let is_first_request = self.window.in_flight() == 0;
+        if !is_first_request && !self.window.adapt(&cx.round_trip, &cx.config.limits) {
+            return Status::Failed;
+        }
+        let query = self.next_query(cx.room());
+        let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
+        let (id, limit) = begin_request(cx, &mut self.window, self.server.to.into(), most);
+        let is_exempt = is_urgent || !self.server.is_validated;
+        let limit = AnswerLimit { is_exempt, ..limit };
+        cx.send(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
+        Status::Running
+    }
+
+    /// Handles an answer that shows nothing but that the peer is there.
+    fn ask_again(&mut self, now: Instant, id: u32) {
+        self.server.is_validated = true;
+        self.window.rejected(id);
+        self.window.end_answer(now);
+    }
+
+    fn next_query(&mut self, room: usize) -> Vec<u8> {
+        if !self.server.is_validated {
+            // The address could be forged to point at a victim, so it gets the smallest query.
+            return Query::Keys(Vec::new()).encode();
+        }
+        if let Some(Partial { id, assembly, .. }) = &self.partial {
+            return Query::Rest(*id, &assembly.encode_missing(room)).encode();
+        }
+        if let Some(Listing { sums, after }) = &self.listing
+            && self.wanted.is_empty()
+        {
+            let after = after.as_deref();
+            let count = room.saturating_sub(after.map_or(0, str::len)) / SUM_BYTES;
+            let sums = fold_sums(sums, count.clamp(1, BUCKETS));
+            return Query::Differences { after, sums }.encode();
+        }
+        // A late answer to an earlier request counts too, so a repeated query names no more keys.
+        let limit = self.asked_up_to.take();
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        for key in self.wanted.keys() {
+            bytes += key.len() + LENGTH_BYTES;
+            if bytes > room || limit.as_ref().is_some_and(|limit| key > limit) {
+                break;
+            }
+            keys.push(&**key);
+            self.asked_up_to = Some(key.clone());
+        }
+        Query::Keys(keys).encode()
+    }
+
+    fn read_page(&mut self, cx: &mut Context, page: &Page<'_>, arrived: Instant) {
+        if self.pages == 0 {
+            self.findings.changes = page.changes;
+            self.findings.is_joining = page.is_joining;
+        }
+        self.pages += 1;
+        let mut last_key = "";
+        let mut items = 0;
+        let mut useless = 0;
+        for item in SharedItems::new(page.items).flatten() {
+            last_key = item.key;
+            items += 1;
+            if !self.read_item(cx, &item, arrived) {
+                useless += 1;
+            }
+        }
+        let wasted = page.items.len() / items.max(1) * useless;
+        self.findings.wasted_bytes = self.findings.wasted_bytes.saturating_add(wasted);
+
+        if let Some(asked_up_to) = self.asked_up_to.take() {
+            let answered_up_to = if page.is_last { &asked_up_to } else { last_key };
+            self.drop_settled(&cx.table, answered_up_to);
+        } else if page.is_last {
+            self.listing = None;
+        } else if let Some(listing) = &mut self.listing {
+            listing.after = Some(last_key.into());
+        }
+    }
+
+    /// Merges a record, or notes that it has to be fetched. Returns whether it was news.
+    fn read_item(&mut self, cx: &mut Context, item: &SharedItem<'_>, arrived: Instant) -> bool {
+        if let SharedContent::Hash(_) = item.content {
+            let id = RecordId::of(item);
+            let is_listing = self.asked_up_to.is_none();
+            let is_wanted = is_listing && id.is_missing_from(&cx.table, item.key);
+            if is_wanted {
+                self.want(item.key.into(), id);
+            }
+            return is_wanted;
+        }
+        match merge(cx, item, cx.now - arrived) {
+            Ok(Some(key)) => {
+                if self.is_recent {
+                    cx.notify(Notice::SharedChanged { key, source: self.server.to.into() });
+                }
+                true
+            }
+            Ok(None) => false,
+            Err(reason) => {
+                self.findings.has_refused = true;
+                self.findings.is_over_limit |= reason == Refusal::MemoryFull;
+                cx.refuse(reason, self.server.to);
+                false
+            }
+        }
+    }
+
+    /// Stops wanting the keys that were answered, and those that rumors have brought meanwhile.
+    fn drop_settled(&mut self, table: &Table, answered_up_to: &str) {
+        for (key, id) in std::mem::take(&mut self.wanted).iter_after(answered_up_to) {
+            if id.is_missing_from(table, key) {
+                self.want(key.clone(), *id);
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Finds out whether another member has this node's shared keys.
+//!
+//! A peer sends a receipt whenever it has fetched everything in this node's table. A writer that
+//! waits, or a node that is about to leave, asks for that with a handover.
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::context::Context;
+use crate::protocol::path::{Path, Sender};
+use crate::protocol::state::Members;
+use crate::protocol::wire::{Handover, Message, Receipt};
+use crate::value::Key;
+
+/// Tracks how much of the table is safe with a peer. The numbers count the table's changes.
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    /// This node's latest write.
+    written: Option<(u64, Key)>,
+    /// A peer has had all changes up to this one.
+    replicated: u64,
+    /// The latest change that somebody has waited for.
+    awaited: u64,
+    /// The last peer that was known to have the table, as the hash of its generation and its
+    /// address.
+    holder: Option<Path>,
+    /// The peer that got the last handover.
+    asked: Option<PeerAddr>,
+    attempts: u32,
+    next_attempt: Instant,
+    departure: Option<Departure>,
+}
+
+/// The state of a node that is about to leave. Earlier receipts don't count then, because their
+/// senders may be gone.
+#[derive(Debug, Default)]
+struct Departure {
+    /// A peer that stays has all changes up to this one.
+    handed_over: u64,
+    /// The peers that have everything, but are leaving too.
+    leaving: Vec<PeerAddr>,
+}
+
+impl Receipts {
+    pub(crate) fn note_write(&mut self, change: u64, key: Key) {
+        self.written = Some((change, key));
+        if let Some(departure) = &mut self.departure {
+            departure.leaving.clear();
+            self.awaited = change;
+        }
+    }
+
+    /// Starts asking peers for a receipt that covers this change.
+    pub(crate) fn request(&mut self, change: u64) {
+        self.awaited = self.awaited.max(change);
+    }
+
+    /// Whether a peer has had this change, or there is nobody who could.
+    pub(crate) fn is_replicated(&self, members: &Members, change: u64) -> bool {
+        let is_alone =
+            members.alive().is_empty() && members.in_state(MemberState::Failed).is_empty();
+        is_alone || self.replicated >= change
+    }
+
+    /// Tells a peer that this node has its changes up to this one.
+    pub(crate) fn send(&mut self, cx: &mut Context, path: &Path, changes: u64) {
+        self.holder = self.holder.or(Some(*path));
+        let is_leaving = self.departure.is_some();
+        cx.send(path, &Message::Receipt(Receipt { changes, is_leaving }));
+    }
+
+    /// A heartbeat with this node's sum is as good as a receipt.
+    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, sender: &Sender, table_sum: u64) {
+        if table_sum == cx.table.sum() {
+            self.confirm(cx, sender, cx.table.changes());
+        }
+    }
+
+    pub(crate) fn handle_receipt(&mut self, cx: &mut Context, sender: &Sender, receipt: Receipt) {
+        let Receipt { changes, is_leaving } = receipt;
+        if sender.is_stranger || changes > cx.table.changes() {
+            return;
+        }
+        self.confirm(cx, sender, changes);
+        if let Some(departure) = &mut self.departure {
+            if !is_leaving {
+                departure.handed_over = departure.handed_over.max(changes);
+            } else if changes >= self.awaited && !departure.leaving.contains(&sender.peer) {
+                departure.leaving.push(sender.peer);
+            }
+        }
+        if self.asked == Some(sender.peer) {
+            self.start_over();
+        }
+    }
+
+    /// Gives a peer more time while it is working on the handover.
+    pub(crate) fn handle_pull(&mut self, cx: &Context, peer: PeerAddr) {
+        if self.asked == Some(peer) {
+            self.next_attempt = self.next_attempt.max(cx.now + cx.round_trip.timeout() * 4);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self, members: &Members) -> Option<Instant> {
+        let can_ask = self.is_waiting() && self.candidates(members).next().is_some();
+        can_ask.then_some(self.next_attempt)
+    }
+
+    /// Sends a handover if one is due. The first goes to `neighbor`, which probably has the changes
+    /// already.
+    pub(crate) fn flush(&mut self, cx: &mut Context, neighbor: Option<PeerAddr>) {
+        if !self.is_waiting() {
+            return self.start_over();
+        }
+        if cx.now < self.next_attempt {
+            return;
+        }
+        let candidates: Vec<PeerAddr> = self.candidates(&cx.members).collect();
+        let neighbor = neighbor.filter(|peer| self.attempts == 0 && candidates.contains(peer));
+        let Some(peer) = neighbor.or_else(|| cx.rng.choice(candidates)) else { return };
+        let handover = Handover { changes: cx.table.changes(), table_sum: cx.table.sum() };
+        cx.send(&cx.path_to(peer), &Message::Handover(handover));
+        self.asked = Some(peer);
+        self.attempts = self.attempts.saturating_add(1);
+        let timeout = cx.round_trip.timeout();
+        let backoff = (timeout * (self.attempts - 1)).min(cx.config.interval);
+        self.next_attempt = cx.now + timeout + backoff;
+    }
+
+    /// Starts handing over the table, which has had this many changes.
+    pub(crate) fn begin_departure(&mut self, changes: u64) {
+        self.departure.get_or_insert_default();
+        self.awaited = changes;
+        self.start_over();
+    }
+
+    /// Whether the table is safe with a peer that stays, or waiting any longer is pointless.
+    pub(crate) fn is_ready_to_leave(&self, cx: &Context, waited: Duration) -> bool {
+        if !self.is_waiting() {
+            return true;
+        }
+        if self.candidates(&cx.members).next().is_some() {
+            return false;
+        }
+        // In a rolling restart, a seed may be back already without this node having found it yet.
+        let successor_wait = (cx.config.interval * 2).max(Duration::from_secs(1));
+        cx.members.is_empty() || waited >= successor_wait
+    }
+
+    /// Returns an error if there are peers, but shared keys could be lost with this node.
+    pub(crate) fn check_handover(&self, cx: &Context) -> Result<(), Error> {
+        if let Some((change, key)) = &self.written
+            && !self.is_replicated(&cx.members, *change)
+        {
+            return Err(Error::NotReplicated { key: key.to_string() });
+        }
+        let is_running = |holder: Path| {
+            let peer = PeerAddr::from(holder.to);
+            cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
+        };
+        let is_unfinished = cx.has_joined && self.next_deadline(&cx.members).is_some();
+        if is_unfinished
+            && !self.holder.is_some_and(is_running)
+            && let Some(key) = cx.table.rows().first_key()
+        {
+            return Err(Error::NotReplicated { key: key.to_string() });
+        }
+        Ok(())
+    }
+
+    /// Whether a receipt is still needed.
+    pub(crate) fn is_waiting(&self) -> bool {
+        let confirmed = self.departure.as_ref().map_or(self.replicated, |it| it.handed_over);
+        confirmed < self.awaited
+    }
+
+    fn confirm(&mut self, cx: &mut Context, sender: &Sender, changes: u64) {
+        self.holder = Some(cx.path_to(sender.peer));
+        if changes > self.replicated {
+            self.replicated = changes;
+            cx.out.has_progress = true;
+        }
+    }
+
+    fn start_over(&mut self) {
+        self.asked = None;
+        self.attempts = 0;
+        self.next_attempt = Instant::ZERO;
+    }
+
+    /// The peers that could send the receipt.
+    fn candidates(&self, members: &Members) -> impl Iterator<Item = PeerAddr> {
+        let leaving = self.departure.as_ref().map_or(&[][..], |departure| &departure.leaving);
+        members.alive().iter().copied().filter(|peer| !leaving.contains(peer))
+    }
+}

@@ -1,0 +1,385 @@
+//! Decides when to pull shared keys, and from whom.
+//!
+//! A node fetches the large records that rumors only announce. It also compares its table with a
+//! peer whose sum differs, which is anti-entropy in the pull style (Demers et al. 1987, section
+//! 1.3). That is how a newcomer gets the table, and how a partition heals.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::path::{Path, Sender};
+use crate::protocol::shared::merge;
+use crate::protocol::shared::pull::{MAX_PULLS, Pull, RecordId, Status};
+use crate::protocol::state::Table;
+use crate::protocol::wire::{Handover, Heartbeat, Piece, SharedContent, SharedItem};
+use crate::stats::Refusal;
+use crate::value::Key;
+
+/// The maximum number of announced records that wait for a pull. The rest is left to comparisons.
+const MAX_ANNOUNCED: usize = 16_384;
+/// The maximum number of announced records in one pull, so that the peers take turns.
+const RECORDS_PER_PULL: usize = 64;
+/// The maximum number of peers that wait for a comparison.
+const MAX_WAITING: usize = 64;
+/// A joining node lines up at most this many comparisons of its own accord.
+const MAX_WAITING_FOR_JOIN: usize = 4;
+/// In a busy cluster, sums differ all the time because rumors are in flight. Routine comparisons
+/// are spaced out so that they waste about this many bytes per interval.
+const WASTE_PER_INTERVAL: usize = 2_000;
+const MAX_PAUSE_INTERVALS: usize = 30;
+/// A table that hasn't changed for this many intervals is no longer waiting for rumors.
+const QUIET_INTERVALS: u32 = 2;
+/// A routine comparison lets the pulls of announced records go first for this many intervals.
+const YIELDING_INTERVALS: u32 = 10;
+/// A join waits for an established member's table until none has been heard for this many
+/// intervals.
+const SOURCE_INTERVALS: u32 = 10;
+/// After this many unanswered requests, a pull makes way for others.
+const IMPATIENT_AFTER: u32 = 4;
+
+/// A record that a rumor has announced.
+#[derive(Debug)]
+struct Announced {
+    key: Key,
+    id: RecordId,
+    source: Path,
+}
+
+/// A peer to compare tables with.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    path: Path,
+    sum: u64,
+    since: Instant,
+    /// Whether a join or a writer is waiting for the comparison.
+    is_urgent: bool,
+    /// The peer's number of changes at `sum`, if it has asked for a receipt.
+    changes: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Running {
+    pull: Pull,
+    /// `None` for a pull of announced records.
+    candidate: Option<Candidate>,
+}
+
+/// All pulls of shared keys to this node.
+#[derive(Debug, Default)]
+pub(crate) struct Repair {
+    /// At most one per peer, and at most one comparison, or records would arrive twice.
+    running: Vec<Running>,
+    announced: Vec<Announced>,
+    waiting: Vec<Candidate>,
+    /// Whether anything has happened that may allow a new pull to start.
+    has_changed: bool,
+    next_routine: Instant,
+    /// The table's number of changes at the last interval, and for how many it has been the same.
+    last_changes: u64,
+    quiet_intervals: u32,
+    /// Whether this node has ever had everything in a peer's table.
+    has_compared: bool,
+    /// This node has everything that an established member had at this time.
+    complete_at: Option<Instant>,
+    /// Until this time, an established member is assumed to have records that this node lacks.
+    has_source_until: Instant,
+    is_over_limit: bool,
+}
+
+impl Repair {
+    /// Merges an item from a rumor, or fetches its record. Set `is_stale` if the rumor may have sat
+    /// in the socket during a pause, which makes its TTLs too long.
+    pub(crate) fn handle_item(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        item: &SharedItem<'_>,
+        is_stale: bool,
+    ) {
+        let is_usable = match item.content {
+            SharedContent::Record(_, ttl) => !is_stale || ttl.is_none(),
+            SharedContent::Hash(_) => false,
+        };
+        if is_usable {
+            match merge(cx, item, Duration::ZERO) {
+                Ok(Some(key)) => cx.notify(Notice::SharedChanged { key, source: sender.peer }),
+                Ok(None) => {}
+                Err(reason) => cx.refuse(reason, sender.from),
+            }
+            return;
+        }
+        let id = RecordId::of(item);
+        if id.is_missing_from(&cx.table, item.key) && self.announced.len() < MAX_ANNOUNCED {
+            self.announced.push(Announced { key: item.key.into(), id, source: cx.source(sender) });
+            self.has_changed = true;
+        }
+    }
+
+    /// Compares tables with a peer whose sum differs. Set `is_joining` while a join is under way.
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        cx: &Context,
+        sender: &Sender,
+        heartbeat: &Heartbeat,
+        is_joining: bool,
+    ) {
+        let is_established = !heartbeat.is_joining;
+        if has_all_of(&cx.table, heartbeat.table_sum) {
+            if is_established {
+                self.has_compared = true;
+                self.complete_at = Some(cx.now);
+            }
+            if heartbeat.table_sum != 0 {
+                self.next_routine = self.next_routine.max(cx.now);
+            }
+            return;
+        }
+        if is_established {
+            self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
+        }
+        let is_due = if is_joining {
+            self.waiting.len() < MAX_WAITING_FOR_JOIN
+        } else {
+            is_established && self.is_routine_due(cx.now, cx.config.interval)
+        };
+        if is_due {
+            let candidate = Candidate::new(cx, sender, heartbeat.table_sum);
+            self.add(Candidate { is_urgent: is_joining, ..candidate });
+        }
+    }
+
+    /// Handles the table's sum in a comparison of members.
+    ///
+    /// A node without seeds counts as joined from its start. When a running cluster finds it, it
+    /// must know that it lacks the table before it knows the members, or it would seem complete.
+    pub(crate) fn handle_introduction(&mut self, cx: &Context, sender: &Sender, sum: u64) {
+        if cx.has_joined && !self.has_compared && !has_all_of(&cx.table, sum) {
+            self.add(Candidate::new(cx, sender, sum));
+        }
+    }
+
+    /// Fetches whatever a peer has and this node lacks, so that the peer gets its receipt.
+    pub(crate) fn handle_handover(&mut self, cx: &mut Context, sender: &Sender, it: Handover) {
+        let Handover { changes, table_sum } = it;
+        let candidate = Candidate::new(cx, sender, table_sum);
+        if has_all_of(&cx.table, table_sum) {
+            cx.notify(Notice::CaughtUp(candidate.path, changes));
+        } else {
+            self.add(Candidate { changes: Some(changes), ..candidate });
+        }
+    }
+
+    pub(crate) fn handle_interval(&mut self, now: Instant, table: &Table) {
+        if self.last_changes != table.changes() {
+            self.last_changes = table.changes();
+            self.quiet_intervals = 0;
+            return;
+        }
+        self.quiet_intervals = self.quiet_intervals.saturating_add(1);
+        if self.quiet_intervals == QUIET_INTERVALS {
+            self.catch_up(now);
+        }
+    }
+
+    /// Ends the pause between routine comparisons, because a difference is now likely to be real.
+    pub(crate) fn catch_up(&mut self, now: Instant) {
+        if !self.is_over_limit {
+            self.next_routine = self.next_routine.min(now);
+        }
+    }
+
+    /// Recovers from a long pause.
+    pub(crate) fn resume(&mut self, now: Instant) {
+        self.catch_up(now);
+        for running in &mut self.running {
+            running.pull.resume();
+        }
+    }
+
+    /// Whether a pull is waiting for the answer to this request.
+    pub(crate) fn has_request(&self, id: u32) -> bool {
+        self.running.iter().any(|running| running.pull.has_request(id))
+    }
+
+    pub(crate) fn handle_piece(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        piece: &Piece<'_>,
+    ) -> Result<(), Refusal> {
+        self.find(piece.fragment.id)?.handle_piece(cx, sender, piece)
+    }
+
+    pub(crate) fn handle_queued(&mut self, cx: &mut Context, id: u32) -> Result<(), Refusal> {
+        self.find(id)?.handle_queued(cx, id);
+        Ok(())
+    }
+
+    pub(crate) fn handle_retry(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        id: u32,
+    ) -> Result<(), Refusal> {
+        self.find(id)?.handle_retry(cx, sender, id);
+        Ok(())
+    }
+
+    /// Whether a join that `began` at one time, and has known all members since `agreed`, still has
+    /// to wait for shared keys. Later writes don't count, or a busy cluster could never be joined.
+    pub(crate) fn holds_up_join(&self, now: Instant, began: Instant, agreed: Instant) -> bool {
+        let is_comparing = self.candidates().any(|candidate| candidate.since <= agreed);
+        let lacks_table = self.complete_at < Some(began) && now < self.has_source_until;
+        is_comparing || lacks_table
+    }
+
+    /// Whether the last comparison found more shared keys than fit in this node's memory.
+    pub(crate) fn is_over_limit(&self) -> bool {
+        self.is_over_limit
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.running.iter().map(|running| running.pull.deadline()).min()
+    }
+
+    /// Continues the pulls whose answers are finished or overdue, and starts new ones.
+    pub(crate) fn flush(&mut self, cx: &mut Context) {
+        self.advance(cx);
+        if std::mem::take(&mut self.has_changed) {
+            self.begin_comparison(cx);
+            while self.running.len() < MAX_PULLS
+                && let Some(pull) = self.take_announced(&cx.table)
+            {
+                self.running.push(Running { pull, candidate: None });
+            }
+            self.advance(cx);
+        }
+        let awaits_table = !self.has_compared && self.candidates().next().is_some();
+        cx.out.has_progress |= cx.awaits_table && !awaits_table;
+        cx.awaits_table = awaits_table;
+    }
+
+    fn find(&mut self, id: u32) -> Result<&mut Pull, Refusal> {
+        let mut pulls = self.running.iter_mut().map(|running| &mut running.pull);
+        pulls.find(|pull| pull.has_request(id)).ok_or(Refusal::Unsolicited)
+    }
+
+    /// The running comparison, and then the waiting ones.
+    fn candidates(&self) -> impl Iterator<Item = &Candidate> {
+        self.running.iter().flat_map(|running| &running.candidate).chain(&self.waiting)
+    }
+
+    fn is_routine_due(&self, now: Instant, interval: Duration) -> bool {
+        let intervals = if self.running.is_empty() { 0 } else { YIELDING_INTERVALS };
+        now >= self.next_routine + interval * intervals && self.candidates().next().is_none()
+    }
+
+    fn add(&mut self, new: Candidate) {
+        // Without room for the records, a comparison would only fetch them again and again.
+        if self.is_over_limit && new.since < self.next_routine {
+            return;
+        }
+        self.has_changed = true;
+        if let Some(old) = self.waiting.iter_mut().find(|old| old.path.to == new.path.to) {
+            *old = Candidate { since: old.since, ..new };
+        } else if self.waiting.len() < MAX_WAITING {
+            self.waiting.push(new);
+        }
+    }
+
+    fn advance(&mut self, cx: &mut Context) {
+        for index in (0..self.running.len()).rev() {
+            let is_urgent = self.is_urgent(&self.running[index]);
+            let are_others_waiting = !self.waiting.is_empty() || !self.announced.is_empty();
+            let pull = &mut self.running[index].pull;
+            let is_in_the_way = are_others_waiting && pull.failures() >= IMPATIENT_AFTER;
+            let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
+            if status != Status::Running {
+                let ended = self.running.swap_remove(index);
+                self.end(cx, &ended, status);
+            }
+        }
+    }
+
+    /// Whether a pull is an urgent comparison, or keeps one waiting.
+    fn is_urgent(&self, running: &Running) -> bool {
+        let mut urgent = self.candidates().filter(|candidate| candidate.is_urgent);
+        urgent.any(|it| running.candidate.is_some() || it.path.to == running.pull.server.to)
+    }
+
+    fn end(&mut self, cx: &mut Context, ended: &Running, status: Status) {
+        self.has_changed = true;
+        let Pull { server, findings, .. } = ended.pull;
+        if status == Status::Failed {
+            self.announced.retain(|announced| announced.source.to != server.to);
+        }
+        let Some(candidate) = ended.candidate else { return };
+        let pause = (findings.wasted_bytes / WASTE_PER_INTERVAL).clamp(1, MAX_PAUSE_INTERVALS);
+        self.next_routine = cx.now + cx.config.interval * pause as u32;
+        self.is_over_limit = findings.is_over_limit;
+        if status == Status::Failed || findings.is_over_limit {
+            return;
+        }
+        self.has_compared = true;
+        if !findings.is_joining {
+            self.complete_at = self.complete_at.max(Some(candidate.since));
+        }
+        if !findings.has_refused {
+            cx.notify(Notice::CaughtUp(server, findings.changes));
+        }
+    }
+
+    fn begin_comparison(&mut self, cx: &mut Context) {
+        self.waiting.retain(|candidate| {
+            let has_caught_up = has_all_of(&cx.table, candidate.sum);
+            if has_caught_up && let Some(changes) = candidate.changes {
+                cx.notify(Notice::CaughtUp(candidate.path, changes));
+            }
+            !has_caught_up
+        });
+        let Some(&candidate) = self.waiting.first() else { return };
+        let is_in_the_way = |running: &Running| {
+            running.candidate.is_some() || running.pull.server.to == candidate.path.to
+        };
+        if self.running.len() < MAX_PULLS && !self.running.iter().any(is_in_the_way) {
+            self.waiting.remove(0);
+            // What a newcomer lacks is no news to anyone else.
+            let is_recent = cx.has_joined && self.has_compared;
+            let pull = Pull::of_table(candidate.path, &cx.table, is_recent);
+            self.running.push(Running { pull, candidate: Some(candidate) });
+        }
+    }
+
+    /// Prepares a pull for the oldest announced record that can be fetched now, along with others
+    /// from the same peer.
+    fn take_announced(&mut self, table: &Table) -> Option<Pull> {
+        let mut new: Option<Pull> = None;
+        let mut count = 0;
+        self.announced.retain(|Announced { key, id, source }| {
+            let mut pulls = self.running.iter().map(|running| &running.pull);
+            let has_to_wait = count == RECORDS_PER_PULL
+                || new.as_ref().is_some_and(|new| new.server.to != source.to)
+                || pulls.clone().any(|pull| pull.server.to == source.to)
+                || pulls.any(|pull| pull.wants(key));
+            if !has_to_wait && id.is_missing_from(table, key) {
+                new.get_or_insert_with(|| Pull::of_records(*source)).want(key.clone(), *id);
+                count += 1;
+            }
+            has_to_wait
+        });
+        self.announced.shrink_to(self.announced.len() * 4);
+        new
+    }
+}
+
+impl Candidate {
+    fn new(cx: &Context, sender: &Sender, sum: u64) -> Candidate {
+        Candidate { path: cx.source(sender), sum, since: cx.now, is_urgent: true, changes: None }
+    }
+}
+
+/// Whether a table with this sum is known to have nothing that `table` lacks.
+fn has_all_of(table: &Table, sum: u64) -> bool {
+    sum == 0 || sum == table.sum()
+}

@@ -1,0 +1,187 @@
+//! One write to a shared key.
+
+use std::hash::Hasher;
+use std::sync::Arc;
+use std::time::Duration;
+
+use siphasher::sip::SipHasher13;
+
+use crate::instant::Instant;
+use crate::member::Name;
+use crate::msgpack::{Malformed, Reader, Write};
+use crate::protocol::state::entry::Entry;
+
+/// The maximum size of a record, apart from its value. This version needs at most 290 bytes.
+const HEAD_BYTES: usize = 512;
+const VALUE: u64 = 0;
+const TOMBSTONE: u64 = 1;
+
+/// Who made a write, and when.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stamp<'a> {
+    /// Orders the writes to one key. It is in microseconds since 1970, from a hybrid logical clock
+    /// (Kulkarni et al. 2014, section 3): the writer's wall clock, or just after the latest write
+    /// that it had seen if that is later.
+    pub timestamp: u64,
+    /// How many microseconds the timestamp was ahead of the writer's wall clock.
+    pub lead: u64,
+    /// The writer's name, which breaks ties.
+    pub writer: &'a str,
+    /// For how many seconds after the timestamp an older value may still turn up. It decides which
+    /// tombstones a full table drops first.
+    pub keep: u64,
+}
+
+impl Stamp<'_> {
+    /// The end of [`Stamp::keep`], in seconds since 1970.
+    pub fn keep_until(&self) -> u64 {
+        (self.timestamp / 1_000_000).saturating_add(self.keep)
+    }
+
+    /// Encodes a record with this stamp and a value, or a tombstone for `None`.
+    pub fn encode(&self, value: Option<&[u8]>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        bytes.put_array(if value.is_some() { 6 } else { 5 });
+        bytes.put_uint(if value.is_some() { VALUE } else { TOMBSTONE });
+        bytes.put_uints(&[self.timestamp, self.lead]);
+        bytes.put_str(self.writer);
+        bytes.put_uint(self.keep);
+        if let Some(value) = value {
+            bytes.put_bin(value);
+        }
+        bytes
+    }
+}
+
+/// The fields of an encoded record.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SharedFields<'a> {
+    pub(crate) stamp: Stamp<'a>,
+    is_tombstone: bool,
+    /// `None` for a tombstone, and for a type of record from a later version.
+    value: Option<&'a [u8]>,
+}
+
+impl<'a> SharedFields<'a> {
+    /// Reads the fields that this version knows, and ignores whatever follows them.
+    fn read(mut bytes: &'a [u8]) -> Result<Self, Malformed> {
+        rmp::decode::read_array_len(&mut bytes).map_err(|_| Malformed)?;
+        let mut reader = Reader::new(bytes);
+        let kind: u64 = reader.uint()?;
+        let stamp = Stamp {
+            timestamp: reader.uint()?,
+            lead: reader.uint()?,
+            writer: reader.str()?,
+            keep: reader.uint()?,
+        };
+        let value = if kind == VALUE { Some(reader.bin()?) } else { None };
+        Ok(SharedFields { stamp, is_tombstone: kind == TOMBSTONE, value })
+    }
+
+    /// Like [`SharedFields::read`], for a record that comes from outside.
+    pub(crate) fn checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let fields = SharedFields::read(bytes)?;
+        let is_oversized = fields.is_tombstone && bytes.len() > HEAD_BYTES;
+        if is_oversized || !Name::is_printable(fields.stamp.writer) {
+            return Err(Malformed);
+        }
+        Ok(fields)
+    }
+}
+
+/// A value or a tombstone for a shared key, with its [`Stamp`].
+///
+/// It is stored and passed on exactly as its writer encoded it, so that fields and types from later
+/// versions survive.
+#[derive(Clone, Debug)]
+pub struct SharedRecord {
+    encoded: Arc<[u8]>,
+    hash: u64,
+    /// When the value expires. It travels as the time remaining, so it doesn't depend on wall
+    /// clocks.
+    deadline: Option<Instant>,
+}
+
+impl SharedRecord {
+    /// Wraps a well-formed record.
+    pub fn new(key: &str, encoded: &[u8], deadline: Option<Instant>) -> SharedRecord {
+        let mut hasher = SipHasher13::new();
+        hasher.write(key.as_bytes());
+        // No key contains this byte, so it marks the end of the key.
+        hasher.write_u8(0xff);
+        hasher.write(encoded);
+        let mut record = SharedRecord { encoded: encoded.into(), hash: hasher.finish(), deadline };
+        if record.is_tombstone() {
+            record.deadline = None;
+        }
+        record
+    }
+
+    /// The record as its writer encoded it.
+    pub fn encoded(&self) -> &[u8] {
+        &self.encoded
+    }
+
+    /// The hash of the key and the record.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Who made the write, and when.
+    pub fn stamp(&self) -> Stamp<'_> {
+        self.fields().stamp
+    }
+
+    /// Whether the key was deleted or has expired.
+    pub fn is_tombstone(&self) -> bool {
+        self.fields().is_tombstone
+    }
+
+    /// When the value expires, if it has a TTL.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// The remaining TTL, if there is one.
+    pub fn ttl(&self, now: Instant) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline - now)
+    }
+
+    /// The value, unless there is none or it has expired.
+    pub fn value(&self, now: Instant) -> Option<&[u8]> {
+        if self.has_expired(now) { None } else { self.fields().value }
+    }
+
+    pub(crate) fn has_expired(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// The tombstone that this value leaves when it expires. Every member derives the same one.
+    pub(crate) fn to_tombstone(&self, key: &str) -> SharedRecord {
+        SharedRecord::new(key, &self.stamp().encode(None), None)
+    }
+
+    /// Whether this record wins over another one for the same key.
+    pub(crate) fn supersedes(&self, other: &SharedRecord) -> bool {
+        self.rank() > other.rank()
+    }
+
+    /// The size that counts toward the limits, or `None` for a tombstone. It doesn't depend on the
+    /// writer's name, so that any member can restore the backup of a full table.
+    pub(crate) fn bytes(&self, key: &str) -> Option<usize> {
+        let fields = self.fields();
+        let value = fields.value.map_or(0, <[u8]>::len);
+        let content = value.max(self.encoded.len().saturating_sub(HEAD_BYTES));
+        (!fields.is_tombstone).then_some(key.len() + content + Entry::OVERHEAD)
+    }
+
+    /// An expired value's tombstone has the same stamp, so it has to win that tie.
+    fn rank(&self) -> (u64, &str, bool, u64) {
+        let SharedFields { stamp, is_tombstone, .. } = self.fields();
+        (stamp.timestamp, stamp.writer, is_tombstone, self.hash)
+    }
+
+    fn fields(&self) -> SharedFields<'_> {
+        SharedFields::read(&self.encoded).unwrap_or_default()
+    }
+}
