@@ -65,6 +65,9 @@ typedef struct gv_entry {
     uint64_t version;  /* increases with each change to the member's map */
     int64_t ttl;       /* the time until the entry expires, or -1 */
     const char *name;  /* the member's name, or its address if it has none */
+    /* For a shared key, who wrote this value and when. Otherwise "" and 0. */
+    const char *writer; /* the member's name, or its address if it has none */
+    uint64_t written;   /* in milliseconds since the Unix epoch */
 } gv_entry;
 
 typedef enum gv_state { GV_ALIVE = 0, GV_FAILED = 1, GV_LEFT = 2, GV_JOINING = 3 } gv_state;
@@ -336,9 +339,8 @@ void gv_unwatch(gv_changes *changes);
 /* --- Shared keys: any member can write them, and they outlive their writer --- */
 
 /*
- * Starts replicating shared keys, and waits until the node has received the existing ones. The
- * return value is the same as for gv_wait_joined. Call this at startup on long-running members so
- * that they store copies; a timeout of 0 is enough for that.
+ * Waits until the node has received its cluster's shared keys. The return value is the same as for
+ * gv_wait_joined.
  *
  * A node with a fixed port and no seeds could be the first node of an existing cluster, restarting.
  * It becomes ready once that cluster finds it, or three gossip intervals after it starts.
@@ -355,8 +357,6 @@ int gv_shared_wait_ready(gv_node *node, int timeout);
  *    1 if the value would survive a crash of this node, or if the node has no peers;
  *    0 if the value is written, but no copy is confirmed yet, which is normal with a timeout of 0;
  *   -1 if nothing was written, for example with the code "not_joined".
- *
- * A node only stores copies once it has called a gv_shared_* function. Agents always do.
  */
 int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);
 

@@ -489,6 +489,10 @@ declare namespace Gossip {
     key: string
     value: T
     ttl_ms?: number
+    /** The name of the member that wrote this value, or its address if it has none. */
+    writer: string
+    /** When the value was written, like `Date.now()`. */
+    written_ms: number
   }
 
   interface SharedChange<T = unknown> extends SharedEntry<T> {

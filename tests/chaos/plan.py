@@ -33,7 +33,7 @@ WORKERS = {
     ]
 }
 AGENTS = ["agent-east", "agent-west", "agent-shell"]
-# The workers that use shared keys and topics. The others are members that don't take part.
+# The workers that use shared keys and topics.
 SHARERS = [name for name in WORKERS if name not in ("c", "seneca")]
 # The workers that offer each pool. A handler in the caller's own process or agent is preferred, so
 # calls cross the network only because no pool includes everybody.

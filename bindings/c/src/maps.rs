@@ -7,7 +7,7 @@ use grapevine::{
     Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
     Update, Value,
 };
-use grapevine_embed::{value_from_json, whole_milliseconds};
+use grapevine_embed::{unix_milliseconds, value_from_json, whole_milliseconds};
 
 use crate::boundary::{Problem, duration, optional, run, text};
 use crate::filter::{gv_filter, read_filter};
@@ -25,6 +25,8 @@ pub struct gv_entry {
     version: u64,
     ttl: i64,
     name: *const c_char,
+    writer: *const c_char,
+    written: u64,
 }
 
 #[repr(C)]
@@ -163,6 +165,8 @@ pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
         version: entry.version,
         ttl: ttl_of(entry.ttl),
         name: texts.put(&entry.name.to_string()),
+        writer: texts.put(""),
+        written: 0,
     }
 }
 
@@ -178,6 +182,8 @@ pub(crate) fn shared_entry_of(entry: &SharedEntry, texts: &mut Texts) -> gv_entr
         version: 0,
         ttl: ttl_of(entry.ttl),
         name: nobody,
+        writer: texts.put(&entry.writer.to_string()),
+        written: unix_milliseconds(entry.written),
     }
 }
 

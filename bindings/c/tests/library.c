@@ -136,12 +136,17 @@ static void shared_keys_outlive_their_writer(void) {
     gv_unwatch(seen);
     CHECK(gv_shared_set(writer, "config/mode", "new", 0, LONG) == 1);
     CHECK(gv_shared_set_json(writer, "config/rate", "{\"max\": 5}", 600000, LONG) == 1);
+    char name[64];
+    snprintf(name, sizeof name, "%s", gv_addr(writer));
     gv_close(writer);
     expect_change(changes, GV_UPDATED, "new");
 
     gv_entry *entry = gv_shared_get(node, "config/rate");
     CHECK(entry && strcmp(entry->json, "{\"max\":5}") == 0);
     CHECK(entry->ttl > 0 && entry->ttl <= 600000);
+    CHECK(strcmp(entry->writer, name) == 0);
+    double age = difftime(time(NULL), (time_t)(entry->written / 1000));
+    CHECK(age > -2 && age < 600);
     gv_free(entry);
     gv_entry *entries = gv_shared_list(node, "config/");
     CHECK(entries && entries[0].peer && entries[1].peer && !entries[2].peer);
@@ -174,9 +179,6 @@ static void node_without_seeds_waits_for_its_cluster(void) {
     const char *settings[] = {"bind", address, "interval", "20s", NULL};
     gv_node *node = gv_start(settings);
     CHECK(node && gv_shared_wait_ready(node, 0) == 0 && fails_with("not_joined"));
-    gv_entry *mark = gv_get(node, NULL, "grapevine/shared");
-    CHECK(mark);
-    gv_free(mark);
     time_t begun = time(NULL);
     CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
     CHECK(time(NULL) - begun < 8);

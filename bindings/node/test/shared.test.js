@@ -47,7 +47,11 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     await started.shared.set('lease', null, { ttl: 600_000 })
     await started.shared.set('k/b', { port: 80 }, CONFIRMED)
     await started.leave()
-    assert.deepEqual(await attached.shared.list('k/'), [{ key: 'k/b', value: { port: 80 } }])
+    const entries = await attached.shared.list('k/')
+    const { written_ms } = entries[0]
+    assert.deepEqual(entries, [{ key: 'k/b', value: { port: 80 }, writer: 'started', written_ms }])
+    assert(Math.abs(Date.now() - written_ms) < 600_000)
+    assert.equal(changes[0].writer, 'attached')
     assert.equal(await attached.shared.get('lease'), null)
     assert((await attached.shared.list('lease'))[0].ttl_ms <= 600_000)
   })

@@ -173,10 +173,6 @@ impl Member {
         Ok(Source::new(Kind::Events(events.pollable()?)))
     }
 
-    fn take_part(&self) -> Result<()> {
-        self.shared().map(drop)
-    }
-
     fn has_shared_keys(&self) -> bool {
         self.shared_if_ready().is_ok()
     }

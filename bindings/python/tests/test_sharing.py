@@ -4,6 +4,8 @@ import asyncio
 import os
 import select
 import signal
+import time
+from unittest.mock import ANY
 
 import pytest
 from conftest import LONG, code_of, free_address, until
@@ -14,11 +16,12 @@ NOBODY = "127.0.0.1:1"
 
 
 def test_shared_keys_outlive_their_writer(node, other):
-    with Node(seed=other.addr) as writer:
+    with Node(seed=other.addr, name="deploy") as writer:
         assert node.shared.list() == []
         writer.shared.set("limits/rate", {"max": 5}, wait=True, timeout=LONG)
         writer.close()
-    assert until(lambda: node.shared.get("limits/rate")) == ("limits/rate", {"max": 5}, None)
+    entry = until(lambda: node.shared.get("limits/rate"))
+    assert entry == ("limits/rate", {"max": 5}, None, "deploy", pytest.approx(time.time(), abs=600))
     node.shared.set("limits/none", None, ttl=60)
     node.shared.set("motd", "hello")
     entry = node.shared.get("limits/none")
@@ -36,9 +39,9 @@ def test_shared_watch(node, other):
         for change, value in [("added", 1), ("updated", 2)]:
             other.shared.set("k", value)
             assert select.select([watch], [], [], LONG)[0]
-            assert watch.next(LONG) == (change, SharedEntry("k", value, None))
+            assert watch.next(LONG) == (change, SharedEntry("k", value, None, "other", ANY))
         other.shared.delete("k")
-        assert watch.next(LONG) == ("removed", SharedEntry("k", 2, None))
+        assert watch.next(LONG) == ("removed", SharedEntry("k", 2, None, "other", ANY))
 
 
 def test_write_stands_although_no_member_confirms_it(node, other):
@@ -93,7 +96,6 @@ def test_asyncio(node, other):
         await node.shared.delete_async("k", wait=True, timeout=LONG)
         assert node.shared.list() == []
 
-    other.shared.list()
     asyncio.run(main())
 
 
@@ -115,12 +117,11 @@ def test_embedded_write_waits_for_the_join_without_blocking_the_loop():
         node.close()
 
 
-def test_embedded_node_takes_part_only_from_its_first_use(other):
-    assert other.members(with_keys="grapevine/shared") == []
-    other.topic("deploys").publish(1)
-    assert other.members(with_keys="grapevine/shared") == []
-    assert other.shared
-    assert len(other.members(with_keys="grapevine/shared")) == 1
+def test_embedded_node_keeps_shared_keys_without_using_them(other):
+    with Node(seed=other.addr) as writer:
+        writer.shared.set("k", 1, wait=True, timeout=LONG)
+    with Node(seed=other.addr) as reader:
+        assert reader.shared.wait_ready(LONG) and reader.shared.get("k").value == 1
 
 
 def test_embedded_writes_that_wait_for_the_join_keep_their_order():
@@ -176,7 +177,6 @@ def test_no_timeout_and_a_ttl_of_zero(node):
 
 
 def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch):
-    assert other.shared
     nodes = [Node(seed=other.addr) for _ in range(2)]
     assert all(node.wait_joined(LONG) for node in nodes)
     other.close()
@@ -203,7 +203,6 @@ def test_attached_node_fails_while_the_agent_is_joining(agent):
 
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
 def test_streams_go_on_after_a_restart_and_writes_are_not_replayed(agent, other, end):
-    other.shared.list()
     with attach(agent.control, LONG) as node:
         for key in "same", "changed", "gone":
             node.shared.set(key, 1, wait=True, timeout=LONG)

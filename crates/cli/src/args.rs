@@ -500,7 +500,20 @@ pub enum SharedCommand {
         #[command(flatten)]
         args: SharedWriteArgs,
     },
-    /// List the shared keys with their values.
+    /// Restore shared keys from the output of `shared list --json`, and wait like `shared set`.
+    ///
+    /// The keys in the file are overwritten, and all other keys stay as they are. If anything is
+    /// wrong with the file, nothing is written.
+    Import {
+        /// The file, or - for standard input.
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+        #[command(flatten)]
+        args: SharedWriteArgs,
+    },
+    /// List the shared keys with their values, and who wrote them when.
+    ///
+    /// With --json, the output is a backup that `shared import` can restore.
     List {
         /// List only the keys that start with this prefix.
         prefix: Option<String>,
@@ -516,8 +529,8 @@ pub enum SharedCommand {
         /// Watch only the keys that start with this prefix.
         prefix: Option<String>,
         /// A shell command to run once the agent has the shared keys, and again after each change.
-        /// It receives all matching entries on standard input, as a JSON array of objects with key
-        /// and value. Runs never overlap, and a failed run is retried.
+        /// It receives all matching entries on standard input, as a JSON array of objects with
+        /// key, value, writer and written_ms. Runs never overlap, and a failed run is retried.
         #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
         exec: Option<String>,
         #[command(flatten)]

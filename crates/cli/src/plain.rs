@@ -1,6 +1,6 @@
 //! Human-readable output: one line per event, and values without control characters.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 
@@ -20,9 +20,13 @@ pub fn event(event: &Value) -> String {
         }
         (None, _) => {}
     }
-    // A removed entry still has the TTL with which it was last reported.
-    let ttl = number("ttl_ms").filter(|_| event["change"] != "removed");
-    parts.extend(ttl.map(|ttl| format!("for {}", duration(Duration::from_millis(ttl)))));
+    // A removed entry is the one that was last reported, so it doesn't say who removed it.
+    if event["change"] != "removed" {
+        let write = event["writer"].as_str().zip(number("written_ms"));
+        parts.extend(write.map(|(writer, written_ms)| origin(writer, written_ms)));
+        let ttl = number("ttl_ms").map(Duration::from_millis);
+        parts.extend(ttl.map(|ttl| format!("for {}", duration(ttl))));
+    }
     parts.extend(
         number("duration_ms").map(|ms| format!("for {}", duration(Duration::from_millis(ms)))),
     );
@@ -40,6 +44,14 @@ pub fn event(event: &Value) -> String {
     parts.extend(text("message"));
     let kind = text("change").or_else(|| text("event")).unwrap_or_default();
     format!("{kind:<16} {}", parts.join("  ")).trim_end().to_owned()
+}
+
+/// Says who wrote a shared key, and when.
+pub fn origin(writer: &str, written_ms: u64) -> String {
+    // RFC 3339 ends with the year 9999, but a peer can send any time.
+    const LATEST_MS: u64 = 253_402_300_799_999;
+    let time = UNIX_EPOCH + Duration::from_millis(written_ms.min(LATEST_MS));
+    format!("by {} at {}", printable(writer), humantime::format_rfc3339_seconds(time))
 }
 
 /// Escapes terminal control characters.
@@ -161,6 +173,12 @@ mod tests {
         let evil =
             json!({"event": "delete", "peer": "127.0.0.1:1", "key": "\u{1b}[2J\n\u{9b}x\u{202e}ü"});
         assert_eq!(event(&evil), "delete           127.0.0.1:1  \\u{1b}[2J\\n\\u{9b}x\\u{202e}ü");
+    }
+
+    #[test]
+    fn any_writer_and_time_can_be_printed() {
+        assert_eq!(origin("a\n", 1_999), "by a\\n at 1970-01-01T00:00:01Z");
+        assert_eq!(origin("a", u64::MAX), "by a at 9999-12-31T23:59:59Z");
     }
 
     #[test]

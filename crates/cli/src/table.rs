@@ -45,6 +45,8 @@ pub const HEADING: Style = Style::new().bold();
 
 /// The space between two columns.
 const GAP: usize = 2;
+/// A wider cell sticks out of its column, so that one large value doesn't pad every other row.
+const MAX_WIDTH: usize = 80;
 
 /// Formats rows as aligned lines, with escapes for their styles.
 pub fn lines(rows: &[Vec<Cell>]) -> Vec<String> {
@@ -53,6 +55,7 @@ pub fn lines(rows: &[Vec<Cell>]) -> Vec<String> {
         rows.iter()
             .filter_map(|row| row.get(column))
             .map(|cell| cell.text.chars().count())
+            .filter(|width| *width <= MAX_WIDTH)
             .max()
             .unwrap_or(0)
     };
@@ -82,6 +85,12 @@ fn line(row: &[Cell], widths: &[usize]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_cell_does_not_widen_its_column() {
+        let row = |text: &str| vec![Cell::left(text), Cell::left("end")];
+        assert_eq!(lines(&[row("a"), row(&"x".repeat(70_000))])[0], "a  end");
+    }
 
     #[test]
     fn columns_are_aligned() {

@@ -1,5 +1,7 @@
 //! Values and counters as JSON, in the same form for every front end.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use grapevine::{Error, Stats, Value};
 use grapevine_service::json::{parse, parse_typed};
 use grapevine_service::{Service, ServiceStats};
@@ -36,6 +38,12 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
         None => (key, value_from_text(value)),
     };
     Ok((key, value.map_err(|error| format!("{key}=…: {error}"))?))
+}
+
+/// Converts a time to Unix milliseconds, rounding down.
+pub fn unix_milliseconds(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns a node's counters, with the service counters nested in the `service` field.

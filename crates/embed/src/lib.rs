@@ -18,4 +18,4 @@ pub mod settings;
 pub use filter::Filter;
 #[doc(inline)]
 pub use grapevine::support::whole_milliseconds;
-pub use json::{all_stats, entry_from_text, value_from_json, value_from_text};
+pub use json::{all_stats, entry_from_text, unix_milliseconds, value_from_json, value_from_text};

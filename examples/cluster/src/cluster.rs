@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use grapevine::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
-use grapevine::{SharedKeys, Subscription, Topic};
+use grapevine::{Subscription, Topic};
 
 use crate::screen::Screen;
 
@@ -204,8 +204,6 @@ impl Member {
         let started = Instant::now();
         let cannot_start = |error: Error| format!("{name} cannot start: {error}");
         let node = builder.interval(INTERVAL).start().map_err(cannot_start)?;
-        // From now on, the node helps replicate shared keys.
-        SharedKeys::new(&node).map_err(cannot_start)?;
         let messages = Topic::new(&node, TOPIC).map_err(cannot_start)?.subscribe();
         let kinds = [EventKind::PeerFailed, EventKind::PeerLeft, EventKind::Expire];
         let events = node.subscribe(EventFilter::all().kinds(kinds));

@@ -267,7 +267,7 @@ fn set_shared_key_and_leave(
     Ok((leaver.addr(), Step::new("leave", times)))
 }
 
-/// A node's own keys go with it, but other members keep copies of a shared key.
+/// A node's own keys go with it, but every member keeps the shared keys.
 fn read_shared_key(cluster: &Cluster, writer: PeerAddr, screen: &mut Screen) -> Result<(), String> {
     let title = format!("the shared key outlives {}: every node reads it", cluster.name(writer));
     let read = |node: &Node| sees_shared(node, "mode", "fast");

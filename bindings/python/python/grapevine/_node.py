@@ -241,10 +241,7 @@ class Node:
 
     @property
     def shared(self) -> SharedKeys:
-        """The keys that belong to the whole cluster: `node.shared.set("mode", "read-only")`.
-
-        An embedded node starts storing copies for other members when you first access this.
-        """
+        """The keys that belong to the whole cluster: `node.shared.set("mode", "read-only")`."""
         return SharedKeys(self)
 
     def topic(self, name: str) -> Topic:

@@ -10,7 +10,7 @@ from . import _native
 from ._order import Write
 from ._streams import Messages, SharedWatch
 from ._types import SharedEntry, milliseconds, shared_entry_of
-from ._waiting import Steps, has_joined, run, run_async, suppress_end
+from ._waiting import Steps, has_joined, run, run_async
 
 if TYPE_CHECKING:
     from ._node import Node
@@ -22,15 +22,11 @@ TIMEOUT = 10
 class SharedKeys:
     """Keys that any member can set or delete, and that outlive their writer. See `Node.shared`.
 
-    The last write wins. This is not consensus, and the keys are lost if all members stop. An
-    embedded node starts storing copies for other members when you first access `Node.shared`.
+    The last write wins. This is not consensus, and the keys are lost if all members stop.
     """
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        if isinstance(node._member, _native.Member):
-            with suppress_end():
-                node._member.take_part()
 
     def wait_ready(self, timeout: float | None = None) -> bool:
         """Waits until this node has its cluster's shared keys, and returns like `wait_joined`.

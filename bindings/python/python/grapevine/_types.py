@@ -47,11 +47,16 @@ class Entry(NamedTuple):
 
 
 class SharedEntry(NamedTuple):
-    """A shared key. `ttl` is the time until it expires."""
+    """A shared key. `ttl` is the time until it expires.
+
+    `writer` names the member that wrote this value, and `written` says when, like `time.time()`.
+    """
 
     key: str
     value: Any
     ttl: float | None
+    writer: str
+    written: float
 
 
 class Message(NamedTuple):
@@ -144,7 +149,8 @@ def entry_of(form: Any) -> Entry:
 
 
 def shared_entry_of(form: Any) -> SharedEntry:
-    return SharedEntry(form["key"], form["value"], _ttl_of(form))
+    written = form["written_ms"] / 1000
+    return SharedEntry(form["key"], form["value"], _ttl_of(form), form["writer"], written)
 
 
 def _ttl_of(form: Any) -> float | None:

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::calls::{Act, CallKind};
+use crate::agent::import::Import;
 use crate::agent::joining::{JOIN_WAIT, WaitOptions, WhileJoining};
 use crate::agent::offers::{CallReply, Serve, Withdraw};
 use crate::agent::quota::Client;
@@ -176,6 +177,7 @@ pub enum Asked {
     /// The client follows the live view.
     Watch(Watch),
     Shared(shared::Request),
+    Import(Import),
     /// The client follows the shared keys.
     SharedWatch(SharedWatch),
     /// The client subscribes to the messages of a topic.
@@ -254,6 +256,7 @@ pub fn carry_out(
             }
             return Ok(Asked::Shared(request));
         }
+        "shared_import" => return fields_of(name, fields).map(Asked::Import),
         "shared_watch" => {
             let watch = fields_of(name, fields)?;
             node.ensure_running()?;

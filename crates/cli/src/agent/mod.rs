@@ -5,6 +5,7 @@ mod answer;
 mod calls;
 mod control;
 mod hook;
+mod import;
 mod jobs;
 mod joining;
 mod keyring;
@@ -159,7 +160,9 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let leave_time = leave_time(args, config.interval)?;
     services::check_addresses(&service_config)?;
     let call_timeout = service_config.timeout;
-    let max_line_bytes = service_config.line_bytes.max(MIN_LINE_BYTES) + LINE_SLACK;
+    // An import must be able to carry the largest value in Base64.
+    let min_line_bytes = config.limits.value_bytes.saturating_mul(2).max(MIN_LINE_BYTES);
+    let max_line_bytes = service_config.line_bytes.max(min_line_bytes) + LINE_SLACK;
     config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());

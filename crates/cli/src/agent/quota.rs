@@ -30,7 +30,7 @@ pub struct Quotas {
     /// Requests that are being read.
     pub line_bytes: Quota,
     /// The messages of calls in progress, unread results, announcements, and the entries of
-    /// `known`.
+    /// `known` and `shared_import`.
     pub held_bytes: Quota,
 }
 

@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::answer::{self, Asked, Subscribe};
 use crate::agent::calls::{Act, CallKind};
+use crate::agent::import::{Import, PendingImport};
 use crate::agent::offers::{Offers, Withdrawn};
 use crate::agent::order::Order;
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
@@ -42,6 +43,7 @@ struct Session {
     following: Option<Following>,
     /// The entries for the next `watch` that resumes.
     known: KnownView,
+    import: PendingImport,
     /// Whether the client has outlived an earlier agent.
     is_resumed: bool,
     /// Requests stop waiting when this is dropped.
@@ -144,6 +146,7 @@ impl Session {
             writer,
             following: None,
             known: KnownView::default(),
+            import: PendingImport::default(),
             is_resumed: false,
             connection: Arc::default(),
             replying,
@@ -221,6 +224,7 @@ impl Session {
                 return self.subscribe_topic(&id, &topic, resume, writing);
             }
             Ok(Asked::Shared(request)) => self.shared(&id, request),
+            Ok(Asked::Import(part)) => self.import(&id, part),
             Ok(Asked::Done(reply)) => Ok(Some(reply)),
             Ok(Asked::Known(known)) => {
                 let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes());
@@ -299,6 +303,13 @@ impl Session {
             wait(agent, &requester)
         });
         waiting.map(|()| None).map_err(|problem| Problem { not_run: false, ..problem })
+    }
+
+    fn import(&mut self, id: &RawValue, part: Import) -> Result<Option<Reply>, Problem> {
+        match self.import.add(part, &self.agent.quotas.held_bytes, self.client)? {
+            Some(import) => self.shared(id, shared::Request::import(import)),
+            None => Ok(Some(Reply::Done {})),
+        }
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls in the meantime.

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::Agent;
+use crate::agent::import::Import;
 use crate::agent::joining::{JOIN_WAIT, WaitOptions};
 use crate::agent::order::Order;
 use crate::agent::waits::{MAX_WAIT, Wait};
@@ -37,6 +38,7 @@ pub struct Request {
 enum Operation {
     Set { key: String, value: Value, ttl: Option<Duration> },
     Delete { key: String },
+    Import(Import),
     Get { key: String },
     List { prefix: String },
     Export { prefix: String },
@@ -113,6 +115,17 @@ pub struct SubscribeTopic {
 }
 
 impl Request {
+    /// The request for an import whose parts have all arrived.
+    pub fn import(import: Import) -> Request {
+        Request {
+            timeout: import.timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT),
+            awaits_copy: import.wait == Some(true),
+            is_partial: false,
+            bytes: import.bytes(),
+            operation: Operation::Import(import),
+        }
+    }
+
     /// Reads a request with one of the [`NAMES`].
     pub fn parse(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Request, Problem> {
         let bytes = fields.values().map(|value| value.get().len()).sum();
@@ -217,6 +230,7 @@ impl Operation {
                 Outcome::Written(shared.set_with(&key, value, SetOptions::new().ttl(ttl))?)
             }
             Operation::Delete { key } => Outcome::Written(shared.delete(&key)?),
+            Operation::Import(import) => Outcome::Written(import.write(shared)?),
             Operation::Get { key } => {
                 let missing =
                     || Problem::new("not_found", format!("there is no shared key `{key}`"));

@@ -1,5 +1,6 @@
 //! The commands that talk to a running agent.
 
+mod backup;
 mod discovery;
 mod filter;
 mod keyring;

@@ -1,5 +1,8 @@
 //! The commands for shared keys.
 
+use std::fs::File;
+use std::io::{self, BufWriter, Read, Write};
+use std::path::Path;
 use std::time::Duration;
 
 use grapevine_embed::whole_milliseconds;
@@ -7,12 +10,18 @@ use serde_json::{Map, Value};
 
 use super::discovery::exec;
 use super::discovery::shared_view::SharedView;
-use super::{aligned, nothing, plain_text, print, print_stream, show, typed_value, value};
-use crate::args::{SharedCommand, SharedWriteArgs};
-use crate::client::{Client, refused};
+use super::{aligned, backup, nothing, plain_text, print, print_stream, show, typed_value, value};
+use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
+use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
 use crate::plain;
+use crate::protocol::shared::{ExportedEntry, ImportedEntry};
 use crate::table::Cell;
+
+/// The limit for an imported file. The largest backup that `shared list` can write is half of this.
+const MAX_BACKUP_BYTES: u64 = 1 << 30;
+/// The size at which an import is split into several requests. Every agent accepts twice as much.
+const PART_BYTES: usize = 512 << 10;
 
 pub fn run(command: SharedCommand) -> Result<(), Failure> {
     match command {
@@ -31,9 +40,8 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::Delete { key, args } => {
             write("shared_delete", vec![("key", key.into())], &args)
         }
-        SharedCommand::List { prefix, client } => {
-            show(&client, "shared_list", &[("prefix", prefix.into())], entries)
-        }
+        SharedCommand::Import { file, args } => import(&file, &args),
+        SharedCommand::List { prefix, client } => list(prefix, &client),
         SharedCommand::Watch { prefix, exec: Some(command), limit, client } => {
             let prefix = prefix.unwrap_or_default();
             exec::run(SharedView::default(), &prefix, &command, &limit, &client.agent)
@@ -44,26 +52,94 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
     }
 }
 
-fn write(
+fn write(name: &str, fields: Vec<(&str, Value)>, args: &SharedWriteArgs) -> Result<(), Failure> {
+    let client = Client::connect(args.client.agent.control.as_deref())?;
+    print(&args.client, write_and_wait(client, name, fields, args)?, refused, nothing)
+}
+
+fn write_and_wait(
+    mut client: Client,
     name: &str,
     mut fields: Vec<(&str, Value)>,
     args: &SharedWriteArgs,
-) -> Result<(), Failure> {
+) -> Result<Map<String, Value>, Failure> {
     fields.push(("wait", Value::Bool(!args.no_wait)));
     fields.push(("timeout_ms", whole_milliseconds(args.timeout).into()));
-    let mut client = Client::connect(args.client.agent.control.as_deref())?;
     client.allow(args.timeout)?;
-    print(&args.client, client.exchange(name, &fields)?, refused, nothing)
+    client.exchange(name, &fields)
 }
 
-/// The keys with their values, and what is left of their TTLs.
-fn entries(reply: &Map<String, Value>) -> Vec<String> {
-    let entries = reply.get("entries").and_then(Value::as_array).into_iter().flatten();
-    let row = |entry: &Value| {
-        let ttl = entry["ttl_ms"].as_u64().map(Duration::from_millis);
-        let ttl = ttl.map(|ttl| format!("for {}", plain::duration(ttl))).unwrap_or_default();
-        [plain_text(&entry["key"]), plain_text(&entry["value"]), ttl].map(Cell::left).to_vec()
+fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
+    let entries = read_backup(file)?;
+    let mut client = Client::connect(args.client.agent.control.as_deref())?;
+    let mut offset = 0;
+    let mut part = Vec::new();
+    let mut part_bytes = 0;
+    for (index, entry) in entries.iter().enumerate() {
+        let entry = serde_json::to_value(entry).map_err(Failure::failed)?;
+        let bytes = entry.to_string().len();
+        if part_bytes + bytes > PART_BYTES {
+            let full = std::mem::take(&mut part);
+            let fields =
+                [("entries", full.into()), ("offset", offset.into()), ("more", true.into())];
+            let reply = client.exchange("shared_import", &fields)?;
+            if reply.contains_key("error") {
+                return print(&args.client, reply, refused, nothing);
+            }
+            offset = index;
+            part_bytes = 0;
+        }
+        part.push(entry);
+        part_bytes += bytes;
+    }
+    let fields = vec![("entries", part.into()), ("offset", offset.into())];
+    let reply = write_and_wait(client, "shared_import", fields, args)?;
+    let noun = if entries.len() == 1 { "key" } else { "keys" };
+    print(&args.client, reply, refused, |_| vec![format!("imported {} {noun}", entries.len())])
+}
+
+fn read_backup(file: &Path) -> Result<Vec<ImportedEntry>, Failure> {
+    let (name, text) = if file == Path::new("-") {
+        ("standard input".to_owned(), read_all(io::stdin()))
+    } else {
+        (file.display().to_string(), File::open(file).and_then(read_all))
     };
-    let rows: Vec<Vec<Cell>> = entries.map(row).collect();
-    aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
+    let entries = text.map_err(|error| error.to_string()).and_then(|text| backup::parse(&text));
+    entries
+        .map_err(|problem| Failure::Failed(format!("nothing was imported from {name}: {problem}")))
+}
+
+fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    if input.take(MAX_BACKUP_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_BACKUP_BYTES {
+        return Err(io::Error::other("it is larger than 1 GiB; check that it is the right file"));
+    }
+    Ok(text)
+}
+
+fn list(prefix: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let reply = client.exchange("shared_export", &[("prefix", prefix.into())])?;
+    if reply.contains_key("error") {
+        return print(args, reply, refused, nothing);
+    }
+    let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
+    let mut out = BufWriter::new(io::stdout().lock());
+    if args.json {
+        return Ok(backup::write(entries, out)?);
+    }
+    let rows: Vec<Vec<Cell>> = entries.into_iter().map(row).collect();
+    for line in aligned(&rows) {
+        writeln!(out, "{line}")?;
+    }
+    Ok(out.flush()?)
+}
+
+/// A key with its value, its origin, and what is left of its TTL.
+fn row(entry: ExportedEntry) -> Vec<Cell> {
+    let key = plain_text(&entry.key.into());
+    let value = plain_text(&entry.msgpack.to_json());
+    let origin = plain::origin(&entry.writer, entry.written_ms);
+    let ttl = entry.ttl_ms.map(|ms| format!("for {}", plain::duration(Duration::from_millis(ms))));
+    [key, value, origin, ttl.unwrap_or_default()].map(Cell::left).to_vec()
 }

@@ -3,11 +3,12 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use grapevine::{
     Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedEntry, SharedKeys, Value,
 };
+use grapevine_embed::unix_milliseconds;
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -121,6 +122,8 @@ struct Offers {
 struct SharedList {
     first: Vec<SharedEntry>,
     count: usize,
+    /// The agent's clock, to which the page compares the entries' times.
+    now_ms: u64,
 }
 
 #[derive(Serialize)]
@@ -233,7 +236,8 @@ impl Pages {
             for entry in &mut first {
                 entry.value = as_text(&entry.value.to_string(), LISTED_CHARS);
             }
-            serde_json::to_string(&SharedList { first, count }).unwrap_or_default()
+            let now_ms = unix_milliseconds(SystemTime::now());
+            serde_json::to_string(&SharedList { first, count, now_ms }).unwrap_or_default()
         });
         Response::new(JSON, text.to_string())
     }

@@ -5,7 +5,7 @@
 
 use base64ct::{Base64, Encoding};
 use grapevine::{SharedEntry, Value};
-use grapevine_embed::whole_milliseconds;
+use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 use grapevine_service::json;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -15,6 +15,17 @@ pub struct ExportedEntry {
     pub key: String,
     pub msgpack: Encoded,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_ms: Option<u64>,
+    pub writer: String,
+    pub written_ms: u64,
+}
+
+/// An entry in a `shared_import` request.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedEntry {
+    pub key: String,
+    pub msgpack: Encoded,
     pub ttl_ms: Option<u64>,
 }
 
@@ -28,6 +39,8 @@ impl From<SharedEntry> for ExportedEntry {
             key: entry.key.to_string(),
             msgpack: Encoded(entry.value),
             ttl_ms: entry.ttl.map(whole_milliseconds),
+            writer: entry.writer.to_string(),
+            written_ms: unix_milliseconds(entry.written),
         }
     }
 }

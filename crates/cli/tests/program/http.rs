@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::harness::agent::agent_command;
-use crate::harness::{Agent, Process, until};
+use crate::harness::{Agent, Process, has, until};
 
 fn start(args: &[&str]) -> (Agent, SocketAddr) {
     let agent = Agent::start(&[&["--http", "127.0.0.1:0"], args].concat());
@@ -104,7 +104,10 @@ fn page_shows_a_bounded_part_of_the_shared_keys() {
     let all = json_of(addr, "/shared");
     assert_eq!((all["first"].as_array().unwrap().len(), &all["count"]), (200, &json!(201)));
     let entry = json!({"key": "k/200", "value": format!("\"{}…", "x".repeat(199))});
-    assert_eq!(json_of(addr, "/shared?prefix=k/200"), json!({"first": [entry], "count": 1}));
+    let one = json_of(addr, "/shared?prefix=k/200");
+    let shown = &one["first"][0];
+    assert!(one["count"] == 1 && has(shown, &entry) && shown["writer"] == agent.peer, "{one}");
+    assert!(shown["written_ms"].is_u64() && one["now_ms"].is_u64(), "{one}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! End-to-end tests for the `grapevine` CLI: its commands, the line protocol and signals.
 #![cfg(unix)]
 
+mod backups;
 mod bad_lines;
 mod bad_starts;
 mod commands;

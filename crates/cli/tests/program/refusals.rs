@@ -23,7 +23,7 @@ fn bad_request_names_the_problem() {
              subscribe, watch, act, act_all, tell_all, wait_for, serve, withdraw, reply, \
              announce, resume, restore, \
              known, shared_set, shared_delete, shared_get, shared_list, shared_watch, \
-             shared_export, publish, \
+             shared_export, shared_import, publish, \
              subscribe_topic, forget, keyring, keyring_add, keyring_use, keyring_remove, \
              keyring_encryption, keyring_off and leave",
         ),

@@ -1,13 +1,14 @@
 //! Shared keys, in the line protocol and on the command line.
 
 use std::io::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, all_alive};
+use crate::harness::{Agent, all_alive, has};
 
 #[test]
 fn shared_keys_are_set_read_listed_and_deleted() {
@@ -15,8 +16,8 @@ fn shared_keys_are_set_read_listed_and_deleted() {
     let mut talk = agent.connect();
     talk.done(json!({"do": "shared_set", "key": "a/1", "value": {"x": 1}, "wait": true}));
     talk.done(json!({"do": "shared_set", "key": "b", "value": null, "ttl_ms": 600_000}));
-    let entry = json!({"key": "a/1", "value": {"x": 1}});
-    assert_eq!(talk.done(json!({"do": "shared_get", "key": "a/1"})), entry);
+    let entry = talk.done(json!({"do": "shared_get", "key": "a/1"}));
+    assert!(has(&entry, &json!({"key": "a/1", "value": {"x": 1}})), "{entry}");
     assert_eq!(talk.done(json!({"do": "shared_list", "prefix": "a"}))["entries"], json!([entry]));
     assert!(talk.done(json!({"do": "shared_list"}))["entries"][1]["ttl_ms"].is_u64());
     assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!([]));
@@ -40,17 +41,19 @@ fn commands_work_on_an_agent_without_peers() {
     piped.end().done();
     assert_eq!(agent.run(&["shared", "get", "long"]).done(), "x\ny\n");
     let list = agent.run(&["shared", "list"]).done();
-    assert!(list.starts_with("a     1.10\nb     null\nc     -5    for "), "{list}");
-    assert_eq!(agent.run(&["shared", "list", "l"]).done(), "long  x\\ny\n");
+    let starts = ["a     1.10  by ", "b     null  by ", "c     -5    by ", "long  x\\ny  by "];
+    assert_eq!(list.lines().map(|line| &line[..15]).collect::<Vec<_>>(), starts);
+    assert_eq!(list.matches("Z  for ").count(), 1, "{list}");
+    assert_eq!(agent.run(&["shared", "list", "l"]).done().lines().count(), 1);
 
     let watch = agent.start_command(&["shared", "watch", "a"]);
-    assert_eq!(watch.next_line(), "added            a = \"1.10\"");
+    assert!(watch.next_line().starts_with("added            a = \"1.10\"  by "));
     agent.run(&["shared", "delete", "a"]).done();
     assert_eq!(watch.next_line(), "removed          a = \"1.10\"");
     assert_eq!(agent.run(&["shared", "get", "a"]).failed(), "there is no shared key `a`");
 
     agent.run(&["shared", "set", "a", "null", "--ttl", "1h"]).done();
-    assert!(watch.next_line().starts_with("added            a = null  for "));
+    assert!(watch.next_line().contains("Z  for "));
     for set in [&["set"][..], &["shared", "set"]] {
         agent.run(&[set, &["a", "1", "--ttl", "0s"]].concat()).done();
     }
@@ -59,6 +62,24 @@ fn commands_work_on_an_agent_without_peers() {
     for args in [&["set", "", "1"][..], &["get", ""], &["delete", ""]] {
         assert!(agent.run(&[&["shared"], args].concat()).refused().contains("the key is empty"));
     }
+}
+
+#[test]
+fn entry_names_its_writer_and_time() {
+    let reader = Agent::start(&[]);
+    let start = SystemTime::now();
+    let writer = Agent::join(&reader, &["--name", "deploy"]);
+    writer.run(&["shared", "set", "k", "1"]).done();
+    writer.terminate();
+    let entry = reader.connect().done(json!({"do": "shared_get", "key": "k"}));
+    assert_eq!(entry["writer"], "deploy");
+    let written = UNIX_EPOCH + Duration::from_millis(entry["written_ms"].as_u64().unwrap());
+    assert!((start..SystemTime::now()).contains(&written), "{entry}");
+    let time = humantime::format_rfc3339_seconds(written);
+    assert_eq!(reader.run(&["shared", "list"]).done(), format!("k  1  by deploy at {time}\n"));
+    let list = reader.run(&["shared", "list", "--json"]).done();
+    let list: serde_json::Value = serde_json::from_str(&list).unwrap();
+    assert_eq!(list, json!({"ok": true, "entries": [entry]}));
 }
 
 #[test]
@@ -111,12 +132,14 @@ fn requests_that_wait_for_the_join_take_effect_in_order() {
     }
     let late = json!({"do": "shared_set", "key": "late", "value": 1, "timeout_ms": 1});
     talk.refused("not_joined", late);
+    talk.refused("not_joined", json!({"do": "shared_export", "timeout_ms": 1}));
     let _seed = Agent::start(&["--bind", &seed]);
     for _ in 0..100 {
         let reply = talk.reply();
         assert!(reply["ok"] == true && reply["id"] == reply["value"], "{reply}");
     }
-    assert_eq!(agent.run(&["shared", "list"]).done(), "k  49\n");
+    let list = agent.run(&["shared", "list"]).done();
+    assert!(list.starts_with("k  49  ") && list.lines().count() == 1, "{list}");
 }
 
 /// The first agent in a cluster has no seeds, so after a restart its peers have to find it.
@@ -131,6 +154,7 @@ fn agent_without_seeds_waits_for_its_cluster_to_find_it() {
     talk.done(json!({"do": "publish", "topic": "t", "value": 1, "timeout_ms": 0}));
     assert_eq!(talk.done(json!({"do": "shared_list", "partial": true}))["joining"], true);
     talk.refused("not_joined", json!({"do": "shared_delete", "key": "k", "timeout_ms": 1}));
+    talk.refused("not_joined", json!({"do": "shared_export", "timeout_ms": 1}));
     // This outlasts the second for which any resumed watch is silent.
     talk.refused("not_joined", json!({"do": "shared_get", "key": "k", "timeout_ms": 1200}));
     talk.send(format!("{}\n", json!({"id": 1, "do": "shared_get", "key": "k"})));
@@ -175,7 +199,8 @@ fn resumed_watch_reports_what_differs() {
     talk.done(json!({"do": "shared_watch", "resume": true}));
     let mut expect = |change: &str, key: &str, value: u8| {
         let wanted = json!({"event": "change", "change": change, "key": key, "value": value});
-        assert_eq!(talk.next_event(), Some(wanted));
+        let event = talk.next_event().unwrap();
+        assert!(has(&event, &wanted), "{event}");
     };
     expect("removed", "gone", 0);
     expect("updated", "changed", 1);

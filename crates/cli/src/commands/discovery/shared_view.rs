@@ -69,8 +69,10 @@ impl SharedView {
     fn update(&mut self, entries: Vec<ExportedEntry>) {
         let mut values = Values::new();
         let mut objects = Vec::new();
-        for ExportedEntry { key, msgpack, .. } in entries {
-            let object = json!({"key": key, "value": msgpack.to_json()});
+        for ExportedEntry { key, msgpack, writer, written_ms, .. } in entries {
+            let object = json!({
+                "key": key, "value": msgpack.to_json(), "writer": writer, "written_ms": written_ms
+            });
             values.insert(key, object["value"].to_string());
             objects.push(object.to_string());
         }

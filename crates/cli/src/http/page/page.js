@@ -18,6 +18,8 @@ const EVENTS = {
 };
 const KEYS = ['update', 'delete', 'expire'];
 const HOUR = 3600_000;
+// A shared key whose time is further ahead than this points to a wrong clock.
+const MAX_CLOCK_SKEW = 600_000;
 const MANY = 60;
 const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared'];
 
@@ -149,6 +151,19 @@ function entryRow(key, entry) {
   return row;
 }
 
+function sharedRow(entry, now) {
+  const age = now - entry.written_ms;
+  const time = age < -MAX_CLOCK_SKEW
+    ? element('div', `${duration(-age)} in the future; check the members' clocks`, 'bad')
+    : element('div', `${duration(Math.max(age, 0))} ago`, 'dim');
+  time.title = new Date(entry.written_ms).toLocaleString();
+  const written = element('td', `by ${entry.writer}`);
+  written.append(time);
+  const row = entryRow(entry.key, entry);
+  row.lastChild.before(written);
+  return row;
+}
+
 // A link to the list of the members that offer this key or action.
 function offersLink(text) {
   const link = element('a', text);
@@ -168,13 +183,13 @@ function replaceChanged(parent, children) {
 
 async function drawShared() {
   const prefix = $('shared').value;
-  const { first, count: all } = await get(`shared?${new URLSearchParams({ prefix })}`);
+  const { first, count: all, now_ms: now } = await get(`shared?${new URLSearchParams({ prefix })}`);
   if (prefix !== $('shared').value) return;
   const none = state.health === 'joining' ? 'none yet' : 'none';
   const number = all > first.length ? `the first ${first.length} of ${all}` : '';
   $('shared-count').textContent = all ? number : none;
   $('shared-table').hidden = !all;
-  replaceChanged($('shared-keys'), first.map(entry => entryRow(entry.key, entry)));
+  replaceChanged($('shared-keys'), first.map(entry => sharedRow(entry, now)));
 }
 
 function drawEvents() {

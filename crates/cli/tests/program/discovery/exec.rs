@@ -58,6 +58,7 @@ fn command_follows_shared_keys_across_agent_restarts() {
     says(&watcher.process, "waiting for the agent, which is joining");
     seed_agent.process.signal(Signal::CONT);
     assert_eq!(watcher.applies(&["first"]), 1);
+    assert_eq!(watcher.runs()[0].input[0]["writer"], "seed");
 
     // Neither a renewal, another prefix nor a restart is a change.
     share("k/a", "first");

@@ -26,10 +26,9 @@ pub fn is_keyed() -> bool {
     std::env::var_os("GRAPEVINE_TEST_KEYED").is_some()
 }
 
-/// The number of reserved keys that an agent starts with: one to say that it takes part in shared
-/// keys and, with encryption, one for its key IDs.
+/// The number of reserved keys that an agent starts with: with encryption, one for its key IDs.
 pub fn reserved() -> u64 {
-    1 + u64::from(is_keyed())
+    u64::from(is_keyed())
 }
 
 /// Longer than any step takes, even on a busy machine.

@@ -1,0 +1,106 @@
+//! Imports of shared keys. An import can be longer than a line, so it arrives in parts, and is
+//! written once it is complete.
+
+use std::time::Duration;
+
+use grapevine::{Error, SharedKeys, SharedWrite};
+use serde::Deserialize;
+
+use crate::agent::quota::{Client, Quota, Share};
+use crate::protocol::Problem;
+use crate::protocol::shared::ImportedEntry;
+
+/// The fields of `shared_import`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Import {
+    entries: Vec<ImportedEntry>,
+    /// The number of entries in the earlier parts. It keeps a client that doesn't wait for replies
+    /// from completing an import after one of its parts was refused.
+    #[serde(default)]
+    offset: usize,
+    #[serde(default)]
+    more: bool,
+    pub wait: Option<bool>,
+    pub timeout_ms: Option<u64>,
+}
+
+/// The parts that one connection has sent so far.
+#[derive(Default)]
+pub struct PendingImport {
+    entries: Vec<ImportedEntry>,
+    memory: Vec<Share>,
+}
+
+impl PendingImport {
+    /// Adds a part, and returns the whole import if that was the last one. An error discards the
+    /// earlier parts.
+    pub fn add(
+        &mut self,
+        mut part: Import,
+        memory: &Quota,
+        client: Client,
+    ) -> Result<Option<Import>, Problem> {
+        if part.offset == 0 {
+            *self = PendingImport::default();
+        }
+        let mut pending = std::mem::take(self);
+        if part.offset != pending.entries.len() {
+            let text = format!(
+                "shared_import: `offset` is {}, but {} entries have arrived; start again at 0",
+                part.offset,
+                pending.entries.len()
+            );
+            return Err(Problem::new("bad_request", text));
+        }
+        let share = memory.take(client, part.bytes()).map_err(|_| {
+            Problem::overloaded(
+                "the agent has no memory left for this import; split it into smaller ones",
+            )
+        })?;
+        pending.memory.push(share);
+        pending.entries.append(&mut part.entries);
+        if part.more {
+            *self = pending;
+            return Ok(None);
+        }
+        Ok(Some(Import { entries: pending.entries, ..part }))
+    }
+}
+
+impl Import {
+    /// Estimates the memory that the entries take.
+    pub fn bytes(&self) -> usize {
+        self.data_bytes() + 128 * (self.entries.len() + 1)
+    }
+
+    /// Writes all entries, or none.
+    pub fn write(&self, shared: &SharedKeys) -> Result<SharedWrite, Problem> {
+        let writes = self.entries.iter().map(|entry| {
+            (&entry.key, entry.msgpack.0.clone(), entry.ttl_ms.map(Duration::from_millis))
+        });
+        shared.import(writes).map_err(|error| {
+            let place = self.place_of(&error);
+            Problem::new(error.code(), format!("nothing was imported: {place}: {error}"))
+        })
+    }
+
+    /// Describes the entry that caused an error, or else the import as a whole.
+    fn place_of(&self, error: &Error) -> String {
+        let is_cause = |entry: &ImportedEntry| match error {
+            Error::KeyTooLong { limit, .. } => entry.key.len() > *limit,
+            Error::ValueTooLarge { limit, .. } => entry.msgpack.0.as_bytes().len() > *limit,
+            _ => false,
+        };
+        match self.entries.iter().position(is_cause) {
+            Some(index) => format!("entry {} (`{:.256}`)", index + 1, self.entries[index].key),
+            None => {
+                format!("cannot write {} keys ({} bytes)", self.entries.len(), self.data_bytes())
+            }
+        }
+    }
+
+    fn data_bytes(&self) -> usize {
+        self.entries.iter().map(|entry| entry.key.len() + entry.msgpack.0.as_bytes().len()).sum()
+    }
+}

@@ -1,0 +1,201 @@
+//! The file that `shared list --json` writes and `shared import` reads.
+//!
+//! Each entry has its `value` as JSON, for people and scripts. If that JSON wouldn't restore the
+//! same bytes, the entry also has the bytes themselves in `msgpack`.
+
+use std::collections::HashSet;
+use std::io::{self, Write};
+
+use grapevine::Value;
+use grapevine_service::json;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::plain::printable_json;
+use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
+
+/// Unknown fields are errors, so that neither a misspelled `ttl_ms` nor the `joining` of a partial
+/// list goes unnoticed.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "the output of `grapevine shared list --json`")]
+struct Backup<'a> {
+    #[serde(rename = "ok")]
+    _ok: Option<IgnoredAny>,
+    error: Option<IgnoredAny>,
+    #[serde(borrow)]
+    entries: Option<Vec<Entry<&'a RawValue>>>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a `key` and a `value`")]
+struct Entry<V> {
+    key: String,
+    value: V,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    msgpack: Option<Encoded>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+    writer: Option<String>,
+    written_ms: Option<u64>,
+}
+
+/// Writes a backup as one line. It converts one entry at a time, because parsed JSON can take 70
+/// times the memory of the value.
+pub fn write(entries: Vec<ExportedEntry>, mut out: impl Write) -> io::Result<()> {
+    out.write_all(br#"{"ok":true,"entries":["#)?;
+    for (index, entry) in entries.into_iter().enumerate() {
+        if index > 0 {
+            out.write_all(b",")?;
+        }
+        let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms } = entry;
+        let value = msgpack.to_json();
+        let is_exact = Value::encode(&value).is_ok_and(|restored| restored == msgpack.0);
+        let msgpack = (!is_exact).then_some(msgpack);
+        let entry = Entry {
+            key,
+            value,
+            msgpack,
+            ttl_ms,
+            writer: Some(writer),
+            written_ms: Some(written_ms),
+        };
+        out.write_all(printable_json(serde_json::to_string(&entry)?).as_bytes())?;
+    }
+    out.write_all(b"]}\n")?;
+    out.flush()
+}
+
+/// Reads a backup, or explains what is wrong with it and where.
+pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
+    let backup: Backup<'_> = serde_json::from_slice(text).map_err(|error| {
+        if error.is_eof() {
+            format!("it is incomplete ({error}); use another backup")
+        } else {
+            error.to_string()
+        }
+    })?;
+    if backup.error.is_some() {
+        return Err("it contains the error of a failed command; use another backup".to_owned());
+    }
+    let entries = backup
+        .entries
+        .ok_or("it has no `entries`; use the output of `grapevine shared list --json`")?;
+    let mut keys = HashSet::new();
+    let mut imported = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let locate =
+            |problem: &str| format!("entry {} (`{:.256}`): {problem}", index + 1, entry.key);
+        if !keys.insert(&entry.key) {
+            return Err(locate("an earlier entry has the same key; remove one of them"));
+        }
+        let msgpack = exact_value(entry).map_err(|problem| locate(&problem))?;
+        imported.push(ImportedEntry { key: entry.key.clone(), msgpack, ttl_ms: entry.ttl_ms });
+    }
+    Ok(imported)
+}
+
+fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
+    let value = json::parse(entry.value.get()).map_err(|error| format!("{error} of its value"))?;
+    match &entry.msgpack {
+        None => Value::encode(&value).map(Encoded).map_err(|error| error.to_string()),
+        Some(exact) if exact.to_json() == value => Ok(exact.clone()),
+        Some(_) => {
+            Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`"
+                .to_owned())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn backup_of(key: &str, bytes: &[u8], ttl_ms: Option<u64>) -> String {
+        let msgpack = Encoded(Value::from_bytes(bytes));
+        let entry =
+            ExportedEntry { key: key.into(), msgpack, ttl_ms, writer: "a".into(), written_ms: 1 };
+        let mut text = Vec::new();
+        write(vec![entry], &mut text).unwrap();
+        String::from_utf8(text).unwrap()
+    }
+
+    fn encode(value: impl Serialize) -> Vec<u8> {
+        Value::encode(&value).unwrap().as_bytes().to_vec()
+    }
+
+    /// Every type of MessagePack, including encodings that are longer than necessary.
+    fn well_formed() -> impl Strategy<Value = Vec<u8>> {
+        let after = |header: &'static [u8], len: usize| {
+            vec(any::<u8>(), len).prop_map(move |bytes| [header, &bytes].concat())
+        };
+        let name = || r"[ab1]|\$serde_json::private::(RawValue|Number)".prop_map(encode);
+        let scalar = prop_oneof![
+            any::<Option<bool>>().prop_map(encode),
+            any::<i64>().prop_map(encode),
+            any::<u64>().prop_map(encode),
+            (-2..3).prop_map(encode),
+            (-2..3).prop_map(|whole: i32| encode(f64::from(whole))),
+            proptest::num::f32::ANY.prop_map(encode),
+            proptest::num::f64::ANY.prop_map(encode),
+            "(?s).{0,40}".prop_map(encode),
+            after(&[0xcb, 0x7f, 0xf8], 6), // NaN with a payload
+            after(&[0xcd, 0], 1),          // a padded integer
+            after(&[0xa2], 2),             // a string that may not be UTF-8
+            after(&[0xc4, 3], 3),          // bytes
+            after(&[0xd6], 5),             // an extension type
+        ];
+        scalar.prop_recursive(3, 12, 3, move |value| {
+            let collect = |marker: u8| {
+                move |items: Vec<Vec<u8>>| {
+                    [vec![marker + items.len() as u8], items.concat()].concat()
+                }
+            };
+            let pair = (prop_oneof![name(), value.clone()], value.clone());
+            let pair = pair.prop_map(|(key, value)| [key, value].concat());
+            prop_oneof![
+                vec(value, 0..4).prop_map(collect(0x90)),
+                vec(pair, 0..4).prop_map(collect(0x80))
+            ]
+        })
+    }
+
+    fn any_value() -> impl Strategy<Value = Vec<u8>> {
+        let deep = (prop_oneof![58..66_usize, 120..135_usize], well_formed());
+        prop_oneof![
+            4 => well_formed(),
+            1 => deep.prop_map(|(depth, value)| [vec![0x91; depth], value].concat()),
+            1 => vec(any::<u8>(), 0..8),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn every_value_is_restored_byte_for_byte(
+            key in "(?s).{0,8}",
+            bytes in any_value(),
+            ttl_ms in any::<Option<u64>>(),
+        ) {
+            let restored = parse(backup_of(&key, &bytes, ttl_ms).as_bytes());
+            let msgpack = Encoded(Value::from_bytes(bytes));
+            prop_assert_eq!(restored, Ok(vec![ImportedEntry { key, msgpack, ttl_ms }]));
+        }
+    }
+
+    #[test]
+    fn values_that_json_can_represent_have_no_second_form() {
+        let value = serde_json::json!({"b": [1, 1.0, 1e-5, u64::MAX, null], "a": "80\n"});
+        assert!(!backup_of("k", &encode(value), None).contains("msgpack"));
+    }
+
+    #[test]
+    fn backup_that_is_cut_off_anywhere_is_refused() {
+        let text = backup_of("k", &encode(0.7_f32), Some(10));
+        for end in 0..text.trim_end().len() {
+            assert!(parse(&text.as_bytes()[..end]).is_err(), "{end}");
+        }
+    }
+}
