@@ -82,12 +82,17 @@ pub struct Config {
     /// You can give every node the same list. A node that finds itself in the list starts the
     /// cluster if no member responds within three intervals.
     pub seeds: Vec<String>,
-    /// A file in which the node saves up to 64 of its peers across restarts. Defaults to `None`.
+    /// A directory in which the node saves the [shared keys](crate::SharedKeys) and up to 64 of its
+    /// peers. Defaults to `None`, in which case the node writes nothing to disk.
     ///
-    /// The node falls back on these peers whenever it can't reach the cluster through a seed. The
-    /// file is replaced atomically, at most once a second. If it is corrupt or belongs to another
-    /// cluster, the node logs a warning and starts without it. Each node needs its own file.
-    pub remember: Option<PathBuf>,
+    /// With it, shared keys survive a restart of the whole cluster, and the node can fall back on
+    /// its remembered peers when no seed responds. Changes are saved within about a second, and
+    /// once more when the node stops.
+    ///
+    /// Each node needs its own directory, which is created if necessary. The node fails to start
+    /// with [`Error::DataDir`] if the directory is in use, belongs to another cluster or contains a
+    /// damaged file.
+    pub data_dir: Option<PathBuf>,
     /// The cluster name, 1 to 64 bytes long. Defaults to `grapevine`.
     ///
     /// Nodes in different clusters ignore each other.
@@ -165,7 +170,7 @@ impl Default for Config {
             advertise: None,
             interface: None,
             seeds: Vec::new(),
-            remember: None,
+            data_dir: None,
             cluster: "grapevine".to_owned(),
             #[cfg(feature = "encryption")]
             keyring: None,
@@ -322,6 +327,10 @@ impl Config {
                 "{zone:?} is not 1 to 32 ASCII characters without spaces; use a name like eu-west-1a"
             );
             return Err(invalid("zone", problem));
+        }
+        if self.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
+            let problem = "the path is empty; name a directory, or leave the setting out";
+            return Err(invalid("data_dir", problem.to_owned()));
         }
         in_range("fanout", self.fanout, 1, 16)?;
         in_range("max_datagram", self.max_datagram, 576, 65_507)?;

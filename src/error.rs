@@ -51,6 +51,30 @@ pub enum Error {
         /// What is wrong and how to fix it. This never includes any of the file's contents.
         problem: String,
     },
+    /// The [data directory](crate::config::Config::data_dir) can't be opened, is in use, belongs to
+    /// another cluster or contains a damaged file. The node was not started, and the files are
+    /// unchanged.
+    #[error("cannot use the data directory {}: {problem}", .path.display())]
+    DataDir {
+        /// The path to the directory.
+        path: PathBuf,
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
+    /// A change to the shared keys is not in this node's
+    /// [data directory](crate::config::Config::data_dir), because the disk is full, read-only,
+    /// broken or too slow. The change has taken effect, and a running node keeps trying to save it.
+    #[error(
+        "the change to the shared keys has taken effect, but it is not saved in {}, so it could be \
+         lost in a power cut: {problem}",
+        .path.display()
+    )]
+    NotSaved {
+        /// The path to the directory.
+        path: PathBuf,
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
     /// A thread could not be started. If [`Builder::start`](crate::node::builder::Builder::start)
     /// returns this, the node was not started.
     #[error("cannot start a thread: {0}")]

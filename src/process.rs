@@ -97,7 +97,7 @@ pub fn take_inherited_sockets(mut close: impl FnMut(std::os::fd::RawFd)) {
     }
 }
 
-/// A socket that forked children should not keep.
+/// A socket or lock file that forked children should not keep.
 #[derive(Debug)]
 pub struct Unshared<S: Socket>(S);
 

@@ -218,6 +218,14 @@ pub struct Stats {
     /// The number of [`Event::NameConflict`](crate::event::Event::NameConflict)s. It increases once
     /// a minute for as long as another live member uses this node's name.
     pub name_conflicts: u64,
+    /// The number of successful saves to the [data directory](crate::config::Config::data_dir).
+    pub saves: u64,
+    /// The number of bytes that those saves wrote.
+    pub saved_bytes: u64,
+    /// The number of saves that failed.
+    pub save_errors: u64,
+    /// Whether the latest save failed, or the current one has been running for 10 seconds.
+    pub save_failing: bool,
     /// The number of events that slow subscribers lost.
     pub events_missed: u64,
     /// The current number of members with changes that this node has yet to send or fetch.

@@ -201,11 +201,12 @@ int gv_join(gv_node *node, const char *const *seeds, int timeout);
  * second, the queued calls fail over.
  *
  * Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other member,
- * or with "leave_unconfirmed" if too few members confirmed in time. The node stops either way.
+ * with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed" if too few
+ * members confirmed in time. The node stops either way.
  */
 int gv_leave(gv_node *node, int timeout);
 
-/* Like gv_leave, but returns immediately. GV_STOPPED follows, and "not_replicated" is logged. */
+/* Like gv_leave, but returns immediately. GV_STOPPED follows, and writes at risk are logged. */
 int gv_leave_soon(gv_node *node, int timeout);
 
 /*
@@ -349,13 +350,14 @@ int gv_shared_wait_ready(gv_node *node, int timeout);
 
 /*
  * Sets a shared key to a string. It expires after `ttl`, or never if `ttl` is 0. The last write
- * wins. This is not consensus, and shared keys are lost if all members stop; see
- * docs/guide/SHARING.md.
+ * wins. This is not consensus, and shared keys are lost if all members stop and none has a
+ * `data_dir`; see docs/guide/SHARING.md.
  *
  * Within `timeout`, it waits like gv_shared_wait_ready, writes, and waits until another member has
- * a copy. It returns
+ * a copy and, with a `data_dir`, until the value is on disk. It returns
  *    1 if the value would survive a crash of this node, or if the node has no peers;
- *    0 if the value is written, but no copy is confirmed yet, which is normal with a timeout of 0;
+ *    0 if the value is written, but "not_replicated" or "not_saved" yet, which is normal with a
+ *      timeout of 0;
  *   -1 if nothing was written, for example with the code "not_joined".
  */
 int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);

@@ -132,10 +132,10 @@ declare namespace Gossip {
      * the cluster, and an attached one detaches. A handler must not await this.
      *
      * A started node rejects with `not_replicated` if a shared key that it wrote hasn't reached any
-     * other member, but it stops anyway.
+     * other member, or with `not_saved` if its last save failed, but it stops anyway.
      */
     leave(options?: WaitOptions): Promise<void>
-    /** Like `leave`, but `not_replicated` is only a warning in the agent's log. */
+    /** Like `leave`, but those two errors are only warnings in the agent's log. */
     close(options?: WaitOptions): Promise<void>
     [Symbol.asyncDispose](): Promise<void>
   }
@@ -306,6 +306,7 @@ declare namespace Gossip {
     /**
      * Waits until another member has a copy, so that the write would survive a crash of the agent.
      * Rejects with `not_replicated` after `timeout`, but the write still stands.
+     * If the agent has a `data_dir`, this also waits for the disk, and can reject with `not_saved`.
      */
     wait?: boolean
     /** Covers both the join and `wait`. Default: 10000. */
@@ -402,7 +403,7 @@ declare namespace Gossip {
     seed?: List<string>
     cluster?: string
     key_file?: string
-    remember?: string
+    data_dir?: string
     set?: Record<string, unknown> | List<string>
     interval?: Duration
     batch_period?: Duration

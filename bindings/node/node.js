@@ -358,7 +358,7 @@ class Node extends EventEmitter {
   }
 
   async close(options) {
-    await this.leave(options).catch(unless('not_replicated'))
+    await this.leave(options).catch(unless('not_replicated')).catch(unless('not_saved'))
   }
 
   [ASYNC_DISPOSE]() {
@@ -371,7 +371,7 @@ class Node extends EventEmitter {
     await Promise.all([...this.#streams].map((stream) => stream.return()))
     await this.#link.close()
     const problem = this.#agent?.leaveProblem
-    if (problem?.code === 'not_replicated') throw problem
+    if (['not_replicated', 'not_saved'].includes(problem?.code)) throw problem
   }
 
   /** The deadline of a request that is not a call. The agent may be waiting for its join. */

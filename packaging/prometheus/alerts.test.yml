@@ -42,7 +42,16 @@ tests:
       - {series: 'grapevine_member_restarts_total{peer="fine", instance="a"}', values: "_ _ 1 1 2x20"}
       - {series: 'grapevine_name_conflicts_total{instance="a"}', values: "0 0 0 0+1x20"}
       - {series: 'grapevine_name_conflicts_total{instance="b"}', values: "0x23"}
+      - {series: 'grapevine_save_failing{instance="a"}', values: "0 0 0 1x20"}
+      - {series: 'grapevine_save_failing{instance="b"}', values: "0 0 1 0x20"}
     alert_rule_test:
+      - eval_time: 10m
+        alertname: GrapevineCannotSave
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a cannot save to its data directory
+              description: "Its disk is full, read-only or hanging. Check its log."
       - eval_time: 10m
         alertname: GrapevineMemberFlapping
         exp_alerts:

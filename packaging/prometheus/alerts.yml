@@ -32,6 +32,13 @@ groups:
         annotations:
           summary: "Another member is using the same name as {{ $labels.instance }}"
           description: "Find the duplicate with `grapevine members` and give it a different `name`."
+      - alert: GrapevineCannotSave
+        expr: grapevine_save_failing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save to its data directory"
+          description: "Its disk is full, read-only or hanging. Check its log."
       - alert: GrapevineMembersDisagree
         # Compare over a range, because membership can change between one member's scrape and the
         # next member's.

@@ -154,12 +154,13 @@ impl Builder {
         self
     }
 
-    /// Saves known peers to `file`, so that a restarted node can rejoin even if its seeds are down.
+    /// Saves the shared keys and the known peers in `directory`, so that they survive a restart of
+    /// the whole cluster.
     ///
-    /// See [`Config::remember`].
+    /// See [`Config::data_dir`].
     #[must_use]
-    pub fn remember(mut self, file: impl Into<PathBuf>) -> Self {
-        self.config.remember = Some(file.into());
+    pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.config.data_dir = Some(directory.into());
         self
     }
 
@@ -291,6 +292,7 @@ impl Builder {
     /// - [`Error::Config`] if a setting is invalid.
     /// - [`Error::Bind`] if the socket can't be bound, usually because the address is in use.
     /// - [`Error::KeyFile`] if the key file can't be used.
+    /// - [`Error::DataDir`] if the data directory can't be used.
     /// - [`Error::Thread`] if a background thread can't be spawned.
     /// - [`Error::Forked`] if this process was forked while a node was running.
     /// - Any error that [`Node::set`] would return for an initial key.

@@ -84,6 +84,9 @@ fn write(node: &Node) -> String {
         ("heartbeats", "Intervals in which this node sent heartbeats.", stats.heartbeats),
         ("delta_gaps", "Deltas that arrived before an earlier one.", stats.gaps),
         ("retries", "Rumors and requests that were resent.", stats.retries),
+        ("saves", "Successful saves to the data directory.", stats.saves),
+        ("saved_bytes", "Bytes saved to the data directory.", stats.saved_bytes),
+        ("save_errors", "Failed saves to the data directory.", stats.save_errors),
         ("pauses", "Times this node was suspended or starved of CPU.", stats.pauses),
         ("failures", "Times a peer was reported as failed.", stats.failures),
         ("restarts", "Times a peer restarted.", stats.restarts),
@@ -120,6 +123,7 @@ fn write(node: &Node) -> String {
     let gauges = [
         ("backlog_members", "Members with changes waiting to be sent or fetched.", stats.backlog),
         ("overloaded", "1 while changes come faster than they spread.", stats.overloaded.into()),
+        ("save_failing", "1 while saves to the disk fail or hang.", stats.save_failing.into()),
         ("isolated", "1 while no other member can be reached.", stats.isolated.into()),
         ("ready", "1 while the node is ready for requests.", node.health().is_ready().into()),
     ];

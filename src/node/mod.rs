@@ -43,9 +43,10 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
+use crate::protocol::saving::Saver;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
-use crate::runtime::remember::Recalled;
+use crate::runtime::data_dir::DataDir;
 use crate::runtime::transport::Transport;
 use crate::runtime::{self, Shared};
 use crate::stats::Stats;
@@ -127,8 +128,11 @@ impl Node {
         prepare: impl FnOnce(&Node) -> R,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
-        let recalled = Recalled::load(&config);
-        let (advertise, chooser) = advertise::address(&config, bound, &recalled.addresses())?;
+        // The application may change its working directory later.
+        config.data_dir = config.data_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
+        let (data_dir, saved) = DataDir::open(&config)?;
+        let remembered: Vec<String> = saved.addresses().map(|peer| peer.to_string()).collect();
+        let (advertise, chooser) = advertise::address(&config, bound, &remembered)?;
         transport.set_source(advertise.ip());
         if !transport.can_reach(advertise) {
             log::warn!(
@@ -140,18 +144,19 @@ impl Node {
         let peer = PeerAddr::from(advertise);
         let has_fixed_port = config.bind.port() != 0;
         config.bind = bound;
-        // The application may change its working directory later.
-        config.remember = config.remember.map(|file| std::path::absolute(&file).unwrap_or(file));
         let mut core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
-        recalled.hand_to(&mut core);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
         let shared = Shared::new(core, transport, chooser);
+        if data_dir.is_some() {
+            let wall_ms = sync::wall_clock();
+            shared.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
+        }
         let node = Node::new(Backend::Threads(shared.clone()), bound, has_fixed_port);
         let prepared = prepare(&node);
         node.ensure_running()?;
         shared.start_clock();
-        let threads = runtime::start(&shared)?;
+        let threads = runtime::start(&shared, data_dir)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
@@ -292,6 +297,7 @@ impl Node {
     ///
     /// - [`Error::NotReplicated`] if no other member has confirmed a shared key that this node
     ///   wrote.
+    /// - [`Error::NotSaved`] if the last save of the shared keys failed; see [`Node::stop`].
     /// - [`Error::LeaveUnconfirmed`] if too few peers acknowledged the leave in time.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
@@ -310,12 +316,16 @@ impl Node {
             self.ensure_running().and(Err(Error::LeaveUnconfirmed(timeout)))
         };
         self.stop();
-        handed_over.and(ended)
+        let saved = self.with_core(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));
+        handed_over.and(saved).and(ended)
     }
 
     /// Stops the node without leaving the cluster. Its peers report it as failed.
     ///
     /// You can still read its last known state. The socket closes when the last handle is dropped.
+    ///
+    /// A node with a [data directory](Config::data_dir) saves any remaining changes and unlocks the
+    /// directory before this returns, however long the disk takes.
     pub fn stop(&self) {
         self.inner.stop();
     }

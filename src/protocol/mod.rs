@@ -27,6 +27,7 @@ mod join;
 mod transfer;
 mod shared;
 mod ping;
+pub(crate) mod saving;
 pub(crate) mod layer;
 // The state machine that ties them together.
 mod core;

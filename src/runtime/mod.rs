@@ -2,8 +2,8 @@
 //! unlocks it, and sends the datagrams.
 
 pub(crate) mod advertise;
+pub(crate) mod data_dir;
 pub(crate) mod pollable;
-pub(crate) mod remember;
 mod resolver;
 mod send_errors;
 mod shared;
@@ -24,6 +24,7 @@ use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
 
+use data_dir::DataDir;
 use shared::Alarm;
 pub(crate) use shared::Shared;
 
@@ -40,17 +41,20 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The minimum time between log messages about the same problem.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
-type ThreadBody = fn(&Arc<Shared>);
+type ThreadBody = Box<dyn FnOnce(&Arc<Shared>) + Send>;
 
-/// Starts the three threads, and a fourth one if the node remembers its peers in a file.
-pub(crate) fn start(shared: &Arc<Shared>) -> Result<Vec<JoinHandle<()>>, Error> {
+/// Starts the three threads, and a fourth one if the node has a data directory.
+pub(crate) fn start(
+    shared: &Arc<Shared>,
+    data_dir: Option<DataDir>,
+) -> Result<Vec<JoinHandle<()>>, Error> {
     let mut threads: Vec<(&'static str, ThreadBody)> = vec![
-        ("grapevine-receiver", receive),
-        ("grapevine-gossip", gossip),
-        ("grapevine-detector", detect),
+        ("grapevine-receiver", Box::new(receive)),
+        ("grapevine-gossip", Box::new(gossip)),
+        ("grapevine-detector", Box::new(detect)),
     ];
-    if shared.read(|core, _| core.config().remember.is_some()) {
-        threads.push(("grapevine-remember", remember::keep));
+    if let Some(data_dir) = data_dir {
+        threads.push(("grapevine-saver", Box::new(|shared| save(shared, data_dir))));
     }
     let mut handles = Vec::with_capacity(threads.len());
     for (name, run) in threads {
@@ -166,6 +170,22 @@ fn detect(shared: &Arc<Shared>) {
             }
         }
         shared.act(&mut out, Core::detect);
+    }
+}
+
+/// The saver thread, which exists because a disk can block for longer than heartbeats can wait. It
+/// saves one last time after the node has stopped.
+fn save(shared: &Arc<Shared>, mut data_dir: DataDir) {
+    let mut out = Output::new();
+    let mut is_running = true;
+    while is_running {
+        is_running = sleep_until_due(shared, &shared.save, Core::next_save);
+        // Read the wall clock first, so that a pause here can't look like a step forward.
+        let wall_ms = sync::wall_clock();
+        if let Some(mut save) = shared.act(&mut out, |core, now, _| core.begin_save(now, wall_ms)) {
+            let result = save.write_to(&mut data_dir);
+            shared.act(&mut out, |core, _, out| core.end_save(&save, result, out));
+        }
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct Shared {
     panicked: Mutex<Option<&'static str>>,
     pub(super) gossip: Alarm,
     pub(super) detect: Alarm,
+    pub(super) save: Alarm,
     pub(super) drain: Drain,
     /// Interrupts the backoff after a receive error when the node stops.
     pub(super) receive_again: Alarm,
@@ -159,6 +160,7 @@ impl Shared {
             panicked: Mutex::new(None),
             gossip: Alarm::default(),
             detect: Alarm::default(),
+            save: Alarm::default(),
             drain: Drain::default(),
             receive_again: Alarm::default(),
             dropped: AtomicU64::new(0),
@@ -231,12 +233,14 @@ impl Shared {
             }
         }
         let next_gossip = core.next_gossip();
+        let next_save = core.next_save();
         let next_detect = core.next_detect();
         let has_left = core.has_left();
         drop(core);
         self.send_datagrams(out);
         self.gossip.set(next_gossip);
         self.detect.set(next_detect);
+        self.save.set(next_save);
         // `Node::leave` waits for acks, which are not events.
         if has_left || out.has_progress || !out.events.is_empty() {
             self.notify();
@@ -373,6 +377,7 @@ impl Shared {
         self.core.lock().stop_layers();
         self.gossip.ring();
         self.detect.ring();
+        self.save.ring();
         self.receive_again.ring();
         self.drain.answer(u64::MAX);
         self.transport.interrupt();

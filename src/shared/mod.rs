@@ -289,22 +289,32 @@ impl SharedWrite {
     ///
     /// A write is safe once another live member has copied it, or has copied a later write to the
     /// same key. That usually takes one round trip, or a few in a busy cluster. If the node has no
-    /// peers at all, alive or failed, this returns immediately.
+    /// peers at all, alive or failed, it doesn't wait for a copy.
+    ///
+    /// If this node has a [data directory](crate::Config::data_dir), this also waits until the
+    /// write is on its disk, so that it would survive the whole cluster losing power.
     ///
     /// # Errors
     /// - [`Error::NotReplicated`] on timeout. The write still stands, and spreads when it can.
+    /// - [`Error::NotSaved`] if the write is replicated, but the disk failed or is too slow.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn wait_replicated(&self, timeout: Duration) -> Result<(), Error> {
         self.node.write(|core, now, out| {
             core.request_receipt(now, self.change, out);
+            core.hurry_save(self.change);
             Ok(())
         })?;
-        let is_replicated = |node: &Node| node.with_core(|core, _| core.is_replicated(self.change));
-        if self.node.wait_until(timeout, is_replicated) {
-            return Ok(());
+        let is_settled = |core: &Core, _| {
+            let has_tried_disk = core.saver().is_none_or(|saver| saver.has_attempted(self.change));
+            has_tried_disk && core.is_replicated(self.change)
+        };
+        if !self.node.wait_until(timeout, |node| node.with_core(is_settled)) {
+            self.node.ensure_running()?;
+            if !self.node.with_core(|core, _| core.is_replicated(self.change)) {
+                return Err(Error::NotReplicated { key: self.key.to_string() });
+            }
         }
-        self.node.ensure_running()?;
-        Err(Error::NotReplicated { key: self.key.to_string() })
+        self.node.with_core(|core, _| core.saver().map_or(Ok(()), |saver| saver.check(self.change)))
     }
 }
 

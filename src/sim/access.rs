@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -171,11 +170,6 @@ impl Engine {
     /// Whether a node is paused or its machine is asleep.
     pub fn is_paused(&self, at: PeerAddr) -> bool {
         self.hosts.get(&at).is_some_and(|host| host.paused.is_some())
-    }
-
-    /// Returns the contents of a file in which a node has remembered its peers.
-    pub fn file(&self, path: &Path) -> Option<&str> {
-        self.files.get(path).map(String::as_str)
     }
 
     /// Returns the nodes that have had events or finished a join since the last call.

@@ -9,6 +9,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::Core;
 use crate::sim::clock::EXACT;
+use crate::sim::disk::DiskFaults;
 use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::{Host, Suspension};
@@ -85,20 +86,15 @@ impl Engine {
         Ok(peer)
     }
 
-    /// Kills a node's process without notifying its peers.
+    /// Kills a node's process without notifying its peers or saving anything.
     pub fn crash(&mut self, peer: PeerAddr) {
         self.end_process(peer);
     }
 
     /// Kills a node's process and returns its last state.
     pub(super) fn end_process(&mut self, peer: PeerAddr) -> Option<Core> {
-        let mut core = self.hosts.get_mut(&peer)?.crash()?;
-        let remembered = core.remembered();
-        if let Some(file) = core.config().remember.clone()
-            && let Some(text) = remembered
-        {
-            self.files.insert(file, text);
-        }
+        self.detach_disk(peer);
+        let core = self.hosts.get_mut(&peer)?.crash()?;
         self.trace.line(self.now, peer, "stop");
         self.schedule(peer);
         Some(core)
@@ -134,14 +130,11 @@ impl Engine {
         self.expel(peer.socket_addr());
         let now = self.now;
         let seed = self.seed;
+        let config = self.hosts.get(&peer).ok_or(Error::UnknownPeer(peer.into()))?.config.clone();
+        let saved = self.open_data_dir(&config)?;
         let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
         let mut rng = Draws::new(seed, [host.number, host.runs]).rng(Purpose::Boot);
-        host.boot(now, rng.u64(..))?;
-        if let Some(file) = &host.config.remember
-            && let Some(core) = &mut host.core
-        {
-            let _ = core.recall(self.files.get(file).map_or("", String::as_str));
-        }
+        host.boot(now, rng.u64(..), saved)?;
         self.trace.line(now, peer, "start");
         self.call(peer, Cause::Start, Core::gossip);
         self.schedule(peer);
@@ -306,6 +299,9 @@ impl Engine {
         self.network.faults = Faults::NONE;
         self.network.scoped.clear();
         self.dns.faults = DnsFaults::NONE;
+        for directory in self.directories.values_mut() {
+            directory.faults = DiskFaults::NONE;
+        }
         self.heal();
         while let Some((peer, _)) = self.attackers.first_key_value() {
             self.expel(peer.socket_addr());

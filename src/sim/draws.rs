@@ -27,6 +27,8 @@ pub enum Purpose {
     Nonce,
     Recording,
     Lookup,
+    /// How much of a save reaches the disk before the power is gone.
+    PowerCut,
 }
 
 /// The random draws for one datagram, node or fault.

@@ -10,6 +10,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::{Core, Output};
 
+use crate::sim::disk::Directory;
 use crate::sim::dns::Dns;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::Host;
@@ -30,8 +31,7 @@ pub struct Engine {
     pub(super) wakes: Wakes,
     pub(super) network: Network,
     pub(super) dns: Dns,
-    /// The files in which nodes remember their peers.
-    pub(super) files: BTreeMap<PathBuf, String>,
+    pub(super) directories: BTreeMap<PathBuf, Directory>,
     pub(super) tap: Option<Vec<(PeerAddr, SocketAddr, Vec<u8>)>>,
     pub(super) monitor: Option<Box<dyn Monitor>>,
     pub(super) violation: Option<Violation>,
@@ -107,7 +107,7 @@ impl Engine {
             wakes: Wakes::default(),
             network: Network::new(seed),
             dns: Dns::default(),
-            files: BTreeMap::new(),
+            directories: BTreeMap::new(),
             tap: None,
             monitor: None,
             violation: None,
@@ -256,6 +256,8 @@ impl Engine {
             self.call(peer, Cause::Timer, Core::detect);
         } else if next_gossip <= local {
             self.call(peer, Cause::Timer, Core::gossip);
+        } else if host.disk_due() <= now {
+            self.advance_save(peer);
         } else {
             self.drain(peer);
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::ops::DerefMut;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::node::backend::{Backend, Simulated};
 use crate::node::{Builder, Node};
 use crate::protocol::{Core, Output};
 use crate::runtime::subscription::{Subscribers, Subscription};
-use crate::sim::{Cause, DnsFaults, Engine, Faults, Scope};
+use crate::sim::{Cause, DiskFaults, DnsFaults, Engine, Faults, Scope};
 use crate::sync::Mutex;
 
 /// A simulated network that runs on virtual time. Clones refer to the same simulation.
@@ -137,6 +138,21 @@ impl Sim {
         *self.engine.lock().dns_faults() = faults;
     }
 
+    /// Makes the disk of a [data directory](Builder::data_dir) slow or full, until you call
+    /// [`Sim::heal`].
+    pub fn set_disk_faults(&self, data_dir: impl AsRef<Path>, faults: DiskFaults) {
+        *self.engine.lock().disk_faults(data_dir) = faults;
+    }
+
+    /// Stops a node as if its host had lost power. Unlike with [`Node::stop`], the node doesn't get
+    /// to save its latest changes.
+    pub fn cut_power(&self, node: &Node) {
+        if node.ensure_running().is_ok() {
+            self.engine.lock().detach_disk(node.local_addr().into());
+            node.stop();
+        }
+    }
+
     /// Drops all datagrams between two groups of nodes.
     pub fn cut(&self, left: &[PeerAddr], right: &[PeerAddr]) {
         self.engine.lock().cut(left, right);
@@ -162,7 +178,7 @@ impl Sim {
         self.engine.lock().resume(peer);
     }
 
-    /// Restores all cut links, resumes all paused nodes, and clears all network and DNS faults.
+    /// Restores all cut links, resumes all paused nodes, and clears all other faults.
     pub fn heal(&self) {
         self.engine.lock().calm();
     }
@@ -238,6 +254,7 @@ impl Simulated for Process {
             && let Some(host) = engine.hosts.get_mut(&self.peer)
         {
             host.subscribers.lock().publish(&Event::Stopped { panicked: None });
+            engine.save_last(self.peer);
             *ended = engine.end_process(self.peer);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +11,11 @@ use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::Core;
+use crate::protocol::saving::Saved;
+use crate::protocol::{Core, Output};
 use crate::runtime::subscription::Subscribers;
 use crate::sim::clock::{Clock, EXACT, START_MS};
+use crate::sim::disk::Saving;
 use crate::sim::network::Datagram;
 use crate::sync::Mutex;
 
@@ -49,6 +52,9 @@ pub(super) struct Host {
     socket: VecDeque<Datagram>,
     /// The seeds that the process is looking up, each with the time of its answer.
     pub(super) lookups: Vec<(Instant, String)>,
+    /// The data directory that the process has locked.
+    pub(super) data_dir: Option<PathBuf>,
+    pub(super) saving: Option<Saving>,
     /// The number of datagrams sent.
     pub(super) sent: u64,
     pub(super) events: Vec<(Instant, Event)>,
@@ -71,6 +77,8 @@ impl Host {
             asleep: false,
             socket: VecDeque::new(),
             lookups: Vec::new(),
+            data_dir: None,
+            saving: None,
             sent: 0,
             events: Vec::new(),
             subscribers: Arc::default(),
@@ -78,10 +86,13 @@ impl Host {
     }
 
     /// Starts a new process, keeping the events from earlier ones.
-    pub(super) fn boot(&mut self, now: Instant, seed: u64) -> Result<(), Error> {
+    pub(super) fn boot(&mut self, now: Instant, seed: u64, saved: Saved) -> Result<(), Error> {
         let me = self.config.advertise.map_or(PeerAddr::from(self.addr), PeerAddr::from);
-        let core = Core::new(self.config.clone(), me, Instant::ZERO, self.wall_clock(now), seed)?;
+        let mut core =
+            Core::new(self.config.clone(), me, Instant::ZERO, self.wall_clock(now), seed)?;
+        core.load(saved, self.wall_clock(now), &mut Output::new())?;
         self.core = Some(core);
+        self.data_dir = self.config.data_dir.clone();
         self.clock = Clock::started(now, self.rate);
         self.runs += 1;
         self.paused = None;
@@ -148,6 +159,14 @@ impl Host {
             return Some(Instant::ZERO);
         }
         let timer = self.clock.when(core.next_gossip().min(core.next_detect()));
-        self.lookups.iter().map(|(due, _)| *due).chain([timer]).min()
+        self.lookups.iter().map(|(due, _)| *due).chain([timer, self.disk_due()]).min()
+    }
+
+    /// When the save in progress ends or the next one is due, on the simulator's clock.
+    pub(super) fn disk_due(&self) -> Instant {
+        if let Some(saving) = &self.saving {
+            return saving.ends;
+        }
+        self.clock.when(self.core.as_ref().map_or(Instant::MAX, Core::next_save))
     }
 }

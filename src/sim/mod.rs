@@ -24,14 +24,15 @@
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 //!
-//! To crash a node, call [`Node::stop`]. To restart it, start a new node with the same `bind`
-//! address. Seeds can be hostnames: see [`Sim::set_hostname`]. The files in which nodes
-//! [remember](crate::Builder::remember) their peers are kept in memory. Services and key files are
-//! not simulated.
+//! To crash a node, call [`Node::stop`] or [`Sim::cut_power`]. To restart it, start a new node with
+//! the same `bind` address. Seeds can be hostnames: see [`Sim::set_hostname`].
+//! [Data directories](crate::Builder::data_dir) are kept in memory, and identified by their paths.
+//! Services and key files are not simulated.
 
 mod access;
 mod clock;
 mod control;
+mod disk;
 mod dns;
 mod draws;
 mod engine;
@@ -45,6 +46,7 @@ mod trace;
 
 #[cfg(doc)]
 use crate::node::Node;
+pub use disk::DiskFaults;
 pub use dns::DnsFaults;
 pub use handle::Sim;
 pub use network::{Faults, Scope};

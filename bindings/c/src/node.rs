@@ -142,7 +142,9 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
         node.node().ensure_running()?;
         Task::start(move || {
             // There is no caller to tell.
-            if let Err(error @ Error::NotReplicated { .. }) = leave(&node, timeout) {
+            if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) =
+                leave(&node, timeout)
+            {
                 log::warn!("while leaving: {error}");
             }
         })?;

@@ -149,6 +149,32 @@ static void key_file_is_followed_after_chdir(void) {
     CHECK(unlink(path) == 0 && rmdir(folder) == 0);
 }
 
+static int orphan_pipe[2];
+
+static void crashes_and_leaves_a_child_behind(void) {
+    int started[2];
+    char byte;
+    node = START("data_dir", ".");
+    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 1 && pipe(started) == 0);
+    if (fork() == 0) {
+        CHECK(close(started[1]) == 0 && close(orphan_pipe[1]) == 0);
+        _exit(read(orphan_pipe[0], &byte, 1));
+    }
+    CHECK(close(started[1]) == 0 && read(started[0], &byte, 1) == 0);
+    _exit(0);
+}
+
+static void child_does_not_keep_the_data_directory_locked(void) {
+    char folder[] = "/tmp/grapevine-XXXXXX";
+    CHECK(mkdtemp(folder) && chdir(folder) == 0 && pipe(orphan_pipe) == 0);
+    in_child(crashes_and_leaves_a_child_behind);
+    node = START("data_dir", ".");
+    CHECK(node && !START("data_dir", ".") && fails_with("data_dir"));
+    CHECK(unlink("lock") == 0 && unlink("peers") == 0 && unlink("shared-keys") == 0);
+    CHECK(rmdir(folder) == 0);
+    CHECK(gv_shared_set(node, "a", "c", 0, LONG) == 0 && fails_with("not_saved"));
+}
+
 static void warnings_go_to_standard_error(void) {
     int ends[2], error = dup(2);
     char text[1000] = "";
@@ -215,6 +241,7 @@ int main(int argc, char **argv) {
     in_child(handles_are_freed_while_others_use_them);
     in_child(plug_in_stays_loaded);
     in_child(key_file_is_followed_after_chdir);
+    in_child(child_does_not_keep_the_data_directory_locked);
     in_child(warnings_go_to_standard_error);
     in_child(leaving_answers_a_slow_call);
     in_child(more_calls_than_workers_call_each_other);

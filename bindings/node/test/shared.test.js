@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { once } = require('node:events')
+const { mkdirSync } = require('node:fs')
 const { createServer } = require('node:net')
 const { join } = require('node:path')
 const { createInterface } = require('node:readline')
@@ -54,6 +55,18 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     assert.equal(changes[0].writer, 'attached')
     assert.equal(await attached.shared.get('lease'), null)
     assert((await attached.shared.list('lease'))[0].ttl_ms <= 600_000)
+  })
+
+  test('data_dir keeps the keys, and a write that cannot be saved rejects', async (t) => {
+    const settings = { data_dir: folder() }
+    const first = await start(t, settings)
+    await first.shared.set('k', 1)
+    await first.leave()
+    const second = await start(t, settings)
+    assert.equal(await second.shared.get('k'), 1)
+    mkdirSync(join(settings.data_dir, 'shared-keys.new'))
+    await assert.rejects(second.shared.set('k', 2, CONFIRMED), { code: 'not_saved' })
+    await assert.rejects(second.leave(), { code: 'not_saved' })
   })
 
   test('a write that no other member confirms rejects, but stands', async (t) => {

@@ -44,6 +44,17 @@ def test_shared_watch(node, other):
         assert watch.next(LONG) == ("removed", SharedEntry("k", 2, None, "other", ANY))
 
 
+def test_data_dir_keeps_shared_keys_and_reports_failures(tmp_path):
+    with Node(data_dir=tmp_path) as node:
+        node.shared.set("k", 1)
+        assert code_of(Node, data_dir=tmp_path) == "data_dir"
+    with Node(data_dir=tmp_path) as node:
+        assert node.shared.get("k").value == 1
+        (tmp_path / "shared-keys.new").mkdir()
+        assert code_of(node.shared.set, "k", 2, wait=True, timeout=LONG) == "not_saved"
+        assert code_of(node.leave) == "not_saved"
+
+
 def test_write_stands_although_no_member_confirms_it(node, other):
     other.close()
     assert code_of(node.shared.set, "k", 1, wait=True, timeout=0.05) == "not_replicated"

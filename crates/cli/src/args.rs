@@ -345,7 +345,7 @@ pub enum Command {
     /// Read and write shared keys, which belong to the cluster and outlive their writer.
     ///
     /// Any member can set or delete a shared key, and the latest write wins. This is not consensus,
-    /// and the keys are lost if all members stop.
+    /// and the keys are lost if all members stop and none has a --data-dir.
     #[command(subcommand)]
     Shared(SharedCommand),
     /// Publish a message to every current subscriber of a topic.

@@ -8,7 +8,7 @@ const TOPICS: [(&str, &[&str]); 9] = [
     ("Node", &["name", "zone", "set", "config", "log", "json"]),
     (
         "Network and cluster",
-        &["bind", "advertise", "interface", "seed", "remember", "cluster", "key_file"],
+        &["bind", "advertise", "interface", "seed", "data_dir", "cluster", "key_file"],
     ),
     ("Control and monitoring", &["control*", "http*", "stdio", "follow_parent"]),
     (
@@ -54,7 +54,7 @@ const COMMON: [&str; 20] = [
     "advertise",
     "interface",
     "seed",
-    "remember",
+    "data_dir",
     "cluster",
     "key_file",
     "control",

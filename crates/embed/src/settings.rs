@@ -101,9 +101,9 @@ impl Setting {
         "seed", node.seeds: Vec<String>,
             "The address of a member to join through, or a hostname that resolves to several. The \
              default port is 9000.";
-        "remember", node.remember: Option<PathBuf>,
-            "A file where the node saves up to 64 peers, so that it can rejoin when no seed \
-             responds.";
+        "data_dir", node.data_dir: Option<PathBuf>,
+            "A directory where the node saves the shared keys and its peers, so that they survive \
+             a restart of the whole cluster.";
         "cluster", node.cluster: String,
             "The cluster name, 1 to 64 bytes long. Nodes in different clusters ignore each other.";
         "key_file", key_file: Option<KeyFile>,
@@ -367,8 +367,8 @@ single!(Option<SocketAddr>, "ADDR", |text| resolve(text).map(Some), |addr| shown
 single!(Option<KeyFile>, "FILE", |path| Ok(Some(KeyFile::new(path))), |file| {
     shown(&file.as_ref()?.path().display())
 });
-single!(Option<PathBuf>, "FILE", |path| Ok(Some(path.into())), |file| {
-    shown(&file.as_ref()?.display())
+single!(Option<PathBuf>, "DIR", |path| Ok(Some(path.into())), |path| {
+    shown(&path.as_ref()?.display())
 });
 single!(Duration, "DURATION", duration, |time| shown(&humantime::format_duration(*time)));
 single!(Option<Duration>, "DURATION", |text| duration(text).map(Some), |time| (*time)?.show());

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::{env, fs, process, thread};
 
 use grapevine::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
 use grapevine::{Subscription, Topic};
@@ -36,6 +37,8 @@ pub struct Cluster {
     /// The running nodes, from the seed to the newest.
     pub members: Vec<Member>,
     ip: IpAddr,
+    /// The temporary directory that contains each node's data directory.
+    directory: PathBuf,
     deadline: Instant,
     names: BTreeMap<PeerAddr, String>,
     /// The events of all nodes, each with the name of the node that reported it.
@@ -44,9 +47,11 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(ip: IpAddr) -> Cluster {
+        let time = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
         Cluster {
             members: Vec::new(),
             ip,
+            directory: env::temp_dir().join(format!("grapevine-{}-{time}", process::id())),
             deadline: Instant::now() + TIMEOUT,
             names: BTreeMap::new(),
             log: Vec::new(),
@@ -69,7 +74,7 @@ impl Cluster {
         if let Some(seed) = self.members.first() {
             builder = builder.seed(seed.node.addr());
         }
-        let member = Member::start(name, builder)?;
+        let member = Member::start(name, builder, &self.directory)?;
         self.names.insert(member.node.addr(), member.name.clone());
         self.members.push(member);
         Ok(self.late())
@@ -89,7 +94,18 @@ impl Cluster {
         drop(node);
         let seed = self.members[0].node.addr().to_string();
         let builder = configure(Node::builder().bind(addr).seed(seed));
-        self.members.insert(place, Member::start(name, builder)?);
+        self.members.insert(place, Member::start(name, builder, &self.directory)?);
+        Ok(())
+    }
+
+    /// Stops every node, and only then starts them again. They need no seed this time, because they
+    /// remember their peers.
+    pub fn restart_all(&mut self) -> Result<(), String> {
+        let stopped: Vec<_> =
+            self.members.drain(..).map(|member| (member.name, member.node.local_addr())).collect();
+        for (name, addr) in stopped {
+            self.members.push(Member::start(name, Node::builder().bind(addr), &self.directory)?);
+        }
         Ok(())
     }
 
@@ -199,10 +215,18 @@ impl Cluster {
     }
 }
 
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.members.clear();
+        let _ = fs::remove_dir_all(&self.directory);
+    }
+}
+
 impl Member {
-    fn start(name: String, builder: Builder) -> Result<Member, String> {
+    fn start(name: String, builder: Builder, directory: &Path) -> Result<Member, String> {
         let started = Instant::now();
         let cannot_start = |error: Error| format!("{name} cannot start: {error}");
+        let builder = builder.data_dir(directory.join(&name));
         let node = builder.interval(INTERVAL).start().map_err(cannot_start)?;
         let messages = Topic::new(&node, TOPIC).map_err(cannot_start)?.subscribe();
         let kinds = [EventKind::PeerFailed, EventKind::PeerLeft, EventKind::Expire];

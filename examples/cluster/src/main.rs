@@ -2,8 +2,9 @@
 //!
 //! The nodes find each other through one seed. A late peer joins and sets two keys, one of them
 //! with a TTL. Then one node restarts with a different map, one publishes a message, one sets a
-//! shared key and leaves immediately, and one crashes. Each step is timed until the last node has
-//! seen it. The exit status is 0 only if every check passes.
+//! shared key and leaves immediately, and one crashes. Finally, the whole cluster restarts, and the
+//! shared key comes back from disk. Each step is timed until the last node has seen it. The exit
+//! status is 0 only if every check passes.
 //!
 //! ```sh
 //! cargo run -p cluster
@@ -80,6 +81,8 @@ fn run_steps(options: &Options, screen: &mut Screen) -> Result<(), String> {
     summary::print_times(&steps, screen);
     summary::check_events(&mut cluster, nodes, left, killed, screen)?;
     summary::check_traffic(&cluster, screen)?;
+    screen.print("");
+    restart_all(&mut cluster, screen)?;
     screen.print(&format!("All checks passed in {:.1} s.", start.elapsed().as_secs_f64()));
     Ok(())
 }
@@ -184,7 +187,7 @@ fn set_key_with_ttl(cluster: &Cluster, screen: &mut Screen) -> Result<Step, Stri
     Ok(step)
 }
 
-/// A restarted node remembers nothing, so its versions are lower than before. Its generation is
+/// A restarted node has a new map, so its versions are lower than before. Its generation is
 /// higher, though, so its new map replaces the old one on every node, and keys that were deleted
 /// before the restart never come back.
 fn restart_with_another_map(cluster: &mut Cluster, screen: &mut Screen) -> Result<Step, String> {
@@ -240,6 +243,10 @@ fn write_first_map(cluster: &Cluster, place: usize, screen: &mut Screen) -> Resu
 fn publish(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     let Member { name, node: late, .. } = cluster.late();
     let title = format!("{name} publishes a message: every subscriber gets it");
+    // A subscription begins when its node has joined, and one of them has only just restarted.
+    for Member { node, .. } in &cluster.members {
+        node.wait_joined(Duration::from_secs(10)).map_err(|error| error.to_string())?;
+    }
     let publish = || Topic::new(late, TOPIC)?.publish("v2 is live");
     let receive = |member: &Member, timeout| match member.messages.recv_timeout(timeout) {
         Ok(Delivery::Message(message)) if message.value.as_str() == Some("v2 is live") => Ok(()),
@@ -292,6 +299,18 @@ fn kill(cluster: &mut Cluster, screen: &mut Screen) -> Result<(PeerAddr, Step), 
     let note =
         format!("{intervals:.1} intervals, at phi {:.1}", highest_phi(killed.addr(), cluster));
     Ok((killed.addr(), step.note(&note)))
+}
+
+/// Each node has a data directory, in which it saves the shared keys and its peers.
+fn restart_all(cluster: &mut Cluster, screen: &mut Screen) -> Result<(), String> {
+    let start = Instant::now();
+    cluster.restart_all()?;
+    let others = cluster.members.len() - 1;
+    let title = "the whole cluster restarts: mode is still \"fast\"";
+    let is_back = |node: &Node| sees_alive(node, others).and(sees_shared(node, "mode", "fast"));
+    cluster.everywhere_since(screen, title, start, is_back)?;
+    screen.tick();
+    Ok(())
 }
 
 /// Returns the highest phi with which a node reported this peer as failed.

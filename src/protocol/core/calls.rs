@@ -61,6 +61,7 @@ impl Core {
             shared_bytes: self.table().size().bytes,
             shared_tombstones: self.table().tombstones(),
             backlog: backlogs.into_iter().max().unwrap_or(0),
+            save_failing: self.saver().is_some_and(|saver| saver.is_failing(self.cx.now)),
             overloaded: self.broadcast.retry_after(self.cx.now).is_some() || self.is_behind(),
             isolated: self.is_isolated(),
             ..self.cx.stats
@@ -86,20 +87,6 @@ impl Core {
         if !self.has_left() {
             self.step(now, out, |core| core.joiner.resolved(&mut core.cx, name, result));
         }
-    }
-
-    /// Loads the [peers](Core::remembered) saved by the previous run. Call this before anything
-    /// else.
-    ///
-    /// # Errors
-    /// Describes what is wrong with the text. The node then starts without remembered peers.
-    pub(crate) fn recall(&mut self, text: &str) -> Result<(), String> {
-        self.joiner.recall(&mut self.cx, text)
-    }
-
-    /// The peers for the next run to contact, as text. `None` unless [`Core::recall`] was called.
-    pub(crate) fn remembered(&mut self) -> Option<String> {
-        self.joiner.remembered(&self.cx.members, &self.cx.config.cluster)
     }
 
     /// The members that have failed or restarted in the last hour, with their counts.

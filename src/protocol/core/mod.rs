@@ -14,6 +14,7 @@
 mod address;
 mod calls;
 mod layers;
+mod saving;
 mod table;
 
 use std::net::SocketAddr;
@@ -38,6 +39,7 @@ use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ping::Pings;
+use crate::protocol::saving::Saver;
 use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
@@ -72,6 +74,8 @@ pub struct Core {
     receipts: Receipts,
     pings: Pings,
     layers: Layers,
+    /// `None` without a data directory.
+    saver: Option<Box<Saver>>,
     /// Holds a decrypted datagram.
     opened: Vec<u8>,
 }
@@ -120,6 +124,7 @@ impl Core {
             receipts: Receipts::default(),
             pings: Pings::default(),
             layers: Layers::default(),
+            saver: None,
             opened: Vec::new(),
             cx,
         };

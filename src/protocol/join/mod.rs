@@ -14,7 +14,7 @@ use log::Level;
 
 use crate::config::{Config, seed_with_port};
 use crate::instant::Instant;
-use crate::member::{MemberState, PeerAddr};
+use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
 use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
@@ -64,9 +64,9 @@ pub(super) struct Joiner {
     initial: Join,
     requests: Vec<Request>,
     requests_so_far: u64,
-    /// `None` unless the node keeps a file of peers.
+    /// `None` unless the node has a data directory.
     remembered: Option<Remembered>,
-    /// Whether the previous run left any peers in that file.
+    /// Whether the previous run left any peers there.
     has_recalled_peers: bool,
     /// Whether there were signs of a running cluster before any member got through.
     has_heard_of_a_cluster: bool,
@@ -164,10 +164,13 @@ impl Joiner {
     // Remembered peers.
 
     /// Loads the peers saved by the previous run, and maintains the list from now on. Call this
-    /// before the node sends anything. On error, the list starts out empty.
-    pub(super) fn recall(&mut self, cx: &mut Context, text: &str) -> Result<(), String> {
-        self.remembered = Some(Remembered::default());
-        let remembered = Remembered::from_text(text, &cx.config.cluster)?;
+    /// before the node sends anything.
+    pub(super) fn recall(
+        &mut self,
+        cx: &mut Context,
+        text: &str,
+    ) -> Result<(), ParsePeerAddrError> {
+        let remembered = Remembered::from_text(text)?;
         self.has_recalled_peers = !remembered.is_empty();
         self.remembered = Some(remembered);
         if self.has_recalled_peers && self.initial.is_done() {
@@ -179,10 +182,10 @@ impl Joiner {
     }
 
     /// The text for the next run to [recall](Joiner::recall).
-    pub(super) fn remembered(&mut self, members: &Members, cluster: &str) -> Option<String> {
+    pub(super) fn remembered(&mut self, members: &Members) -> Option<String> {
         let remembered = self.remembered.as_mut()?;
         remembered.refresh(members);
-        Some(remembered.to_text(cluster))
+        Some(remembered.to_text())
     }
 
     // Answers.

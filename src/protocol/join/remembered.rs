@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::fmt::Write;
 
-use crate::member::{Name, PeerAddr};
+use crate::member::{Name, ParsePeerAddrError, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
 use crate::protocol::state::Members;
@@ -13,7 +13,7 @@ use crate::protocol::wire::{generation_hash, name_hash};
 /// How many peers are remembered. At least one of them is likely to be there at the next start.
 const MAX_PEERS: usize = 64;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Remembered {
     /// The peers that were alive most recently come first.
     peers: VecDeque<(PeerAddr, Name)>,
@@ -22,31 +22,20 @@ pub(super) struct Remembered {
 }
 
 impl Remembered {
-    /// Parses the output of [`Remembered::to_text`]. The error says what is wrong with the text.
-    pub(super) fn from_text(text: &str, cluster: &str) -> Result<Remembered, String> {
-        let mut lines = text.lines();
-        if let Some(line) = lines.next()
-            && line != heading(cluster)
-        {
-            if line.starts_with("cluster ") {
-                return Err(format!("it belongs to another {line:.80}"));
-            }
-            return Err("it is not a list of peers".to_owned());
-        }
+    /// Parses the output of [`Remembered::to_text`].
+    pub(super) fn from_text(text: &str) -> Result<Remembered, ParsePeerAddrError> {
         let mut peers = VecDeque::new();
-        for line in lines.take(MAX_PEERS) {
+        for line in text.lines().take(MAX_PEERS) {
             // A peer without a name goes by its address.
             let (address, name) = line.split_once(' ').unwrap_or((line, line));
-            let peer = address.parse().map_err(|_| format!("{address:.80} is not an address"))?;
-            peers.push_back((peer, Name::from(name)));
+            peers.push_back((address.parse()?, Name::from(name)));
         }
         Ok(Remembered { peers, turn: 0 })
     }
 
-    /// Formats the list as the cluster name, followed by one line per peer with its address and
-    /// name.
-    pub(super) fn to_text(&self, cluster: &str) -> String {
-        let mut text = heading(cluster) + "\n";
+    /// Formats the list as one line per peer, with its address and name.
+    pub(super) fn to_text(&self) -> String {
+        let mut text = String::new();
         for (peer, name) in &self.peers {
             let _ = match name.as_addr() {
                 Some(_) => writeln!(text, "{peer}"),
@@ -100,10 +89,6 @@ impl Remembered {
     }
 }
 
-fn heading(cluster: &str) -> String {
-    format!("cluster {cluster:?}")
-}
-
 /// Who should answer at a remembered peer's address. The address may belong to another cluster by
 /// now, so a node that already has peers is as specific as it can be.
 fn receiver(members: &Members, peer: PeerAddr, name: &Name) -> u32 {
@@ -125,16 +110,9 @@ mod tests {
 
     #[test]
     fn text_keeps_addresses_and_names() {
-        let text = "cluster \"a\\nb\"\n10.0.0.1:9000 web-1\n[fd00::1]:9000\n";
-        assert_eq!(Remembered::from_text(text, "a\nb").unwrap().to_text("a\nb"), text);
-        assert!(Remembered::from_text("", "a").unwrap().is_empty());
-    }
-
-    #[test]
-    fn damaged_and_foreign_lists_are_refused() {
-        let problem = |text| Remembered::from_text(text, "a").unwrap_err();
-        assert_eq!(problem("cluster \"b\"\n"), "it belongs to another cluster \"b\"");
-        assert_eq!(problem("{}"), "it is not a list of peers");
-        assert_eq!(problem("cluster \"a\"\n10.0.0"), "10.0.0 is not an address");
+        let text = "10.0.0.1:9000 web-1\n[fd00::1]:9000\n";
+        assert_eq!(Remembered::from_text(text).unwrap().to_text(), text);
+        assert!(Remembered::from_text("").unwrap().is_empty());
+        assert!(Remembered::from_text("10.0.0").is_err());
     }
 }

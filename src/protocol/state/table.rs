@@ -1,5 +1,7 @@
 //! The table of shared keys: the latest record of each, with the sums that members compare.
 
+use std::time::Duration;
+
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
@@ -135,6 +137,19 @@ impl Table {
     /// When [`Table::next_expired`] next has work to do.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.timers.first_key().map(|(due, _)| Instant::from_micros(*due))
+    }
+
+    /// Brings forward the deadlines of the values that were stored up to this change.
+    pub(crate) fn shorten_ttls(&mut self, now: Instant, last_change: u64, by: Duration) {
+        for (key, row) in self.rows.clone().iter().filter(|(_, row)| row.change <= last_change) {
+            let Some(old) = row.record.deadline() else { continue };
+            // A deadline in the past would look as if this node had been paused.
+            let new = (old - by).max(now.min(old));
+            self.timers.remove(&(old.as_micros(), key.clone()));
+            self.timers.insert((new.as_micros(), key.clone()), ());
+            let record = SharedRecord::new(key, row.record.encoded(), Some(new));
+            self.rows.insert(key.clone(), Row { record, due: Some(new), ..*row });
+        }
     }
 
     /// Returns a value that has expired, which the caller must replace. On the way, it settles the

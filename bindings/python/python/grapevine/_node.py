@@ -441,7 +441,8 @@ class Node:
         """Finishes the calls in progress and leaves the cluster, so peers don't report a failure.
 
         Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other
-        member, or with "leave_unconfirmed" if too few members confirmed. The node stops either way.
+        member, with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed"
+        if too few members confirmed. The node stops either way.
 
         An attached node just withdraws its own offers and closes. The agent stays in the cluster.
         """
@@ -496,7 +497,7 @@ class Node:
         try:
             yield
         except Error as error:
-            if error.code == "not_replicated":
+            if error.code in ("not_replicated", "not_saved"):
                 log.warning("while leaving: %s", error.text)
             elif error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise

@@ -24,7 +24,7 @@ class Settings(TypedDict, total=False):
     advertise: str | None
     interface: str | None
     seed: Texts
-    remember: File
+    data_dir: File
     cluster: str | None
     key_file: File
     set: Mapping[str, Any] | Texts

@@ -22,7 +22,8 @@ TIMEOUT = 10
 class SharedKeys:
     """Keys that any member can set or delete, and that outlive their writer. See `Node.shared`.
 
-    The last write wins. This is not consensus, and the keys are lost if all members stop.
+    The last write wins. This is not consensus, and the keys are lost if all members stop and none
+    has a `data_dir`.
     """
 
     def __init__(self, node: Node) -> None:
@@ -56,6 +57,7 @@ class SharedKeys:
         It first waits like `wait_ready`, and fails with "not_joined" after the timeout. With
         `wait`, it then waits until another member has a copy, so that the value survives a crash.
         If that takes too long, it fails with "not_replicated", but the write isn't rolled back.
+        With a `data_dir`, it also waits for the disk, and can fail with "not_saved".
         """
         run(self._set(key, value, ttl, wait, timeout))
 

@@ -396,7 +396,7 @@ impl Agent {
     pub fn leave(&self) -> Result<(), Error> {
         self.finish_calls();
         let left = self.node.leave(self.leave_time);
-        if let Err(error @ Error::NotReplicated { .. }) = &left {
+        if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = &left {
             log::warn!("while leaving: {error}");
         }
         left
@@ -464,8 +464,13 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     agent.finish_calls();
     // From now on, clients cannot find this agent.
     drop(control);
-    match agent.leave() {
-        Ok(()) | Err(Error::Stopped | Error::NotReplicated { .. }) => Ok(()),
+    let left = agent.leave();
+    // If a client has made the node leave, its last save may still be in progress.
+    agent.node.stop();
+    match left {
+        Ok(()) | Err(Error::Stopped | Error::NotReplicated { .. } | Error::NotSaved { .. }) => {
+            Ok(())
+        }
         Err(error @ Error::LeaveUnconfirmed(_)) => {
             log::warn!("{error}: --leave-time");
             Ok(())

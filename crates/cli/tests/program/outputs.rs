@@ -70,7 +70,7 @@ fn help_and_version_are_printed() {
         "CLUSTER",
         "INTERVAL",
         "CONTROL",
-        "REMEMBER",
+        "DATA_DIR",
         "ON_EVENT",
         "LISTEN",
         "PIN",

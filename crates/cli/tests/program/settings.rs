@@ -30,7 +30,8 @@ fn refused_in(environment: &[(&str, &str)], args: &[&str]) -> Ended {
 fn agent_is_configured_by_the_environment() {
     let seed = Agent::start(&["--cluster", "blue"]);
     let folder = TempDir::new().unwrap();
-    let (control, file) = (folder.path().join("control"), folder.path().join("peers"));
+    let control = folder.path().join("control");
+    let data_dir = folder.path().join("data");
     let bind = free_address();
     let advertise = format!("127.0.0.1:{}", bind.rsplit_once(':').unwrap().1);
     let mut command = program(&["agent", "--detector-tolerance", "20"]);
@@ -42,7 +43,7 @@ fn agent_is_configured_by_the_environment() {
         ("GRAPEVINE_INTERVAL", "50ms".to_owned()),
         ("GRAPEVINE_CONTROL", control.display().to_string()),
         ("GRAPEVINE_JSON", "true".to_owned()),
-        ("GRAPEVINE_REMEMBER", file.display().to_string()),
+        ("GRAPEVINE_DATA_DIR", data_dir.display().to_string()),
         ("GRAPEVINE_ON_EVENT", "echo seen $GRAPEVINE_EVENT >&2".to_owned()),
     ]);
     let mut process = Process::start(&mut command);
@@ -53,7 +54,7 @@ fn agent_is_configured_by_the_environment() {
     assert!(has(&ready, &wanted), "{ready}");
     stdio.event(json!({"event": "peer_alive", "peer": seed.peer}));
     until("a command was run", || process.errors().contains("seen peer_alive"));
-    until("the peers are remembered", || file.exists());
+    until("the peers are remembered", || data_dir.join("peers").exists());
     // Commands use the same variable.
     let mut members = program(&["members"]);
     let out = Process::start(members.env("GRAPEVINE_CONTROL", &control)).end().done();
@@ -110,7 +111,7 @@ fn empty_variables_count_as_not_set() {
         "GRACE",
         "LEAVE_TIME",
         "JSON",
-        "REMEMBER",
+        "DATA_DIR",
         "ON_EVENT",
         "KEY_FILE",
     ];

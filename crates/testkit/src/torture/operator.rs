@@ -1,7 +1,6 @@
 //! Carries out a plan: starts and stops processes, and sets up the faults of the network and DNS.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -320,7 +319,7 @@ impl Run<'_> {
         }
         if self.torture.deployment.remembers && role == Role::Member {
             self.count(Operation::Remember);
-            builder = builder.remember(format!("peers of {member}"));
+            builder = builder.data_dir(format!("peers of {member}"));
         }
         let expected = self.shared_state();
         // The first datagrams must meet the network faults of the member.
@@ -394,11 +393,10 @@ impl Run<'_> {
 
     /// The addresses in the file that the next process of a member will read.
     fn remembered_by(&self, member: usize, role: Role) -> Vec<PeerAddr> {
-        let engine = self.engine();
-        let text = engine.file(Path::new(&format!("peers of {member}")));
-        let words =
-            text.filter(|_| role == Role::Member).into_iter().flat_map(|it| it.split_whitespace());
-        words.filter_map(|word| word.parse().ok()).collect()
+        if role != Role::Member {
+            return Vec::new();
+        }
+        self.engine().remembered_peers(format!("peers of {member}"))
     }
 
     fn stop_all(&mut self, role: Role, exit: Exit) {

@@ -111,7 +111,7 @@ fn seed_is_slow_to_start_a_cluster_beside_one_that_refuses_it() {
 #[test]
 fn newcomers_that_remember_only_each_other_wait_for_their_seed() {
     each_seed(|sim| {
-        let node = |number| at(number).seed(addr(0)).remember(format!("peers-{number}"));
+        let node = |number| at(number).seed(addr(0)).data_dir(format!("peers-{number}"));
         let first = sim.start(node(1)).unwrap();
         let second = sim.start(node(2).seed(addr(1))).unwrap();
         sim.run_for(MINUTE);
@@ -222,7 +222,7 @@ fn named_clusters_stay_apart_when_their_seed_gets_a_reused_address() {
 #[test]
 fn remembered_peers_stand_in_for_a_seed_that_is_gone() {
     each_seed(|sim| {
-        let node = |number: u8| at(number).seed(addr(0)).remember(format!("peers-{number}"));
+        let node = |number: u8| at(number).seed(addr(0)).data_dir(format!("peers-{number}"));
         let mut nodes = start_all(sim, 4, node);
         nodes.remove(0).stop();
         sim.run_for(secs(10));
@@ -236,7 +236,7 @@ fn remembered_peers_stand_in_for_a_seed_that_is_gone() {
 #[test]
 fn node_without_seeds_waits_for_its_remembered_peers() {
     each_seed(|sim| {
-        let first = || at(0).remember("peers");
+        let first = || at(0).data_dir("peers");
         let nodes = start_all(sim, 2, |number| if number == 0 { first() } else { member("m1", 1) });
         nodes[0].leave(MINUTE).unwrap();
         let again = sim.start(first()).unwrap();
@@ -257,7 +257,7 @@ fn remembered_peers_are_contacted_until_the_cluster_is_whole() {
     for has_names in [true, false] {
         each_seed(|sim| {
             let node = |number: u8| {
-                let node = at(number).remember(format!("peers-{number}"));
+                let node = at(number).data_dir(format!("peers-{number}"));
                 if has_names { node.name(format!("m{number}")) } else { node }
             };
             drop(start_all(sim, 4, |number| node(number).seed(addr(0))));

@@ -7,6 +7,7 @@
 #[cfg(not(windows))]
 mod costs;
 mod deletion;
+mod disk;
 mod ordering;
 mod survival;
 mod topics;

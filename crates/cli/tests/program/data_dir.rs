@@ -1,0 +1,194 @@
+//! `--data-dir`: shared keys and remembered peers on a real disk.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::{Agent, all_alive, make_pipe, run, skip_without, until};
+
+#[test]
+fn restart_without_seeds_finds_the_cluster() {
+    let folder = TempDir::new().unwrap();
+    let first = Agent::start(&[]);
+    let second = Agent::join(&first, &option(folder.path()));
+    until("the peer is saved", || {
+        let bytes = fs::read(folder.path().join("peers")).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).contains(&first.peer)
+    });
+    second.crash();
+    all_alive(&[&first, &start(folder.path())]);
+}
+
+#[test]
+fn files_are_private_and_links_are_not_written_through() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("new/data");
+    let agent = start(&path);
+    let precious = folder.path().join("precious");
+    fs::write(&precious, "precious").unwrap();
+    symlink(&precious, path.join("shared-keys.new")).unwrap();
+    agent.run(&["shared", "set", "k", "1"]).done();
+    agent.crash();
+    assert_eq!(fs::read_to_string(&precious).unwrap(), "precious");
+    for name in [".", "lock", "peers", "shared-keys"] {
+        assert_eq!(fs::metadata(path.join(name)).unwrap().mode() & 0o077, 0, "{name}");
+    }
+}
+
+#[test]
+fn unconfirmed_writes_are_saved_at_the_end() {
+    let folder = TempDir::new().unwrap();
+    let agent = start(folder.path());
+    agent.run(&["shared", "set", "--no-wait", "signal", "1"]).done();
+    agent.terminate();
+    let agent = start(folder.path());
+    agent.run(&["shared", "set", "--no-wait", "command", "1"]).done();
+    agent.run(&["leave"]).done();
+    assert_eq!(keys(&start(folder.path())).len(), 2);
+}
+
+#[test]
+fn unusable_directory_is_refused_with_advice() {
+    let folder = TempDir::new().unwrap();
+    let control = folder.path().join("control");
+    let refuses = |args: &[&str], advice: &str| {
+        let agent = ["agent", "--bind", "127.0.0.1:0", "--control", control.to_str().unwrap()];
+        let error = run(&[&agent[..], &option(folder.path()), args].concat()).failed();
+        assert!(error.contains(advice), "{error}");
+    };
+    let agent = start(folder.path());
+    refuses(&[], "another node is using it; stop that node");
+    agent.terminate();
+    refuses(&["--cluster", "other"], "it belongs to the cluster \"grapevine\"");
+    let file = folder.path().join("shared-keys");
+    fs::write(&file, "rubbish").unwrap();
+    refuses(&[], "`shared-keys` is damaged; move it away");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "rubbish");
+    fs::remove_file(&file).unwrap();
+    make_pipe(&file);
+    refuses(&[], "it is not a regular file");
+}
+
+#[test]
+fn directory_that_was_replaced_is_left_to_its_new_owner() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("data");
+    let first = start(&path);
+    first.connect().done(set("k", json!(1)));
+    fs::remove_dir_all(&path).unwrap();
+    let _second = start(&path);
+    assert!(first.connect().refused("not_saved", set("k", json!(2))).contains("restart the node"));
+    assert!(!path.join("shared-keys").exists());
+}
+
+#[test]
+fn confirmed_writes_survive_kills() {
+    let kills = if env::var_os("GRAPEVINE_TEST_LONG").is_some() { 400 } else { 4 };
+    let folder = TempDir::new().unwrap();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut confirmed = BTreeMap::new();
+    let mut interrupted = 0;
+    let unfinished = ["shared-keys.new", "shared-keys-recent.new"].map(|it| folder.path().join(it));
+    // An earlier kill may have left these files behind.
+    let write_times = || unfinished.each_ref().map(|it| fs::metadata(it).ok()?.modified().ok());
+    for round in 0..kills {
+        let agent = start(folder.path());
+        let mut found = keys(&agent);
+        found.remove("unconfirmed");
+        assert!(found == confirmed, "after {round} kills");
+        let mut talk = agent.connect();
+        for _ in 0..rng.u8(1..4) {
+            let key = rng.u8(..20).to_string();
+            if rng.u8(..4) == 0 {
+                talk.done(json!({"do": "shared_delete", "key": key, "wait": true}));
+                confirmed.remove(&key);
+            } else {
+                let value = json!([round, "x".repeat(rng.usize(..5_000))]);
+                talk.done(set(&key, value.clone()));
+                confirmed.insert(key, value);
+            }
+        }
+        let before = write_times();
+        let is_saving = || write_times().iter().any(|it| it.is_some() && !before.contains(it));
+        talk.send(format!("{}\n", set("unconfirmed", json!("x".repeat(20_000)))));
+        // Aim most kills at the middle of a save.
+        for _ in 0..rng.u32(..1_000) {
+            if is_saving() {
+                break;
+            }
+            thread::sleep(Duration::from_micros(20));
+        }
+        agent.crash();
+        if is_saving() {
+            interrupted += 1;
+        }
+    }
+    println!("{interrupted} of {kills} kills left a file unfinished");
+}
+
+#[test]
+fn full_and_read_only_disks_are_reported_and_still_serve_their_keys() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().to_str().unwrap();
+    if skip_without(&["mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", path]) {
+        return;
+    }
+    let _mounted = Mounted(path);
+    let remount = |mode| {
+        until("the disk is remounted", || {
+            Command::new("mount").args(["-o", mode, path]).status().unwrap().success()
+        });
+    };
+    let check = |problem: &str, repair: &dyn Fn()| {
+        let agent = start(folder.path());
+        assert_eq!(keys(&agent)["old"], 1);
+        let error = agent.run(&["shared", "set", "new", "1"]).failed();
+        assert!(error.contains("is not saved") && error.contains(problem), "{error}");
+        agent.logs(problem);
+        repair();
+        agent.logs("works again");
+        agent.crash();
+    };
+    let agent = start(folder.path());
+    agent.connect().done(set("old", json!(1)));
+    agent.crash();
+
+    let filler = folder.path().join("filler");
+    fs::write(&filler, vec![1; 1 << 20]).unwrap_err();
+    check("free up some disk space", &|| fs::remove_file(&filler).unwrap());
+    remount("remount,ro");
+    check("make the disk writable", &|| remount("remount,rw"));
+}
+
+/// Unmounts a file system when it is dropped.
+struct Mounted<'a>(&'a str);
+
+impl Drop for Mounted<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").args(["--lazy", self.0]).status();
+    }
+}
+
+fn option(path: &Path) -> [&str; 2] {
+    ["--data-dir", path.to_str().unwrap()]
+}
+
+fn start(path: &Path) -> Agent {
+    Agent::start(&option(path))
+}
+
+fn set(key: &str, value: Value) -> Value {
+    json!({"do": "shared_set", "key": key, "value": value, "wait": true})
+}
+
+fn keys(agent: &Agent) -> BTreeMap<String, Value> {
+    let reply = agent.connect().done(json!({"do": "shared_list"}));
+    let entries = reply["entries"].as_array().unwrap().iter();
+    entries.map(|it| (it["key"].as_str().unwrap().to_owned(), it["value"].clone())).collect()
+}

@@ -1,0 +1,71 @@
+//! The calls with which the runtime and the simulator keep a data directory up to date.
+
+use std::io;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::protocol::core::Core;
+use crate::protocol::output::Output;
+use crate::protocol::saving::{PEERS, Save, Saved, Saver, damaged};
+use crate::stats::Refusal;
+
+impl Core {
+    /// Loads what the previous run has saved, if this node has a data directory. Call this before
+    /// the node's clock starts. `wall_ms` is the wall clock in milliseconds since 1970.
+    pub(crate) fn load(
+        &mut self,
+        saved: Saved,
+        wall_ms: u64,
+        out: &mut Output,
+    ) -> Result<(), Error> {
+        let Some(path) = self.cx.config.data_dir.clone() else { return Ok(()) };
+        let unusable = |problem| Error::DataDir { path: path.clone(), problem };
+        let peers = saved.peers.as_deref().unwrap_or_default();
+        self.joiner.recall(&mut self.cx, peers).map_err(|_| unusable(damaged(PEERS)))?;
+        let mut saver = Saver::new(path.clone());
+        let loaded = saver.load(saved, wall_ms, |name, bytes, age| {
+            match self.restore_table(Instant::ZERO, bytes, age, out) {
+                Ok(()) => Ok(self.table().changes()),
+                Err(Refusal::MemoryFull) => {
+                    Err("its shared keys exceed `limits.total_bytes`; raise that limit".to_owned())
+                }
+                Err(_) => Err(damaged(name)),
+            }
+        });
+        loaded.map_err(unusable)?;
+        self.saver = Some(Box::new(saver));
+        Ok(())
+    }
+
+    /// The state of the data directory, if this node has one.
+    pub(crate) fn saver(&self) -> Option<&Saver> {
+        self.saver.as_deref()
+    }
+
+    /// Asks for a change to the table to be saved as soon as possible, because a writer is waiting.
+    pub(crate) fn hurry_save(&mut self, change: u64) {
+        if let Some(saver) = &mut self.saver {
+            saver.hurry(change);
+        }
+    }
+
+    /// When to call [`Core::begin_save`].
+    pub(crate) fn next_save(&self) -> Instant {
+        self.saver().map_or(Instant::MAX, Saver::next_deadline)
+    }
+
+    /// Returns what needs saving, if anything. Write it, and call [`Core::end_save`] before you
+    /// begin the next save.
+    pub(crate) fn begin_save(&mut self, now: Instant, wall_ms: u64) -> Option<Save> {
+        let cx = &mut self.cx;
+        let peers = self.joiner.remembered(&cx.members)?;
+        self.saver.as_mut()?.begin(now, wall_ms, &mut cx.table, peers, &cx.config.cluster)
+    }
+
+    /// Records the outcome of a save.
+    pub(crate) fn end_save(&mut self, save: &Save, result: io::Result<()>, out: &mut Output) {
+        if let Some(saver) = &mut self.saver {
+            saver.end(save, result, &mut self.cx.stats, out);
+        }
+    }
+}
