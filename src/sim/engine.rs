@@ -231,7 +231,13 @@ impl Engine {
     }
 
     pub(super) fn violated(&mut self, violation: Violation) {
-        self.violation.get_or_insert(violation);
+        if self.violation.is_some() {
+            return;
+        }
+        let violation = self.violation.insert(violation);
+        if let Some(monitor) = &mut self.monitor {
+            monitor.violated(violation);
+        }
     }
 
     /// Does the work of a node's threads. The detector comes first, which is the hardest order for

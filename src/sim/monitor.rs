@@ -20,6 +20,9 @@ pub trait Monitor: Any + Send {
     /// A broken invariant, which ends the simulation.
     fn check_step(&mut self, step: &Step<'_>) -> Result<(), Violation>;
 
+    /// Reports the first broken invariant, whether the monitor or the engine has found it.
+    fn violated(&mut self, _violation: &Violation) {}
+
     /// Reports how long the datagram that causes the next step was in transit.
     fn transit(&mut self, time: Duration);
 

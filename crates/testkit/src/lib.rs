@@ -1,18 +1,17 @@
 //! Test machinery for Grapevine. It is never published, and reaches the core of the library through
 //! `grapevine::internals`.
 //!
-//! A scenario runs on the simulator, through one of three harnesses:
+//! A scenario runs on the simulator, which checks the [invariants](checker) after every step. There
+//! are three harnesses:
 //!
 //! - [`nodes`] starts ordinary `Node`s. Use it when the public API shows what you want to check.
-//! - [`Net`] gives access to the cores, checks the [invariants](checker) after every step, and
-//!   accepts [forged](forge) datagrams.
+//! - [`Net`] gives access to the cores, and accepts [forged](forge) datagrams.
 //! - [`world`] measures detection times and counts wrong failures on bad networks.
 //!
 //! [`torture`] draws whole deployments from a seed, and [`hostile`] takes datagrams apart for the
 //! tests and the fuzz targets.
 
 pub mod checker;
-pub mod engine;
 pub mod forge;
 pub mod hostile;
 pub mod keyed;
@@ -20,6 +19,7 @@ pub mod liar;
 pub mod net;
 pub mod nodes;
 pub mod recorder;
+mod simulation;
 mod time;
 pub mod torture;
 mod with;
@@ -27,4 +27,5 @@ pub mod world;
 
 pub use keyed::config;
 pub use net::Net;
+pub use simulation::{checked_engine, checked_sim};
 pub use time::{LONG, ms, secs, sized, until};

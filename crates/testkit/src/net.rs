@@ -15,6 +15,7 @@ use grapevine::{Config, Error, Event, PeerAddr};
 use super::forge::{Forger, digests};
 use super::keyed::{opened, sealed};
 use crate::checker::Checks;
+use crate::{checked_engine, secs};
 
 /// The address that makes nodes request entries.
 const STRANGER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7)), 9);
@@ -46,7 +47,16 @@ impl DerefMut for Net {
 
 impl Net {
     pub fn new(seed: u64) -> Net {
-        Net(Engine::new(seed).checked(), BTreeMap::new())
+        Net(checked_engine(seed), BTreeMap::new())
+    }
+
+    /// Starts a cluster with default settings, and runs it until it is idle.
+    pub fn settled(seed: u64, size: usize) -> (Net, Vec<PeerAddr>) {
+        let mut net = Net::new(seed);
+        let nodes = net.cluster(size, Config::default());
+        assert!(net.settle() <= secs(30));
+        net.run_for(secs(20));
+        (net, nodes)
     }
 
     pub fn start(&mut self, config: Config) -> PeerAddr {

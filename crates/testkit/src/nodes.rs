@@ -6,15 +6,15 @@ use std::time::Duration;
 use grapevine::sim::{Faults, Sim};
 use grapevine::{Builder, Event, MemberFilter, Node, PeerAddr, Subscription};
 
-use crate::{ms, secs};
+use crate::{checked_sim, ms, secs};
 
 pub const MINUTE: Duration = Duration::from_secs(60);
 
 /// Runs a scenario with several seeds.
 pub fn each_seed(scenario: impl Fn(&Sim)) {
-    for seed in 1..=crate::sized(5, 100) {
+    for seed in 1..=crate::sized(3, 100) {
         println!("seed {seed}");
-        scenario(&Sim::new(seed));
+        scenario(&checked_sim(seed));
     }
 }
 

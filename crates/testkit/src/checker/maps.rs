@@ -149,7 +149,13 @@ impl MapLog {
         }
         if let Event::Delete { .. } = event {
             let had = truth.run(peer, generation)?.had(key, version);
-            return ensure(!had, Rule::NothingVanishes, || {
+            // A node that has to skip a new value drops the old one rather than keep showing it.
+            let is_skipped = view.members.iter().any(|seen| seen.peer == peer && seen.held.refused);
+            if is_skipped {
+                // It may fetch the skipped version again.
+                copy.seen.insert(key.clone(), (generation, version.saturating_sub(1)));
+            }
+            return ensure(!had || is_skipped, Rule::NothingVanishes, || {
                 format!("{event:?}, but it had a value then; before it was {before:?}")
             });
         }

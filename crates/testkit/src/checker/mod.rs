@@ -220,6 +220,12 @@ impl Checks for Engine {
     }
 }
 
+/// Like [`Checks::checked`], but a violation panics. The methods of `Sim` and `Node` have no way to
+/// return one, so a test would otherwise carry on as if time had stopped.
+pub(crate) fn panic_on_violations(engine: &mut Engine) {
+    engine.set_monitor(Box::new(Checker { panics: true, ..Checker::default() }));
+}
+
 /// The time between checks of [`Checks::settle`]. Each takes N² comparisons of maps.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of steps between full checks of a node's state. Other steps skip unchanged parts.
@@ -230,6 +236,7 @@ const HOPS: u32 = 8;
 
 #[derive(Default)]
 struct Checker {
+    panics: bool,
     truth: Truth,
     processes: BTreeMap<PeerAddr, Process>,
     /// All views so far. Tests change them, and check them again.
@@ -274,6 +281,12 @@ struct Process {
 }
 
 impl Monitor for Checker {
+    fn violated(&mut self, violation: &Violation) {
+        if self.panics && !std::thread::panicking() {
+            panic!("{violation}");
+        }
+    }
+
     fn transit(&mut self, time: Duration) {
         self.truth.delays.last = time;
     }

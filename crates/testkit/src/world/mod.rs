@@ -14,9 +14,13 @@ use fastrand::Rng;
 use grapevine::internals::{Engine, Faults, Instant, Scope};
 use grapevine::{Config, Event, MemberState, PeerAddr, Value};
 
+use crate::checked_engine;
 use crate::checker::Checks;
 use reader::Reader;
 pub use verdict::{Verdict, check};
+
+/// The invariant checker would take too long in a cluster that starts with more members.
+const MAX_CHECKED: usize = 40;
 
 /// A settled cluster with default settings, on a good network.
 pub fn lan(seed: u64, size: usize) -> World {
@@ -96,7 +100,7 @@ impl World {
     pub fn starting(seed: u64, size: usize, mut config: Config) -> World {
         config.initial.push(("service".to_owned(), Value::encode("here").unwrap()));
         let mut world = World {
-            sim: Engine::new(seed),
+            sim: if size <= MAX_CHECKED { checked_engine(seed) } else { Engine::new(seed) },
             rng: Rng::with_seed(seed),
             nodes: Vec::new(),
             sick: BTreeSet::new(),

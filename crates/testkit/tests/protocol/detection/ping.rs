@@ -1,13 +1,13 @@
 //! The round trip to one member.
 
 use grapevine::Error;
-use grapevine::sim::{Faults, Scope, Sim};
+use grapevine::sim::{Faults, Scope};
 use grapevine_testkit::nodes::{cluster, round_trip};
-use grapevine_testkit::{ms, secs};
+use grapevine_testkit::{checked_sim, ms, secs};
 
 #[test]
 fn ping_measures_the_round_trip_to_that_member() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = cluster(&sim, 3);
     sim.add_faults(Scope::Node(nodes[2].addr()), round_trip(ms(80)));
     sim.set_faults(Faults::NONE.with_duplication(0.5));
@@ -20,7 +20,7 @@ fn ping_measures_the_round_trip_to_that_member() {
 
 #[test]
 fn late_answer_is_not_taken_for_that_of_the_next_ping() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = cluster(&sim, 2);
     sim.set_faults(round_trip(ms(300)));
     assert!(matches!(nodes[0].ping("m1", ms(200)), Err(Error::NoAnswer { .. })));
@@ -29,7 +29,7 @@ fn late_answer_is_not_taken_for_that_of_the_next_ping() {
 
 #[test]
 fn ping_says_why_it_failed() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = cluster(&sim, 2);
     assert!(matches!(nodes[0].ping("nobody", secs(1)), Err(Error::UnknownPeer(_))));
     nodes[1].stop();

@@ -5,49 +5,47 @@ use std::time::Duration;
 
 use grapevine::internals::{Engine, START_MS};
 use grapevine::{Config, Error, Event, MemberState, Node, PeerAddr, Refusal};
-use grapevine_testkit::checker::Checks;
-use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, peer, record};
 use grapevine_testkit::{Net, config, secs, with};
 
 /// When one of the two stops, all nodes agree again.
 #[test]
-fn two_nodes_with_one_address_are_reported() -> TestResult {
-    let (mut sim, nodes) = settled_cluster(9, 4)?;
+fn two_nodes_with_one_address_are_reported() {
+    let (mut sim, nodes) = Net::settled(9, 4);
     sim.expect_lies();
     let advertise = Some(nodes[1].socket_addr());
     let elsewhere = SocketAddr::from(([10, 1, 0, 1], 9_000));
     let seeds = vec![nodes[0].to_string()];
     let twin =
-        sim.start_at(elsewhere, with!(Config { advertise, seeds, ..Config::default() }), 0)?;
-    sim.run_for(secs(90))?;
+        sim.start_at(elsewhere.into(), with!(Config { advertise, seeds, ..Config::default() }), 0);
+    sim.run_for(secs(90));
     let is_reported = |at: PeerAddr| {
         sim.events(at).iter().any(|(_, event)| matches!(event, Event::AddressConflict { .. }))
     };
     assert!(is_reported(nodes[1]) || is_reported(twin));
     sim.crash(twin);
-    sim.settle(secs(90))?;
-    Ok(())
+    assert!(sim.settle() <= secs(90));
 }
 
 /// Both nodes start in the same millisecond, so they have the same generation. The first change of
 /// one of them reveals the conflict.
 #[test]
-fn two_nodes_with_one_address_and_generation_are_reported() -> TestResult {
+fn two_nodes_with_one_address_and_generation_are_reported() {
     const SEEDS: u64 = 20;
     let mut unnoticed = 0;
     for seed in 0..SEEDS {
+        // The checker tells processes apart by their address and generation.
         let mut sim = Engine::new(seed);
-        let seeds = vec![sim.start(Config::default())?.to_string()];
+        let seeds = vec![sim.start(Config::default()).unwrap().to_string()];
         let twins =
             ["10.1.0.1:9000", "10.1.0.2:9000"].map(|addr| addr.parse::<SocketAddr>().unwrap());
         let config = with!(Config { advertise: Some(twins[0]), seeds, ..Config::default() });
         for twin in twins {
-            sim.start_at(twin, config.clone(), 0)?;
+            sim.start_at(twin, config.clone(), 0).unwrap();
         }
-        sim.run_for(secs(5))?;
-        sim.set(PeerAddr::from(twins[0]), "name", "first")?;
-        sim.run_for(secs(20))?;
+        sim.run_for(secs(5)).unwrap();
+        sim.set(PeerAddr::from(twins[0]), "name", "first").unwrap();
+        sim.run_for(secs(20)).unwrap();
         let is_reported = |at| {
             sim.events(PeerAddr::from(at))
                 .iter()
@@ -56,7 +54,6 @@ fn two_nodes_with_one_address_and_generation_are_reported() -> TestResult {
         unnoticed += u64::from(!twins.into_iter().any(is_reported));
     }
     assert_eq!(unnoticed, 0, "of {SEEDS}");
-    Ok(())
 }
 
 /// The node contacts the addresses of the name. One of them is unreachable.

@@ -7,18 +7,12 @@ use grapevine::{
     Builder, Error, Event, EventFilter, EventKind, Health, MemberFilter, MemberState, Node,
     PeerAddr, Update, Value,
 };
-use grapevine_testkit::nodes::MINUTE;
-use grapevine_testkit::nodes::live_peers;
-use grapevine_testkit::{ms, sized};
+use grapevine_testkit::nodes::{MINUTE, each_seed, live_peers};
+use grapevine_testkit::{checked_sim, ms, sized};
 
-/// Runs a scenario with several seeds, on a network with this loss and a delay of 5 to 25 ms.
-fn each_seed(loss: f64, scenario: impl Fn(&Sim)) {
-    for seed in 1..=sized(4, 100) {
-        println!("seed {seed}");
-        let sim = Sim::new(seed);
-        sim.set_faults(Faults::NONE.with_loss(loss).with_delay(ms(5)..ms(25)));
-        scenario(&sim);
-    }
+/// A network with this loss and a delay of 5 to 25 ms.
+fn network(loss: f64) -> Faults {
+    Faults::NONE.with_loss(loss).with_delay(ms(5)..ms(25))
 }
 
 /// Starts members named `{prefix}-0` and so on, and waits until they all know each other.
@@ -52,7 +46,8 @@ fn count(events: &grapevine::Subscription, kind: EventKind) -> usize {
 #[test]
 fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
     for pause in [ms(0), ms(10_000)] {
-        each_seed(0.02, |sim| {
+        each_seed(|sim| {
+            sim.set_faults(network(0.02));
             let mut nodes = cluster(sim, "web", 6, |builder| builder);
             let owners = |node: &Node| -> Vec<_> {
                 let owner = |key: u8| {
@@ -83,7 +78,8 @@ fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
 #[test]
 #[ignore = "slow"]
 fn two_live_members_with_one_name_are_told_and_stay() {
-    each_seed(0.02, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.02));
         let mut nodes = cluster(sim, "web", 20, |builder| builder);
         nodes.push(sim.start(Node::builder().name("web-7").seed(nodes[0].addr())).unwrap());
         let events = [7, 20, 3].map(|n| nodes[n].subscribe(EventFilter::all()));
@@ -96,7 +92,7 @@ fn two_live_members_with_one_name_are_told_and_stay() {
 
 #[test]
 fn name_ends_with_the_node_that_had_it() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let mut nodes = cluster(&sim, "web", 2, |builder| builder);
     let peer = nodes.pop().unwrap().addr();
     for name in [Some("db"), None] {
@@ -113,7 +109,7 @@ fn name_ends_with_the_node_that_had_it() {
 #[test]
 fn owners_are_the_same_in_all_releases() {
     const ANNA: [usize; 5] = [3, 0, 4, 1, 2];
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = cluster(&sim, "web", 5, |builder| builder);
     let numbers = |peers: Vec<PeerAddr>| -> Vec<usize> {
         peers.iter().flat_map(|peer| nodes.iter().position(|node| node.addr() == *peer)).collect()
@@ -139,7 +135,8 @@ fn owners_are_the_same_in_all_releases() {
 #[test]
 #[ignore = "slow"]
 fn join_returns_with_all_maps_while_members_write_and_fail() {
-    each_seed(0.05, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.05));
         let large = "x".repeat(20_000);
         let mut nodes = cluster(sim, "web", 12, |builder| builder.initial("large", &large));
         (0..500).for_each(|n| _ = nodes[3].set(&format!("key/{n}"), &n).unwrap());
@@ -160,7 +157,8 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
 
 #[test]
 fn join_waits_for_the_whole_list_of_members() {
-    each_seed(0.0, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.0));
         let mut nodes = cluster(sim, "web", 10, |builder| builder.initial("role", "web"));
         sim.set_faults(Faults::NONE.with_loss(0.3).with_delay(ms(5)..ms(25)));
         for _ in 0..10 {
@@ -175,7 +173,10 @@ fn join_waits_for_the_whole_list_of_members() {
 #[test]
 #[ignore = "slow"]
 fn join_waits_for_entries_that_are_on_their_way() {
-    each_seed(0.0, |sim| {
+    for seed in 1..=sized(3, 100) {
+        // The map is too large for the invariant checker.
+        let sim = &Sim::new(seed);
+        sim.set_faults(network(0.0));
         let nodes = cluster(sim, "web", 2, |builder| builder);
         sim.cut(&[nodes[0].addr()], &[nodes[1].addr()]);
         (0..5_000).for_each(|n| _ = nodes[0].set(&format!("key/{n}"), &[n; 50][..]).unwrap());
@@ -184,13 +185,14 @@ fn join_waits_for_entries_that_are_on_their_way() {
         assert!(nodes[1].wait_until(MINUTE, |node| node.get("web-0", "key/100").is_some()));
         nodes[1].join([nodes[0].addr()], MINUTE).unwrap();
         assert_eq!(nodes[1].find("key/").len(), 5_000);
-    });
+    }
 }
 
 #[test]
 #[ignore = "slow"]
 fn join_does_not_wait_for_members_that_came_later() {
-    each_seed(0.0, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.0));
         let large = "x".repeat(50_000);
         let with =
             |keys| (0..keys).fold(Node::builder(), |it, n| it.initial(format!("{n}"), &large));
@@ -205,7 +207,8 @@ fn join_does_not_wait_for_members_that_came_later() {
 
 #[test]
 fn newcomers_do_not_take_each_other_for_the_cluster() {
-    each_seed(0.0, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.0));
         let old = sim.start(Node::builder().initial("role", "old")).unwrap();
         let new: [PeerAddr; 2] = ["10.1.0.1:9000", "10.1.0.2:9000"].map(|it| it.parse().unwrap());
         sim.cut(&[old.addr()], &new);
@@ -220,7 +223,8 @@ fn newcomers_do_not_take_each_other_for_the_cluster() {
 #[test]
 fn members_with_one_list_of_seeds_start_a_cluster() {
     for running in [1, 2, 3] {
-        each_seed(0.02, |sim| {
+        each_seed(|sim| {
+            sim.set_faults(network(0.02));
             let all = [1, 2, 3].map(|n| format!("10.1.0.{n}"));
             let start = |ip| sim.start(Node::builder().bind(format!("{ip}:9000")).seeds(&all));
             let nodes: Vec<Node> = all[..running].iter().map(|ip| start(ip).unwrap()).collect();
@@ -233,7 +237,8 @@ fn members_with_one_list_of_seeds_start_a_cluster() {
 #[test]
 #[ignore = "slow"]
 fn join_of_a_running_node_merges_two_clusters() {
-    each_seed(0.05, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.05));
         let [one, other] =
             ["a", "b"].map(|name| cluster(sim, name, 40, |builder| builder.initial("role", name)));
         one[7].join([other[9].addr()], MINUTE).unwrap();
@@ -244,7 +249,7 @@ fn join_of_a_running_node_merges_two_clusters() {
 
 #[test]
 fn error_of_a_join_says_what_happened_at_each_seed() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let other = sim.start(Node::builder().cluster("test")).unwrap();
     let node = sim.start(Node::builder()).unwrap();
     let seeds = [other.addr().to_string(), "10.9.9.9".into(), "nowhere".into(), "127.0.0.1".into()];
@@ -266,7 +271,8 @@ fn error_of_a_join_says_what_happened_at_each_seed() {
 #[test]
 #[ignore = "slow"]
 fn initial_keys_can_be_read_when_a_peer_is_alive() {
-    each_seed(0.1, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.1));
         let nodes = cluster(sim, "base", 8, |builder| builder);
         let (events, mut newcomers) = (nodes[5].subscribe(EventFilter::all()), Vec::new());
         // The last ten are restarts.
@@ -291,7 +297,8 @@ fn initial_keys_can_be_read_when_a_peer_is_alive() {
 #[test]
 #[ignore = "slow"]
 fn no_member_sees_a_part_of_an_update() {
-    each_seed(0.2, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.2));
         let nodes = cluster(sim, "web", 6, |builder| builder);
         let (owner, mut seen) = (&nodes[1], BTreeSet::new());
         let value = |n: u64| Value::encode(&format!("{n:0>200}")).ok();
@@ -327,7 +334,8 @@ fn no_member_sees_a_part_of_an_update() {
 fn clusters_stay_apart_when_an_address_is_reused() {
     // Before the failure is detected, and after it. The new seed may answer late.
     for (pause, delay) in [(0, 0), (10_000, 0), (0, 1_200)] {
-        each_seed(0.02, |sim| {
+        each_seed(|sim| {
+            sim.set_faults(network(0.02));
             let [mut one, mut other] = ["a", "b"].map(|name| cluster(sim, name, 5, |it| it));
             let reused = one.pop().unwrap().addr();
             sim.run_for(ms(pause));
@@ -347,7 +355,8 @@ fn clusters_stay_apart_when_an_address_is_reused() {
 #[test]
 fn restarted_member_is_found_without_a_live_seed() {
     for seeds in [&[][..], &["10.9.9.9"]] {
-        each_seed(0.02, |sim| {
+        each_seed(|sim| {
+            sim.set_faults(network(0.02));
             let mut nodes = cluster(sim, "web", 5, |builder| builder);
             let peer = nodes.pop().unwrap().addr();
             nodes.push(sim.start(at(peer).seeds(seeds)).unwrap());
@@ -358,7 +367,7 @@ fn restarted_member_is_found_without_a_live_seed() {
 
 #[test]
 fn last_member_stays_ready_and_shows_its_isolation() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let mut nodes = cluster(&sim, "web", 3, |builder| builder);
     let crashed = nodes.pop().unwrap().addr();
     sim.run_for(ms(5_000));
@@ -372,7 +381,8 @@ fn last_member_stays_ready_and_shows_its_isolation() {
 
 #[test]
 fn seed_starts_the_cluster_although_its_first_visitor_is_gone() {
-    each_seed(0.0, |sim| {
+    each_seed(|sim| {
+        sim.set_faults(network(0.0));
         let seed = Node::builder().bind("10.0.0.1:9000").seed("10.0.0.1:9000");
         let seed = sim.start(seed).unwrap();
         let visitor = sim.start(Node::builder().bind("10.0.0.2:9000").seed(seed.addr())).unwrap();

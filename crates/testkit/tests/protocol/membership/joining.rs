@@ -5,7 +5,7 @@ use grapevine::sim::{DnsFaults, Sim};
 use grapevine::{Health, Limits, MemberFilter, Node};
 use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::nodes::*;
-use grapevine_testkit::{ms, secs};
+use grapevine_testkit::{checked_sim, ms, secs};
 
 fn publish(sim: &Sim, hostname: &str, numbers: impl IntoIterator<Item = u8>) {
     sim.set_hostname(hostname, numbers.into_iter().map(|number| addr(number).ip()));
@@ -292,7 +292,7 @@ fn join_after_a_partition_returns_with_entries_and_large_values() {
 
 #[test]
 fn node_that_cannot_hold_the_state_is_not_ready() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = cluster(&sim, 2);
     nodes[1].set("large", &"x".repeat(500)).unwrap();
     let mut limits = Limits::default();
@@ -314,7 +314,7 @@ fn keyring(keys: &[u8]) -> Keyring {
 #[test]
 #[ignore = "slow"]
 fn key_step_is_refused_while_someone_is_joining() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let with_both = |number| at(number).seed(addr(0)).keyring(keyring(&[1, 2]));
     let nodes = start_all(&sim, 2, with_both);
     sim.set_faults(round_trip(ms(80)));

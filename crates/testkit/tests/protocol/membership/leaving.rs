@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Message};
+use grapevine::internals::Message;
 use grapevine::{Event, MemberState, PeerAddr, Value};
-use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::{Net, config, ms, secs};
 
 /// A node that leaves ignores heartbeats. It must not report the missing ones as failures.
@@ -90,11 +89,11 @@ fn ack_of_an_older_rumor_does_not_confirm_the_leave() {
 
 /// Lets nodes leave, `pause` apart. Each stops as soon as it may. Returns those that still wait for
 /// confirmations a second after the last one has left.
-fn leave_all(sim: &mut Engine, nodes: &[PeerAddr], pause: Duration) -> TestResult<Vec<PeerAddr>> {
+fn leave_all(sim: &mut Net, nodes: &[PeerAddr], pause: Duration) -> Vec<PeerAddr> {
     let mut running = nodes.to_vec();
-    let mut stop_confirmed = |sim: &mut Engine| {
+    let mut stop_confirmed = |sim: &mut Net| {
         running.retain(|node| {
-            let has_ended = sim.core(*node).is_some_and(|node| node.is_leave_confirmed());
+            let has_ended = sim.core(*node).is_leave_confirmed();
             if has_ended {
                 sim.crash(*node);
             }
@@ -102,40 +101,38 @@ fn leave_all(sim: &mut Engine, nodes: &[PeerAddr], pause: Duration) -> TestResul
         });
     };
     for node in nodes {
-        sim.leave(*node)?;
-        sim.run_for(pause)?;
+        sim.leave(*node);
+        sim.run_for(pause);
         stop_confirmed(sim);
     }
     for _ in 0..1_000 {
-        sim.run_for(ms(1))?;
+        sim.run_for(ms(1));
         stop_confirmed(sim);
     }
-    Ok(running)
+    running
 }
 
 /// They must not wait for each other's confirmations, which would never come.
 #[test]
 #[ignore = "slow"]
-fn nodes_that_leave_together_do_not_wait_for_each_other() -> TestResult {
+fn nodes_that_leave_together_do_not_wait_for_each_other() {
     for (size, pause) in [(3, 0), (10, 0), (30, 0), (10, 1), (60, 1), (10, 50)] {
-        let (mut sim, nodes) = settled_cluster(21, size)?;
-        let waiting = leave_all(&mut sim, &nodes, ms(pause))?;
+        let (mut sim, nodes) = Net::settled(21, size);
+        let waiting = leave_all(&mut sim, &nodes, ms(pause));
         assert_eq!(waiting, [], "of {size} that leave {pause} ms apart");
     }
-    Ok(())
 }
 
 #[test]
 #[ignore = "slow"]
-fn nodes_that_leave_together_inform_the_few_that_stay() -> TestResult {
+fn nodes_that_leave_together_inform_the_few_that_stay() {
     for (stay, micros) in [(1, 0), (1, 200), (3, 0)] {
-        let (mut sim, nodes) = settled_cluster(21, 50)?;
+        let (mut sim, nodes) = Net::settled(21, 50);
         let (staying, leaving) = nodes.split_at(stay);
-        assert_eq!(leave_all(&mut sim, leaving, Duration::from_micros(micros))?, []);
+        assert_eq!(leave_all(&mut sim, leaving, Duration::from_micros(micros)), []);
         for node in staying {
-            let left = sim.core(*node).unwrap().members().in_state(MemberState::Left).len();
+            let left = sim.core(*node).members().in_state(MemberState::Left).len();
             assert_eq!(left, leaving.len(), "{stay} stay, the others leave {micros} µs apart");
         }
     }
-    Ok(())
 }

@@ -3,7 +3,7 @@
 use grapevine::sim::Sim;
 use grapevine::{Change, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, Watch};
 use grapevine_testkit::nodes::*;
-use grapevine_testkit::{ms, secs};
+use grapevine_testkit::{checked_sim, ms, secs};
 
 /// The waiting changes, as `added NAME ADDRESS` and so on.
 fn changes(watch: &Watch) -> Vec<String> {
@@ -310,7 +310,7 @@ fn newcomer_gets_to_know_a_member_that_it_reaches_only_through_others() {
 #[test]
 #[ignore = "slow"]
 fn metrics_show_which_member_flaps_and_which_crash_loops() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let mut nodes = cluster(&sim, 5);
     for round in 0..4 {
         sim.isolate(nodes[3].addr());

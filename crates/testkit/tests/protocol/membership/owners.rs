@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use grapevine::sim::Sim;
 use grapevine::{MemberFilter, Node, PeerAddr};
 use grapevine_testkit::nodes::{member, start_all};
-use grapevine_testkit::secs;
+use grapevine_testkit::{checked_sim, secs};
 
 /// Members in the zones that the letters name. A dash stands for a member without a zone.
 fn in_zones(sim: &Sim, zones: &str) -> Vec<Node> {
@@ -31,7 +31,7 @@ fn keys() -> impl Iterator<Item = String> {
 #[test]
 fn spread_owners_are_in_as_many_zones_as_possible() {
     for (zones, expected) in [("abcabcabc", 3), ("aaaaaaabc", 3), ("aaaaaaaab", 2), ("aaaa-", 2)] {
-        let sim = Sim::new(1);
+        let sim = checked_sim(1);
         let nodes = in_zones(&sim, zones);
         let node = &nodes[0];
         assert!(
@@ -51,14 +51,14 @@ fn spread_owners_are_in_as_many_zones_as_possible() {
 
 #[test]
 fn spread_owners_are_the_usual_ones_without_zones() {
-    let nodes = in_zones(&Sim::new(1), "-----");
+    let nodes = in_zones(&checked_sim(1), "-----");
     assert!(keys().all(|key| nodes[0].spread_owners(&key, 9, &MemberFilter::alive())
         == nodes[0].owners(&key, 9, &MemberFilter::alive())));
 }
 
 #[test]
 fn member_that_restarts_in_another_zone_is_listed_there() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let nodes = in_zones(&sim, "aaaaab");
     nodes[1].stop();
     let moved = sim.start(member("m1", 1).zone("c").initial("cache", &true)).unwrap();

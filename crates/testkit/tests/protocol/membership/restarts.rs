@@ -1,9 +1,6 @@
 //! Tests of members that leave or fail, and return.
 
-use grapevine::internals::Engine;
 use grapevine::{Config, Event, PeerAddr, Value};
-use grapevine_testkit::checker::Checks;
-use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, record};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
@@ -134,17 +131,16 @@ fn peer_that_is_not_alive_is_contacted_with_a_token() {
 
 /// The copies contain entries of both runs. They must not make the node take a further generation.
 #[test]
-fn restarted_node_keeps_its_generation() -> TestResult {
-    let (mut sim, nodes) = settled_cluster(12, 3)?;
-    sim.set(nodes[1], "key", &1)?;
-    sim.set_with_ttl(nodes[1], "lease", &1, secs(600))?;
-    sim.run_for(secs(5))?;
-    sim.restart(nodes[1])?;
-    sim.set(nodes[1], "key", &2)?;
-    sim.settle(secs(30))?;
-    let generation = |sim: &Engine| sim.core(nodes[1]).map(|node| node.generation());
+fn restarted_node_keeps_its_generation() {
+    let (mut sim, nodes) = Net::settled(12, 3);
+    sim.set(nodes[1], "key", &1);
+    sim.set_with_ttl(nodes[1], "lease", &1, secs(600));
+    sim.run_for(secs(5));
+    sim.restart(nodes[1]);
+    sim.set(nodes[1], "key", &2);
+    assert!(sim.settle() <= secs(30));
+    let generation = |sim: &Net| sim.core(nodes[1]).generation();
     let restarted = generation(&sim);
-    sim.run_for(secs(180))?;
+    sim.run_for(secs(180));
     assert_eq!(generation(&sim), restarted);
-    Ok(())
 }

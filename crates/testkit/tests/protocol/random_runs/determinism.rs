@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use grapevine::Config;
-use grapevine::internals::{Engine, Faults};
-use grapevine_testkit::sized;
+use grapevine::internals::Faults;
 use grapevine_testkit::torture::{FaultKind, Plan, Torture, shrink, torture};
+use grapevine_testkit::{checked_engine, sized};
 
 const SHORT: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,7 @@ fn removing_a_fault_does_not_change_the_others() {
 #[test]
 fn loss_does_not_depend_on_other_faults() {
     let lost = |faults: Faults| {
-        let mut sim = Engine::new(3);
+        let mut sim = checked_engine(3);
         let nodes = sim.cluster(2, Config::default()).unwrap();
         sim.run_for(Duration::from_secs(3)).unwrap();
         *sim.faults() = faults.with_loss(0.3);

@@ -2,10 +2,8 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Core, Engine, Message, Output, Record, START_MS, Status};
+use grapevine::internals::{Core, Message, Output, Record, START_MS, Status};
 use grapevine::{Config, Error, EventFilter, Limits, MemberState, PeerAddr, Refusal, Value};
-use grapevine_testkit::checker::Checks;
-use grapevine_testkit::engine::TestResult;
 use grapevine_testkit::forge::{Forger, peer, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
 
@@ -244,20 +242,19 @@ fn value_above_the_limit_of_a_member_blocks_no_later_entries() {
 
 /// A subscriber that never reads.
 #[test]
-fn subscribers_are_bounded() -> TestResult {
-    let mut sim = Engine::new(8).checked();
+fn subscribers_are_bounded() {
+    let mut sim = Net::new(8);
     let limits = with!(Limits { events: 10, ..Limits::default() });
-    let nodes = sim.cluster(3, with!(Config { limits, ..Config::default() }))?;
-    let stalled = sim.subscribe(nodes[1], EventFilter::all()).ok_or("it runs")?;
+    let nodes = sim.cluster(3, with!(Config { limits, ..Config::default() }));
+    let stalled = sim.subscribe(nodes[1], EventFilter::all()).unwrap();
     for n in 0..20 {
-        sim.set(nodes[2], &format!("key{n}"), &n)?;
-        sim.run_for(secs(1))?;
+        sim.set(nodes[2], &format!("key{n}"), &n);
+        sim.run_for(secs(1));
     }
     assert_eq!(stalled.receiver().len(), 10);
     assert_eq!(stalled.take_missed(), sim.statistics().events_missed);
-    let snapshot = sim.snapshot(nodes[1]).ok_or("it runs")?;
+    let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
-    Ok(())
 }
 
 #[test]

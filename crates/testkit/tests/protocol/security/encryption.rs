@@ -6,7 +6,7 @@ use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::{Config, Event, PeerAddr, Refusal};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::keyed::ENCRYPTION_STEPS;
-use grapevine_testkit::{ms, secs, with};
+use grapevine_testkit::{checked_engine, ms, secs, with};
 
 const NODES: usize = 8;
 
@@ -23,7 +23,7 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64, keyring: Option<Keyring>) -> Cluster {
-        let mut sim = Engine::new(seed).checked();
+        let mut sim = checked_engine(seed);
         let config = with!(Config { keyring, ..Config::default() });
         let nodes = sim.cluster(NODES, config).unwrap();
         sim.settle(secs(30)).unwrap();
@@ -166,7 +166,7 @@ fn newcomers_join_at_every_step() {
         |step: Option<Encryption>| step.map(|step| Keyring::new(key(4)).with_encryption(step));
     for (n, step) in steps.iter().enumerate() {
         for newcomer in &steps[n.saturating_sub(1)..(n + 2).min(steps.len())] {
-            let mut sim = Engine::new(21 + n as u64).checked();
+            let mut sim = checked_engine(21 + n as u64);
             let nodes = sim
                 .cluster(3, with!(Config { keyring: keyring(*step), ..Config::default() }))
                 .unwrap();
@@ -185,7 +185,7 @@ fn newcomers_join_at_every_step() {
 /// The strangers have no key, another key, or the right key with another cluster name.
 #[test]
 fn strangers_cannot_join_and_get_no_reply() {
-    let mut sim = Engine::new(31);
+    let mut sim = checked_engine(31);
     let config = |keyring: Option<Keyring>| with!(Config { keyring, ..Config::default() });
     let nodes = sim.cluster(3, config(Some(Keyring::new(key(5))))).unwrap();
     sim.settle(secs(30)).unwrap();

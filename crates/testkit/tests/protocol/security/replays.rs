@@ -10,7 +10,7 @@ use grapevine::keyring::{Keyring, SecretKey};
 use grapevine::{Config, MemberState, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::recorder::Recorder;
-use grapevine_testkit::{ms, secs, sized, with};
+use grapevine_testkit::{checked_engine, ms, secs, sized, with};
 
 /// Recorded datagrams, as (sender, receiver, bytes).
 type Recording = Vec<(PeerAddr, SocketAddr, Vec<u8>)>;
@@ -24,7 +24,7 @@ fn configs() -> [Config; 2] {
 /// Runs five nodes and records all datagrams: of starts, writes, deletions, a large value, a
 /// farewell, a crash and a restart.
 fn recorded(config: &Config) -> (Engine, Vec<PeerAddr>, Recording) {
-    let mut sim = Engine::new(11).checked();
+    let mut sim = checked_engine(11);
     // A constant delay keeps the datagrams in order. One that overtakes the introduction of its
     // sender has no effect at first, so its replay could have one.
     let delay = Duration::from_micros(300);
@@ -142,7 +142,7 @@ fn replay_after_hours_changes_nothing() {
     let minutes = |minutes: u64| secs(60 * minutes);
     for config in configs().into_iter().take(sized(1, 2)) {
         let config = with!(Config { interval: secs(2), ..config });
-        let mut sim = Engine::new(16).checked();
+        let mut sim = checked_engine(16);
         let delay = Duration::from_micros(300);
         *sim.faults() = Faults::NONE.with_delay(delay..delay);
         let mut nodes = vec![sim.start(config.clone()).unwrap()];
@@ -199,7 +199,7 @@ fn replay_does_not_bring_back_a_forgotten_peer() {
 #[test]
 fn replay_does_not_revive_a_failed_peer() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Engine::new(12).checked();
+        let mut sim = checked_engine(12);
         let nodes = sim.cluster(4, config.clone()).unwrap();
         sim.settle(secs(30)).unwrap();
         sim.tap();
@@ -239,7 +239,7 @@ fn replay_does_not_revive_a_failed_peer() {
 #[test]
 fn constant_replays_do_not_disturb_a_cluster() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Engine::new(13).checked();
+        let mut sim = checked_engine(13);
         let nodes = sim.cluster(6, config).unwrap();
         sim.settle(secs(30)).unwrap();
         sim.intrude(SocketAddr::from(([10, 66, 0, 2], 66)), Recorder::new(13));
@@ -269,7 +269,7 @@ fn constant_replays_do_not_disturb_a_cluster() {
 fn replay_does_not_remove_a_peer_that_returned() {
     for config in configs().into_iter().take(sized(1, 2)) {
         let config = with!(Config { grace: secs(600), ..config });
-        let mut sim = Engine::new(14).checked();
+        let mut sim = checked_engine(14);
         let nodes = sim.cluster(4, config).unwrap();
         sim.set(nodes[3], "a", &1).unwrap();
         sim.settle(secs(30)).unwrap();
@@ -304,7 +304,7 @@ fn replay_does_not_remove_a_peer_that_returned() {
 #[test]
 fn replay_does_not_fill_the_map_of_a_peer_that_returned() {
     for config in configs().into_iter().take(sized(1, 2)) {
-        let mut sim = Engine::new(15).checked();
+        let mut sim = checked_engine(15);
         sim.tap();
         let nodes = sim.cluster(4, config).unwrap();
         sim.settle(secs(30)).unwrap();

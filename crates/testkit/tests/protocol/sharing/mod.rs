@@ -19,8 +19,8 @@ use grapevine::sim::Sim;
 use grapevine::{
     Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, SharedWrite, Value, Watch,
 };
-use grapevine_testkit::nodes::{addr, at, start_all};
-use grapevine_testkit::{secs, sized};
+use grapevine_testkit::nodes::{addr, at, each_seed, start_all};
+use grapevine_testkit::secs;
 
 const TIMEOUT: Duration = secs(30);
 /// A grace period that is short enough to simulate many times.
@@ -49,14 +49,6 @@ impl Member {
 
     fn get(&self, key: &str) -> Option<String> {
         self.shared.get(key).map(|value| value.decode().unwrap())
-    }
-}
-
-/// Runs a scenario with fewer seeds than usual, because many of these take simulated minutes.
-fn each_seed(scenario: impl Fn(&Sim)) {
-    for seed in 1..=sized(2, 50) {
-        println!("seed {seed}");
-        scenario(&Sim::new(seed));
     }
 }
 

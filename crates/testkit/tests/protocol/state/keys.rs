@@ -1,9 +1,9 @@
 //! Setting and deleting keys, and deltas that arrive out of order.
 
-use grapevine::internals::{Delta, Engine, START_MS};
+use grapevine::internals::{Delta, START_MS};
 use grapevine::{Config, Event, Value};
 use grapevine_testkit::forge::{Forger, delta, digests, peer, record, records};
-use grapevine_testkit::{Net, config, secs, with};
+use grapevine_testkit::{Net, checked_engine, config, secs, with};
 
 #[test]
 fn every_key_can_be_set_and_deleted() {
@@ -141,7 +141,7 @@ fn copies_with_gaps_have_nothing_to_exchange() {
 
 #[test]
 fn reserved_keys_cannot_be_set_or_deleted() {
-    let mut sim = Engine::new(1);
+    let mut sim = checked_engine(1);
     let node = sim.start(Config::default()).unwrap();
     fn is_reserved<T: std::fmt::Debug>(result: Result<T, grapevine::Error>) {
         assert!(matches!(result, Err(grapevine::Error::ReservedKey { .. })), "{result:?}");

@@ -3,7 +3,7 @@
 use grapevine::sim::Sim;
 use grapevine::{MemberFilter, MemberState, Node, Value};
 use grapevine_testkit::nodes::{member, start_all};
-use grapevine_testkit::secs;
+use grapevine_testkit::{checked_sim, secs};
 
 /// Starts `m0` and `m2` in the zone `even`, and `m1` and `m3` in `odd`. `m3` has failed.
 fn cluster_with_a_failed_member(sim: &Sim) -> Vec<Node> {
@@ -19,7 +19,7 @@ fn cluster_with_a_failed_member(sim: &Sim) -> Vec<Node> {
 
 #[test]
 fn filters_combine_state_zone_and_entries() {
-    let nodes = cluster_with_a_failed_member(&Sim::new(1));
+    let nodes = cluster_with_a_failed_member(&checked_sim(1));
     let names = |filter: MemberFilter| -> Vec<String> {
         nodes[2].members(&filter).iter().map(|member| member.name.to_string()).collect()
     };
@@ -36,7 +36,7 @@ fn filters_combine_state_zone_and_entries() {
 
 #[test]
 fn failed_member_can_be_read_by_name_but_is_not_found() {
-    let nodes = cluster_with_a_failed_member(&Sim::new(1));
+    let nodes = cluster_with_a_failed_member(&checked_sim(1));
     let node = &nodes[0];
     assert!(node.get("m3", "shard/1").is_some());
     let found: Vec<_> = node.find_key("shard/1").into_iter().map(|entry| entry.name).collect();
@@ -50,7 +50,7 @@ fn failed_member_can_be_read_by_name_but_is_not_found() {
 
 #[test]
 fn encoded_value_is_stored_byte_for_byte() {
-    let node = Sim::new(1).start(member("m0", 0)).unwrap();
+    let node = checked_sim(1).start(member("m0", 0)).unwrap();
     let binary = Value::from_bytes([0xc4, 2, 0, 255]);
     node.set("binary", binary.clone()).unwrap();
     assert_eq!(node.get("m0", "binary"), Some(binary));

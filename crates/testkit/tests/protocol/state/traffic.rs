@@ -41,7 +41,7 @@ fn small_writes_of_all_members_cause_little_traffic() {
     });
 }
 
-/// A settled cluster with this delay in each direction.
+/// A settled cluster with this delay in each direction. It is too busy for the invariant checker.
 fn cluster(seed: u64, delay: f64) -> (Engine, Vec<PeerAddr>) {
     let mut sim = Engine::new(seed);
     sim.faults().delay = secs(delay + 0.000_1)..secs(delay + 0.000_5);

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use grapevine::internals::{
-    Change, Content, Delta, DeltaEntry, Digest, Engine, Faults, Instant, Packed, Packer, Progress,
-    Replica, START_MS, Scope,
+    Change, Content, Delta, DeltaEntry, Digest, Faults, Instant, Packed, Packer, Progress, Replica,
+    START_MS, Scope,
 };
 use grapevine::{Config, Event, Key, Limits, MemberState, PeerAddr, Value};
-use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::{Forger, delta, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
 
@@ -379,24 +378,22 @@ fn stalled_transfer_hides_nothing() {
 
 /// The map is larger than a datagram. A new or restarted node has it after a few round trips.
 #[test]
-fn newcomers_receive_maps_at_once() -> TestResult {
+fn newcomers_receive_maps_at_once() {
     for nodes in [1, 8] {
-        let (mut sim, nodes) = settled_cluster(41, nodes)?;
+        let (mut sim, nodes) = Net::settled(41, nodes);
         *sim.faults() = Faults::NONE.with_delay(ms(1)..Duration::from_micros(1_001));
         for n in 0..20 {
-            sim.set(nodes[0], &format!("key{n}"), &"v".repeat(700))?;
+            sim.set(nodes[0], &format!("key{n}"), &"v".repeat(700));
         }
-        sim.run_for(secs(5))?;
-        let newcomer = sim.join(Config::default(), &nodes[..1])?;
-        let has_all = |sim: &Engine| {
-            (0..20).all(|n| sim.get(newcomer, nodes[0], &format!("key{n}")).is_some())
-        };
-        let took = sim.run_until(secs(5), has_all)?;
+        sim.run_for(secs(5));
+        let newcomer = sim.join(Config::default(), &nodes[..1]);
+        let has_all =
+            |sim: &Net| (0..20).all(|n| sim.get(newcomer, nodes[0], &format!("key{n}")).is_some());
+        let took = sim.run_until(secs(5), has_all);
         assert!(took.is_some_and(|took| took < ms(20)), "of {}: {took:?}", nodes.len());
-        sim.run_for(secs(5))?;
-        sim.restart(newcomer)?;
-        let took = sim.run_until(secs(5), has_all)?;
+        sim.run_for(secs(5));
+        sim.restart(newcomer);
+        let took = sim.run_until(secs(5), has_all);
         assert!(took.is_some_and(|took| took < ms(20)), "restarted, of {}: {took:?}", nodes.len());
     }
-    Ok(())
 }

@@ -2,8 +2,6 @@
 
 use grapevine::internals::{Faults, Message};
 use grapevine::{Config, Event};
-use grapevine_testkit::checker::Checks;
-use grapevine_testkit::engine::{TestResult, settled_cluster};
 use grapevine_testkit::forge::peer;
 use grapevine_testkit::{Net, config, ms, secs, with};
 
@@ -139,37 +137,35 @@ fn ttls_end_on_time_at_other_members() {
 /// The clock of a sleeping machine stands still, so a TTL expires late there. The usual exchange
 /// corrects it.
 #[test]
-fn ttls_are_corrected_after_sleep() -> TestResult {
-    let (mut sim, nodes) = settled_cluster(4, 4)?;
-    sim.set_with_ttl(nodes[0], "brief", "life", secs(10))?;
-    sim.run_for(secs(2))?;
+fn ttls_are_corrected_after_sleep() {
+    let (mut sim, nodes) = Net::settled(4, 4);
+    sim.set_with_ttl(nodes[0], "brief", "life", secs(10));
+    sim.run_for(secs(2));
     sim.sleep(nodes[1]);
-    assert!(sim.set(nodes[1], "key", "value").is_err(), "it does not run");
+    assert!(sim.is_paused(nodes[1]), "it does not run");
     let before = sim.local(nodes[1]);
-    sim.run_for(secs(30))?;
+    sim.run_for(secs(30));
     assert_eq!(sim.local(nodes[1]), before);
     assert_eq!(sim.get(nodes[2], nodes[0], "brief"), None);
     assert!(sim.get(nodes[1], nodes[0], "brief").is_some());
     sim.resume(nodes[1]);
-    sim.run_for(secs(3))?;
+    sim.run_for(secs(3));
     assert_eq!(sim.get(nodes[1], nodes[0], "brief"), None);
-    Ok(())
 }
 
 #[test]
-fn ttls_end_by_the_clock_of_the_owner() -> TestResult {
-    let (mut sim, nodes) = settled_cluster(5, 3)?;
+fn ttls_end_by_the_clock_of_the_owner() {
+    let (mut sim, nodes) = Net::settled(5, 3);
     sim.drift(nodes[0], 50_000);
     sim.drift(nodes[1], -50_000);
     let start = [sim.local(nodes[0]), sim.local(nodes[1])];
-    sim.set_with_ttl(nodes[0], "brief", &1, secs(100))?;
-    sim.run_for(secs(94))?;
+    sim.set_with_ttl(nodes[0], "brief", &1, secs(100));
+    sim.run_for(secs(94));
     assert!(sim.get(nodes[1], nodes[0], "brief").is_some());
-    sim.run_for(secs(2))?;
+    sim.run_for(secs(2));
     assert_eq!(sim.get(nodes[1], nodes[0], "brief"), None, "the owner's clock is the fast one");
-    let passed = |n: usize| Some((sim.local(nodes[n])? - start[n]?).as_millis());
-    assert_eq!((passed(0), passed(1)), (Some(100_800), Some(91_200)));
-    sim.run_for(secs(600))?;
+    let passed = |n: usize| (sim.local(nodes[n]) - start[n]).as_millis();
+    assert_eq!((passed(0), passed(1)), (100_800, 91_200));
+    sim.run_for(secs(600));
     assert!(sim.disagreement().is_none());
-    Ok(())
 }

@@ -4,6 +4,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 
 use grapevine::sim::{Faults, Scope, Sim};
 use grapevine::{Builder, Config, Node, SetOptions, Update, Value};
+use grapevine_testkit::checked_sim;
 use grapevine_testkit::world::{distant, secs};
 
 /// The lengths of the texts in an update: two halves, one value that exceeds a small datagram, and
@@ -39,7 +40,7 @@ fn update_is_whole_in_small_encrypted_datagrams() {
 /// Each answer has many deltas in pieces, and the requests name the gaps between them.
 #[test]
 fn many_updates_stay_whole_while_a_member_catches_up() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let owner = join(&sim, 0, config(1_400));
     let reader = join(&sim, 1, config(576));
     sim.isolate(reader.addr());
@@ -62,7 +63,7 @@ fn many_updates_stay_whole_while_a_member_catches_up() {
 
 #[test]
 fn member_with_lower_limits_skips_a_whole_update_and_passes_on_no_part_of_it() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let mut strict = config(1_400);
     strict.limits.value_bytes = 200;
     let [owner, relay, reader] =
@@ -81,7 +82,7 @@ fn member_with_lower_limits_skips_a_whole_update_and_passes_on_no_part_of_it() {
 
 #[test]
 fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let mut forgetful = config(1_400);
     forgetful.grace = secs(10.0);
     let owner = join(&sim, 0, forgetful);
@@ -113,7 +114,7 @@ fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
 
 #[test]
 fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let reader = join(&sim, 0, config(1_400));
     let owner = join(&sim, 1, config(1_400));
     owner.update(Update::from_iter([("u/error", text(1, 10)), ("u/state", text(1, 10))])).unwrap();
@@ -134,7 +135,7 @@ fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() 
 /// updates through the relay.
 fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builder) -> Builder) {
     for (seed, shape) in (1..).zip(SHAPES) {
-        let sim = Sim::new(seed);
+        let sim = checked_sim(seed);
         let nodes = [0, 1, 2].map(|n| sim.start(adjust(member(n, config(sizes[n])))).unwrap());
         let [owner, relay, reader] = &nodes;
         sim.run_for(secs(10.0));
