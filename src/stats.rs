@@ -228,6 +228,16 @@ pub struct Stats {
     pub save_failing: bool,
     /// The number of events that slow subscribers lost.
     pub events_missed: u64,
+    /// The number of messages that this node has published to topics.
+    pub messages_published: u64,
+    /// The number of messages on all topics, including this node's, since it first used a topic.
+    pub messages_received: u64,
+    /// The number of times that messages may have been lost on their way to this node.
+    pub message_losses: u64,
+    /// The number of times that publishing was held back by this node's backlog of messages.
+    pub publish_waits: u64,
+    /// The current number of this node's messages that haven't expired.
+    pub messages_retained: usize,
     /// The current number of members with changes that this node has yet to send or fetch.
     pub backlog: usize,
     /// Whether members are writing faster than this node or its neighbors can forward the changes.

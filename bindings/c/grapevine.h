@@ -382,9 +382,9 @@ gv_changes *gv_shared_watch(gv_node *node, const char *prefix);
 
 /* --- Topics: messages to every running subscriber --- */
 
-/* A message, or a report that messages were lost. Check `missed` first. */
+/* A message, or a report of possible loss, whose other fields are NULL. Check `missed` first. */
 typedef struct gv_message {
-    uint64_t missed;   /* 0 for a message; otherwise the number lost, and the rest is NULL */
+    uint64_t missed;   /* 0 for a message; otherwise the number lost, or 1 if that is unknown */
     const char *topic;
     const char *peer;  /* the member that published it, as ADDRESS:PORT */
     const char *name;  /* that member's name, or its address if it has none */
@@ -394,9 +394,9 @@ typedef struct gv_message {
 
 /*
  * Sends a string to every subscriber of a topic, including subscribers on this node. The topic name
- * must be 1 to 128 bytes long. This waits up to `timeout` for the node to join, and fails with
- * "not_joined" if it hasn't. It doesn't wait for subscribers. A publisher that is too fast gets
- * "overloaded", and can try again later.
+ * must be 1 to 128 bytes long. This waits up to `timeout` for the node to join, and while too many
+ * of its messages are still spreading, and then fails with "not_joined" or "overloaded". It doesn't
+ * wait for subscribers.
  */
 int gv_publish(gv_node *node, const char *topic, const char *value, int timeout);
 
@@ -406,9 +406,8 @@ int gv_publish_json(gv_node *node, const char *topic, const char *json, int time
 /*
  * Subscribes to the messages that are published from now on, or from the moment the node has
  * joined. Each arrives at most once, in its sender's order. Up to 16,384 messages or 16 MiB are
- * buffered; beyond that, and after a long partition, `missed` reports how many were lost. Some
- * losses go unreported, such as the last messages from a sender that crashes; see
- * docs/guide/SHARING.md.
+ * buffered. `missed` reports any that may have been lost: beyond that limit, in a long partition,
+ * or because a member has crashed.
  */
 gv_messages *gv_subscribe_topic(gv_node *node, const char *topic);
 

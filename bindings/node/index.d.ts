@@ -162,8 +162,8 @@ declare namespace Gossip {
     readonly name: string
     /**
      * Sends a message to every subscriber, including subscribers on this member. Waits up to
-     * `timeout` (default: 10000) for the agent to join. Rejects with `overloaded` if this member
-     * publishes too fast.
+     * `timeout` (default: 10000) for the agent to join, and while too many of its messages are
+     * still spreading. Then it rejects with `not_joined` or `overloaded`.
      */
     publish(value: T, options?: WaitOptions): Promise<void>
     /**
@@ -500,7 +500,7 @@ declare namespace Gossip {
     change: Change['change']
   }
 
-  /** A message, or the number of messages missed. 0 means unknown, because the agent restarted. */
+  /** A message, or the number of messages missed. 0 means that some may have been lost. */
   type Delivery<T = unknown> =
     | { event: 'message'; topic: string; peer: string; name: string; value: T }
     | { event: 'missed'; count: number }

@@ -52,15 +52,9 @@ impl Node {
     /// Lets a layer write.
     pub(crate) fn write_through<L: Layer, R>(
         &self,
-        unless_overloaded: bool,
         write: impl FnOnce(&mut L, &mut Maps<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        self.write(|core, now, out| {
-            if unless_overloaded {
-                core.check_not_overloaded(now)?;
-            }
-            core.write_through(now, out, write)
-        })
+        self.write(|core, now, out| core.write_through(now, out, write))
     }
 
     /// Subscribes to something in a layer. On a simulated node, the subscription waits on virtual

@@ -91,6 +91,10 @@ fn write(node: &Node) -> String {
         ("failures", "Times a peer was reported as failed.", stats.failures),
         ("restarts", "Times a peer restarted.", stats.restarts),
         ("name_conflicts", "Minutes in which a peer used this node's name.", stats.name_conflicts),
+        ("published_messages", "Messages published to topics.", stats.messages_published),
+        ("received_messages", "Messages received on all topics.", stats.messages_received),
+        ("message_losses", "Times that messages may have been lost.", stats.message_losses),
+        ("publish_waits", "Times that publishing was held back.", stats.publish_waits),
         ("missed_events", "Events dropped because a subscriber fell behind.", stats.events_missed),
     ];
     for (name, help, value) in counters {
@@ -122,6 +126,7 @@ fn write(node: &Node) -> String {
     );
     let gauges = [
         ("backlog_members", "Members with changes waiting to be sent or fetched.", stats.backlog),
+        ("retained_messages", "This node's unexpired messages.", stats.messages_retained),
         ("overloaded", "1 while changes come faster than they spread.", stats.overloaded.into()),
         ("save_failing", "1 while saves to the disk fail or hang.", stats.save_failing.into()),
         ("isolated", "1 while no other member can be reached.", stats.isolated.into()),

@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
+use crate::protocol::departures::Departures;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
@@ -80,6 +81,10 @@ pub(crate) struct Context {
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
+    pub(crate) departures: Departures,
+    /// The lowest version of this node's map that a peer has just requested. It tells a publisher
+    /// how far behind its messages are.
+    pub(crate) requested_version: Option<u64>,
     /// The estimated round trip to an arbitrary member.
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,
@@ -101,6 +106,8 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(config: Config, members: Members, now: Instant, mut rng: Rng) -> Self {
         Context {
+            departures: Departures::new(config.interval),
+            requested_version: None,
             config,
             members,
             table: Table::default(),

@@ -1,8 +1,8 @@
 //! Layers: state machines that are built on top of the maps, such as topics.
 //!
-//! A layer reads every map and writes reserved keys in this node's map. It sends no datagrams and
-//! needs no thread, because the core runs it at the end of each step. A node has a layer only once
-//! the application has asked for it, so other applications don't even link its code.
+//! A layer reads every map and writes reserved keys in this node's map. It needs no thread,
+//! because the core runs it at the end of each step. A node has a layer only once the application
+//! has asked for it, so other applications don't even link its code.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::maps;
+use crate::protocol::departures::Departures;
 use crate::protocol::state::{Entry, Map, Members};
-use crate::stats::Refusal;
+use crate::protocol::wire::Departure;
+use crate::protocol::{maps, witness};
+use crate::stats::{Refusal, Stats};
 use crate::value::{Key, Value};
 
 /// A state machine on top of the maps.
@@ -27,9 +28,8 @@ pub(crate) trait Layer: Any + Debug + Send {
     /// When [`Layer::update`] next has work to do, even without news.
     fn next_deadline(&self) -> Option<Instant>;
 
-    /// Whether the node can leave now, either because nothing would be lost or because waiting any
-    /// longer is pointless. `waited` is how long it has waited so far.
-    fn is_ready_to_leave(&self, now: Instant, members: &Members, waited: Duration) -> bool;
+    /// Whether the node can leave now without losing anything.
+    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool;
 
     /// Closes the layer's subscriptions, because the node has stopped.
     fn stop(&mut self);
@@ -41,8 +41,6 @@ pub(crate) struct News {
     /// The reserved keys that were set, deleted or have expired, with their owners. Unlike events,
     /// these include the keys of duplicates.
     pub(crate) changes: Vec<(PeerAddr, Key)>,
-    /// The members that have appeared, restarted, returned, failed, left or been forgotten.
-    pub(crate) members: Vec<PeerAddr>,
     /// The shared keys that were set, deleted or have expired.
     pub(crate) shared: Vec<Key>,
 }
@@ -69,6 +67,30 @@ impl Maps<'_> {
 
     pub(crate) fn random(&mut self) -> u32 {
         self.0.rng.u32(..)
+    }
+
+    pub(crate) fn stats(&mut self) -> &mut Stats {
+        &mut self.0.stats
+    }
+
+    /// The estimated round trip to an arbitrary member.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.0.round_trip.mean()
+    }
+
+    /// The lowest version of this node's map that a peer has requested in this step.
+    pub(crate) fn take_requested_version(&mut self) -> Option<u64> {
+        self.0.requested_version.take()
+    }
+
+    pub(crate) fn departures(&self) -> &Departures {
+        &self.0.departures
+    }
+
+    /// Asks a few peers whether they know more about these departures.
+    pub(crate) fn ask_about(&mut self, departures: Vec<Departure>) {
+        const WITNESSES: usize = 3;
+        witness::tell(self.0, departures, WITNESSES);
     }
 
     /// A member's map, whether or not the member is alive.
@@ -101,11 +123,6 @@ impl Maps<'_> {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         maps::store(self.0, key, value, deadline).map(drop)
-    }
-
-    /// Deletes one of this node's reserved keys, if it exists.
-    pub(crate) fn delete(&mut self, key: &str) {
-        maps::delete(self.0, key);
     }
 
     /// Counts a refusal for a member's entry that the layer can't use.
@@ -141,36 +158,22 @@ impl Layers {
         self.list.iter().filter_map(|layer| layer.next_deadline()).min()
     }
 
-    /// Tells the layers about the current step, whose events begin at the index `first_event`.
-    pub(super) fn update(&mut self, cx: &mut Context, first_event: usize) {
+    /// Tells the layers about the current step.
+    pub(super) fn update(&mut self, cx: &mut Context) {
         if self.list.is_empty() {
             return;
         }
-        let about_members = cx.out.events[first_event..].iter().filter(|it| it.key().is_none());
-        let mut news = News {
-            members: about_members.filter_map(Event::peer).collect(),
+        let news = News {
             changes: cx.take_reserved_changes(),
             shared: std::mem::take(&mut cx.shared_changes),
         };
-        // A layer learns about its own writes in the same way, which takes another round.
-        loop {
-            for layer in &mut self.list {
-                layer.update(&mut Maps(cx), &news);
-            }
-            news = News { changes: cx.take_reserved_changes(), ..News::default() };
-            if news.changes.is_empty() {
-                return;
-            }
+        for layer in &mut self.list {
+            layer.update(&mut Maps(cx), &news);
         }
     }
 
-    pub(super) fn are_ready_to_leave(
-        &self,
-        now: Instant,
-        members: &Members,
-        waited: Duration,
-    ) -> bool {
-        self.list.iter().all(|layer| layer.is_ready_to_leave(now, members, waited))
+    pub(super) fn are_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
+        self.list.iter().all(|layer| layer.is_ready_to_leave(now, members))
     }
 
     pub(super) fn stop(&mut self) {

@@ -208,6 +208,9 @@ pub(super) fn apply(
     }
     match applied {
         Applied::Forward => {
+            if let Some(member) = cx.members.get(owner) {
+                cx.departures.map_changed(now, owner, member);
+            }
             if is_recent {
                 cx.notify(Notice::MapChanged(owner, held.max_version));
             }

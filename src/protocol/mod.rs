@@ -13,6 +13,7 @@ mod clock;
 mod output;
 mod path;
 mod incidents;
+pub(crate) mod departures;
 mod context;
 mod ring;
 // Components.
@@ -28,6 +29,7 @@ mod transfer;
 mod shared;
 mod ping;
 pub(crate) mod saving;
+pub(crate) mod witness;
 pub(crate) mod layer;
 // The state machine that ties them together.
 mod core;

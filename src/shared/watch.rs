@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
@@ -52,7 +51,7 @@ impl Layer for Watches {
         None
     }
 
-    fn is_ready_to_leave(&self, _: Instant, _: &Members, _: Duration) -> bool {
+    fn is_ready_to_leave(&self, _: Instant, _: &Members) -> bool {
         true
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The entries of a map arrive in the order in which they were written, so most of the work is
 //! already done. What remains is to hold messages back while an earlier, large one is being
-//! fetched, to skip old and repeated ones, and to count gaps.
+//! fetched, to skip old and repeated ones, and to report gaps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,17 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
+use crate::protocol::departures::{COUNT_TTL, MESSAGE_PREFIX, RETENTION};
 use crate::protocol::layer::{Maps, News};
+use crate::protocol::state::Status;
+use crate::protocol::wire::Departure;
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::stats::Refusal;
 use crate::sync::Mutex;
-use crate::topic::header::{Header, MARKER_TTL, PREFIX, RETENTION};
+use crate::topic::losses::Losses;
+use crate::topic::record::{Body, Record};
 use crate::topic::{Delivery, Message, QUEUE_MESSAGES};
-use crate::value::{Key, Value};
+use crate::value::Key;
 
 /// How often to check whether the large message that holds others back has expired or is gone.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -29,12 +33,17 @@ pub(super) struct Inbox {
     /// When this node began to listen, which is no earlier than its join. Whatever was published
     /// before is old.
     listening_since: Option<Instant>,
+    /// This node's status at that time.
+    first_status: Option<Status>,
+    /// Whether a message has been skipped since then because of its age.
+    has_relied_on_clock: bool,
     streams: BTreeMap<(PeerAddr, u32), Position>,
     /// The number of streams at which to drop those that have ended.
     prune_at: usize,
     /// Undelivered messages for each sender, ordered by generation and version.
     held: BTreeMap<PeerAddr, BTreeMap<(u64, u64), Received>>,
     next_recheck: Instant,
+    losses: Losses,
     subscribers: BTreeMap<Key, Arc<Mutex<Subscribers<Delivery>>>>,
     is_stopped: bool,
 }
@@ -43,6 +52,9 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 struct Position {
     next_sequence: u64,
+    /// The generation and version of the latest count. Every message before it will be either
+    /// delivered or reported as a gap.
+    counted: (u64, u64),
     /// Whether the stream has had a message that wasn't old. Later ones can't be old then, although
     /// they may seem so after this node's clock has stood still.
     is_current: bool,
@@ -50,12 +62,9 @@ struct Position {
     ends: Instant,
 }
 
-/// A message or a marker.
 #[derive(Debug)]
 struct Received {
-    header: Header,
-    /// `None` for a marker, and for an old message.
-    payload: Option<Value>,
+    record: Record,
     sender: Name,
     is_old: bool,
     /// Whether the previous message in the stream is old.
@@ -67,7 +76,7 @@ impl Inbox {
     pub(super) fn new(maps: &mut Maps<'_>) -> Inbox {
         let mut news = News::default();
         for (peer, _) in maps.members().iter() {
-            news.changes.extend(maps.keys(peer, PREFIX).into_iter().map(|key| (peer, key)));
+            news.changes.extend(maps.keys(peer, MESSAGE_PREFIX).into_iter().map(|key| (peer, key)));
         }
         let mut inbox = Inbox::default();
         inbox.update(maps, &news);
@@ -85,7 +94,8 @@ impl Inbox {
 
     pub(super) fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
         let mut senders = Vec::new();
-        for (sender, key) in news.changes.iter().filter(|(_, key)| key.starts_with(PREFIX)) {
+        for (sender, key) in news.changes.iter().filter(|(_, key)| key.starts_with(MESSAGE_PREFIX))
+        {
             self.receive(maps, *sender, key);
             senders.push(*sender);
         }
@@ -99,12 +109,13 @@ impl Inbox {
         }
         // This comes last, because the step that ends the join may still bring old messages.
         if maps.has_joined() {
-            self.listening_since.get_or_insert(maps.now());
+            self.check_for_losses(maps);
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (!self.held.is_empty()).then_some(self.next_recheck)
+        let recheck = (!self.held.is_empty()).then_some(self.next_recheck);
+        recheck.into_iter().chain(self.losses.next_deadline()).min()
     }
 
     pub(super) fn stop(&mut self) {
@@ -114,34 +125,69 @@ impl Inbox {
         }
     }
 
-    /// Takes the message or marker in a slot, unless the slot has just been emptied.
+    /// Starts listening if this node has just joined, and reports losses that leave no gap.
+    fn check_for_losses(&mut self, maps: &mut Maps<'_>) {
+        let since = *self.listening_since.get_or_insert(maps.now());
+        let has_all = |&Departure { peer, generation, version, .. }: &Departure| {
+            let mut streams = self.streams.range((peer, 0)..=(peer, u32::MAX));
+            let complete = (generation, version)..=(generation, u64::MAX);
+            streams.any(|(_, position)| complete.contains(&position.counted))
+        };
+        let has_lost = self.losses.update(maps, since, has_all);
+
+        // A clock that stands still, as in a paused virtual machine, makes new messages look old.
+        // The only sign of it is that the other members have suspected this node.
+        let status = maps.members().own_record().status;
+        let was_suspected = *self.first_status.get_or_insert(status) != status;
+        let may_have_misjudged = was_suspected && std::mem::take(&mut self.has_relied_on_clock);
+        if has_lost || may_have_misjudged {
+            self.report_loss(maps);
+        }
+    }
+
+    /// Tells every subscriber, because the topic of a lost message is lost with it.
+    fn report_loss(&self, maps: &mut Maps<'_>) {
+        maps.stats().message_losses += 1;
+        for subscribers in self.subscribers.values() {
+            subscribers.lock().publish(&Delivery::Missed { count: 0 });
+        }
+    }
+
+    /// Takes the record under a key, unless it has just been removed.
     fn receive(&mut self, maps: &mut Maps<'_>, sender: PeerAddr, key: &str) {
         let Some((entry, value)) = maps.read(sender, key) else { return };
-        let (Some((header, payload)), Some(deadline)) =
-            (Header::decode(value.as_bytes()), entry.deadline)
+        let (Ok(record), Some(deadline)) = (Record::decode(value.as_bytes()), entry.deadline)
         else {
             return maps.refuse(Refusal::Malformed, sender);
         };
+        let Some(record) = record else { return };
+        let place = (generation_of(maps, sender), entry.version);
+        self.prune(maps.now());
+        let position = self.streams.entry((sender, record.stream)).or_default();
+        position.ends = maps.now() + COUNT_TTL * 2;
+        if record.body.is_none() && entry.version > 0 {
+            position.counted = position.counted.max(place);
+        }
         // A TTL is sent as the time remaining, so it gives us the age without a wall clock.
-        let ttl = if payload.is_some() { RETENTION } else { RETENTION + MARKER_TTL };
-        let is_current = self.streams.get(&(sender, header.stream)).is_some_and(|it| it.is_current);
+        let (ttl, gap) = match &record.body {
+            Some(body) => (RETENTION, Duration::from_millis(body.gap_ms.into())),
+            None => (COUNT_TTL, Duration::ZERO),
+        };
         let was_old = |earlier: Duration| {
-            !is_current && self.listening_since.is_none_or(|since| deadline < since + ttl + earlier)
+            let predates = |since| deadline < since + ttl + earlier;
+            !position.is_current && self.listening_since.is_none_or(predates)
         };
         let is_old = was_old(Duration::ZERO);
-        let received = Received {
-            payload: payload.filter(|_| !is_old).map(Value::from_bytes),
-            sender: maps.members().name(sender),
-            is_old,
-            follows_old: was_old(Duration::from_millis(header.gap_ms.into())),
-            header,
-        };
-        let place = (generation_of(maps, sender), entry.version);
+        let follows_old = was_old(gap);
+        let skips_unseen = follows_old && record.sequence > position.next_sequence;
+        self.has_relied_on_clock |= skips_unseen && self.listening_since.is_some();
+        let name = maps.members().name(sender);
+        let received = Received { record, sender: name, is_old, follows_old };
         self.held.entry(sender).or_default().insert(place, received);
     }
 
     /// Delivers a sender's messages, up to the first one that is still being fetched.
-    fn release(&mut self, maps: &Maps<'_>, sender: PeerAddr) {
+    fn release(&mut self, maps: &mut Maps<'_>, sender: PeerAddr) {
         let Some(mut held) = self.held.remove(&sender) else { return };
         let barrier = first_awaited(maps, sender).map(|it| (generation_of(maps, sender), it));
         let capacity = maps.config().limits.keys;
@@ -152,33 +198,33 @@ impl Inbox {
                 return;
             }
             if let Some((_, received)) = held.pop_first() {
-                self.deliver(maps.now(), sender, received);
+                self.deliver(maps, sender, received);
             }
         }
     }
 
-    fn deliver(&mut self, now: Instant, peer: PeerAddr, received: Received) {
-        let Received { header, payload, sender, is_old, follows_old } = received;
-        self.prune(now);
-        let position = self.streams.entry((peer, header.stream)).or_default();
-        position.ends = now + RETENTION + MARKER_TTL * 2;
-        // A map may be transferred again, and a marker repeats the last message.
-        let Some(skipped) = header.sequence.checked_sub(position.next_sequence) else { return };
-        position.next_sequence = header.sequence.saturating_add(1);
+    fn deliver(&mut self, maps: &mut Maps<'_>, peer: PeerAddr, received: Received) {
+        let Received { record, sender, is_old, follows_old } = received;
+        let position = self.streams.entry((peer, record.stream)).or_default();
+        // A map may be transferred again.
+        let Some(skipped) = record.sequence.checked_sub(position.next_sequence) else { return };
+        position.next_sequence = match record.body {
+            Some(_) => record.sequence.saturating_add(1),
+            None => record.sequence,
+        };
         position.is_current |= !is_old;
-
-        let Some(subscribers) = self.subscribers.get(&header.topic) else { return };
-        let mut missed = if follows_old { 0 } else { skipped };
-        if payload.is_none() && !is_old {
-            missed = missed.saturating_add(1);
+        if skipped > 0 && !follows_old {
+            self.report_loss(maps);
         }
-        let mut subscribers = subscribers.lock();
-        if missed > 0 {
-            subscribers.publish(&Delivery::Missed { count: missed });
+        let Some(Body { topic, payload, .. }) = record.body else { return };
+        if is_old {
+            self.has_relied_on_clock |= self.listening_since.is_some();
+            return;
         }
-        if let Some(value) = payload {
-            let message = Message { topic: header.topic, peer, name: sender, value };
-            subscribers.publish(&Delivery::Message(message));
+        maps.stats().messages_received += 1;
+        if let Some(subscribers) = self.subscribers.get(&topic) {
+            let message = Message { topic, peer, name: sender, value: payload };
+            subscribers.lock().publish(&Delivery::Message(message));
         }
     }
 
@@ -204,7 +250,7 @@ fn generation_of(maps: &Maps<'_>, member: PeerAddr) -> u64 {
 
 /// The version of a sender's first message whose payload is still being fetched.
 fn first_awaited(maps: &Maps<'_>, sender: PeerAddr) -> Option<u64> {
-    let awaited = maps.of(sender)?.awaited().filter(|(key, _)| key.starts_with(PREFIX));
+    let awaited = maps.of(sender)?.awaited().filter(|(key, _)| key.starts_with(MESSAGE_PREFIX));
     let unexpired = awaited.filter(|(_, entry)| entry.deadline.is_some_and(|it| it > maps.now()));
     unexpired.map(|(_, entry)| entry.version).min()
 }

@@ -3,9 +3,11 @@
 //! A message is an entry with a TTL in its sender's map, so gossip spreads it, repairs losses, and
 //! catches up after partitions as it does for any other entry.
 
-mod header;
+mod backlog;
 mod inbox;
+mod losses;
 mod outbox;
+mod record;
 
 use std::time::Duration;
 
@@ -16,16 +18,19 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::Node;
-use crate::node::layers::JOIN_TIMEOUT;
 use crate::protocol::layer::{Layer, Maps, News};
 use crate::protocol::state::Members;
 use crate::runtime::subscription::{Published, Subscription};
 use crate::value::{IntoValue, Key, Value};
 
-use header::MAX_TOPIC_BYTES;
 use inbox::Inbox;
 use outbox::Outbox;
+use record::MAX_TOPIC_BYTES;
 
+/// How long [`Topic::publish`] waits.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A throttled publisher sleeps at least this long, so that it doesn't wake up for every message.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// The maximum number of messages queued for one subscriber. A whole backlog arrives at once when a
 /// partition heals, so this is as much as a sender retains with the default limits.
 const QUEUE_MESSAGES: usize = 16_384;
@@ -45,7 +50,7 @@ const QUEUE_BYTES: usize = 16 << 20;
 ///
 /// match messages.recv() {
 ///     Some(Delivery::Message(message)) => println!("flushing {}", message.value),
-///     Some(Delivery::Missed { count }) => println!("missed {count} messages; flushing everything"),
+///     Some(Delivery::Missed { .. }) => println!("flushing everything"),
 ///     None => println!("the node has stopped"),
 /// }
 /// # Ok::<(), grapevine::Error>(())
@@ -56,17 +61,16 @@ const QUEUE_BYTES: usize = 16 << 20;
 /// Messages from different senders can arrive in any order.
 ///
 /// The cluster retains a message for 60 seconds, which covers packet loss and short partitions. A
-/// subscriber that is unreachable for longer, or reads too slowly, gets [`Delivery::Missed`] in
-/// place of the messages it lost. The exception is a sender that crashes or restarts: its last
-/// messages may not have reached everyone, and then nobody is left to count them.
+/// subscriber gets [`Delivery::Missed`] whenever it may have lost messages, for example because it
+/// was unreachable for longer, reads too slowly, or a member has crashed.
 ///
 /// # Cost
 /// Every message is copied to every member, subscriber or not, so topics suit cache invalidations
 /// and control messages rather than bulk data. A sender's retained messages can use up to a quarter
 /// of [`Limits::keys`](crate::config::Limits::keys) and of
 /// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that allows 16,384 messages
-/// or 16 MiB in any 60 seconds. The send budget limits bursts as well, to 512 KiB per second by
-/// default, or more in a small cluster.
+/// or 16 MiB in any 60 seconds. After a burst of 1 MiB, a sender is also paced to a quarter of
+/// the send budget, which is 256 KiB per second by default.
 #[derive(Clone, Debug)]
 pub struct Topic {
     node: Node,
@@ -81,11 +85,10 @@ pub struct Topic {
 pub enum Delivery {
     /// A message.
     Message(Message),
-    /// Messages were lost because this node was unreachable for too long or the subscriber fell
-    /// behind.
+    /// Messages may have been lost, so reload whatever they keep up to date.
     Missed {
-        /// The number of lost messages. If the sender has been unreachable ever since this node
-        /// joined, it may include messages from before the join.
+        /// The number of deliveries that were dropped because the subscriber fell behind, or 0 if
+        /// the number of lost messages is unknown.
         count: u64,
     },
 }
@@ -115,7 +118,9 @@ impl Topic {
         if !(1..=MAX_TOPIC_BYTES).contains(&name.len()) {
             return Err(Error::InvalidTopic { len: name.len(), limit: MAX_TOPIC_BYTES });
         }
-        node.add_layer(|maps| Ok(Topics { inbox: Inbox::new(maps), outbox: Outbox::default() }))?;
+        node.add_layer(|maps| {
+            Ok(Topics { inbox: Inbox::new(maps), outbox: Outbox::new(maps.random()) })
+        })?;
         Ok(Topic { node: node.clone(), name: name.into() })
     }
 
@@ -127,28 +132,49 @@ impl Topic {
     /// Sends a message to all subscribers, including those on this node. The payload can be as
     /// large as any value.
     ///
-    /// This returns before the other members have the message. If the node hasn't joined the
-    /// cluster yet, it first waits up to 10 seconds for the join.
+    /// This returns before the other members have the message. It waits up to 10 seconds if the
+    /// node hasn't joined yet, or if too many of this node's earlier messages are still spreading.
     ///
     /// # Errors
     /// On error, nobody receives the message.
     ///
-    /// - [`Error::Overloaded`] if you publish too fast. The error says when to retry.
-    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
+    /// - [`Error::Overloaded`] if this node's backlog of messages doesn't shrink in time.
+    /// - [`Error::NotJoined`] if the node doesn't join in time.
     /// - [`Error::Encode`] if the payload can't be serialized.
     /// - [`Error::ValueTooLarge`] or [`Error::MapFull`] if the message would exceed a limit.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn publish(&self, value: impl IntoValue) -> Result<(), Error> {
-        self.publish_encoded(&value.into_value()?)
+        self.publish_timeout(value, PUBLISH_TIMEOUT)
     }
 
-    /// Separate from [`Topic::publish`], which is compiled once for each type of value.
-    fn publish_encoded(&self, payload: &Value) -> Result<(), Error> {
-        self.node.wait_joined(JOIN_TIMEOUT)?;
-        let unless_overloaded = true;
-        self.node.write_through(unless_overloaded, |topics: &mut Topics, maps| {
-            topics.outbox.publish(maps, &self.name, payload)
-        })
+    /// Like [`Topic::publish`], but waits up to `timeout`. With a zero timeout, it never blocks.
+    ///
+    /// # Errors
+    /// The same as [`Topic::publish`].
+    pub fn publish_timeout(&self, value: impl IntoValue, timeout: Duration) -> Result<(), Error> {
+        self.publish_encoded(&value.into_value()?, timeout)
+    }
+
+    /// Separate from [`Topic::publish_timeout`], which is compiled once for each type of value.
+    fn publish_encoded(&self, payload: &Value, timeout: Duration) -> Result<(), Error> {
+        let now = || self.node.with_core(|_, now| now);
+        let start = now();
+        self.node.wait_joined(timeout)?;
+        let mut left = timeout.saturating_sub(now() - start);
+        loop {
+            let result = self.node.write_through(|topics: &mut Topics, maps| {
+                topics.outbox.publish(maps, &self.name, payload)
+            });
+            let pause = match result {
+                Err(Error::Overloaded { retry_after }) if !left.is_zero() => {
+                    retry_after.max(MIN_PAUSE).min(left)
+                }
+                result => return result,
+            };
+            self.node.wait_until(pause, |_| false);
+            // The pause counts even if the clock of a simulated node has stood still.
+            left = (left - pause).min(timeout.saturating_sub(now() - start));
+        }
     }
 
     /// Subscribes to future messages. If the node hasn't joined yet, delivery starts when it does.
@@ -192,7 +218,8 @@ impl Published for Delivery {
     fn count(&self) -> u64 {
         match self {
             Delivery::Message(_) => 1,
-            Delivery::Missed { count } => *count,
+            // A notice must leave a trace when it is dropped, even if its count is unknown.
+            Delivery::Missed { count } => (*count).max(1),
         }
     }
 
@@ -214,14 +241,14 @@ struct Topics {
 impl Layer for Topics {
     fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
         self.inbox.update(maps, news);
-        self.outbox.expire(maps);
+        self.outbox.update(maps);
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        self.inbox.next_deadline().into_iter().chain(self.outbox.next_deadline()).min()
+        self.inbox.next_deadline()
     }
 
-    fn is_ready_to_leave(&self, now: Instant, members: &Members, _waited: Duration) -> bool {
+    fn is_ready_to_leave(&self, now: Instant, members: &Members) -> bool {
         now >= self.outbox.spread_by() || members.alive().is_empty()
     }
 

@@ -88,8 +88,7 @@ pub extern "C" fn gv_unsubscribe_topic(messages: *mut gv_messages) {
 fn publish(node: *mut gv_node, name: &str, value: Value, timeout: c_int) -> Result<c_int, Problem> {
     let started = borrow(node)?;
     let topic = Topic::new(started.node(), name)?;
-    started.node().wait_joined(duration(timeout))?;
-    topic.publish(value)?;
+    topic.publish_timeout(value, duration(timeout))?;
     Ok(0)
 }
 
@@ -107,7 +106,8 @@ fn message_of(delivery: &Delivery, texts: &mut Texts) -> gv_message {
             }
         }
         Delivery::Missed { count } => gv_message {
-            missed: *count,
+            // In C, 0 means that this is a message.
+            missed: (*count).max(1),
             topic: null(),
             peer: null(),
             name: null(),

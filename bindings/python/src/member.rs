@@ -220,9 +220,8 @@ impl Member {
     /// Unlike with an agent, there is no reply to wait for.
     fn publish(&self, topic: &str, value: &str, _timeout: u64) -> Result<()> {
         let value = value_from_json(value)?;
-        // The library would block until the node has joined.
-        self.with(|it| it.node().wait_joined(Duration::ZERO))??;
-        Ok(self.topic(topic)?.publish(value)?)
+        // The Python code does the waiting.
+        Ok(self.topic(topic)?.publish_timeout(value, Duration::ZERO)?)
     }
 
     fn subscribe_topic(&self, topic: &str) -> Result<Source> {

@@ -253,3 +253,18 @@ def test_write_under_way_is_not_sent_to_the_next_agent(agent, other, end):
         assert node.wait_joined(LONG)
         other.close()
         asyncio.run(main())
+
+
+def test_fast_publisher_waits_in_order_without_blocking_the_event_loop(other):
+    async def publish_all(topic):
+        # With this budget, the others have to wait for two seconds.
+        topic.publish("x" * 60_000)
+        waiting = asyncio.gather(*(topic.publish_async(n, timeout=LONG) for n in range(50)))
+        await asyncio.sleep(0)
+        assert code_of(topic.publish, "late", timeout=0.01) == "overloaded"
+        await waiting
+
+    with Node(seed=other.addr, rumor_bytes=10_000) as node:
+        with other.topic("t").subscribe() as messages:
+            asyncio.run(publish_all(node.topic("t")))
+            assert [messages.next(LONG).value for _ in range(51)][1:] == list(range(50))

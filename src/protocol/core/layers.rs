@@ -69,7 +69,7 @@ impl Core {
     /// Whether everything that would be lost with this node has been handed over.
     pub(crate) fn is_ready_to_leave(&self, now: Instant, waited: Duration) -> bool {
         let is_handed_over = self.receipts.is_ready_to_leave(&self.cx, waited)
-            && self.layers.are_ready_to_leave(now, self.members(), waited);
+            && self.layers.are_ready_to_leave(now, self.members());
         self.has_left() || is_handed_over
     }
 

@@ -44,7 +44,7 @@ use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
-use crate::protocol::{listing, maps};
+use crate::protocol::{listing, maps, witness};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, Value};
 use crate::zone::Zone;
@@ -185,6 +185,7 @@ impl Core {
         self.joiner.handle_interval(cx, self.observers.silent());
         listing::settle_names(cx);
         NameConflicts::handle_interval(cx);
+        witness::handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx.now, &cx.table);
@@ -368,6 +369,9 @@ impl Core {
             Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Ping(ping) => self.pings.handle(cx, sender, *ping),
+            // After a pause, their ages are wrong. They will be sent again.
+            Message::Departures(_) if self.clock.is_resuming() => {}
+            Message::Departures(message) => witness::handle(cx, sender, message),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
                 let records: Vec<Record> = message.records(sender.generation).flatten().collect();
@@ -558,10 +562,9 @@ impl Core {
     /// Runs one call into the core. It checks for a pause first, and afterward sends everything
     /// that has become due.
     fn step<R>(&mut self, now: Instant, out: &mut Output, call: impl FnOnce(&mut Core) -> R) -> R {
-        let first_event = out.events.len();
         self.enter(now, out);
         let result = call(self);
-        self.finish(first_event, out);
+        self.finish(out);
         result
     }
 
@@ -592,10 +595,9 @@ impl Core {
     }
 
     /// Ends a step: lets each component send what has become due, and returns the caller's output.
-    /// The events of this step begin at the index `first_event`.
     ///
     /// Each stage acts on the notices of the stages before it, so they are delivered in between.
-    fn finish(&mut self, first_event: usize, out: &mut Output) {
+    fn finish(&mut self, out: &mut Output) {
         // The call may have found entries or values to fetch.
         self.route_notices();
         let is_joining = self.joiner.needs_state(&self.cx.members);
@@ -616,11 +618,10 @@ impl Core {
         // A join may have changed this node's generation, or the holder of a name.
         self.route_notices();
         if !self.has_left() {
-            self.layers.update(&mut self.cx, first_event);
+            self.layers.update(&mut self.cx);
         }
 
-        // The layers may have written. The rest of this function passes all changes on, and causes
-        // no notices of its own.
+        // The rest of this function passes all changes on, and causes no notices of its own.
         self.route_notices();
         if !self.clock.is_resuming() {
             self.observers.probe_doubted(self.cx.awake, &self.cx.members);

@@ -54,6 +54,11 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
         return Ok(false);
     }
     let is_back = is_forgotten && says_alive && member.is_changed_by(status);
+    if has_restarted {
+        cx.departures.restarting(cx.now, peer, member);
+    } else if is_back {
+        cx.departures.changing(cx.now, peer, member, MemberState::Alive);
+    }
     if has_restarted || is_back {
         restart(cx, record);
         return Ok(true);
@@ -179,7 +184,10 @@ pub(super) fn set_status(cx: &mut Context, peer: PeerAddr, status: Status) {
         MemberState::Forgotten => MemberState::Forgotten,
         _ => state_after(cx, peer, status),
     };
-    cx.members.change(peer, |member| member.change_state(cx.now, status, state));
+    cx.members.change(peer, |member| {
+        cx.departures.changing(cx.now, peer, member, state);
+        member.change_state(cx.now, status, state);
+    });
     if state != old_state {
         publish(cx, peer, None);
     }
@@ -206,7 +214,10 @@ fn state_after(cx: &mut Context, peer: PeerAddr, status: Status) -> MemberState 
 /// Reports a state to the application, without changing the status that other members receive.
 pub(super) fn report(cx: &mut Context, peer: PeerAddr, state: MemberState, phi: Option<f64>) {
     if cx.members.state(peer) != Some(state) {
-        cx.members.change(peer, |member| member.change_state(cx.now, member.status(), state));
+        cx.members.change(peer, |member| {
+            cx.departures.changing(cx.now, peer, member, state);
+            member.change_state(cx.now, member.status(), state);
+        });
         publish(cx, peer, phi);
     }
 }

@@ -10,6 +10,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
+use crate::protocol::departures::MESSAGE_PREFIX;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
 use crate::protocol::transfer::Transfers;
@@ -88,6 +89,17 @@ impl Request {
             Wanted::Value(wanted) => Turn { owner: Some(wanted.name.owner), is_value: true },
             Wanted::Page { .. } => Turn { owner: None, is_value: true },
         }
+    }
+
+    /// The lowest version of this node's map that the request asks for, if it may be a message.
+    fn own_version(&self, members: &Members) -> Option<u64> {
+        if let Wanted::Entries { digests, .. } = &self.wanted {
+            let own = digests.iter().find(|digest| digest.owner == members.me())?;
+            return Some(own.progress.max_version.saturating_add(1));
+        }
+        let Wanted::Value(WantedValue { name, .. }) = &self.wanted else { return None };
+        let is_own_message = name.owner == members.me() && name.key.starts_with(MESSAGE_PREFIX);
+        members.own().map().get(&name.key).filter(|_| is_own_message).map(|entry| entry.version)
     }
 
     /// Whether both requests belong to the same transfer. A receiver runs only one transfer at a
@@ -258,6 +270,7 @@ impl Server {
             self.answer(cx, request);
             return;
         }
+        cx.requested_version = request.own_version(&cx.members);
         let Request { path, id, .. } = request;
         // A turn that has few requests finds room even when a write loop has filled the queue.
         let same_turn = self.queued.iter().filter(|other| other.turn() == request.turn()).count();

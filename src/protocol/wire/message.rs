@@ -8,7 +8,8 @@ use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
 use crate::protocol::wire::header::{Header, Unwrapped, open};
 use crate::protocol::wire::records::{
-    Acks, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary, read_peer,
+    Acks, DepartureList, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary,
+    read_peer,
 };
 use crate::protocol::wire::seal::Seal;
 use crate::protocol::wire::shared::{Query, SharedItems};
@@ -95,6 +96,13 @@ pub struct Rumor<'a> {
 pub struct RecordsMessage<'a> {
     /// The records.
     pub records: &'a [u8],
+}
+
+/// Members that have ended. The receiver replies with any that it knows more about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeparturesMessage<'a> {
+    /// The departures.
+    pub departures: &'a [u8],
 }
 
 /// Compares the records of live members in a range of addresses.
@@ -274,6 +282,7 @@ pub enum Message<'a> {
     Pull(Pull<'a>),
     Handover(Handover),
     Receipt(Receipt),
+    Departures(DeparturesMessage<'a>),
 }
 
 impl<'a> Message<'a> {
@@ -312,6 +321,7 @@ impl<'a> Message<'a> {
                 }
             }
             Message::Records(RecordsMessage { records }) => out.put_bin(records),
+            Message::Departures(DeparturesMessage { departures }) => out.put_bin(departures),
             Message::Compare(Compare { id, from, parts, table_sum }) => {
                 out.put_uint(id.into());
                 put_boundary(out, from);
@@ -404,6 +414,7 @@ impl<'a> Message<'a> {
             13 => Pull::read(reader).map(Message::Pull),
             14 => Handover::read(reader).map(Message::Handover),
             15 => Receipt::read(reader).map(Message::Receipt),
+            16 => DeparturesMessage::read(reader).map(Message::Departures),
             _ => return Err(Refusal::UnknownKind),
         };
         message.map_err(|Malformed| Refusal::Malformed)
@@ -419,6 +430,7 @@ impl<'a> Message<'a> {
                     && rumor.shared().are_well_formed()
             }
             Message::Records(message) => message.records(0).all(|record| record.is_ok()),
+            Message::Departures(message) => message.departures(0).all(|it| it.is_ok()),
             Message::Compare(compare) => compare.parts(0).are_well_formed(),
             Message::Digest(message) => message.digests(0).all(|digest| digest.is_ok()),
             Message::Delta(message) => message.deltas(0).are_well_formed(),
@@ -464,6 +476,7 @@ impl<'a> Message<'a> {
             Message::Pull(_) => (13, "pull"),
             Message::Handover(_) => (14, "handover"),
             Message::Receipt(_) => (15, "receipt"),
+            Message::Departures(_) => (16, "departures"),
         }
     }
 }
@@ -537,6 +550,17 @@ impl<'a> RecordsMessage<'a> {
     /// The records. `base` is the generation in the header.
     pub fn records(&self, base: u64) -> Records<'a> {
         Records::new(self.records, base)
+    }
+}
+
+impl<'a> DeparturesMessage<'a> {
+    /// The departures. `base` is the generation in the header.
+    pub fn departures(&self, base: u64) -> DepartureList<'a> {
+        DepartureList { reader: Reader::new(self.departures), base }
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+        Ok(DeparturesMessage { departures: reader.bin()? })
     }
 }
 

@@ -23,9 +23,9 @@ pub use deltas::*;
 pub use envelope::*;
 pub use header::{Header, generation_hash, name_hash};
 pub use message::{
-    AnswerLimit, Compare, DeltaMessage, DigestMessage, End, FIELD_BYTES, Fetch, Fragment, Handover,
-    Heartbeat, Message, Opened, Piece, Ping, Probe, Pull, Receipt, RecordsMessage, Report, Retry,
-    Rumor,
+    AnswerLimit, Compare, DeltaMessage, DeparturesMessage, DigestMessage, End, FIELD_BYTES, Fetch,
+    Fragment, Handover, Heartbeat, Message, Opened, Piece, Ping, Probe, Pull, Receipt,
+    RecordsMessage, Report, Retry, Rumor,
 };
 pub use pack::{Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM};
 pub use records::*;

@@ -64,6 +64,50 @@ impl<'a> Records<'a> {
     }
 }
 
+/// How one generation of a member ended, and how far its messages went.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Departure {
+    /// The member.
+    pub peer: PeerAddr,
+    /// The generation that ended.
+    pub generation: u64,
+    /// Whether it left. Otherwise it failed, or restarted without leaving.
+    pub has_left: bool,
+    /// The version of its last count of messages, or 0 if it isn't known to have published.
+    pub version: u64,
+    /// The time since it may last have published.
+    pub age: Duration,
+}
+
+/// The maximum size of a departure: array 1, address 20, flags 1, three numbers 9 each.
+pub(crate) const DEPARTURE_BYTES: usize = 1 + 20 + 1 + 3 * 9;
+
+/// Appends a departure. `base` is the generation in the message header.
+pub fn put_departure(out: &mut Vec<u8>, departure: &Departure, base: u64) {
+    out.put_array(5);
+    put_owner(out, departure.peer, departure.generation, base);
+    out.put_uints(&[departure.has_left.into(), departure.version, millis(departure.age)]);
+}
+
+/// Reads departures, stopping after the first malformed one.
+#[derive(Clone, Debug)]
+pub struct DepartureList<'a> {
+    pub(super) reader: Reader<'a>,
+    pub(super) base: u64,
+}
+
+impl DepartureList<'_> {
+    fn read(&mut self) -> Result<Departure, Malformed> {
+        self.reader.array(5..=5, |reader, _| {
+            let (peer, generation) = read_owner(reader, self.base)?;
+            let has_left = reader.uint::<u64>()? & 1 == 1;
+            let version = reader.uint()?;
+            let age = Duration::from_millis(reader.uint()?);
+            Ok(Departure { peer, generation, has_left, version, age })
+        })
+    }
+}
+
 /// A request for the entries that the sender's copy of one map is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest {
@@ -262,6 +306,7 @@ pub(super) use reads;
 
 reads!(Acks, (u16, Duration));
 reads!(Records, Record);
+reads!(DepartureList, Departure);
 reads!(Digests, Digest);
 reads!(Ranges, Range<usize>);
 reads!(Parts, (Span, Part<'a>));

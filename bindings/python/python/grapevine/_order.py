@@ -1,4 +1,4 @@
-"""Keeps the shared writes and messages of an embedded node in order while they wait for the join.
+"""Keeps the shared writes and messages of an embedded node in order while they wait.
 
 The waiters wake up in any order, so each one first carries out the writes that are ahead of its
 own. It can't wait for them instead, because they may belong to an event loop that it is blocking.
@@ -9,11 +9,16 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections import OrderedDict
 from typing import Any, Callable
 
 from . import _native
 from ._types import Error, milliseconds
-from ._waiting import WAIT_STEP, Steps
+from ._waiting import STEP, WAIT_STEP, Steps
+
+# The seconds between attempts while the backlog of messages is full. A crowd tries less often.
+RETRY_PAUSE = 0.01
+PAUSE_PER_WAITER = 0.0005
 
 
 class Write:
@@ -35,13 +40,18 @@ class Write:
     def carry_out(self) -> None:
         try:
             self.reply = self.start(milliseconds(self.time_left()))
+            self.error = None
         except Exception as error:
             self.error = error
+
+    def should_retry(self) -> bool:
+        is_throttled = isinstance(self.error, Error) and self.error.code == "overloaded"
+        return is_throttled and self.time_left() > 0
 
 
 class Order:
     def __init__(self) -> None:
-        self._waiting: list[Write] = []
+        self._waiting: OrderedDict[Write, None] = OrderedDict()
         # A signal handler may write, too.
         self._lock = threading.RLock()
 
@@ -51,13 +61,16 @@ class Order:
         member.health()
         with self._lock:
             # A message doesn't need the shared keys, but it must not overtake a write that does.
-            write.needs_keys |= any(earlier.needs_keys for earlier in self._waiting)
-            self._waiting.append(write)
+            if self._waiting:
+                write.needs_keys |= next(reversed(self._waiting)).needs_keys
+            self._waiting[write] = None
         try:
             yield from _wait_until_possible(member, write)
-            with self._lock:
-                while write in self._waiting:
-                    self._waiting.pop(0).carry_out()
+            while not self._advance_to(write):
+                if not write.time_left():
+                    raise Error("overloaded", "earlier messages are still waiting; publish less")
+                pause = min(RETRY_PAUSE + PAUSE_PER_WAITER * len(self._waiting), STEP)
+                yield float(min(pause, write.time_left()))
         except Error:
             # A later write may have carried this one out just after its timeout.
             if self._withdraw(write):
@@ -68,12 +81,24 @@ class Order:
             raise write.error
         return write.reply
 
+    def _advance_to(self, write: Write) -> bool:
+        """Carries out the writes up to this one. Returns False if one of them has to wait."""
+        with self._lock:
+            while write in self._waiting:
+                first, _ = self._waiting.popitem(last=False)
+                first.carry_out()
+                if first.should_retry():
+                    self._waiting[first] = None
+                    self._waiting.move_to_end(first, last=False)
+                    return False
+            return True
+
     def _withdraw(self, write: Write) -> bool:
         """Returns whether the write was still waiting."""
         with self._lock:
             is_waiting = write in self._waiting
             if is_waiting:
-                self._waiting.remove(write)
+                del self._waiting[write]
             return is_waiting
 
 

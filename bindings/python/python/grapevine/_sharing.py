@@ -120,8 +120,8 @@ class Topic:
     def publish(self, value: Any, *, timeout: float | None = TIMEOUT) -> None:
         """Sends a message to every subscriber, including subscribers on this node.
 
-        It waits for the node to join, and fails with "not_joined" after the timeout. It doesn't
-        wait for subscribers. A publisher that is too fast gets "overloaded", and can try again.
+        It waits for the node to join, and while too many of its messages are still spreading. After
+        the timeout, it fails with "not_joined" or "overloaded". It doesn't wait for subscribers.
         """
         run(self._publish(value, timeout))
 

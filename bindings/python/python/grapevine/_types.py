@@ -70,7 +70,7 @@ class Message(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class Missed:
-    """Reports that a subscriber lost messages. `count` is None if the agent restarted."""
+    """Reports that messages may have been lost. `count` is None if the number is unknown."""
 
     count: int | None
 

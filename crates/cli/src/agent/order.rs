@@ -1,22 +1,26 @@
-//! Keeps a connection's requests in order while they wait for the join on separate threads.
+//! Keeps a connection's requests in order while they wait on separate threads.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
+
+use crate::protocol::Problem;
 
 /// The requests of one connection that have not taken effect yet. The quota of waiting requests
 /// bounds their number.
 #[derive(Default)]
 pub struct Order {
-    tickets: Mutex<BTreeSet<u64>>,
-    released: Condvar,
+    /// Each ticket is woken separately, because hundreds may be waiting.
+    tickets: Mutex<BTreeMap<u64, Arc<Condvar>>>,
 }
 
 /// A place in the order. Dropping it lets later requests proceed.
 pub struct Ticket {
     order: Arc<Order>,
     number: u64,
+    turn: Arc<Condvar>,
 }
 
 impl Order {
@@ -28,26 +32,33 @@ impl Order {
     /// Takes a ticket at the back of the queue.
     pub fn ticket(self: &Arc<Order>) -> Ticket {
         let mut tickets = self.tickets.lock();
-        let number = tickets.last().map_or(0, |last| last + 1);
-        tickets.insert(number);
-        Ticket { order: self.clone(), number }
+        let number = tickets.last_key_value().map_or(0, |(last, _)| last + 1);
+        let turn = tickets.entry(number).or_default().clone();
+        Ticket { order: self.clone(), number, turn }
     }
 }
 
 impl Ticket {
-    /// Waits until all earlier tickets are dropped, and then runs `work`.
-    pub fn in_turn<R>(self, work: impl FnOnce() -> R) -> R {
+    /// Waits until all earlier tickets are dropped.
+    pub fn wait_for_turn(&self, deadline: Instant) -> Result<(), Problem> {
         let mut tickets = self.order.tickets.lock();
-        let is_behind = |tickets: &mut BTreeSet<u64>| tickets.first() != Some(&self.number);
-        self.order.released.wait_while(&mut tickets, is_behind);
-        drop(tickets);
-        work()
+        while tickets.keys().next() != Some(&self.number) {
+            if self.turn.wait_until(&mut tickets, deadline).timed_out() {
+                let text = "earlier requests on this connection are still waiting; publish more \
+                            slowly, or use a longer timeout";
+                return Err(Problem::overloaded(text.to_owned()));
+            }
+        }
+        Ok(())
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.order.tickets.lock().remove(&self.number);
-        self.order.released.notify_all();
+        let mut tickets = self.order.tickets.lock();
+        tickets.remove(&self.number);
+        if let Some(next) = tickets.values().next() {
+            next.notify_one();
+        }
     }
 }

@@ -289,15 +289,23 @@ impl Session {
 
     /// Carries out a request about shared keys or topics. Returns `None` if it has to wait.
     fn shared(&self, id: &RawValue, request: shared::Request) -> Result<Option<Reply>, Problem> {
-        if request.can_start(&self.agent, &self.order) && !request.awaits_copy() {
-            // Earlier requests were only waiting for the join, so they are about to finish.
-            return self.order.ticket().in_turn(|| request.answer(&self.agent)).map(Some);
-        }
+        let request = match request.attempt(&self.agent, &self.order)? {
+            shared::Attempt::Done(reply) => return Ok(Some(reply)),
+            shared::Attempt::HasToWait(request) => request,
+        };
+        let requester = Requester::new(&self.connection);
         // This comes first, so that a write which is refused here has no effect.
-        let share = self.agent.quotas.waits.take(self.client, 1)?;
+        let share = match self.agent.quotas.waits.take(self.client, 1) {
+            Ok(share) => share,
+            Err(_) if request.is_ready(&self.agent) && !request.awaits_copy() => {
+                // A client that sends a flood of messages is slowed down by not reading from it.
+                let wait = request.start(&self.agent, &self.order)?;
+                return wait(&self.agent, &requester).map(Some);
+            }
+            Err(problem) => return Err(problem),
+        };
         let memory = self.agent.quotas.held_bytes.take_if_large(self.client, request.bytes)?;
         let wait = request.start(&self.agent, &self.order)?;
-        let requester = Requester::new(&self.connection);
         let waiting = self.reply_later("wait", id, Some(share), move |agent| {
             let _memory = memory;
             wait(agent, &requester)

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::{SetOptions, SharedWrite, Topic, Value};
+use grapevine::{Error, SetOptions, SharedWrite, Topic, Value};
 use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -25,7 +25,7 @@ pub const NAMES: [&str; 6] =
 /// A read or write of shared keys, or a message to publish.
 pub struct Request {
     operation: Operation,
-    /// Covers both the join and the replication.
+    /// Covers all waiting: for the join, earlier requests, the backlog and the replication.
     timeout: Duration,
     /// Whether the reply to a write waits until another member has a copy.
     awaits_copy: bool,
@@ -33,6 +33,12 @@ pub struct Request {
     pub is_partial: bool,
     /// The size of the request's fields.
     pub bytes: usize,
+}
+
+/// The result of [`Request::attempt`].
+pub enum Attempt {
+    Done(Reply),
+    HasToWait(Request),
 }
 
 enum Operation {
@@ -173,15 +179,28 @@ impl Request {
         })
     }
 
-    pub fn awaits_copy(&self) -> bool {
-        self.awaits_copy
+    /// Whether the agent has as much of the cluster's state as the request needs.
+    pub fn is_ready(&self, agent: &Agent) -> bool {
+        self.operation.wait_until_ready(agent, Duration::ZERO).is_ok()
     }
 
-    /// Whether the request can take effect now. A message doesn't need the shared keys, but it must
-    /// not overtake a request that is waiting for them.
-    pub fn can_start(&self, agent: &Agent, order: &Order) -> bool {
-        let is_message = matches!(self.operation, Operation::Publish { .. });
-        agent.has_shared_keys() || (is_message && order.is_empty() && agent.has_joined())
+    /// Carries out the request if that takes no waiting.
+    pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, Problem> {
+        if self.awaits_copy || !order.is_empty() || !self.is_ready(agent) {
+            return Ok(Attempt::HasToWait(self));
+        }
+        let Operation::Publish { topic, value } = &self.operation else {
+            return self.answer(agent).map(Attempt::Done);
+        };
+        match topic.publish_timeout(value.clone(), Duration::ZERO) {
+            Ok(()) => Ok(Attempt::Done(Reply::Done {})),
+            Err(Error::Overloaded { .. }) => Ok(Attempt::HasToWait(self)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub fn awaits_copy(&self) -> bool {
+        self.awaits_copy
     }
 
     /// Carries out the request without waiting for the join or for a copy.
@@ -192,10 +211,10 @@ impl Request {
         }
     }
 
-    /// Carries out the request immediately if it can start, and otherwise reserves its place in the
+    /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
     /// order. Returns what is left to do on another thread.
     pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
-        let can_start = self.can_start(agent, order);
+        let can_start = self.awaits_copy && order.is_empty() && self.is_ready(agent);
         let Request { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
         let finish = move |outcome| -> Wait {
@@ -210,19 +229,37 @@ impl Request {
                 }
             })
         };
-        let ticket = order.ticket();
         if can_start {
-            return ticket.in_turn(|| operation.apply(agent)).map(finish);
+            return operation.apply(agent).map(finish);
         }
+        let ticket = order.ticket();
         Ok(Box::new(move |agent, client| {
-            client.wait(timeout, |time| agent.wait_for_shared_keys(time))?;
-            let outcome = ticket.in_turn(|| operation.apply(agent))?;
+            client.wait(timeout, |time| operation.wait_until_ready(agent, time))?;
+            if let Err(problem) = ticket.wait_for_turn(deadline) {
+                // Report the cause if the earlier requests are waiting for the shared keys.
+                agent.wait_for_shared_keys(Duration::ZERO)?;
+                return Err(problem);
+            }
+            if let Operation::Publish { topic, value } = &operation {
+                let left = deadline.saturating_duration_since(Instant::now());
+                client.wait(left, |time| topic.publish_timeout(value.clone(), time))?;
+                return Ok(Reply::Done {});
+            }
+            let outcome = operation.apply(agent)?;
+            drop(ticket);
             finish(outcome)(agent, client)
         }))
     }
 }
 
 impl Operation {
+    fn wait_until_ready(&self, agent: &Agent, timeout: Duration) -> Result<(), Error> {
+        match self {
+            Operation::Publish { .. } => agent.wait_for_join(timeout),
+            _ => agent.wait_for_shared_keys(timeout),
+        }
+    }
+
     fn apply(self, agent: &Agent) -> Result<Outcome, Problem> {
         let shared = &agent.shared;
         Ok(match self {
@@ -246,7 +283,7 @@ impl Operation {
                 Outcome::Done(Reply::SharedEntries { entries: shared.list(&prefix) })
             }
             Operation::Publish { topic, value } => {
-                topic.publish(value)?;
+                topic.publish_timeout(value, Duration::ZERO)?;
                 Outcome::Done(Reply::Done {})
             }
         })

@@ -67,7 +67,7 @@ fn print(delivery: Map<String, Value>, args: &ClientArgs) -> io::Result<()> {
 
 fn missed(count: u64) -> String {
     match count {
-        0 => "the agent has restarted; any messages published in the meantime were missed".into(),
+        0 => "some messages may have been missed".into(),
         1 => "missed 1 message".into(),
         _ => format!("missed {count} messages"),
     }

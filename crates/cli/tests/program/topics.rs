@@ -47,6 +47,37 @@ fn message_reaches_every_subscriber_even_if_the_publisher_leaves() {
 }
 
 #[test]
+fn waiting_message_honors_its_timeout_and_blocks_no_other_request() {
+    let agent = Agent::start(&["--limits-keys", "16"]);
+    let mut talk = agent.connect();
+    for n in 0..4 {
+        publish(&mut talk, n);
+    }
+    let message = |ms: u64| json!({"do": "publish", "topic": "t", "value": 0, "timeout_ms": ms});
+    talk.refused("overloaded", message(50));
+    talk.send(format!("{}\n", message(100_000)));
+    talk.refused("overloaded", message(50));
+    talk.done(json!({"do": "health"}));
+}
+
+#[test]
+fn flood_of_messages_is_slowed_down_and_stays_in_order() {
+    const COUNT: usize = 2_000;
+    let first = Agent::start(&["--rumor-bytes", "12000", "--interval", "1s"]);
+    let _second = Agent::join(&first, &[]);
+    let mut subscriber = subscribe(&first);
+    let mut talk = first.connect();
+    let message = |n| format!("{}\n", json!({"do": "publish", "topic": "t", "value": n}));
+    talk.send((0..COUNT).map(message).collect::<String>());
+    for _ in 0..COUNT {
+        assert_eq!(talk.reply()["ok"], true);
+    }
+    for n in 0..COUNT {
+        assert_eq!(subscriber.next_event().unwrap()["value"], n);
+    }
+}
+
+#[test]
 fn subscriptions_and_messages_wait_for_the_join() {
     let seed = free_address();
     let agent = Agent::start(&["--seed", &seed]);
@@ -138,7 +169,7 @@ fn subscribe_prints_one_line_per_message_and_survives_a_restart() {
     agent.crash();
 
     let agent = Agent::start(&args);
-    until("it reports the restart", || plain.errors().contains("the agent has restarted"));
+    until("it reports the restart", || plain.errors().contains("may have been missed"));
     let next = |process: &Process| loop {
         let line = process.next_line();
         if !line.contains("ready") {

@@ -290,6 +290,7 @@ impl<'a> Reader<'a> {
             }
             14 => self.uints(&[Role::Counter, Role::Hash]),
             15 => self.uints(&[Role::Counter, Role::Flags]),
+            16 => self.bytes(Role::Content),
             _ => None,
         }
     }

@@ -1,8 +1,8 @@
-//! Messages arrive once and in order, or are counted as missed.
+//! Messages arrive once and in order, or the subscriber is told that it may have missed some.
 
 use grapevine::sim::Faults;
-use grapevine::{Delivery, Error, Limits, Subscription, Topic};
-use grapevine_testkit::{ms, sized};
+use grapevine::{Config, Delivery, Error, Limits, Subscription, Topic};
+use grapevine_testkit::{ms, sized, with};
 
 use super::*;
 
@@ -57,7 +57,6 @@ fn messages_arrive_once_and_in_order_through_loss_and_a_partition() {
         for reader in &mut readers {
             reader.assert_has(&nodes[0], 0..3_000);
             reader.assert_has(&nodes[9], 0..3_000);
-            assert_eq!(reader.missed, 0);
         }
     }
 }
@@ -116,7 +115,7 @@ fn publisher_that_leaves_does_not_wait_for_its_next_batch() {
 }
 
 #[test]
-fn subscriber_is_told_exactly_how_many_messages_a_long_partition_cost() {
+fn subscriber_is_told_that_a_long_partition_cost_messages() {
     each_seed(|sim| {
         let nodes = start_all(sim, 4, builder);
         let mut reader = Reader::new(&nodes[3]);
@@ -127,10 +126,11 @@ fn subscriber_is_told_exactly_how_many_messages_a_long_partition_cost() {
         publisher.publish(17);
         sim.run_for(RETENTION + secs(10));
         publisher.publish(3);
+        reader.forget_notices();
         sim.heal();
         sim.run_for(TIMEOUT);
         reader.assert_has(&nodes[0], (0..5).chain(22..25));
-        assert_eq!(reader.missed, 17);
+        assert!(reader.missed > 0);
     });
 }
 
@@ -147,16 +147,17 @@ fn subscriber_is_told_that_it_missed_the_last_messages() {
             sim.isolate(nodes[3].addr());
             publisher.publish(17);
             sim.run_for(RETENTION + secs(10));
+            reader.forget_notices();
             sim.heal();
             sim.run_for(TIMEOUT);
             reader.assert_has(&nodes[0], 0..received);
-            assert_eq!(reader.missed, 17);
+            assert!(reader.missed > 0);
         });
     }
 }
 
 #[test]
-fn subscriber_that_was_suspended_for_hours_is_told_what_it_missed() {
+fn subscriber_that_was_suspended_for_hours_is_told_that_it_missed_messages() {
     let sim = &Sim::new(1);
     let nodes = start_all(sim, 2, builder);
     let mut reader = Reader::new(&nodes[1]);
@@ -168,12 +169,12 @@ fn subscriber_that_was_suspended_for_hours_is_told_what_it_missed() {
     sim.heal();
     sim.run_for(TIMEOUT);
     reader.assert_has(&nodes[0], 0..0);
-    assert_eq!(reader.missed, 5);
+    assert!(reader.missed > 0);
 }
 
 /// By the clock of the subscriber, these messages were published before it had joined.
 #[test]
-fn subscriber_whose_clock_stood_still_counts_what_it_missed() {
+fn subscriber_whose_clock_stood_still_is_told_that_it_missed_messages() {
     each_seed(|sim| {
         let nodes = start_all(sim, 2, builder);
         let mut reader = Reader::new(&nodes[1]);
@@ -191,26 +192,132 @@ fn subscriber_whose_clock_stood_still_counts_what_it_missed() {
         sim.heal();
         sim.run_for(TIMEOUT);
         reader.assert_has(&nodes[0], (0..1).chain(3..6));
-        assert_eq!(reader.missed, 2);
+        assert!(reader.missed > 0);
     });
 }
 
 #[test]
-fn messages_of_other_topics_do_not_count_as_missed() {
-    let sim = &Sim::new(1);
-    let nodes = start_all(sim, 4, builder);
-    let mut reader = Reader::new(&nodes[3]);
-    let mut publisher = Publisher::new(&nodes[0]);
-    sim.isolate(nodes[3].addr());
-    for _ in 0..4 {
-        publisher.publish(1);
-        Topic::new(&nodes[0], "other").unwrap().publish("unrelated").unwrap();
+fn first_messages_are_not_skipped_silently_after_the_clock_stood_still() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 3, builder);
+        let mut reader = Reader::new(&nodes[1]);
+        let sleeper = nodes[1].addr();
+        sim.isolate(sleeper);
+        sim.engine().sleep(sleeper);
+        Publisher::new(&nodes[0]).publish(1);
+        sim.run_for(secs(20));
+        sim.heal();
+        sim.run_for(TIMEOUT);
+        reader.assert_has_or_was_told(1);
+    });
+}
+
+/// The other members don't use topics. In the shortest outage, nobody is even suspected, and the
+/// longest one outlasts the gossip about the departure.
+#[test]
+fn no_message_is_lost_silently_with_a_job_that_ran_during_an_outage() {
+    for outage in [ms(0), secs(20), secs(300)] {
+        for (is_paused, crashes) in [(false, false), (true, false), (false, true)] {
+            println!("{outage:?}, paused: {is_paused}, crashes: {crashes}");
+            let sim = &Sim::new(1);
+            let nodes = start_all(sim, 5, builder);
+            let mut readers = [&nodes[3], &nodes[4]].map(Reader::new);
+            sim.run_for(secs(5));
+            let peers: Vec<PeerAddr> = (0..6).map(|number| addr(number).into()).collect();
+            sim.cut(&peers[3..5], &[peers[0], peers[1], peers[2], peers[5]]);
+            if is_paused {
+                sim.pause(peers[4]);
+            }
+            let job = sim.start(builder(5)).unwrap();
+            job.wait_joined(TIMEOUT).unwrap();
+            Publisher::new(&job).publish(1);
+            if crashes {
+                sim.run_for(ms(200));
+                job.stop();
+            } else {
+                job.leave(TIMEOUT).unwrap();
+            }
+            sim.run_for(outage);
+            for reader in &mut readers {
+                reader.forget_notices();
+            }
+            sim.heal();
+            sim.run_for(RETENTION);
+            for reader in &mut readers {
+                reader.assert_has_or_was_told(1);
+            }
+        }
     }
-    sim.run_for(RETENTION + secs(10));
-    sim.heal();
-    sim.run_for(TIMEOUT);
-    reader.assert_has(&nodes[0], 0..0);
-    assert_eq!(reader.missed, 4);
+}
+
+#[test]
+fn no_message_is_lost_silently_when_its_sender_restarts_during_a_short_cut() {
+    for size in [300, 50_000] {
+        each_seed(|sim| {
+            let nodes = start_all(sim, 5, builder);
+            let mut reader = Reader::new(&nodes[1]);
+            let mut bystander = Reader::new(&nodes[2]);
+            sim.run_for(secs(5));
+            sim.isolate(nodes[1].addr());
+            Publisher::new(&nodes[4]).publish_padded(size);
+            nodes[4].leave(TIMEOUT).unwrap();
+            let _restarted = sim.start(builder(4)).unwrap();
+            sim.run_for(ms(500));
+            sim.heal();
+            sim.run_for(TIMEOUT);
+            reader.assert_has_or_was_told(1);
+            bystander.assert_has(&nodes[4], 0..1);
+            assert_eq!(bystander.missed, 0);
+        });
+    }
+}
+
+#[test]
+fn subscriber_is_told_when_a_sender_crashes_before_anyone_has_its_message() {
+    for restarts in [false, true] {
+        let sim = &Sim::new(1);
+        let nodes = start_all(sim, 3, builder);
+        let mut reader = Reader::new(&nodes[1]);
+        sim.isolate(nodes[2].addr());
+        Publisher::new(&nodes[2]).publish(1);
+        nodes[2].stop();
+        sim.run_for(ms(10));
+        sim.heal();
+        let _restarted = restarts.then(|| sim.start(builder(2)).unwrap());
+        sim.run_for(3 * RETENTION);
+        reader.assert_has(&nodes[2], 0..0);
+        assert_eq!(reader.missed, 1);
+        assert!(nodes[1].metrics().contains("grapevine_message_losses_total 1\n"));
+    }
+}
+
+/// With this many members, some hear of a restart before they hear of the leave.
+#[test]
+#[ignore = "slow"]
+fn uneventful_rollout_causes_no_notice() {
+    const SIZE: u8 = 22;
+    for (messages, offset) in [(0, 0), (2, 0), (0, SIZE), (2, SIZE)] {
+        each_seed(|sim| {
+            let mut nodes = start_all(sim, SIZE, builder);
+            sim.set_faults(Faults::NONE.with_loss(0.001).with_delay(ms(1)..ms(3)));
+            let mut readers: Vec<Reader> = nodes.iter().map(Reader::new).collect();
+            sim.run_for(secs(10));
+            for number in 0..SIZE {
+                let old = nodes.remove(0);
+                Publisher::new(&old).publish(messages);
+                old.leave(TIMEOUT).unwrap();
+                let new = sim.start(at(number + offset).seed(nodes[0].addr())).unwrap();
+                readers.push(Reader::new(&new));
+                new.wait_joined(TIMEOUT).unwrap();
+                nodes.push(new);
+            }
+            sim.run_for(TIMEOUT);
+            for (index, reader) in readers.iter_mut().enumerate() {
+                reader.read();
+                assert_eq!(reader.missed, 0, "reader {index}, {messages} messages, at {offset}");
+            }
+        });
+    }
 }
 
 #[test]
@@ -227,7 +334,6 @@ fn no_message_arrives_twice_after_its_publisher_was_forgotten() {
         sim.heal();
         sim.run_for(TIMEOUT);
         reader.assert_has(&nodes[1], 0..10);
-        assert_eq!(reader.missed, 0);
     });
 }
 
@@ -256,7 +362,7 @@ fn old_messages_are_not_replayed_after_a_join_a_restart_or_a_new_subscription() 
         let mut publisher = Publisher::new(&nodes[0]);
         publisher.publish(5);
         sim.run_for(secs(1));
-        nodes[3].stop();
+        nodes[3].leave(TIMEOUT).unwrap();
         let restarted = sim.start(builder(3)).unwrap();
         let newcomer = sim.start(builder(4)).unwrap();
         let mut readers = [&restarted, &newcomer, &nodes[0], &nodes[1]].map(Reader::new);
@@ -282,7 +388,6 @@ fn messages_of_a_restarted_publisher_are_not_taken_for_duplicates() {
         Publisher::new(&restarted).publish(3);
         sim.run_for(TIMEOUT);
         reader.assert_has(&restarted, (0..5).chain(0..3));
-        assert_eq!(reader.missed, 0);
     });
 }
 
@@ -297,7 +402,7 @@ fn large_and_small_messages_arrive_in_order() {
         let limit = Limits::default().value_bytes;
         let sizes = [limit, 300, 1_400, 301, 20_000, limit - 1, 302];
         for size in sizes {
-            publish_patiently(sim, &topic(&nodes[0]), &value_of_size(size));
+            topic(&nodes[0]).publish(value_of_size(size)).unwrap();
         }
         for subscription in &subscriptions {
             for size in sizes {
@@ -354,34 +459,61 @@ fn publisher_that_is_too_fast_is_slowed_down_and_loses_nothing() {
         };
         let start = sim.elapsed();
         let value = value_of_size(size);
-        let mut refusals = 0;
         for _ in 0..count {
-            refusals += publish_patiently(sim, &topic(&nodes[0]), &value);
+            topic(&nodes[0]).publish(value.clone()).unwrap();
             read();
         }
         println!("{count} messages of {size} bytes took {:?}", sim.elapsed() - start);
         sim.run_for(RETENTION);
         read();
-        assert!(refusals > 0);
+        assert!(nodes[0].stats().publish_waits > 0);
         assert_eq!(received, vec![count; nodes.len()]);
         assert!(nodes.iter().all(|node| node.stats().failures == 0));
     }
 }
 
-fn topic(node: &Node) -> Topic {
-    Topic::new(node, "topic").unwrap()
-}
-
-/// Retries for as long as the publisher is told to. Returns the number of refusals.
-fn publish_patiently(sim: &Sim, topic: &Topic, value: &Value) -> usize {
-    for refusals in 0..1_000 {
-        match topic.publish(value.clone()) {
-            Ok(_) => return refusals,
-            Err(Error::Overloaded { retry_after, .. }) => sim.run_for(retry_after),
-            Err(error) => panic!("{error}"),
+/// Together, they offer several times as much as the cluster can carry.
+#[test]
+#[ignore = "slow"]
+fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
+    for (size, busy) in [(800, 7), (4_000, 7), (4_000, 1)] {
+        let sim = &Sim::new(1);
+        let config = with!(Config { rumor_bytes: 30_000, ..Config::default() });
+        let slow = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
+        let nodes = start_all(sim, 9, slow);
+        let topics: Vec<Topic> = nodes.iter().map(topic).collect();
+        for second in 0..sized(120, 900) {
+            for topic in &topics[..busy] {
+                while topic.publish_timeout(value_of_size(size), Duration::ZERO).is_ok() {}
+            }
+            nodes[7].set("status", &format!("{second:020000}")).unwrap();
+            topics[8].publish_timeout("reload", Duration::ZERO).unwrap();
+            sim.run_for(secs(1));
+        }
+        sim.run_for(RETENTION);
+        let published: u64 = nodes.iter().map(|node| node.stats().messages_published).sum();
+        println!("{busy} members published {published} messages of {size} bytes");
+        for node in &nodes {
+            assert_eq!(node.stats().messages_received, published);
         }
     }
-    panic!("the publisher stays overloaded");
+}
+
+#[test]
+fn publisher_waits_for_room_until_its_timeout() {
+    let sim = &Sim::new(1);
+    let limits = with!(Limits { keys: 16, ..Limits::default() });
+    let node = sim.start(Builder::from(with!(Config { limits, ..Config::default() }))).unwrap();
+    Publisher::new(&node).publish(4);
+    let start = sim.elapsed();
+    assert!(matches!(topic(&node).publish_timeout(&4, secs(3)), Err(Error::Overloaded { .. })));
+    assert_eq!(sim.elapsed() - start, secs(3));
+    topic(&node).publish_timeout(&4, Duration::MAX).unwrap();
+    assert_eq!(sim.elapsed() - start, RETENTION);
+}
+
+fn topic(node: &Node) -> Topic {
+    Topic::new(node, "topic").unwrap()
 }
 
 /// Publishes the numbers from 0.
@@ -398,9 +530,14 @@ impl Publisher {
     #[track_caller]
     fn publish(&mut self, count: u64) {
         for _ in 0..count {
-            self.topic.publish(&self.next).unwrap();
-            self.next += 1;
+            self.publish_padded(0);
         }
+    }
+
+    #[track_caller]
+    fn publish_padded(&mut self, size: usize) {
+        self.topic.publish(&format!("{:0size$}", self.next)).unwrap();
+        self.next += 1;
     }
 }
 
@@ -419,10 +556,23 @@ impl Reader {
     fn read(&mut self) {
         while let Ok(delivery) = self.subscription.try_recv() {
             match delivery {
-                Delivery::Message(it) => self.received.push((it.peer, it.value.decode().unwrap())),
-                Delivery::Missed { count } => self.missed += count,
+                Delivery::Message(it) => {
+                    self.received.push((it.peer, it.value.as_str().unwrap().parse().unwrap()));
+                }
+                Delivery::Missed { count } => self.missed += count.max(1),
             }
         }
+    }
+
+    fn forget_notices(&mut self) {
+        self.read();
+        self.missed = 0;
+    }
+
+    #[track_caller]
+    fn assert_has_or_was_told(&mut self, messages: usize) {
+        self.read();
+        assert!(self.received.len() == messages || self.missed > 0, "a loss went unreported");
     }
 
     /// Checks that exactly these numbers have arrived from a publisher, in this order.

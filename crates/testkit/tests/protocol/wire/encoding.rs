@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 
 use grapevine::internals::{
-    AnswerLimit, Compare, Content, Delta, DeltaMessage, Digest, DigestMessage, End, Entry, Fetch,
-    Fragment, Handover, Header, Heartbeat, Message, Piece, Ping, Probe, Progress, Pull, Receipt,
-    Record, RecordsMessage, Report, Retry, Rumor, Software, Status, ValueId, WireContent, Zone,
-    put_delta, put_digest, put_entry, put_record,
+    AnswerLimit, Compare, Content, Delta, DeltaMessage, DeparturesMessage, Digest, DigestMessage,
+    End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, Message, Piece, Ping, Probe,
+    Progress, Pull, Receipt, Record, RecordsMessage, Report, Retry, Rumor, Software, Status,
+    ValueId, WireContent, Zone, put_delta, put_digest, put_entry, put_record,
 };
 use grapevine::{Key, MemberState, PeerAddr, Value};
 use grapevine_testkit::ms;
@@ -88,6 +88,7 @@ proptest! {
                 fragment, value, version: counter, ttl: is_behind.then_some(ms(millis)),
                 offset: size.into(), bytes: &two,
             }),
+            Message::Departures(DeparturesMessage { departures: &two }),
             Message::Retry(Retry { id }),
             Message::Ping(Ping { id, is_answer: counter & 1 == 1 }),
             Message::Pull(Pull { id, limit, query: &one }),

@@ -6,11 +6,12 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use grapevine::internals::{
-    AnswerLimit, Compare, Delta, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment,
-    Handover, Header, Heartbeat, Instant, Message, Opened, OwnMap, Page, Piece, Ping, Probe,
-    Progress, Pull, Query, Receipt, Record, RecordsMessage, Report, Retry, Rumor, Seal,
-    SharedRecord, Software, Stamp, Status, ValueId, Zone, generation_hash, put_ack, put_delta,
-    put_digest, put_entry, put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
+    AnswerLimit, Compare, Delta, DeltaMessage, Departure, DeparturesMessage, Digest, DigestMessage,
+    End, Fetch, Fragment, Handover, Header, Heartbeat, Instant, Message, Opened, OwnMap, Page,
+    Piece, Ping, Probe, Progress, Pull, Query, Receipt, Record, RecordsMessage, Report, Retry,
+    Rumor, Seal, SharedRecord, Software, Stamp, Status, ValueId, Zone, generation_hash, put_ack,
+    put_delta, put_departure, put_digest, put_entry, put_list, put_range, put_record, put_shared,
+    put_shared_id, put_sum,
 };
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::{MemberState, PeerAddr, Refusal, Value};
@@ -163,6 +164,16 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     );
     add("retry", Message::Retry(Retry { id: 9 }));
     add("ping", Message::Ping(Ping { id: 5, is_answer: true }));
+    let mut departures = Vec::new();
+    let departure = Departure {
+        peer: header().sender,
+        generation: GENERATION - 5_000,
+        has_left: true,
+        version: 9,
+        age: Duration::from_millis(1_500),
+    };
+    put_departure(&mut departures, &departure, GENERATION);
+    add("departures", Message::Departures(DeparturesMessage { departures: &departures }));
     let mut in_zone = Vec::new();
     put_record(&mut in_zone, &Record { zone: Zone::new("eu-west-1a"), ..own_record() }, GENERATION);
     add("zone", Message::Records(RecordsMessage { records: &in_zone }));

@@ -1,0 +1,254 @@
+//! Remembers how members ended, so that subscribers can tell whether messages were lost with them.
+//!
+//! Messages live in their sender's map. A restart replaces that map, and nobody fetches the map of
+//! a member that came and went unnoticed. Only the members that were present know what it held, so
+//! every node is a witness, whether or not it uses topics. A departure causes traffic only if the
+//! member had published.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::clock::Limiter;
+use crate::protocol::state::Member;
+use crate::protocol::wire::Departure;
+
+/// A sender keeps its messages under this prefix, followed by a slot number.
+pub(crate) const MESSAGE_PREFIX: &str = "grapevine/message/";
+/// A sender rewrites this key after every message.
+pub(crate) const COUNT_KEY: &str = "grapevine/message/count";
+/// The TTL of a message. Receivers work out ages from this and [`COUNT_TTL`], so both are part of
+/// the protocol rather than settings.
+pub(crate) const RETENTION: Duration = Duration::from_secs(60);
+/// The TTL of [`COUNT_KEY`], which is as long as the longest grace period.
+pub(crate) const COUNT_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+
+const MAX_KEPT: usize = 1_024;
+/// The shortest time between two rounds of gossip about departures.
+const ROUND: Duration = Duration::from_secs(1);
+/// The number of rounds that are left to reach a member that was away for [`RETENTION`].
+const SPARE_ROUNDS: u32 = 60;
+/// Nodes that report an unknown departure within this many milliseconds usually give it the same
+/// identity, so subscribers are told only once.
+const UNKNOWN_PERIOD_MS: u64 = 10_000;
+
+/// The recent departures that this node has seen or heard of.
+#[derive(Debug)]
+pub(crate) struct Departures {
+    /// In the order of their last change.
+    kept: VecDeque<Kept>,
+    revision: u64,
+    /// The age up to which a publisher's departure is passed on.
+    spread_for: Duration,
+    /// When this node last learned of a publisher's departure.
+    last_of_publisher: Option<Instant>,
+    /// Whether some member may have missed a departure that is no longer passed on.
+    has_gap: bool,
+    rounds: Limiter,
+}
+
+#[derive(Debug)]
+struct Kept {
+    /// Its age refers to the time of the last change.
+    departure: Departure,
+    changed: Instant,
+    revision: u64,
+}
+
+impl Departures {
+    pub(super) fn new(interval: Duration) -> Self {
+        Departures {
+            kept: VecDeque::new(),
+            revision: 0,
+            spread_for: RETENTION + interval.max(ROUND) * SPARE_ROUNDS,
+            last_of_publisher: None,
+            has_gap: false,
+            rounds: Limiter::default(),
+        }
+    }
+
+    /// Counts the changes.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(crate) fn changed_since(&self, now: Instant, revision: u64) -> Vec<Departure> {
+        let changed = self.kept.iter().rev().take_while(|kept| kept.revision > revision);
+        changed.map(|kept| kept.at(now)).collect()
+    }
+
+    /// Notes that a peer is about to enter `state`.
+    pub(super) fn changing(
+        &mut self,
+        now: Instant,
+        peer: PeerAddr,
+        member: &Member,
+        state: MemberState,
+    ) {
+        match (member.state(), state) {
+            (old, new) if old == new => {}
+            (_, MemberState::Alive) => self.returning(now, peer, member),
+            (_, MemberState::Left) | (MemberState::Alive, _) => {
+                self.merge(now, describe(now, peer, member, state));
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes that a later generation is about to replace a peer.
+    pub(super) fn restarting(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+        if matches!(member.state(), MemberState::Alive | MemberState::Failed) {
+            let mut departure = describe(now, peer, member, MemberState::Failed);
+            // It may have kept publishing after it was reported as failed, so this is news again.
+            if let Some(earlier) = self.take_failure(peer, member) {
+                departure.version = departure.version.max(earlier.version);
+            }
+            self.merge(now, departure);
+        }
+    }
+
+    /// Notes that more of a peer's map has arrived, which can happen after its departure.
+    pub(super) fn map_changed(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+        if member.state() != MemberState::Alive {
+            self.merge(now, describe(now, peer, member, member.state()));
+        }
+    }
+
+    /// Takes in what a peer says about a departure. Returns a correction if this node knows more.
+    pub(super) fn hear(&mut self, now: Instant, theirs: Departure) -> Option<Departure> {
+        let is_known = self.position(theirs.peer, theirs.generation).is_some();
+        if !is_known && !self.is_news(&theirs) {
+            return None;
+        }
+        let merged = self.merge(now, theirs);
+        adds_to(&merged, &theirs).then_some(merged)
+    }
+
+    /// Drops old departures, and returns the ones to pass on in this interval.
+    pub(super) fn handle_interval(&mut self, now: Instant, wall_clock: u64) -> Vec<Departure> {
+        // Departures are kept for longer than they spread, so that they don't come back as news.
+        while self.kept.front().is_some_and(|kept| now - kept.changed > self.spread_for * 2) {
+            self.kept.pop_front();
+        }
+        if self.kept.is_empty() {
+            self.kept.shrink_to_fit();
+        }
+        if self.has_gap {
+            self.merge(now, unknown(wall_clock));
+            self.has_gap = false;
+        }
+        if !self.rounds.allows(now, ROUND, 2) {
+            return Vec::new();
+        }
+        self.kept.iter().map(|kept| kept.at(now)).filter(|it| self.is_news(it)).collect()
+    }
+
+    fn returning(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+        self.take_failure(peer, member);
+        let Some(last) = self.last_of_publisher else { return };
+        let was_away_long = now - member.since() >= RETENTION;
+        let may_have_missed_one = was_away_long && member.since() < last + self.spread_for;
+        self.has_gap |= may_have_missed_one || member.state() == MemberState::Forgotten;
+    }
+
+    fn take_failure(&mut self, peer: PeerAddr, member: &Member) -> Option<Departure> {
+        let index = self.position(peer, member.generation())?;
+        if self.kept[index].departure.has_left {
+            return None;
+        }
+        self.kept.remove(index).map(|kept| kept.departure)
+    }
+
+    /// Combines a departure with what is already known about it, and returns the result.
+    fn merge(&mut self, now: Instant, mut departure: Departure) -> Departure {
+        if let Some(index) = self.position(departure.peer, departure.generation) {
+            let known = self.kept[index].at(now);
+            if !adds_to(&departure, &known) {
+                return known;
+            }
+            let has_left = known.has_left || departure.has_left;
+            let latest = if known.version > departure.version { known } else { departure };
+            departure = Departure { has_left, ..latest };
+            self.kept.remove(index);
+        } else if self.kept.len() >= MAX_KEPT {
+            let dispensable = self.kept.iter().position(|kept| !self.is_news(&kept.at(now)));
+            self.has_gap |= dispensable.is_none();
+            self.kept.remove(dispensable.unwrap_or(0));
+        }
+        if departure.version > 0 {
+            self.last_of_publisher = Some(now);
+        }
+        self.revision += 1;
+        self.kept.push_back(Kept { departure, changed: now, revision: self.revision });
+        departure
+    }
+
+    fn position(&self, peer: PeerAddr, generation: u64) -> Option<usize> {
+        let mut departures = self.kept.iter().map(|kept| &kept.departure);
+        departures.position(|it| it.generation == generation && it.peer == peer)
+    }
+
+    fn is_news(&self, departure: &Departure) -> bool {
+        departure.version > 0 && departure.age < self.spread_for
+    }
+}
+
+impl Kept {
+    fn at(&self, now: Instant) -> Departure {
+        let age = self.departure.age.saturating_add(now - self.changed);
+        Departure { age, ..self.departure }
+    }
+}
+
+fn adds_to(new: &Departure, known: &Departure) -> bool {
+    new.version > known.version || (new.has_left && !known.has_left)
+}
+
+fn describe(now: Instant, peer: PeerAddr, member: &Member, state: MemberState) -> Departure {
+    let has_left = state == MemberState::Left;
+    let map = member.map();
+    // Entries with version 0 are left over from an earlier generation.
+    let count = map.get(COUNT_KEY).filter(|entry| entry.version > 0 && entry.deadline > Some(now));
+    let version = match count {
+        Some(entry) => entry.version,
+        // The count follows the messages, so it may not have arrived.
+        None => {
+            let messages = map.readable(MESSAGE_PREFIX, now);
+            messages.map(|(_, entry, _)| entry.version).max().unwrap_or(0)
+        }
+    };
+    let age = match count.and_then(|entry| entry.ttl(now)) {
+        Some(ttl) if has_left => COUNT_TTL.saturating_sub(ttl),
+        _ => Duration::ZERO,
+    };
+    Departure { peer, generation: member.generation(), has_left, version, age }
+}
+
+/// Stands in for departures that can't be passed on any more. It looks like the crash of a
+/// publisher that nobody knew.
+fn unknown(wall_clock: u64) -> Departure {
+    Departure {
+        peer: PeerAddr::LOWEST,
+        generation: wall_clock / UNKNOWN_PERIOD_MS,
+        has_left: false,
+        version: 1,
+        age: Duration::ZERO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overflow_is_reported_as_an_unknown_departure() {
+        let mut departures = Departures::new(ROUND);
+        for generation in 1..2_000 {
+            departures.hear(Instant::ZERO, Departure { generation, has_left: true, ..unknown(0) });
+        }
+        let news = departures.handle_interval(Instant::ZERO, 0);
+        assert_eq!(news.len(), MAX_KEPT);
+        assert!(news.contains(&unknown(0)));
+    }
+}

@@ -1,0 +1,56 @@
+//! Paces a publisher, so that its messages spread long before they expire.
+//!
+//! This is a leaky bucket that only this node's messages fill, so a quiet publisher never waits,
+//! however busy the cluster is. It drains at the rate that the send budget sustains. The network
+//! or other writers may leave less than that, which shows when peers request old messages.
+
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::instant::Instant;
+
+/// A publisher waits while its backlog would take longer than this to send.
+const LIMIT: Duration = Duration::from_secs(4);
+/// The number of members that usually get a message directly from its sender.
+const RECEIVERS: usize = 4;
+/// A peer is lagging if it requests a message that is older than this.
+const LAG: Duration = Duration::from_secs(3);
+/// While a peer is lagging, the backlog drains this many times more slowly.
+const SLOWDOWN: u32 = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// How long the messages take to send at the full rate.
+    sending_time: Duration,
+    updated: Instant,
+    lagging_until: Instant,
+}
+
+impl Backlog {
+    /// How long to wait before trying to add a message, or zero if it may be added now.
+    pub(super) fn time_to_wait(&mut self, now: Instant) -> Duration {
+        self.drain(now);
+        let excess = self.sending_time.saturating_sub(LIMIT);
+        (excess * SLOWDOWN).min(excess + (self.lagging_until - now))
+    }
+
+    pub(super) fn add(&mut self, config: &Config, peers: usize, bytes: usize) {
+        let sent = bytes as f64 * peers.min(RECEIVERS) as f64;
+        self.sending_time += config.budget_period().mul_f64(sent / config.rumor_bytes as f64);
+    }
+
+    /// Notes that a peer has requested a message of this age.
+    pub(super) fn note_request(&mut self, now: Instant, age: Duration) {
+        if age > LAG {
+            self.drain(now);
+            self.lagging_until = now + LAG;
+        }
+    }
+
+    fn drain(&mut self, now: Instant) {
+        let slow = self.lagging_until.min(now) - self.updated;
+        let fast = now - self.lagging_until.max(self.updated);
+        self.sending_time = self.sending_time.saturating_sub(fast + slow / SLOWDOWN);
+        self.updated = now;
+    }
+}

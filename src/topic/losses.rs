@@ -1,0 +1,109 @@
+//! Detects the losses that leave no gap in a stream, because their sender is gone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::departures::RETENTION;
+use crate::protocol::layer::Maps;
+use crate::protocol::wire::Departure;
+use crate::protocol::witness::is_refuted;
+
+/// How long to wait for a departed member's last messages, or for word that it left gracefully.
+const PATIENCE: Duration = Duration::from_secs(5);
+const RECHECK: Duration = Duration::from_secs(1);
+const MAX_DOUBTS: usize = 4_096;
+
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    /// The revision of the departures that were last looked at.
+    revision: u64,
+    /// The departures that may have cost messages, by address and generation.
+    doubts: BTreeMap<(PeerAddr, u64), Doubt>,
+    next_recheck: Instant,
+    /// When the last live peer failed.
+    cut_off_since: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Doubt {
+    departure: Departure,
+    since: Instant,
+}
+
+impl Losses {
+    /// Returns whether messages from after `listening_since` may have been lost. `has_all` tells
+    /// whether this node has seen the last count of a member that has left.
+    pub(super) fn update(
+        &mut self,
+        maps: &mut Maps<'_>,
+        listening_since: Instant,
+        has_all: impl Fn(&Departure) -> bool,
+    ) -> bool {
+        let now = maps.now();
+        let mut questions = self.add_doubts(maps, listening_since);
+        let mut has_lost = self.has_ended_long_isolation(maps);
+        if self.next_recheck <= now || self.doubts.len() > MAX_DOUBTS {
+            self.next_recheck = now + RECHECK;
+            self.doubts.retain(|_, Doubt { departure, .. }| {
+                let is_complete = departure.has_left && has_all(departure);
+                !is_complete && !is_refuted(maps.members(), departure)
+            });
+            has_lost |= self.doubts.len() > MAX_DOUBTS;
+            has_lost |= self.doubts.values().any(|doubt| now - doubt.since >= PATIENCE);
+            questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
+        }
+        if has_lost {
+            // One notice covers them all.
+            self.doubts.clear();
+            return true;
+        }
+        // In a rollout, the news of a restart can overtake the news of the leave.
+        questions.retain(|departure| !departure.has_left);
+        maps.ask_about(questions);
+        false
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        (!self.doubts.is_empty()).then_some(self.next_recheck)
+    }
+
+    /// Looks at the departures that have changed, and returns those that are in doubt.
+    fn add_doubts(&mut self, maps: &Maps<'_>, listening_since: Instant) -> Vec<Departure> {
+        let now = maps.now();
+        let mut added = Vec::new();
+        for departure in maps.departures().changed_since(now, self.revision) {
+            let key = (departure.peer, departure.generation);
+            let is_predecessor = departure.peer == maps.members().me();
+            let is_old = is_predecessor || departure.age > now - listening_since;
+            let has_never_published = departure.has_left && departure.version == 0;
+            if is_old || has_never_published {
+                self.doubts.remove(&key);
+            } else {
+                self.doubts.insert(key, Doubt { departure, since: now });
+                added.push(departure);
+            }
+        }
+        self.revision = maps.departures().revision();
+        added
+    }
+
+    /// After a long isolation, no witness may be left who knows that this node was away.
+    fn has_ended_long_isolation(&mut self, maps: &Maps<'_>) -> bool {
+        let members = maps.members();
+        if !members.alive().is_empty() {
+            return self.cut_off_since.take().is_some_and(|since| maps.now() - since >= RETENTION);
+        }
+        if !members.in_state(MemberState::Failed).is_empty() {
+            self.cut_off_since.get_or_insert(maps.now());
+        }
+        false
+    }
+}
+
+impl Doubt {
+    fn at(&self, now: Instant) -> Departure {
+        Departure { age: self.departure.age + (now - self.since), ..self.departure }
+    }
+}
