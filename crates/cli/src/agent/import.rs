@@ -80,23 +80,31 @@ impl Import {
             (&entry.key, entry.msgpack.0.clone(), entry.ttl_ms.map(Duration::from_millis))
         });
         shared.import(writes).map_err(|error| {
-            let place = self.place_of(&error);
-            Problem::new(error.code(), format!("nothing was imported: {place}: {error}"))
+            Problem::new(error.code(), format!("nothing was imported: {}", self.explain(&error)))
         })
     }
 
-    /// Describes the entry that caused an error, or else the import as a whole.
-    fn place_of(&self, error: &Error) -> String {
+    /// Adds the entry that caused an error, or else the size of the import.
+    fn explain(&self, error: &Error) -> String {
+        if let Error::SharedKeysFull { keys, .. } = error {
+            return format!(
+                "{} keys ({} bytes plus overhead) don't fit beside the {keys} existing ones; shared \
+                 keys may use a quarter of `limits.keys` and `limits.map_bytes`, so import fewer, \
+                 or raise these limits on every node",
+                self.entries.len(),
+                self.data_bytes()
+            );
+        }
         let is_cause = |entry: &ImportedEntry| match error {
             Error::KeyTooLong { limit, .. } => entry.key.len() > *limit,
             Error::ValueTooLarge { limit, .. } => entry.msgpack.0.as_bytes().len() > *limit,
             _ => false,
         };
         match self.entries.iter().position(is_cause) {
-            Some(index) => format!("entry {} (`{:.256}`)", index + 1, self.entries[index].key),
-            None => {
-                format!("cannot write {} keys ({} bytes)", self.entries.len(), self.data_bytes())
+            Some(index) => {
+                format!("entry {} (`{:.256}`): {error}", index + 1, self.entries[index].key)
             }
+            None => error.to_string(),
         }
     }
 

@@ -95,7 +95,15 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
     let fields = vec![("entries", part.into()), ("offset", offset.into())];
     let reply = write_and_wait(client, "shared_import", fields, args)?;
     let noun = if entries.len() == 1 { "key" } else { "keys" };
-    print(&args.client, reply, refused, |_| vec![format!("imported {} {noun}", entries.len())])
+    let failure = |error: &Value| match error["code"].as_str() {
+        // The agent's message names only one of the keys.
+        Some("not_replicated") => Failure::failed(
+            "the keys were imported, but no other member has all of them yet; check that another \
+             member is reachable, or allow more time with --timeout",
+        ),
+        _ => refused(error),
+    };
+    print(&args.client, reply, failure, |_| vec![format!("imported {} {noun}", entries.len())])
 }
 
 fn read_backup(file: &Path) -> Result<Vec<ImportedEntry>, Failure> {

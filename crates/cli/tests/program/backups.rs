@@ -70,7 +70,7 @@ fn bad_file_changes_nothing_and_the_error_names_the_place() {
         (second(json!({"key": "b", "value": 1, "msgpack": "?"})), "Base64 at line 1"),
         (second(json!({"key": "b".repeat(300), "value": 1})), "entry 2 (`bbb"),
         (second(json!({"key": "b", "value": "x".repeat(70_000)})), "entry 2 (`b`): the encoded"),
-        (file_with(11, &"x".repeat(40_000)), "cannot write 11 keys"),
+        (file_with(11, &"x".repeat(40_000)), "11 keys (440067 bytes"),
     ] {
         let error = import(&agent, &text, &[]).failed();
         assert!(error.starts_with("nothing was imported") && error.contains(problem), "{error}");
@@ -103,9 +103,23 @@ fn import_waits_for_a_copy() {
     all_alive(&[&agent, &peer]);
     peer.process.pause();
     let error = import(&agent, &file_with(2, "x"), &["--timeout", "50ms"]).failed();
-    assert!(error.contains("no other member"), "{error}");
+    assert!(error.starts_with("the keys were imported, but"), "{error}");
     assert_eq!(exported(&agent, "key").len(), 2);
     import(&agent, &file_with(2, "y"), &["--no-wait"]).done();
+}
+
+#[test]
+fn confirmed_import_is_on_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let data_dir = folder.path().join("data");
+    let options = ["--data-dir", data_dir.to_str().unwrap()];
+    let agent = Agent::start(&options);
+    // Right after one save, the next isn't due unless a writer waits for it.
+    for count in [1, 100] {
+        import(&agent, &file_with(count, "x"), &[]).done();
+    }
+    agent.crash();
+    assert_eq!(exported(&Agent::start(&options), "key").len(), 100);
 }
 
 #[test]

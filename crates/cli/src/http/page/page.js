@@ -154,7 +154,7 @@ function entryRow(key, entry) {
 function sharedRow(entry, now) {
   const age = now - entry.written_ms;
   const time = age < -MAX_CLOCK_SKEW
-    ? element('div', `${duration(-age)} in the future; check the members' clocks`, 'bad')
+    ? element('div', `${duration(-age)} in the future (wrong clock?)`, 'bad')
     : element('div', `${duration(Math.max(age, 0))} ago`, 'dim');
   time.title = new Date(entry.written_ms).toLocaleString();
   const written = element('td', `by ${entry.writer}`);
