@@ -2,10 +2,30 @@
 
 use std::time::Instant;
 
-use grapevine::{Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node};
+use grapevine::{
+    Config, Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, SharedKeys,
+};
 
 use crate::common::{secs, skip};
 use crate::{LONG, PROCESS, all_alive, join, quick, until, with_others};
+
+#[test]
+fn data_directory_is_used_only_while_the_node_runs() {
+    let _others = with_others();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("data");
+    let mut config = Config::default();
+    config.data_dir = Some(path.clone());
+    config.check().unwrap();
+    assert!(!path.exists());
+
+    let start = || quick().data_dir(&path).start();
+    let first = start().unwrap();
+    assert!(matches!(start(), Err(Error::DataDir { .. })));
+    SharedKeys::new(&first).unwrap().set("mode", "fast").unwrap();
+    first.stop();
+    assert!(SharedKeys::new(&start().unwrap()).unwrap().get("mode").is_some());
+}
 
 #[test]
 fn peers_list_a_member_that_leaves_as_left() {

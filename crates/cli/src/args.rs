@@ -551,7 +551,7 @@ fn shared_key(text: &str) -> Result<String, &'static str> {
 /// Options for the commands that change a shared key.
 #[derive(Debug, Group)]
 pub struct SharedWriteArgs {
-    /// Don't wait until another member has a copy.
+    /// Don't wait for a copy on another member, or for the agent's disk.
     #[arg(long)]
     pub no_wait: bool,
     /// How long to wait for the agent to join and for another member to receive a copy, up to 1h.
