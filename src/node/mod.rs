@@ -305,6 +305,7 @@ impl Node {
         let remaining = timeout.saturating_sub(self.hand_over(timeout / 2));
         let handed_over = self.write(|core, now, out| {
             let handed_over = core.check_handover();
+            core.warn_if_keys_end_here(out);
             core.leave(now, out);
             Ok(handed_over)
         })?;

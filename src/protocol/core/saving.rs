@@ -2,6 +2,8 @@
 
 use std::io;
 
+use log::Level;
+
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
@@ -46,6 +48,16 @@ impl Core {
     pub(crate) fn hurry_save(&mut self, change: u64) {
         if let Some(saver) = &mut self.saver {
             saver.hurry(change);
+        }
+    }
+
+    /// Warns if this node is leaving with shared keys that it has neither saved nor handed over.
+    pub(crate) fn warn_if_keys_end_here(&self, out: &mut Output) {
+        let has_unsaved_keys = self.saver.is_none() && self.table().size().keys > 0;
+        if has_unsaved_keys && self.cx.has_joined && self.receipts.is_waiting() {
+            let text = "no member has taken over the shared keys, so they are lost unless another \
+                        member still has them; set `data_dir` to keep them when all members stop";
+            out.log(Level::Warn, text.to_owned());
         }
     }
 

@@ -54,6 +54,13 @@ fn unconfirmed_writes_are_saved_at_the_end() {
 }
 
 #[test]
+fn last_member_without_a_directory_warns_that_the_keys_end_with_it() {
+    let agent = Agent::start(&[]);
+    agent.connect().done(set("k", json!(1)));
+    agent.logs_after_leaving("set `data_dir` to keep them");
+}
+
+#[test]
 fn unusable_directory_is_refused_with_advice() {
     let folder = TempDir::new().unwrap();
     let control = folder.path().join("control");
