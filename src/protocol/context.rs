@@ -72,6 +72,8 @@ pub(crate) struct Context {
     pub(crate) awake: Instant,
     /// The wall clock at [`Instant::ZERO`], in milliseconds since 1970.
     pub(crate) epoch_ms: u64,
+    /// How far the wall clock has been adjusted since then.
+    pub(crate) clock_adjustment_ms: i64,
     /// Whether this node has received the state of its cluster, or has started a cluster.
     pub(crate) has_joined: bool,
     /// Whether this node is fetching a peer's table for the first time.
@@ -114,6 +116,7 @@ impl Context {
             now,
             awake: now,
             epoch_ms: 0,
+            clock_adjustment_ms: 0,
             has_joined: false,
             awaits_table: false,
             is_provisional: false,
@@ -148,9 +151,10 @@ impl Context {
         self.epoch_ms.saturating_add(self.now.as_micros() / 1_000)
     }
 
-    /// Like [`Context::wall_clock`], in microseconds.
+    /// The wall clock in microseconds since 1970, including adjustments.
     pub(crate) fn wall_clock_micros(&self) -> u64 {
-        self.epoch_ms.saturating_mul(1_000).saturating_add(self.now.as_micros())
+        let unadjusted = self.epoch_ms.saturating_mul(1_000).saturating_add(self.now.as_micros());
+        unadjusted.saturating_add_signed(self.clock_adjustment_ms.saturating_mul(1_000))
     }
 
     /// Whether newcomers can't rely on this node to have the cluster's state.

@@ -154,7 +154,11 @@ fn gossip(shared: &Arc<Shared>) {
     let mut out = Output::new();
     while sleep_until_due(shared, &shared.gossip, Core::next_gossip) {
         shared.review_address();
-        shared.act(&mut out, Core::gossip);
+        let wall_ms = sync::wall_clock();
+        shared.act(&mut out, |core, now, out| {
+            core.set_wall_clock(now, wall_ms);
+            core.gossip(now, out);
+        });
     }
 }
 

@@ -69,11 +69,13 @@ impl Engine {
         directory.load(&directory.cluster).unwrap_or_default().addresses().collect()
     }
 
-    /// Steps a host's wall clock, so that it is off by `wall_ms` milliseconds. A running node
-    /// notices this only when it saves.
+    /// Steps a host's wall clock, so that it is off by `wall_ms` milliseconds.
     pub fn set_wall_clock(&mut self, peer: PeerAddr, wall_ms: i64) {
-        if let Some(host) = self.hosts.get_mut(&peer) {
-            host.wall_ms = wall_ms;
+        let Some(host) = self.hosts.get_mut(&peer) else { return };
+        host.wall_ms = wall_ms;
+        let shown = host.wall_clock(self.now);
+        if let Some(core) = &mut host.core {
+            core.set_wall_clock(host.clock.at(self.now), shown);
         }
     }
 

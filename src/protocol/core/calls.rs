@@ -89,6 +89,12 @@ impl Core {
         }
     }
 
+    /// Notes what the wall clock shows at `now`, because NTP may have stepped it since the start.
+    pub(crate) fn set_wall_clock(&mut self, now: Instant, wall_ms: u64) {
+        let unadjusted = self.cx.epoch_ms.saturating_add(now.as_micros() / 1_000);
+        self.cx.clock_adjustment_ms = wall_ms.wrapping_sub(unadjusted).cast_signed();
+    }
+
     /// The members that have failed or restarted in the last hour, with their counts.
     pub(crate) fn incidents(&self, now: Instant) -> impl Iterator<Item = &History> {
         self.cx.incidents.recent(now)

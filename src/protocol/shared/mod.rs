@@ -181,7 +181,8 @@ fn spreading_deadline(cx: &Context) -> Option<Instant> {
 
 fn drop_excess_tombstones(cx: &mut Context) {
     while let Some(tombstone) = cx.table.drop_excess_tombstone() {
-        let is_early = tombstone.stamp().keep_until() > cx.wall_clock() / 1_000 + MAX_SKEW;
+        let is_early =
+            tombstone.stamp().keep_until() > cx.wall_clock_micros() / 1_000_000 + MAX_SKEW;
         if is_early && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
             let text = format!(
                 "more than {MAX_TOMBSTONES} different shared keys were deleted within ten days, so \

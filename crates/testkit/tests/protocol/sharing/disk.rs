@@ -1,6 +1,6 @@
 //! Data directories: power cuts, wrong clocks, and disks that are slow, full or damaged.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use grapevine::internals::{MAX_TOMBSTONES, START_MS};
 use grapevine::sim::{DiskFaults, Sim};
@@ -280,6 +280,16 @@ fn ttls_catch_up_when_the_clock_is_set_after_the_start() {
             assert_ttl(&member, "new", HOUR);
         });
     }
+}
+
+#[test]
+fn node_follows_a_clock_that_is_set_after_the_start() {
+    each_seed(|sim| {
+        let member = start_with_clock(sim, IN_1970);
+        set_clock(sim);
+        member.shared.set("mode", "fast").unwrap();
+        assert!(member.shared.entry("mode").unwrap().written > UNIX_EPOCH + ms(START_MS));
+    });
 }
 
 /// A node whose data directory is named after its number.
