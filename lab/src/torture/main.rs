@@ -3,6 +3,7 @@
 //!
 //! ```sh
 //! cargo run --release -p grapevine-lab --bin torture -- --seeds 500
+//! cargo run --release -p grapevine-lab --bin torture -- --realistic --seeds 20
 //! ```
 
 use std::collections::BTreeMap;
@@ -12,7 +13,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use grapevine_testkit::torture::{Coverage, FaultKind, Outcome, Plan, Torture, shrink, torture};
+use grapevine_testkit::torture::{
+    Coverage, FaultKind, Outcome, Plan, Realistic, Torture, shrink, torture,
+};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
@@ -33,13 +36,17 @@ struct Options {
     /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of members, or a range
+    /// Run clusters of a realistic size, with default settings and one incident at a time
+    #[arg(long, conflicts_with_all = ["seconds", "lies", "without", "shrink"])]
+    realistic: bool,
+    /// Number of members, or a range (10-30 with --realistic)
     #[arg(long, default_value = "1-5", value_parser = parse_range)]
+    #[arg(default_value_if("realistic", "true", "10-30"))]
     nodes: RangeInclusive<usize>,
     /// How long to inject faults, in virtual time
     #[arg(long, default_value_t = 300)]
     seconds: u64,
-    /// Whether clusters start with encryption keys (by default, half of them do)
+    /// Whether clusters start with encryption keys (by default, some of them do)
     #[arg(long)]
     keys: Option<bool>,
     /// Add a member that lies
@@ -48,7 +55,7 @@ struct Options {
     /// Skip these kinds of faults, for example cut,crash
     #[arg(long, value_delimiter = ',')]
     without: Vec<FaultKind>,
-    /// Inject only these faults, as printed by --shrink
+    /// Inject only these faults, as printed by --shrink; with --realistic, only these episodes
     #[arg(long, value_delimiter = ',', num_args = 0..)]
     faults: Option<Vec<usize>>,
     /// Reduce a failing run to the faults that it needs
@@ -82,7 +89,7 @@ fn main() -> ExitCode {
     let start = Instant::now();
     let totals = Mutex::new(Totals::default());
     let result = seeds.into_par_iter().try_for_each(|seed| {
-        let outcome = torture(&options.torture(seed)).map_err(|error| error.to_string())?;
+        let outcome = options.run(seed)?;
         if let Some(file) = &options.record {
             std::fs::write(file, &outcome.record).map_err(|error| error.to_string())?;
         }
@@ -130,7 +137,11 @@ fn report(options: &Options, totals: &Totals) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let kinds: Vec<FaultKind> = FaultKind::honest().collect();
-    let missing = totals.coverage.missing(&kinds);
+    let missing = if options.realistic {
+        totals.coverage.missing_in_realistic_runs()
+    } else {
+        totals.coverage.missing(&kinds)
+    };
     let is_complete_run = options.without.is_empty() && options.faults.is_none() && !options.lies;
     if is_complete_run && totals.runs >= RUNS_FOR_COVERAGE && !missing.is_empty() {
         println!("\nFAILED: these never occurred: {}", missing.join(", "));
@@ -163,10 +174,31 @@ fn print_needed_faults(options: &Options, seed: u64) {
 }
 
 impl Options {
-    /// Returns the run with this seed.
+    fn run(&self, seed: u64) -> Result<Outcome, String> {
+        let outcome =
+            if self.realistic { self.realistic(seed).run() } else { torture(&self.torture(seed)) };
+        outcome.map_err(|error| error.to_string())
+    }
+
+    fn size(&self, seed: u64) -> usize {
+        self.nodes.start() + seed as usize % self.nodes.clone().count()
+    }
+
+    /// Returns the realistic run with this seed.
+    fn realistic(&self, seed: u64) -> Realistic {
+        let mut run = Realistic::random(seed, self.size(seed));
+        if let Some(numbers) = &self.faults {
+            run.episodes = numbers.iter().filter_map(|it| run.episodes.get(*it).copied()).collect();
+        }
+        run.has_keys = self.keys.unwrap_or(run.has_keys);
+        run.record = self.record.is_some();
+        run
+    }
+
+    /// Returns the small run with this seed.
     fn torture(&self, seed: u64) -> Torture {
         let duration = Duration::from_secs(self.seconds);
-        let nodes = self.nodes.start() + seed as usize % self.nodes.clone().count();
+        let nodes = self.size(seed);
         let mut plan = Plan::random(seed, nodes, duration);
         if self.lies {
             plan.faults.extend(Plan::of_kinds(seed, nodes, duration, [FaultKind::Lies]).faults);
@@ -184,12 +216,15 @@ impl Options {
     /// Returns the command that repeats the run with this seed.
     fn command(&self, seed: u64) -> String {
         let mut command = format!(
-            "cargo run --release -p grapevine-lab --bin torture -- --seed {seed} --nodes {}-{} \
-             --seconds {}",
+            "cargo run --release -p grapevine-lab --bin torture -- --seed {seed} --nodes {}-{}",
             self.nodes.start(),
             self.nodes.end(),
-            self.seconds
         );
+        if self.realistic {
+            command += " --realistic";
+        } else {
+            command += &format!(" --seconds {}", self.seconds);
+        }
         if let Some(keys) = self.keys {
             command += &format!(" --keys {keys}");
         }

@@ -148,6 +148,16 @@ pub enum Rule {
     MessagesAreRarelyMissed,
     /// Malformed records and messages in the map of a member are counted.
     JunkIsCounted,
+    /// A subscriber receives each message, or is told that it may have missed some.
+    NoMessageIsLostSilently,
+    /// A write or a message is rejected only if its own node has reached a documented limit.
+    RejectionsAreJustified,
+
+    // Only the realistic runs check these.
+    /// A node joins a running cluster within a few seconds, however busy the cluster is.
+    JoinsAreQuick,
+    /// The traffic after an outage or a crash doesn't depend on the size of unchanged values.
+    RecoveriesAreCheap,
 }
 
 impl Rule {

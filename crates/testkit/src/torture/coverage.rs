@@ -10,6 +10,7 @@ use strum::{IntoStaticStr, VariantArray};
 use crate::checker::Rule;
 use crate::torture::deployment::{Batching, Seeding};
 use crate::torture::plan::FaultKind;
+use crate::torture::realistic::{Incident, Load};
 use crate::torture::zones::Zoning;
 
 /// The public operations that applications and operators use in a run.
@@ -63,6 +64,8 @@ pub(super) enum Item {
     Batching(Batching),
     Operation(Operation),
     Fault(FaultKind),
+    Incident(Incident),
+    Load(Load),
     Check(Rule),
 }
 
@@ -91,6 +94,15 @@ impl Coverage {
         };
         let missing = all_items().filter(is_expected).filter(|item| self.get(*item) == 0);
         missing.map(|item| item.to_string()).collect()
+    }
+
+    /// Names everything that should have occurred in realistic runs, but never did.
+    pub fn missing_in_realistic_runs(&self) -> Vec<String> {
+        let incidents = Incident::VARIANTS.iter().copied().map(Item::Incident);
+        let loads = Load::VARIANTS.iter().copied().map(Item::Load);
+        let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::JoinsAreQuick);
+        let items = incidents.chain(loads).chain(rules.map(Item::Check));
+        items.filter(|item| self.get(*item) == 0).map(|item| item.to_string()).collect()
     }
 
     pub(super) fn count(&mut self, item: Item) {
@@ -135,8 +147,8 @@ impl Coverage {
 /// Prints one line for each count.
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for item in all_items() {
-            writeln!(f, "  {:36} {}", item.to_string(), self.get(item))?;
+        for (item, count) in &self.0 {
+            writeln!(f, "  {:36} {count}", item.to_string())?;
         }
         Ok(())
     }
@@ -150,6 +162,8 @@ impl fmt::Display for Item {
             Item::Batching(batching) => write!(f, "batch periods {batching:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
             Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
+            Item::Incident(incident) => write!(f, "incident {incident:?}"),
+            Item::Load(load) => write!(f, "load {load:?}"),
             Item::Check(rule) => write!(f, "check {rule:?}"),
         }
     }
@@ -162,7 +176,8 @@ fn all_items() -> impl Iterator<Item = Item> {
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
     let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
     // The engine checks the earlier rules at every step.
-    let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::NoWrongFailure);
+    let checked = Rule::NoWrongFailure..Rule::JoinsAreQuick;
+    let rules = Rule::VARIANTS.iter().copied().filter(move |rule| checked.contains(rule));
     let deployments = seedings.chain(zonings).chain(batchings);
     deployments.chain(operations).chain(faults).chain(rules.map(Item::Check))
 }

@@ -20,7 +20,7 @@ use crate::torture::sharing::{number_of, numbered};
 pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
 const RETENTION: Duration = Duration::from_secs(60);
 /// An outage that is shorter than this leaves time to catch up on the retained messages.
-const LONG_OUTAGE: Duration = Duration::from_secs(40);
+pub(super) const LONG_OUTAGE: Duration = Duration::from_secs(55);
 
 /// One attempt to publish a message. Its index is its id, and part of its payload.
 pub(super) struct Publication {

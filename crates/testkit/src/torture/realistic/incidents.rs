@@ -1,0 +1,215 @@
+//! What happens to a realistic cluster.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use grapevine::PeerAddr;
+use strum::VariantArray;
+
+use crate::checker::Rule;
+use crate::torture::coverage::Item;
+use crate::torture::plan::{log_uniform, pick, site_of};
+use crate::torture::realistic::cluster::{Cluster, Played};
+use crate::torture::realistic::keys::SPREAD;
+use crate::torture::realistic::{Episode, Load};
+use crate::torture::topics::LONG_OUTAGE;
+use crate::{ms, secs};
+
+/// What a member may send during a recovery: per second for heartbeats and probes, per peer to
+/// tell who is alive, and for each byte that was written. Nothing is allowed for unchanged values.
+const BYTES_PER_SECOND: f64 = 1_000.0;
+const BYTES_PER_PEER: f64 = 1_500.0;
+const BYTES_PER_WRITTEN_BYTE: f64 = 4.0;
+
+/// Something that happens to a production cluster sooner or later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+pub enum Incident {
+    /// Short-lived jobs join, write, publish and leave.
+    Jobs,
+    /// Every member is restarted or replaced, up to half of them at a time.
+    Rollout,
+    /// Up to three members crash, and are restarted.
+    Crash,
+    /// No member can reach any other.
+    Outage,
+    /// A zone or a single member is cut off.
+    Partition,
+    /// A member is briefly cut off or paused while another one publishes and restarts.
+    Blip,
+}
+
+/// The counters at the start of a recovery.
+struct Meter {
+    at: Duration,
+    bytes_sent: u64,
+    bytes_written: usize,
+}
+
+impl Cluster {
+    pub(super) fn play(&mut self, number: usize, episode: Episode) -> Played {
+        let Episode { incident, load, seed } = episode;
+        self.episode = format!("episode {number} ({incident:?}, {load:?})");
+        self.note(format_args!("begins {}", self.episode));
+        self.coverage.count(Item::Incident(incident));
+        self.coverage.count(Item::Load(load));
+        self.rng = Rng::with_seed(seed);
+        self.load = load;
+        self.work_for(secs(8))?;
+        if !matches!(incident, Incident::Jobs | Incident::Rollout) {
+            self.troubled_until = Duration::MAX;
+        }
+        match incident {
+            Incident::Jobs => self.run_jobs()?,
+            Incident::Rollout => self.roll_out()?,
+            Incident::Crash => self.crash_some()?,
+            Incident::Outage => self.split(|host| host)?,
+            Incident::Partition if self.rng.bool() => self.split(|host| site_of(host) == 0)?,
+            Incident::Partition => self.split(|host| host == 1)?,
+            Incident::Blip => self.restart_during_a_blip()?,
+        }
+        self.settle()?;
+        self.troubled_until = self.troubled_until.min(self.now() + secs(8));
+        // Even if no member has ever touched the shared keys, a newcomer has to get them.
+        let auditor = self.start_job()?;
+        self.leave(auditor);
+        Ok(())
+    }
+
+    fn run_jobs(&mut self) -> Played {
+        for _ in 0..self.rng.usize(1..=5) {
+            let job = self.start_job()?;
+            if self.rng.bool() {
+                self.write_and_confirm(job);
+            }
+            for _ in 0..pick(&mut self.rng, [1, 1, 100]) {
+                let key = self.rng.usize(..self.keys);
+                self.write_something(job, key);
+            }
+            self.publish(job);
+            self.leave(job);
+            self.work_for(secs(1))?;
+        }
+        Ok(())
+    }
+
+    fn roll_out(&mut self) -> Played {
+        let old = self.shuffled();
+        let at_once = pick(&mut self.rng, [1, old.len() / 4, old.len() / 2]);
+        let changes_addresses = self.rng.bool();
+        for batch in old.chunks(at_once) {
+            let hosts = self.hosts_of(batch);
+            for (id, host) in batch.iter().zip(&hosts) {
+                self.leave(*id);
+                if changes_addresses {
+                    self.hosts[*host].address = self.new_address();
+                }
+            }
+            self.restart(&hosts)?;
+        }
+        Ok(())
+    }
+
+    fn crash_some(&mut self) -> Played {
+        let mut victims = self.shuffled();
+        victims.truncate(self.rng.usize(1..=3));
+        let hosts = self.hosts_of(&victims);
+        if self.load != Load::Idle && victims.len() == 1 {
+            self.write_and_confirm(victims[0]);
+            self.publish(victims[0]);
+        }
+        for id in victims {
+            self.crash(id);
+        }
+        self.doubt_messages(self.now() - SPREAD);
+        if self.rng.bool() {
+            let meter = self.meter();
+            self.work_for(secs(15))?;
+            self.check_cost(&meter);
+        }
+        self.restart(&hosts)
+    }
+
+    /// Cuts the links between hosts on different sides for a while.
+    fn split<S: PartialEq>(&mut self, side_of: impl Fn(usize) -> S) -> Played {
+        let meter = self.meter();
+        for (number, host) in self.hosts.iter().enumerate() {
+            let others = (0..number).filter(|other| side_of(*other) != side_of(number));
+            let others: Vec<PeerAddr> = others.map(|other| self.hosts[other].address).collect();
+            self.sim.cut(&[host.address], &others);
+        }
+        let length = secs(pick(&mut self.rng, [2, 5, 12, 12, 30, 55, 90]));
+        self.work_for(length)?;
+        self.sim.engine().heal();
+        if length > LONG_OUTAGE {
+            self.doubt_messages(meter.at - SPREAD);
+        }
+        self.work_for(secs(10))?;
+        self.settle()?;
+        self.check_cost(&meter);
+        Ok(())
+    }
+
+    fn restart_during_a_blip(&mut self) -> Played {
+        let mut users = self.shuffled();
+        users.retain(|id| self.processes[id].subscriber.is_some());
+        let absent = self.processes[&users[0]].node.addr();
+        let sender = users[1];
+        let host = self.processes[&sender].host;
+        let since = self.now() - SPREAD;
+        // An application can't write while it is paused.
+        if self.load == Load::Idle && self.rng.bool() {
+            self.sim.pause(absent);
+        } else {
+            self.sim.isolate(absent);
+        }
+        self.publish(sender);
+        self.leave(sender);
+        self.doubt_messages(since);
+        self.start(host)?;
+        let length = log_uniform(&mut self.rng, ms(200), secs(5));
+        self.work_for(length)?;
+        self.sim.resume(absent);
+        self.sim.engine().heal();
+        Ok(())
+    }
+
+    /// Starts the members on these hosts together, and waits until they have joined.
+    fn restart(&mut self, hosts: &[usize]) -> Played {
+        let started: Played<Vec<usize>> = hosts.iter().map(|it| self.start(Some(*it))).collect();
+        started?.into_iter().try_for_each(|id| self.await_join(id))
+    }
+
+    /// The running processes in a random order.
+    fn shuffled(&mut self) -> Vec<usize> {
+        let mut ids = self.select(|_| true);
+        self.rng.shuffle(&mut ids);
+        ids
+    }
+
+    fn hosts_of(&self, ids: &[usize]) -> Vec<usize> {
+        ids.iter().filter_map(|id| self.processes[id].host).collect()
+    }
+
+    fn meter(&self) -> Meter {
+        let bytes_sent = self.processes.values().map(|it| it.node.stats().bytes_sent).sum();
+        Meter { at: self.now(), bytes_sent, bytes_written: self.bytes_written }
+    }
+
+    /// Checks what the members have sent since `start`. None of them may have stopped since.
+    fn check_cost(&mut self, start: &Meter) {
+        let end = self.meter();
+        let members = self.processes.len() as f64;
+        let seconds = (end.at - start.at).as_secs_f64();
+        let written = (end.bytes_written - start.bytes_written) as f64;
+        let sent = (end.bytes_sent - start.bytes_sent) as f64 / members;
+        let allowed = BYTES_PER_SECOND * seconds
+            + BYTES_PER_PEER * members
+            + BYTES_PER_WRITTEN_BYTE * written;
+        let text = format!(
+            "{members} members have sent {sent:.0} bytes each in {seconds:.0} s, while {written} \
+             were written; the limit is {allowed:.0}"
+        );
+        self.note(format_args!("sees that {text}"));
+        self.check(Rule::RecoveriesAreCheap, (sent > allowed).then_some(text));
+    }
+}

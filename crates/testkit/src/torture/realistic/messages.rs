@@ -1,0 +1,124 @@
+//! The topic of a realistic run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use grapevine::{Delivery, Node, Subscription, Topic};
+
+use crate::checker::Rule;
+use crate::secs;
+use crate::torture::realistic::cluster::{Cluster, Played};
+use crate::torture::realistic::keys::OVERHEAD_BYTES;
+use crate::torture::sharing::{number_of, numbered};
+
+/// A subscriber may keep waiting for a message for as long as it is retained.
+const REPORT_WITHIN: Duration = secs(75);
+
+/// An accepted message. Its index is part of its payload.
+#[derive(Debug)]
+pub(super) struct Publication {
+    publisher: usize,
+    at: Duration,
+    /// Whether an incident may have kept it from some subscribers.
+    may_be_lost: bool,
+}
+
+/// The part of an application that uses the topic.
+pub(super) struct Subscriber {
+    topic: Topic,
+    subscription: Subscription<Delivery>,
+    received: BTreeSet<usize>,
+    /// The last message from each publisher.
+    last: BTreeMap<usize, usize>,
+    last_missed: Option<Duration>,
+}
+
+impl Subscriber {
+    pub(super) fn new(node: &Node) -> Subscriber {
+        let topic = Topic::new(node, "cache/flush").expect("the node is running");
+        Subscriber {
+            subscription: topic.subscribe(),
+            topic,
+            received: BTreeSet::new(),
+            last: BTreeMap::new(),
+            last_missed: None,
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) fn publish(&mut self, id: usize) {
+        let Some(subscriber) = &self.processes[&id].subscriber else { return };
+        let bytes = if self.rng.u8(..50) == 0 { 3_000 } else { self.rng.usize(..100) };
+        self.bytes_written += bytes + OVERHEAD_BYTES;
+        let payload = numbered(self.publications.len(), bytes);
+        let error = subscriber.topic.publish(&payload).err();
+        if error.is_none() {
+            let at = self.now();
+            self.publications.push(Publication { publisher: id, at, may_be_lost: false });
+        }
+        self.note(format_args!("sees process {id} publish {bytes} bytes"));
+        let problem = error.map(|error| format!("process {id} can't publish: {error}"));
+        self.check(Rule::RejectionsAreJustified, problem);
+    }
+
+    /// Notes that subscribers may get `Missed` instead of the messages since then.
+    pub(super) fn doubt_messages(&mut self, since: Duration) {
+        for sent in self.publications.iter_mut().filter(|sent| sent.at >= since) {
+            sent.may_be_lost = true;
+        }
+    }
+
+    pub(super) fn read_messages(&mut self) {
+        let now = self.now();
+        let mut checks = Vec::new();
+        for (id, process) in &mut self.processes {
+            let Some(subscriber) = &mut process.subscriber else { continue };
+            while let Ok(delivery) = subscriber.subscription.try_recv() {
+                let Delivery::Message(message) = delivery else {
+                    subscriber.last_missed = Some(now);
+                    let problem = (now > self.troubled_until)
+                        .then(|| format!("process {id} gets `Missed` although nothing went wrong"));
+                    checks.push((Rule::MessagesAreRarelyMissed, problem));
+                    continue;
+                };
+                let number = number_of(&message.value).expect("every payload has a number");
+                let sent = &self.publications[number];
+                let describe = || format!("process {id} receives {sent:?}");
+                subscriber.received.insert(number);
+                let is_late = subscriber.last.insert(sent.publisher, number) >= Some(number);
+                checks.push((Rule::MessagesArriveInOrder, is_late.then(describe)));
+                let is_old = sent.at + secs(1) < process.started;
+                checks.push((Rule::OldMessagesAreNotReplayed, is_old.then(describe)));
+            }
+        }
+        for (rule, problem) in checks {
+            self.check(rule, problem);
+        }
+    }
+
+    /// Checks that every message arrives, or that its loss has a reason and is reported.
+    pub(super) fn account_for_messages(&mut self) -> Played {
+        let is_silent = |it: &Subscriber, sent: &Publication| it.last_missed < Some(sent.at);
+        let is_needless = |_: &Subscriber, sent: &Publication| !sent.may_be_lost;
+        let end = self.now() + REPORT_WITHIN;
+        while self.now() < end && self.loss(is_silent).or(self.loss(is_needless)).is_some() {
+            self.work_for(secs(3))?;
+        }
+        self.check(Rule::NoMessageIsLostSilently, self.loss(is_silent));
+        self.check(Rule::MessagesAreRarelyMissed, self.loss(is_needless));
+        Ok(())
+    }
+
+    /// Describes a message that hasn't reached a subscriber, and that meets a condition.
+    fn loss(&self, holds: impl Fn(&Subscriber, &Publication) -> bool) -> Option<String> {
+        self.processes.iter().find_map(|(id, process)| {
+            let subscriber = process.subscriber.as_ref()?;
+            let ready = process.ready?;
+            let (_, lost) = self.publications.iter().enumerate().find(|(number, sent)| {
+                sent.at >= ready && !subscriber.received.contains(number) && holds(subscriber, sent)
+            })?;
+            Some(format!("process {id} never receives {lost:?}"))
+        })
+    }
+}

@@ -1,0 +1,81 @@
+//! Random runs at a realistic size: default settings, 10 to 30 members and hundreds of shared keys.
+//!
+//! The small runs pile faults on top of each other, so they can rarely say what an operation should
+//! cost or whether it should succeed. These runs have one incident at a time, and the cluster
+//! recovers in between. That lets them hold every join, leave and write to its promise. They use
+//! only the public API.
+
+mod cluster;
+mod incidents;
+mod keys;
+mod load;
+mod messages;
+
+use fastrand::Rng;
+use grapevine::Error;
+use strum::VariantArray;
+
+use crate::torture::Outcome;
+use cluster::Cluster;
+pub use incidents::Incident;
+pub use load::Load;
+
+/// The number of episodes in a random run.
+const EPISODES: usize = 8;
+
+/// A run at a realistic size.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Realistic {
+    /// The seed of the cluster's setup, and of the simulation.
+    pub seed: u64,
+    /// The number of long-lived members, from 4 to 1,000.
+    pub members: usize,
+    /// What happens to the cluster, in order.
+    pub episodes: Vec<Episode>,
+    /// Whether the cluster uses encryption. Default: in one run out of four.
+    pub has_keys: bool,
+    /// Whether to record the run as text. Default `false`.
+    pub record: bool,
+}
+
+/// An incident, and what the applications are doing when it happens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Episode {
+    /// The incident.
+    pub incident: Incident,
+    /// The workload.
+    pub load: Load,
+    /// The seed of the details, so that they stay much the same when another episode is removed.
+    pub seed: u64,
+}
+
+impl Realistic {
+    /// Draws a run from a seed.
+    pub fn random(seed: u64, members: usize) -> Realistic {
+        let mut rng = Rng::with_seed(seed).fork();
+        let episode = |_| Episode {
+            incident: Incident::VARIANTS[rng.usize(..Incident::VARIANTS.len())],
+            load: Load::random(&mut rng),
+            seed: rng.u64(..),
+        };
+        let episodes = (0..EPISODES).map(episode).collect();
+        Realistic { seed, members, episodes, has_keys: rng.u8(..4) == 0, record: false }
+    }
+
+    /// Plays the episodes, and checks all rules.
+    ///
+    /// # Errors
+    /// [`Error::Config`] for an invalid size. Broken rules are part of the [`Outcome`].
+    pub fn run(&self) -> Result<Outcome, Error> {
+        if !(4..=1_000).contains(&self.members) {
+            let problem = format!("{} members; use 4 to 1000", self.members);
+            return Err(Error::Config { setting: "plan", problem });
+        }
+        let mut cluster = Cluster::new(self);
+        let played = cluster.set_up().and_then(|()| {
+            let mut episodes = self.episodes.iter().enumerate();
+            episodes.try_for_each(|(number, episode)| cluster.play(number, *episode))
+        });
+        Ok(cluster.into_outcome(played))
+    }
+}
