@@ -70,8 +70,7 @@ impl History {
                 format!("its own map went back from {before:?} to {now:?}")
             })?;
             let by_datagram = matches!(view.cause, Cause::Datagram(_));
-            let is_allowed = before == now || !by_datagram || is_work_of_a_layer(view, before);
-            ensure(is_allowed, Rule::OwnMapIsOwn, || {
+            ensure(before == now || !by_datagram, Rule::OwnMapIsOwn, || {
                 format!("a datagram changed its own map from {before:?} to {now:?}")
             })?;
         }
@@ -200,16 +199,6 @@ impl Run {
         version <= self.progress.gc_version
             && self.writes.get(&version).is_some_and(|write| !is_value(&write.content))
     }
-}
-
-/// Whether a step has written only the entries of shared keys and topics. A node decides on
-/// those itself, at the end of any step.
-fn is_work_of_a_layer(view: &View, before: Progress) -> bool {
-    let entries = view.own.entries.iter().flatten();
-    let mut written = entries.filter(|(_, entry)| entry.version > before.max_version).peekable();
-    let prefixes = ["grapevine/shared/", "grapevine/restoring", "grapevine/message/"];
-    let is_of_a_layer = |key: &str| prefixes.iter().any(|prefix| key.starts_with(prefix));
-    written.peek().is_some() && written.all(|(key, _)| is_of_a_layer(key))
 }
 
 fn is_value(content: &Content) -> bool {

@@ -118,15 +118,14 @@ pub enum Rule {
     WritersKeepToTheBudget,
     /// An idle cluster sends little besides heartbeats, and has no work left.
     IdleClustersAreQuiet,
-    /// All members that take part list the same shared keys soon after the last fault.
+    /// All members have the same shared keys soon after the last fault.
     SharedKeysAgree,
     /// A shared key shows only values that were written. It never goes back to an older write, and
     /// disappears only through a later deletion or a TTL.
     SharedKeysNeverGoBack,
     /// A write of a shared key takes effect immediately, and beats what its writer had seen.
     LaterWritesWin,
-    /// A shared key expires on time. Once deleted or expired, it returns only after an outage that
-    /// was longer than the grace period.
+    /// A shared key expires on time. Once deleted or expired, it never returns.
     DeletedKeysStayGone,
     /// A write counts as replicated once another member has it, and no earlier.
     ReplicatedWritesSurvive,
@@ -134,19 +133,18 @@ pub enum Rule {
     LeavingLosesNoWrite,
     /// A node that becomes ready has the shared keys of its cluster.
     NewcomersHaveSharedKeys,
-    /// At rest, three members keep a copy of each shared key, and nobody keeps an outdated one.
-    SharedKeysHaveThreeCopies,
+    /// A node restarts with the writes that it had confirmed, or had held for a few seconds.
+    SavedKeysComeBack,
     /// A table that is kept from a watch of the shared keys equals `list`.
     SharedWatchMatchesList,
     /// Only messages that were accepted arrive, at most once, and in the order of their publisher.
     MessagesArriveInOrder,
     /// No message arrives that was published before the subscription began.
     OldMessagesAreNotReplayed,
-    /// The received and the missed messages add up to the published ones.
-    MissedMessagesAreCounted,
-    /// Messages are missed only after a long outage, or because their publisher has stopped.
+    /// Messages are missed only after a long outage, or because their publisher has crashed.
+    /// Subscribers get no warning unless something has gone wrong.
     MessagesAreRarelyMissed,
-    /// Malformed records and messages in the map of a member are counted.
+    /// Malformed messages in the map of a member are counted.
     JunkIsCounted,
     /// A subscriber receives each message, or is told that it may have missed some.
     NoMessageIsLostSilently,
@@ -158,6 +156,8 @@ pub enum Rule {
     JoinsAreQuick,
     /// The traffic after an outage or a crash doesn't depend on the size of unchanged values.
     RecoveriesAreCheap,
+    /// A full disk is reported to a writer that waits, and in the statistics.
+    FullDisksAreReported,
 }
 
 impl Rule {

@@ -125,6 +125,11 @@ impl Run<'_> {
                     self.check_failure(id, other, time, event);
                 }
             }
+            Event::PeerForgotten { peer, generation, .. } => {
+                if let Some(other) = self.process_of(*peer, *generation) {
+                    self.processes[id].forgotten.insert(other, time);
+                }
+            }
             Event::NameConflict { peer, .. } => {
                 self.processes[id].last_conflict = Some(time);
                 let me = &self.processes[id];
@@ -199,7 +204,7 @@ impl Run<'_> {
         };
         let overlaps = |it: &&Process| it.is_foreign() && it.ended.is_none_or(|end| end >= since);
         // An attacker can carry a contact from one cluster to the other; see SECURITY.md.
-        !self.torture.deployment.remembers
+        !self.torture.deployment.has_disks
             && !self.torture.plan.has(FaultKind::Recorder)
             && self.is_network_healthy(since)
             && self.is_dns_healthy(since)

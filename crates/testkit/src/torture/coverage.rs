@@ -18,7 +18,7 @@ use crate::torture::zones::Zoning;
 #[strum(serialize_all = "snake_case")]
 pub(super) enum Operation {
     Start,
-    Remember,
+    DataDir,
     Stop,
     Leave,
     Join,

@@ -33,8 +33,8 @@ pub struct Deployment {
     pub has_names: bool,
     /// Whether the cluster starts with encryption. Ignored without the `encryption` feature.
     pub has_keys: bool,
-    /// Whether members remember their peers from one start to the next.
-    pub remembers: bool,
+    /// Whether members have data directories.
+    pub has_disks: bool,
     /// Whether hostnames keep the addresses of members that have stopped.
     pub dns_keeps_stopped: bool,
     /// The members that have no seeds, and that the operator joins by hand.
@@ -103,7 +103,7 @@ impl Deployment {
             dns_keeps_stopped: rng.bool(),
             joined_by_hand: (1..plan.nodes).filter(|_| rng.u8(..10) == 0).collect(),
             start_spread: Duration::from_millis(pick(&mut rng, [10, 3_000, 20_000])),
-            remembers: rng.u8(..4) == 0,
+            has_disks: rng.u8(..5) < 2,
             zoning: Zoning::random(&mut rng),
             batching: pick(
                 &mut rng,

@@ -9,6 +9,7 @@ use grapevine::{MemberFilter, MemberState};
 use crate::checker::{Checks, Rule};
 use crate::torture::plan::{Exit, Fault, FaultKind};
 use crate::torture::run::{Action, Process, Run};
+use crate::torture::topics::RETENTION;
 
 /// The time between checks for agreement. Each takes N² comparisons of maps.
 const POLL: Duration = Duration::from_millis(200);
@@ -42,7 +43,7 @@ impl Run<'_> {
         self.check_subscribers();
         self.check_idle_cluster()?;
         self.check_views();
-        self.check_sharing_at_rest();
+        self.check_sharing_at_rest()?;
         self.check_detection()
     }
 
@@ -77,13 +78,14 @@ impl Run<'_> {
         Ok(agrees)
     }
 
-    /// How long the nodes that are still overloaded would need to send all maps to everyone. With
+    /// How long the nodes that are still overloaded would need to send all state to everyone. With
     /// the smallest send budget, that takes minutes.
-    fn time_for_backlog(&self) -> Duration {
+    pub(super) fn time_for_backlog(&self) -> Duration {
         let nodes = self.running().into_iter().map(|id| &self.processes[id].node);
         let times = nodes.filter(|node| node.stats().overloaded).map(|node| {
             with_core(node, |core, _| {
-                let bytes = core.members().bytes_on_the_wire() * self.members.len();
+                let bytes = (core.members().bytes_on_the_wire() + core.stats().shared_bytes)
+                    * self.members.len();
                 Duration::from_secs((bytes / core.config().rumor_bytes) as u64)
             })
         });
@@ -136,23 +138,22 @@ impl Run<'_> {
     }
 
     /// Lets the cluster idle until the detectors have forgotten the faults, and measures the
-    /// traffic of the last 20 intervals.
+    /// traffic after that.
     fn check_idle_cluster(&mut self) -> Result<(), Violation> {
         let interval = self.torture.deployment.config.interval;
         if self.torture.plan.has(FaultKind::Replay) {
             self.idle_until(self.now() + REPLAY_AFTER.end)?;
         }
-        self.idle_until(self.now() + Duration::from_secs(60).max(interval * 130))?;
-        let received = |run: &Run<'_>| -> u64 {
-            let stats = run.running().into_iter().map(|id| run.processes[id].node.stats());
-            stats.map(|stats| stats.datagrams_received).sum()
-        };
-        let before = received(self);
-        self.idle_until(self.now() + interval * 20)?;
+        let mut wait = Duration::from_secs(60).max(interval * 130);
+        if self.torture.sharing.is_some() {
+            // The members tell each other about publishers that are gone for this long.
+            wait = wait.max(RETENTION + self.intervals(70));
+        }
+        self.idle_until(self.now() + wait)?;
         let size = self.members.len() as f64;
         let heartbeats = size * (size - 1.0).min(3.0);
-        let more = (received(self) - before) as f64 / 20.0 - heartbeats;
-        // Clocks drift by up to 5%, and tombstones may be collected in the meantime.
+        let more = self.idle_datagrams_per_interval()? - heartbeats;
+        // Clocks drift by up to 5%, and members keep looking for lost peers.
         let is_quiet = more < 1.5 + 0.5 * size;
         for id in self.running() {
             let stats = self.processes[id].node.stats();
@@ -162,6 +163,28 @@ impl Run<'_> {
             self.check(Rule::IdleClustersAreQuiet, id, is_busy.then_some(problem));
         }
         Ok(())
+    }
+
+    /// Measures 20 intervals. A cluster isn't idle while TTLs expire or tombstones are collected,
+    /// so it gets a few more tries then.
+    fn idle_datagrams_per_interval(&mut self) -> Result<f64, Violation> {
+        let nodes: Vec<_> =
+            self.running().into_iter().map(|id| self.processes[id].node.clone()).collect();
+        let received = || nodes.iter().map(|node| node.stats().datagrams_received).sum::<u64>();
+        let state_of = |node| {
+            with_core(node, |core, _| (core.members().own().progress(), core.table().changes()))
+        };
+        let mut datagrams = 0;
+        for _ in 0..5 {
+            let states: Vec<_> = nodes.iter().map(state_of).collect();
+            let before = received();
+            self.idle_until(self.now() + self.torture.deployment.config.interval * 20)?;
+            datagrams = received() - before;
+            if nodes.iter().map(state_of).eq(states) {
+                break;
+            }
+        }
+        Ok(datagrams as f64 / 20.0)
     }
 
     /// Checks what each application sees once everything has settled.

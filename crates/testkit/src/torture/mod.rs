@@ -7,6 +7,7 @@
 mod checks;
 mod coverage;
 mod deployment;
+mod disks;
 mod finale;
 mod operator;
 mod plan;

@@ -1,5 +1,6 @@
 //! Carries out a plan: starts and stops processes, and sets up the faults of the network and DNS.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,10 +13,12 @@ use crate::liar::Liar;
 use crate::recorder::Recorder;
 use crate::torture::coverage::{Item, Operation};
 use crate::torture::deployment::{ALL, FIRST, address, keyring, with_random_settings};
+use crate::torture::disks::data_dir;
 use crate::torture::plan::{
     Comeback, Exit, Fault, FaultKind, SITES, SuspendedClock, log_uniform, pick, site_of,
 };
 use crate::torture::run::{Action, Process, Role, Run, Tables};
+use crate::torture::shared_keys::Holdings;
 use crate::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::torture::zones::random_zone;
 use crate::with;
@@ -26,7 +29,7 @@ const RECORDER: ([u8; 4], u16) = ([10, 66, 0, 2], 6_666);
 /// The address of a process whose network is not up yet.
 const PROVISIONAL: ([u8; 4], u16) = ([172, 17, 0, 1], 9_000);
 /// How long the operator waits for a leave, and for a join.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What distinguishes one process from another.
@@ -46,6 +49,15 @@ impl Run<'_> {
         self.begun.insert(index, Instant::MAX);
         let took_effect = match &planned.fault {
             Fault::Stop(members, exit, _) => self.hold_down(members, *exit),
+            Fault::PowerCut(length, first) => {
+                self.black_out(*length);
+                self.bring_back(&[*first], Comeback::Same, rng);
+                true
+            }
+            Fault::Disk(..) => {
+                self.apply_disk_faults();
+                self.torture.deployment.has_disks
+            }
             Fault::RetireSeed => {
                 self.is_seed_retired = true;
                 self.hold_down(&[0], Exit::Leave)
@@ -92,6 +104,12 @@ impl Run<'_> {
         self.apply_network_faults();
         match &planned.fault {
             Fault::Stop(members, _, comeback) => self.bring_back(members, *comeback, rng),
+            Fault::PowerCut(_, first) => {
+                let mut others = self.all_members();
+                others.remove(*first);
+                self.bring_back(&others, Comeback::Same, rng);
+            }
+            Fault::Disk(..) => self.apply_disk_faults(),
             Fault::RetireSeed => self.bring_back(&[0], Comeback::NewAddress, rng),
             Fault::AddressReused(member, _) => {
                 self.stop_all(Role::Foreign(index), Exit::Crash);
@@ -179,7 +197,7 @@ impl Run<'_> {
     }
 
     /// Stops these members, and keeps them from starting. Returns whether any was running.
-    fn hold_down(&mut self, members: &[usize], exit: Exit) -> bool {
+    pub(super) fn hold_down(&mut self, members: &[usize], exit: Exit) -> bool {
         let mut was_running = false;
         for member in members {
             self.members[*member].holds += 1;
@@ -198,7 +216,12 @@ impl Run<'_> {
         for (place, &member) in members.iter().enumerate() {
             match comeback {
                 Comeback::Same => {}
-                Comeback::ClockSetBack(back) => self.members[member].wall_ms = -back,
+                Comeback::ClockSetBack(back) => {
+                    let before = std::mem::replace(&mut self.members[member].wall_ms, -back);
+                    if self.torture.deployment.has_disks {
+                        self.clock_steps += Duration::from_millis(before.abs_diff(-back));
+                    }
+                }
                 Comeback::NewAddress => self.members[member].address = self.new_address(),
                 Comeback::FreedAddress => {
                     self.members[member].address = address(rng.usize(..self.addresses));
@@ -306,7 +329,6 @@ impl Run<'_> {
         self.note(format_args!("starts process {id}: {name} at {peer}, {role:?}, {seeds:?}"));
         let blob_bytes =
             [0, 3_000, 0, 40_000, 0][(self.torture.plan.seed as usize / 7 + member) % 5];
-        let grace = config.grace;
         let mut builder = Builder::from(config)
             .bind(peer.socket_addr())
             .seeds(&seeds)
@@ -317,9 +339,9 @@ impl Run<'_> {
         if self.torture.deployment.has_names {
             builder = builder.name(name);
         }
-        if self.torture.deployment.remembers && role == Role::Member {
-            self.count(Operation::Remember);
-            builder = builder.data_dir(format!("peers of {member}"));
+        if self.has_disk(role) {
+            self.count(Operation::DataDir);
+            builder = builder.data_dir(data_dir(member));
         }
         let expected = self.shared_state();
         // The first datagrams must meet the network faults of the member.
@@ -363,7 +385,7 @@ impl Run<'_> {
         }
         self.engine().drift(peer, drift);
         self.generations.insert((peer, node.generation()), id);
-        let shares_from = self.draw_participation(member).filter(|_| !is_foreign);
+        let shares_from = self.draw_first_use(member).filter(|_| !is_foreign);
         self.processes.push(Process {
             member,
             role,
@@ -378,15 +400,19 @@ impl Run<'_> {
             left_cleanly: false,
             left_in_sync: false,
             is_paused: false,
-            grace,
+            forgotten: BTreeMap::new(),
             last_conflict: None,
             expected,
+            expected_writes: self.common_holdings(),
+            held_at_last_tick: Holdings::new(),
+            known_while_listening: BTreeSet::new(),
             tables,
             shares_from,
             shared: None,
             topics: Vec::new(),
         });
-        self.take_part_if_due(id);
+        self.check_restored_keys(id);
+        self.begin_sharing_if_due(id);
         self.look(id);
         Some(id)
     }
@@ -396,7 +422,7 @@ impl Run<'_> {
         if role != Role::Member {
             return Vec::new();
         }
-        self.engine().remembered_peers(format!("peers of {member}"))
+        self.engine().remembered_peers(data_dir(member))
     }
 
     fn stop_all(&mut self, role: Role, exit: Exit) {
@@ -414,27 +440,36 @@ impl Run<'_> {
         self.share_last_words(id);
         let node = self.processes[id].node.clone();
         if exit == Exit::Leave && !self.processes[id].is_paused {
-            self.count(Operation::Leave);
-            let must_succeed = self.can_leave_cleanly(id);
-            let is_in_sync = self.is_in_sync();
-            let result = node.leave(LEAVE_TIMEOUT);
-            // The confirmation of a last write may come too late, although the write has arrived.
-            let has_doubts = matches!(result, Err(Error::NotReplicated { .. }));
-            self.processes[id].left_in_sync = is_in_sync && (result.is_ok() || has_doubts);
-            if must_succeed && !has_doubts {
-                self.processes[id].left_cleanly = result.is_ok();
-                self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
-            }
+            self.leave(id);
         } else {
             self.count(Operation::Stop);
-            node.stop();
+            self.sim.cut_power(&node);
         }
         self.generations.insert((self.processes[id].peer, node.generation()), id);
         self.engine().take_events(self.processes[id].peer);
         self.processes[id].ended = Some(self.now());
         self.processes[id].tables = None;
-        self.close_shared_keys(id);
         self.publish_hostnames();
+    }
+
+    fn leave(&mut self, id: usize) {
+        self.count(Operation::Leave);
+        let must_succeed = self.can_leave_cleanly(id);
+        self.processes[id].left_in_sync = self.is_in_sync();
+        let has_bad_disk = self.disk_faults_since(self.processes[id].member, self.now()).is_some();
+        let held = self.holdings(id);
+        let result = self.processes[id].node.leave(LEAVE_TIMEOUT);
+        if result.is_ok() {
+            self.check_handover(id, &held);
+        }
+        if result.is_ok() || !has_bad_disk {
+            self.expect_on_disk(id, held);
+        }
+        let is_due_to_disk = has_bad_disk && matches!(result, Err(Error::NotSaved { .. }));
+        if must_succeed && !is_due_to_disk {
+            self.processes[id].left_cleanly = result.is_ok();
+            self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
+        }
     }
 
     /// Returns whether the new process has a provisional address. One without seeds never does.

@@ -6,12 +6,15 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::Error;
 use grapevine::internals::{DnsFaults, Draws, Faults, Purpose};
+use grapevine::sim::DiskFaults;
 use strum::{IntoStaticStr, VariantArray};
 
 /// The simulator runs out of addresses for larger clusters.
 const MAX_NODES: usize = 4_096;
 /// The bandwidths in bytes per second at which a member joins during a write loop.
 const SLOW_JOIN_RATES: Range<u64> = 40_000..125_000;
+pub(super) const WEEK: Duration = Duration::from_secs(7 * 86_400);
+pub(super) const MONTH: Duration = Duration::from_secs(30 * 86_400);
 /// The number of sites, such as data centers, that members run at.
 pub(super) const SITES: usize = 3;
 
@@ -60,6 +63,11 @@ pub enum Fault {
     Dns(DnsFaults),
     /// These members stop, and return at the end in a random order.
     Stop(Vec<usize>, Exit, Comeback),
+    /// Every host loses power for this long, which doesn't count toward the times in the plan. This
+    /// member then boots first, and the others at the end.
+    PowerCut(Duration, usize),
+    /// The disk of a member is slow or full.
+    Disk(usize, DiskFaults),
     /// Members leave and return one at a time, each waiting until the previous one is ready.
     RollingUpgrade(Comeback),
     /// A member crashes, and a node of another cluster takes its address. That cluster has the same
@@ -112,7 +120,7 @@ pub struct WriteLoop {
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Without telling anyone.
+    /// Without telling anyone, or saving anything.
     Crash,
     /// By [`Node::leave`](grapevine::Node::leave).
     Leave,
@@ -192,6 +200,10 @@ pub enum FaultKind {
     SiteCutOff,
     SiteDown,
     OtherZone,
+    PowerCut,
+    StaleDisk,
+    SlowDisk,
+    FullDisk,
 }
 
 impl FaultKind {
@@ -261,6 +273,10 @@ impl Plan {
                     let newcomer = (writer.member + rng.usize(1..nodes.max(2))) % nodes.max(1);
                     faults.extend(restart_on_slow_link(newcomer, from, until, &mut rng));
                 }
+                if let (FaultKind::StaleDisk, &Fault::PowerCut(_, first)) = (kind, &fault) {
+                    let off = Fault::Stop(vec![first], Exit::Crash, Comeback::Same);
+                    faults.push(Planned { kind, from: from * 2 / 3, until: from, fault: off });
+                }
                 faults.push(Planned { kind, from, until, fault });
             }
         }
@@ -310,6 +326,8 @@ impl Fault {
             Fault::AtNode(member, _)
             | Fault::AddressReused(member, _)
             | Fault::Clone(member, _)
+            | Fault::PowerCut(_, member)
+            | Fault::Disk(member, _)
             | Fault::LateNetwork(member)
             | Fault::Pause(member)
             | Fault::Suspend(member, _)
@@ -401,6 +419,7 @@ fn count(kind: FaultKind, nodes: usize, rng: &mut Rng) -> usize {
             rng.usize(1..=2 + nodes / 4)
         }
         Lies | Recorder | StalledSubscriber | DnsSubset | RetiredSeed | KeyRotation | Distance => 1,
+        PowerCut | StaleDisk => 1,
         // These take long to simulate.
         WriteLoop | SlowJoin => usize::from(rng.u8(..3) == 0),
         _ => rng.usize(1..=3),
@@ -426,7 +445,7 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
         WriteLoop => log_uniform(rng, 5 * second, 20 * second).min(duration),
         // Long enough for the check that joins end.
         SlowJoin => duration.min(50 * second),
-        LateNetwork => log_uniform(rng, second / 10, 20 * second),
+        LateNetwork | PowerCut => log_uniform(rng, second / 10, 20 * second),
         _ => log_uniform(rng, second, duration / 4),
     };
     // Some faults last to the end, so that no later event repairs what they leave behind.
@@ -545,6 +564,13 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
             return Fault::Stop(at_site_of(member, nodes), Exit::Crash, comeback);
         }
         FaultKind::OtherZone => return Fault::OtherZone(member),
+        FaultKind::PowerCut => return Fault::PowerCut(pick(rng, [millis(1_000), MONTH]), member),
+        FaultKind::StaleDisk => return Fault::PowerCut(WEEK, member),
+        FaultKind::SlowDisk => {
+            let delay = log_uniform(rng, millis(10), millis(10_000));
+            return Fault::Disk(member, DiskFaults::NONE.with_delay(delay));
+        }
+        FaultKind::FullDisk => return Fault::Disk(member, DiskFaults::FULL),
     };
     match rng.u8(0..3) {
         0 => Fault::Network(faults),

@@ -7,13 +7,13 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation, with_core};
 use grapevine::sim::Sim;
-use grapevine::{Entry, Key, MemberState, Name, Node, PeerAddr, Subscription, Value};
+use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
 use crate::torture::plan::{Fault, FaultKind};
-use crate::torture::shared_keys::{SharedUser, Write};
+use crate::torture::shared_keys::{Holdings, SharedUser, Write};
 use crate::torture::sharing::Outages;
 use crate::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::torture::topics::{Publication, TopicUser};
@@ -33,7 +33,12 @@ pub(super) struct Run<'a> {
     /// Every address that a hostname has had.
     pub(super) published: BTreeSet<PeerAddr>,
     pub(super) is_seed_retired: bool,
+    /// Its times leave out `time_without_power`.
     pub(super) agenda: BTreeSet<(Instant, Action)>,
+    pub(super) time_without_power: Duration,
+    /// How far the wall clocks of hosts with disks were moved while they were off. Saved TTLs can
+    /// be wrong by as much, because no other clock runs then.
+    pub(super) clock_steps: Duration,
     /// The faults that have begun, by their index in the plan, each with the time at which it
     /// really ended. That is [`Instant::MAX`] while it lasts.
     pub(super) begun: BTreeMap<usize, Instant>,
@@ -68,6 +73,8 @@ pub(super) struct Member {
     pub(super) wall_ms: i64,
     /// How far it is in the [sequence of keyrings](super::deployment::keyring).
     pub(super) key_step: u8,
+    /// The shared writes that have to be on its disk.
+    pub(super) saved: Holdings,
 }
 
 /// One start of a node, and the application around it.
@@ -89,11 +96,16 @@ pub(super) struct Process {
     /// Whether it left while all members were keeping up with each other.
     pub(super) left_in_sync: bool,
     pub(super) is_paused: bool,
-    pub(super) grace: Duration,
+    /// When it last forgot each of the other processes.
+    pub(super) forgotten: BTreeMap<usize, Instant>,
     /// The last time that it reported a name conflict.
     pub(super) last_conflict: Option<Instant>,
     /// What the whole cluster knew when this process started.
     pub(super) expected: Vec<Fact>,
+    pub(super) expected_writes: Holdings,
+    pub(super) held_at_last_tick: Holdings,
+    /// The processes that it has listed as alive since it subscribed to the topics.
+    pub(super) known_while_listening: BTreeSet<usize>,
     pub(super) tables: Option<Tables>,
     /// When the application begins to use shared keys and topics. `None` for never.
     pub(super) shares_from: Option<Instant>,
@@ -181,27 +193,16 @@ impl Process {
         with_core(&self.node, |core, now| core.next_detect() <= now)
     }
 
-    /// Whether its map has room for spare copies of shared keys. The last quarter is not for those.
-    pub(super) fn has_room(&self) -> bool {
-        self.share_of_map_in_use() < 0.75
+    /// The number of values in its own map under a prefix, which may be reserved.
+    pub(super) fn own_values(&self, prefix: &str) -> usize {
+        with_core(&self.node, |core, now| core.members().own().map().readable(prefix, now).count())
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.share_of_map_in_use() >= 1.0
-    }
-
-    fn share_of_map_in_use(&self) -> f64 {
-        with_core(&self.node, |core, now| {
-            core.members().own().map().readable("", now).count() as f64
-                / core.config().limits.keys as f64
-        })
-    }
-
-    /// The entries of its own map under a reserved prefix, with the prefix removed.
-    pub(super) fn reserved_entries(&self, prefix: &str) -> Vec<(Key, Value)> {
-        with_core(&self.node, |core, now| {
-            let entries = core.members().own().map().readable(prefix, now);
-            entries.map(|(key, _, value)| (key[prefix.len()..].into(), value.clone())).collect()
+    /// Its send budget in bytes per second.
+    pub(super) fn budget(&self) -> f64 {
+        with_core(&self.node, |core, _| {
+            let config = core.config();
+            config.rumor_bytes as f64 / config.interval.as_secs_f64().min(1.0)
         })
     }
 }
@@ -218,6 +219,7 @@ impl<'a> Run<'a> {
             process: None,
             holds: 0,
             wall_ms: 0,
+            saved: Holdings::new(),
             key_step: if torture.deployment.has_keys { STEPS_TO_ENCRYPTION } else { 0 },
         };
         Run {
@@ -232,6 +234,8 @@ impl<'a> Run<'a> {
             published: BTreeSet::new(),
             is_seed_retired: false,
             agenda: BTreeSet::new(),
+            time_without_power: Duration::ZERO,
+            clock_steps: Duration::ZERO,
             begun: BTreeMap::new(),
             last_false_failure: None,
             last_founding: None,
@@ -285,7 +289,7 @@ impl<'a> Run<'a> {
         Outcome {
             statistics,
             coverage: self.coverage,
-            simulated: engine.now() - self.start,
+            simulated: engine.now() - self.start - self.time_without_power,
             steps: engine.steps(),
             settled: self.settled,
             trace_hash: engine.trace_hash(),
@@ -296,14 +300,14 @@ impl<'a> Run<'a> {
 
     /// Lets time pass, and carries out the actions that come due.
     pub(super) fn work_for(&mut self, duration: Duration) -> Result<(), Violation> {
-        let end = self.now() + duration;
+        let end = self.now() - self.time_without_power + duration;
         while let Some(&(due, action)) = self.agenda.first().filter(|(due, _)| *due <= end) {
             self.agenda.pop_first();
-            self.idle_until(due)?;
+            self.idle_until(due + self.time_without_power)?;
             self.unobserved_since = Some(self.now());
             self.act(action);
         }
-        self.idle_until(end)
+        self.idle_until(end + self.time_without_power)
     }
 
     /// Lets time pass without any actions. Each application looks at its node as soon as there is
@@ -344,7 +348,7 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn schedule(&mut self, delay: Duration, action: Action) {
-        self.agenda.insert((self.now() + delay, action));
+        self.agenda.insert((self.now() - self.time_without_power + delay, action));
     }
 
     /// Returns the random choices for an action. They don't depend on other actions, so that a run
@@ -375,6 +379,10 @@ impl<'a> Run<'a> {
     /// the interval.
     pub(super) fn intervals(&self, count: u32) -> Duration {
         self.torture.deployment.config.interval.max(Duration::from_secs(1)) * count
+    }
+
+    pub(super) fn all_members(&self) -> Vec<usize> {
+        (0..self.members.len()).collect()
     }
 
     /// The running processes of this cluster, clones included.
@@ -430,6 +438,7 @@ impl<'a> Run<'a> {
                 | Rule::SharedKeysNeverGoBack
                 | Rule::SharedWatchMatchesList
                 | Rule::LaterWritesWin
+                | Rule::SavedKeysComeBack
         );
         if self.torture.plan.has(FaultKind::Lies) && !holds_among_liars {
             return;

@@ -1,9 +1,9 @@
 //! The checks of shared keys.
 //!
-//! Every value is unique, so it tells which write a reader has seen. Only the order of the writes
-//! is taken from inside the nodes: each timestamp is read from the writer's map.
+//! Every value is unique, so it tells which write a reader has seen. The order of the writes is
+//! taken from the nodes' tables, which also show what a node has if its application never asks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -18,12 +18,13 @@ use crate::torture::coverage::Operation;
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
 
-/// The reserved keys under which a process keeps its copies.
-pub(super) const RECORD_PREFIX: &str = "grapevine/shared/";
-/// The number of members that should keep a copy of each key.
-const COPIES: usize = 3;
 /// How long a period may take if one clock measures it and another one runs at the opposite drift.
 const SHORTEST_SHARE: f64 = 0.89;
+
+/// A write's timestamp and the name of its writer. The higher rank wins.
+type Rank = (u64, String);
+/// The rank of the latest write to each key.
+pub(super) type Holdings = BTreeMap<Key, Rank>;
 
 /// What an application writes.
 #[derive(Clone, Copy, Debug)]
@@ -39,21 +40,18 @@ pub(super) struct Write {
     at: Instant,
     content: Content,
     /// `None` if the write was rejected.
-    timestamp: Option<(u64, u32)>,
+    rank: Option<Rank>,
 }
 
 /// The part of an application that uses shared keys.
 pub(super) struct SharedUser {
     handle: SharedKeys,
-    since: Instant,
     table: WatchTable,
     slow_table: WatchTable,
     /// The latest write of each key that the application is known to have seen.
     seen: BTreeMap<Key, Seen>,
     /// Its own writes that haven't been replicated yet.
     pending: Vec<(usize, SharedWrite)>,
-    /// The keys that it had when its process exited.
-    last_values: BTreeMap<Key, Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,22 +74,14 @@ type Broken = (Rule, String);
 
 impl Run<'_> {
     /// The name of the shared key with this number. One of them is of the maximum length.
-    pub(super) fn shared_key(&self, number: usize) -> Key {
-        let longest = self.torture.deployment.config.limits.key_bytes - RECORD_PREFIX.len();
+    fn shared_key(&self, number: usize) -> Key {
+        let longest = self.torture.deployment.config.limits.key_bytes;
         let width = if number == 1 { longest } else { 0 };
         format!("{number:_<width$}").into()
     }
 
-    /// The running processes that take part in shared keys.
-    pub(super) fn participants(&self) -> Vec<usize> {
-        let mut running = self.running();
-        running.retain(|id| self.processes[*id].shared.is_some());
-        running
-    }
-
-    /// Lets a process take part, unless it does already or its map is full.
+    /// Lets an application use shared keys, unless it does already.
     pub(super) fn open_shared_keys(&mut self, id: usize) {
-        let since = self.now();
         let process = &mut self.processes[id];
         if process.shared.is_some() {
             return;
@@ -101,10 +91,8 @@ impl Run<'_> {
             table: WatchTable::new(&handle),
             slow_table: WatchTable::new(&handle),
             handle,
-            since,
             seen: BTreeMap::new(),
             pending: Vec::new(),
-            last_values: BTreeMap::new(),
         });
         self.count(Operation::WatchShared);
     }
@@ -121,9 +109,10 @@ impl Run<'_> {
             // The write would let time pass.
             return;
         }
-        if user.handle.wait_ready(Duration::ZERO).is_err() {
-            return;
-        }
+        let quota = self.torture.deployment.config.limits.keys / 4;
+        let is_beyond_quota = matches!(content, Content::Value { .. })
+            && user.handle.get(&key).is_none()
+            && user.handle.list("").len() >= quota;
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
                 (Operation::SetShared, user.handle.set(&key, &numbered(number, bytes)))
@@ -135,15 +124,16 @@ impl Run<'_> {
             }
             Content::Tombstone => (Operation::DeleteShared, user.handle.delete(&key)),
         };
-        let timestamp = result.as_ref().ok().and_then(|_| timestamp_in_map(process, &key));
-        self.writes.push(Write { key, writer: id, at: self.now(), content, timestamp });
+        let rank = result.as_ref().ok().and_then(|_| process.rank_of(&key));
+        self.writes.push(Write { key, writer: id, at: self.now(), content, rank });
         self.note(format_args!("sees {}: {:?}", self.writes[number], result.as_ref().map(drop)));
         self.count(operation);
         match result {
             Ok(write) => self.check_own_write(id, number, write),
-            Err(Error::SharedKeysFull { .. }) => self.count(Operation::SetSharedBeyondLimit),
-            Err(Error::MapFull { .. }) => {}
-            Err(error) => self.check(Rule::LaterWritesWin, id, Some(error.to_string())),
+            Err(Error::SharedKeysFull { .. }) if is_beyond_quota => {
+                self.count(Operation::SetSharedBeyondLimit)
+            }
+            Err(error) => self.check(Rule::RejectionsAreJustified, id, Some(error.to_string())),
         }
     }
 
@@ -154,9 +144,7 @@ impl Run<'_> {
         let is_gone = matches!(write.content, Content::Tombstone);
         let read = user.handle.get(&write.key).map(|value| number_of(&value));
         let before = user.seen.get(&write.key).map(|seen| &self.writes[seen.write]);
-        let unbeaten = before.filter(|before| {
-            before.timestamp >= write.timestamp && self.faded_since(before).next().is_none()
-        });
+        let unbeaten = before.filter(|before| before.rank >= write.rank);
         let problem = if read != (!is_gone).then_some(Some(number)) {
             Some(format!("it reads the write {read:?} right after {write}"))
         } else {
@@ -181,41 +169,29 @@ impl Run<'_> {
         let replicated: Vec<_> = user.pending.extract_if(.., is_replicated).collect();
         for (number, _) in replicated {
             self.count(Operation::WaitReplicated);
-            let peers = self.processes[id].node.members(&MemberFilter::all().without_self());
-            let is_alone = !peers
-                .iter()
-                .any(|it| matches!(it.state, MemberState::Alive | MemberState::Failed));
             let write = &self.writes[number];
-            if is_alone || self.faded_since(write).next().is_some() {
-                continue;
-            }
-            let mut others = (0..self.processes.len()).filter(|other| *other != id);
-            let problem = (!others.any(|other| self.has_caught_up(other, write)))
+            let problem = self
+                .is_only_at_writer(write)
                 .then(|| format!("{write} counts as replicated, but nobody else has it"));
+            let confirmed = write.rank.clone().map(|rank| (write.key.clone(), rank));
+            self.expect_on_disk(id, confirmed.into_iter().collect());
             self.check(Rule::ReplicatedWritesSurvive, id, problem);
         }
     }
 
-    /// Notes what a process knew when it ended. If it has left cleanly, checks that it has taken no
-    /// write with it.
-    pub(super) fn close_shared_keys(&mut self, id: usize) {
-        let last_values = self.listed_by(id);
-        if let Some(user) = &mut self.processes[id].shared {
-            user.last_values = last_values;
+    /// Checks that a process whose `leave` has succeeded has taken none of its own writes with it.
+    /// On a healthy network, the same goes for all that it `held` before.
+    pub(super) fn check_handover(&mut self, id: usize, held: &Holdings) {
+        let process = &self.processes[id];
+        let pending = process.shared.iter().flat_map(|user| &user.pending);
+        let mut own = pending.map(|(number, _)| &self.writes[*number]);
+        let mut lost = own.find(|write| self.is_only_at_writer(write)).map(Write::to_string);
+        let others =
+            || self.processes.iter().filter(|it| it.is_running() && it.peer != process.peer);
+        if process.left_in_sync && others().any(|it| !it.is_foreign()) {
+            let unique = held.iter().find(|(key, rank)| !others().any(|it| it.has(key, rank)));
+            lost = lost.or(unique.map(|(key, rank)| format!("{key:.9} at {rank:?}")));
         }
-        let Process { shared: Some(user), left_in_sync: true, .. } = &self.processes[id] else {
-            return;
-        };
-        let others = self.participants();
-        let mut users = others.iter().filter_map(|other| self.processes[*other].shared.as_ref());
-        if !users.any(|other| other.since < self.now() - self.intervals(5)) {
-            return;
-        }
-        let mut seen = user.seen.values().map(|seen| &self.writes[seen.write]);
-        let lost = seen.find(|write| {
-            self.faded_since(write).next().is_none()
-                && !others.iter().any(|other| self.has_caught_up(*other, write))
-        });
         let problem = lost.map(|write| format!("it has left, and nobody else has {write}"));
         self.check(Rule::LeavingLosesNoWrite, id, problem);
     }
@@ -227,7 +203,8 @@ impl Run<'_> {
         let Process { shared: Some(user), is_paused: false, .. } = &mut self.processes[id] else {
             return;
         };
-        for key in user.table.catch_up() {
+        // Nobody can tell which values the keys of a liar should have.
+        for key in user.table.catch_up().into_iter().filter(|key| !key.starts_with("forged/")) {
             let Some(user) = &self.processes[id].shared else { return };
             let seen = user.seen.get(&key).copied();
             let result = match user.handle.get(&key) {
@@ -256,17 +233,8 @@ impl Run<'_> {
         let current = Seen { write: number, is_gone: false };
         let Some(seen) = seen.filter(|seen| *seen != current) else { return Ok(current) };
         let before = &self.writes[seen.write];
-        if write.timestamp > before.timestamp {
-            return Ok(current);
-        }
-        let shortest_grace = self.graces().first().copied().unwrap_or_default();
-        let is_excuse = |tombstone: &Write| {
-            write.at > tombstone.at
-                || self.outages.longest(tombstone.at, self.now()) > shortest_grace
-                // Members remember the map of a failed peer for their own grace period.
-                || self.graces().len() > 1
-        };
-        if self.faded_since(before).any(is_excuse) {
+        // Two processes with the same name can make different writes of the same rank.
+        if write.rank >= before.rank && number != seen.write {
             return Ok(current);
         }
         let rule =
@@ -279,7 +247,7 @@ impl Run<'_> {
         let Some(seen) = seen else { return Ok(None) };
         let before = &self.writes[seen.write];
         let reasons = self.writes.iter().enumerate().filter(|(_, it)| self.has_removed(it, before));
-        match reasons.min_by_key(|(_, write)| write.timestamp) {
+        match reasons.min_by_key(|(_, write)| &write.rank) {
             Some((write, _)) => Ok(Some(Seen { write, is_gone: true })),
             None => Err((Rule::SharedKeysNeverGoBack, format!("{before} has vanished"))),
         }
@@ -294,7 +262,7 @@ impl Run<'_> {
         let writes = listed.iter().filter_map(|entry| self.writes.get(number_of(&entry.value)?));
         let overdue = writes.into_iter().find(|write| match write.content {
             Content::Value { ttl: Some(ttl), .. } => {
-                self.now() > write.at + ttl + self.engine().ttl_tolerance(ttl)
+                self.now() > write.at + ttl + self.engine().ttl_tolerance(ttl) + self.clock_steps
             }
             _ => false,
         });
@@ -314,149 +282,107 @@ impl Run<'_> {
         self.check(Rule::SharedWatchMatchesList, id, difference);
     }
 
-    /// Checks that a process that has just joined has the keys that had settled before its start.
+    /// The writes that every ready member has.
+    pub(super) fn common_holdings(&self) -> Holdings {
+        let mut ready = self.running();
+        ready.retain(|id| self.processes[*id].ready.is_some());
+        let oldest = |key: Key| {
+            let rank = ready.iter().map(|id| self.processes[*id].rank_of(&key)).min()??;
+            Some((key, rank))
+        };
+        self.shared_keys().filter_map(oldest).collect()
+    }
+
+    /// Checks that a process that has just joined has what every member had when it started.
     pub(super) fn check_shared_keys_of_newcomer(&mut self, id: usize) {
-        let Process { started, shared: Some(_), .. } = self.processes[id] else { return };
-        let since = started - self.intervals(10);
-        let is_old = |it: &Process| it.shared.as_ref().is_some_and(|user| user.since < since);
-        let others = || self.processes[..id].iter().filter(|it| it.shared.is_some());
-        let witnesses: Vec<&Process> = others().filter(|it| it.is_running()).collect();
-        let is_settled = self.outages.longest(since, started) < self.intervals(5)
-            && witnesses.iter().all(|it| is_old(it) && self.processes[id].lists_as_alive(it));
-        let witness = witnesses.first().and_then(|it| it.shared.as_ref());
-        let Some(witness) = witness.filter(|_| is_settled) else { return };
-        let has_changed =
-            |key: &Key| self.writes.iter().any(|write| write.key == *key && write.at > since);
-        let mut known = witness.seen.values().map(|seen| &self.writes[seen.write]);
-        let missing = known.find(|it| !has_changed(&it.key) && !self.has_caught_up(id, it));
-        let problem = missing.map(|write| format!("it is ready without {write}"));
+        let process = &self.processes[id];
+        let problem =
+            process.lack(&process.expected_writes).map(|it| format!("it is ready without {it}"));
         self.check(Rule::NewcomersHaveSharedKeys, id, problem);
     }
 
     // The end of a run.
 
-    /// Gives the participants some intervals to agree, now that they have the same maps.
+    /// Gives the tables some intervals to agree, now that the maps do.
     pub(super) fn shared_keys_must_agree(&mut self) -> Result<(), Violation> {
         self.note_outages();
-        let end = self.now() + self.intervals(20);
+        let end = self.now() + self.intervals(20) + self.time_for_backlog();
         while self.shared_disagreement().is_some() && self.now() < end {
             self.idle_until(self.now() + self.intervals(1))?;
             self.note_outages();
         }
-        self.check_shared_agreement();
+        self.check(Rule::SharedKeysAgree, self.running()[0], self.shared_disagreement());
         Ok(())
     }
 
-    pub(super) fn check_shared_keys_at_rest(&mut self) {
-        self.check_shared_agreement();
-        let participants = self.participants();
-        let Some(&first) = participants.first() else { return };
-        let with_room = participants.iter().filter(|id| self.processes[**id].has_room()).count();
-        let mut copies: BTreeMap<Key, Vec<Value>> = BTreeMap::new();
-        for id in &participants {
-            for (key, record) in self.processes[*id].reserved_entries(RECORD_PREFIX) {
-                copies.entry(key).or_default().push(record);
-            }
-        }
-        let is_wrong = |(_, records): &(&Key, &Vec<Value>)| {
-            records.len() > COPIES || records.iter().any(|record| *record != records[0])
-        };
-        let wrong = copies.iter().find(is_wrong);
-        let wrong = wrong.map(|(key, _)| format!("{key:.9} has spare or outdated copies"));
-        let count = |key: &Key| copies.get(key).map_or(0, Vec::len);
-        let short = self
-            .listed_by(first)
-            .into_keys()
-            .find(|key| count(key) < with_room.clamp(1, COPIES) && !self.is_stranded(key));
-        let short = short.map(|key| format!("{key:.9} has {} copies", count(&key)));
-        self.check(Rule::SharedKeysHaveThreeCopies, first, wrong.or(short));
-
-        // With one copy, it may be in the writer's own map.
-        for id in participants.into_iter().filter(|_| with_room > 1) {
+    pub(super) fn check_shared_keys_at_rest(&mut self) -> Result<(), Violation> {
+        self.shared_keys_must_agree()?;
+        let running = self.running();
+        // A lone member still counts on the clones and other peers that have crashed.
+        for &id in running.iter().filter(|_| running.len() > 1) {
             self.poll_shared_writes(id);
             let pending = self.processes[id].shared.as_ref().and_then(|it| it.pending.first());
             let problem = pending.map(|(it, _)| format!("{} isn't replicated", self.writes[*it]));
             self.check(Rule::ReplicatedWritesSurvive, id, problem);
         }
-    }
-
-    fn check_shared_agreement(&mut self) {
-        if let Some(&first) = self.participants().first() {
-            self.check(Rule::SharedKeysAgree, first, self.shared_disagreement());
-        }
+        Ok(())
     }
 
     fn shared_disagreement(&self) -> Option<String> {
-        let participants = self.participants();
-        let expected = self.listed_by(*participants.first()?);
-        participants.into_iter().find_map(|id| {
-            let listed = self.listed_by(id);
-            let key = expected
-                .keys()
-                .chain(listed.keys())
-                .find(|key| expected.get(*key) != listed.get(*key) && !self.is_stranded(key))?;
-            let describe = |values: &BTreeMap<Key, Value>| {
-                let write = values.get(key).and_then(|value| self.writes.get(number_of(value)?));
-                write.map_or("nothing".to_owned(), Write::to_string)
-            };
-            let peer = self.processes[id].peer;
-            Some(format!("it has {}, and {peer} has {}", describe(&expected), describe(&listed)))
-        })
-    }
-
-    /// Whether a participant can't pass a value on, because its last copy is lost and there is no
-    /// room for a new one.
-    fn is_stranded(&self, key: &Key) -> bool {
-        let participants = self.participants();
-        let processes = || participants.iter().map(|id| &self.processes[*id]);
-        let has_copy =
-            |it: &Process| it.reserved_entries(RECORD_PREFIX).iter().any(|(other, _)| other == key);
-        let knows_it =
-            |it: &Process| it.shared.as_ref().is_some_and(|user| user.handle.get(key).is_some());
-        !processes().any(has_copy) && processes().any(|it| knows_it(it) && it.is_full())
+        let sum = |id: usize| with_core(&self.processes[id].node, |core, _| core.table().sum());
+        let running = self.running();
+        let first = *running.first()?;
+        let other = running.into_iter().find(|id| sum(*id) != sum(first))?;
+        let here = self.processes[first].lack(&self.holdings(other));
+        let there = self.processes[other].lack(&self.holdings(first));
+        let peer = self.processes[other].peer;
+        Some(format!("the tables differ: it lacks {here:?}, and {peer} lacks {there:?}"))
     }
 
     // What really happened.
 
-    fn listed_by(&self, id: usize) -> BTreeMap<Key, Value> {
-        let listed = self.processes[id].shared.iter().flat_map(|user| user.handle.list(""));
-        listed.map(|entry| (entry.key, entry.value)).collect()
+    fn shared_keys(&self) -> impl Iterator<Item = Key> {
+        (0..self.torture.sharing.map_or(0, |it| it.keys)).map(|number| self.shared_key(number))
     }
 
-    /// Whether a process reads this write or a later one, or did so when it ended.
-    fn has_caught_up(&self, id: usize, write: &Write) -> bool {
-        let process = &self.processes[id];
-        let Some(user) = &process.shared else { return false };
-        let value = match process.ended {
-            Some(ended) if ended < write.at => return false,
-            Some(_) => user.last_values.get(&write.key).cloned(),
-            None => user.handle.get(&write.key),
-        };
-        match value.and_then(|value| self.writes.get(number_of(&value)?)) {
-            Some(read) => read.timestamp >= write.timestamp,
-            None => self.writes.iter().any(|other| self.has_removed(other, write)),
-        }
+    pub(super) fn holdings(&self, id: usize) -> Holdings {
+        let held = |key: Key| self.processes[id].rank_of(&key).map(|rank| (key, rank));
+        self.shared_keys().filter_map(held).collect()
+    }
+
+    /// Whether the writer knows of peers, but no other process has had this write or a later one.
+    fn is_only_at_writer(&self, write: &Write) -> bool {
+        let Some(rank) = &write.rank else { return false };
+        let peers = self.processes[write.writer].node.members(&MemberFilter::all().without_self());
+        let has_it = |(id, it): (usize, &Process)| id != write.writer && it.has(&write.key, rank);
+        peers.iter().any(|it| matches!(it.state, MemberState::Alive | MemberState::Failed))
+            && !self.processes.iter().enumerate().any(has_it)
     }
 
     /// Whether `write` is `earlier` or beats it, and has deleted the key or may have expired.
     fn has_removed(&self, write: &Write, earlier: &Write) -> bool {
         write.key == earlier.key
-            && write.timestamp >= earlier.timestamp
-            && write.earliest_end().is_some_and(|end| end <= self.now())
+            && write.rank >= earlier.rank
+            && write.earliest_end().is_some_and(|end| end <= self.now() + self.clock_steps)
+    }
+}
+
+impl Process {
+    /// Describes one of these writes that the process has neither received nor seen overwritten.
+    pub(super) fn lack(&self, holdings: &Holdings) -> Option<String> {
+        let (key, rank) = holdings.iter().find(|(key, rank)| !self.has(key, rank))?;
+        Some(format!("{key:.9} at {rank:?}"))
     }
 
-    /// The writes that have removed `earlier` so long ago that their tombstones may be gone.
-    fn faded_since<'w>(&'w self, earlier: &'w Write) -> impl Iterator<Item = &'w Write> {
-        let removals = self.writes.iter().filter(move |write| self.has_removed(write, earlier));
-        removals.filter(|write| {
-            let lifetime = self.graces().first().map_or(Duration::ZERO, |grace| *grace * 2);
-            write.earliest_end() <= Some(self.now() - lifetime.mul_f64(SHORTEST_SHARE))
+    fn has(&self, key: &str, rank: &Rank) -> bool {
+        self.rank_of(key).is_some_and(|own| own >= *rank)
+    }
+
+    fn rank_of(&self, key: &str) -> Option<Rank> {
+        with_core(&self.node, |core, _| {
+            let stamp = core.table().get(key)?.stamp();
+            Some((stamp.timestamp, stamp.writer.to_owned()))
         })
-    }
-
-    /// The grace periods of all processes so far.
-    pub(super) fn graces(&self) -> BTreeSet<Duration> {
-        self.processes.iter().map(|process| process.grace).collect()
     }
 }
 
@@ -465,7 +391,7 @@ impl Write {
     fn is(&self, key: &Key, value: &Value) -> bool {
         let Content::Value { bytes, .. } = self.content else { return false };
         let padding = value.as_str().and_then(|text| Some(text.split_once(' ')?.1.len()));
-        self.timestamp.is_some() && self.key == *key && padding == Some(bytes)
+        self.rank.is_some() && self.key == *key && padding == Some(bytes)
     }
 
     /// The time from which this write may leave its key without a value.
@@ -479,8 +405,8 @@ impl Write {
 
 impl fmt::Display for Write {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Write { key, writer, at, content, timestamp } = self;
-        write!(f, "{key:.9} = {content:?} (process {writer}, {at:?}, {timestamp:?})")
+        let Write { key, writer, at, content, rank } = self;
+        write!(f, "{key:.9} = {content:?} (process {writer}, {at:?}, {rank:?})")
     }
 }
 
@@ -521,14 +447,4 @@ impl WatchTable {
         let key = missing.map(|entry| &entry.key).or(extra);
         self.misfit.clone().or(key.map(|key| format!("the table and `list` differ in {key:.9}")))
     }
-}
-
-/// The timestamp of the record that a process has in its own map.
-fn timestamp_in_map(process: &Process, key: &str) -> Option<(u64, u32)> {
-    let record = with_core(&process.node, |core, now| {
-        core.members().own().map().get(&format!("{RECORD_PREFIX}{key}"))?.readable(now).cloned()
-    })?;
-    let of_value =
-        record.decode::<(u64, u32, String)>().map(|(micros, writer, _)| (micros, writer));
-    of_value.or_else(|_| record.decode()).ok()
 }

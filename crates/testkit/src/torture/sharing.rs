@@ -1,22 +1,24 @@
-//! What the applications do with shared keys and topics, and which of them take part.
+//! What the applications do with shared keys and topics, and which of them use those at all.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Instant, Purpose, START_MS};
+use grapevine::internals::{Draws, Instant, Purpose, Violation};
 use grapevine::{Refusal, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
-use crate::torture::plan::{Fault, log_uniform, pick};
+use crate::torture::plan::{Fault, MONTH, log_uniform, pick};
 use crate::torture::run::{Action, Process, Run};
-use crate::torture::shared_keys::{Content, RECORD_PREFIX};
+use crate::torture::shared_keys::Content;
 use crate::torture::topics::TOPICS;
 use crate::torture::workload::random_pause;
 
 /// The time between checks of whether every member is within reach.
 const TICK: Duration = Duration::from_secs(2);
+/// The ordinary workload of a run can exceed a send budget of fewer bytes per second.
+const SMALL_BUDGET: f64 = 100_000.0;
 /// The reserved keys under which a process keeps its messages.
 const MESSAGE_PREFIX: &str = "grapevine/message/";
 
@@ -27,12 +29,12 @@ pub struct Sharing {
     pub operations_per_second: f64,
     /// The number of different shared keys. With the limits of a run, 16 can have a value at once.
     pub keys: usize,
-    /// Whether all processes take part from their start. Otherwise some begin late, and some never.
-    pub all_take_part: bool,
+    /// Whether all applications use them from the start. Otherwise some begin late or never.
+    pub is_used_by_all: bool,
 }
 
-/// The periods in which some running process was out of reach, overloaded, or had no room for
-/// copies of shared keys.
+/// The periods in which some running process was out of reach, or the plan had overloaded the
+/// cluster.
 #[derive(Default)]
 pub(super) struct Outages {
     /// Each one lasts from the last check before it to the first check after it.
@@ -48,7 +50,7 @@ impl Sharing {
         (rng.u8(..5) < 2).then(|| Sharing {
             operations_per_second: pick(&mut rng, [0.05, 0.2, 0.2, 0.5]),
             keys: pick(&mut rng, [2, 6, 6, 28]),
-            all_take_part: rng.bool(),
+            is_used_by_all: rng.bool(),
         })
     }
 }
@@ -62,7 +64,7 @@ impl Outages {
     }
 
     /// Whether no check has found an outage since then.
-    fn are_absent(&self, since: Instant) -> bool {
+    pub(super) fn are_absent(&self, since: Instant) -> bool {
         self.is_whole && self.past.last().is_none_or(|outage| outage.end <= since)
     }
 
@@ -79,20 +81,20 @@ impl Outages {
 
 impl Run<'_> {
     /// Draws the time from which a new process uses shared keys and topics. `None` for never.
-    pub(super) fn draw_participation(&self, member: usize) -> Option<Instant> {
+    pub(super) fn draw_first_use(&self, member: usize) -> Option<Instant> {
         let sharing = self.torture.sharing?;
         let which = [u64::MAX - member as u64, self.processes.len() as u64];
         let mut rng = Draws::new(self.torture.plan.seed, which).rng(Purpose::Program);
         match rng.u8(..4) {
-            0 if !sharing.all_take_part => None,
-            1 if !sharing.all_take_part => {
+            0 if !sharing.is_used_by_all => None,
+            1 if !sharing.is_used_by_all => {
                 Some(self.now() + log_uniform(&mut rng, TICK, Duration::from_secs(100)))
             }
             _ => Some(self.now()),
         }
     }
 
-    pub(super) fn take_part_if_due(&mut self, id: usize) {
+    pub(super) fn begin_sharing_if_due(&mut self, id: usize) {
         let process = &self.processes[id];
         if !process.is_paused && process.shares_from.is_some_and(|from| from <= self.now()) {
             self.open_shared_keys(id);
@@ -105,9 +107,11 @@ impl Run<'_> {
         self.schedule(TICK, Action::SharingTick);
         self.note_outages();
         for id in self.running() {
-            self.take_part_if_due(id);
+            self.begin_sharing_if_due(id);
             self.read_shared_changes(id);
             self.poll_shared_writes(id);
+            self.expect_routine_save(id);
+            self.note_known_publishers(id);
         }
     }
 
@@ -120,10 +124,16 @@ impl Run<'_> {
         };
         let running = self.running();
         let processes = || running.iter().map(|id| &self.processes[*id]);
+        let ready = || processes().filter(|it| it.ready.is_some());
+        // Overload is an excuse only if the plan has asked for it.
+        let may_overload = processes().any(|it| it.budget() < SMALL_BUDGET)
+            || self
+                .faults_since(self.now() - self.intervals(5))
+                .any(|it| matches!(it, Fault::WriteLoop(_)));
+        let is_overloaded = may_overload && processes().any(|it| it.node.stats().overloaded);
         let is_whole = !self.active_faults().any(|it| it.blocks_members() || is_slow_link(it))
-            && processes().all(|one| one.ready.is_some() && !one.node.stats().overloaded)
-            && processes().all(|one| one.shared.is_none() || one.has_room())
-            && processes().all(|one| processes().all(|other| one.lists_as_alive(other)));
+            && !is_overloaded
+            && ready().all(|one| ready().all(|other| one.lists_as_alive(other)));
         let now = self.now();
         self.outages.record(now, is_whole);
     }
@@ -165,7 +175,7 @@ impl Run<'_> {
         self.read_shared_changes(id);
     }
 
-    /// Writes a shared key or publishes a message, if the process takes part and has joined.
+    /// Writes a shared key or publishes a message, if the process uses them and has joined.
     fn share_something(&mut self, id: usize, bytes: usize, rng: &mut Rng) {
         let Some(sharing) = self.torture.sharing else { return };
         let process = &self.processes[id];
@@ -177,7 +187,8 @@ impl Run<'_> {
         match rng.u8(..32) {
             0..9 => self.write_shared(id, key, Content::Value { bytes, ttl: None }),
             9..13 => {
-                let ttl = log_uniform(rng, Duration::from_millis(50), Duration::from_secs(50));
+                let longest = if rng.u8(..3) == 0 { MONTH * 12 } else { Duration::from_secs(50) };
+                let ttl = log_uniform(rng, Duration::from_millis(50), longest);
                 self.write_shared(id, key, Content::Value { bytes, ttl: Some(ttl) });
             }
             13..18 => self.write_shared(id, key, Content::Tombstone),
@@ -192,22 +203,13 @@ impl Run<'_> {
         }
     }
 
-    /// Lets a process that doesn't take part put a malformed record or message in its map.
+    /// Lets a process that doesn't use topics put a malformed message in its map.
     fn write_junk(&mut self, id: usize, rng: &mut Rng) {
-        let key = if rng.bool() {
-            format!("{RECORD_PREFIX}{}", self.shared_key(rng.usize(..2)))
-        } else {
-            format!("{MESSAGE_PREFIX}{}", rng.usize(..2))
-        };
-        let next_year = (START_MS + 366 * 86_400_000) * 1_000;
-        let junk = match rng.u8(..6) {
+        let key = format!("{MESSAGE_PREFIX}{}", rng.usize(..2));
+        let junk = match rng.u8(..3) {
             0 => Value::encode("junk"),
-            1 => Value::encode(&(next_year,)),
-            // A tombstone and a message that would never expire.
-            2 => Value::encode(&(next_year, 1)),
-            3 => Value::encode(&(TOPICS[0], 1, 5, 0, "junk")),
-            // No later write could beat this one.
-            4 => Value::encode(&(u64::MAX, 1, "junk")),
+            // This message would never expire.
+            1 => Value::encode(&(0, 1, 5, 0, TOPICS[0], "junk")),
             _ => Ok(Value::from_bytes([0x93, 0xcf])),
         };
         let Ok(junk) = junk else { return };
@@ -217,23 +219,29 @@ impl Run<'_> {
     }
 
     /// Checks shared keys and topics once the cluster is at rest.
-    pub(super) fn check_sharing_at_rest(&mut self) {
-        self.check_shared_keys_at_rest();
+    pub(super) fn check_sharing_at_rest(&mut self) -> Result<(), Violation> {
         self.check_topics_at_rest();
-        let running = self.running();
-        let has_junk = |id: &usize| {
-            let process = &self.processes[*id];
-            let has_any = |prefix| !process.reserved_entries(prefix).is_empty();
-            process.shares_from.is_none() && (has_any(RECORD_PREFIX) || has_any(MESSAGE_PREFIX))
-        };
-        if !running.iter().any(has_junk) {
+        self.check_junk();
+        self.check_shared_keys_at_rest()
+    }
+
+    fn check_junk(&mut self) {
+        let mut running = self.running();
+        if !running.iter().any(|id| self.processes[*id].has_junk()) {
             return;
         }
-        for id in self.participants() {
+        running.retain(|id| !self.processes[*id].topics.is_empty());
+        for id in running {
             let refused = self.processes[id].node.stats().refused.get(Refusal::Malformed);
             let problem = (refused == 0).then(|| "it hasn't counted the junk of a peer".to_owned());
             self.check(Rule::JunkIsCounted, id, problem);
         }
+    }
+}
+
+impl Process {
+    pub(super) fn has_junk(&self) -> bool {
+        self.topics.is_empty() && self.own_values(MESSAGE_PREFIX) > 0
     }
 }
 

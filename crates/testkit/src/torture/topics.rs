@@ -1,7 +1,7 @@
 //! The checks of topics.
 //!
 //! Every payload is unique, so it tells which message has arrived. `Delivery::Missed` doesn't say
-//! whose messages it stands for, so its counts are checked as a total.
+//! whose messages it stands for, so it covers all that were published before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,9 +18,11 @@ use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
 
 pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
-const RETENTION: Duration = Duration::from_secs(60);
+pub(super) const RETENTION: Duration = Duration::from_secs(60);
 /// An outage that is shorter than this leaves time to catch up on the retained messages.
 pub(super) const LONG_OUTAGE: Duration = Duration::from_secs(55);
+/// At most this many bytes are added to a payload.
+const OVERHEAD_BYTES: usize = 100;
 
 /// One attempt to publish a message. Its index is its id, and part of its payload.
 pub(super) struct Publication {
@@ -29,8 +31,6 @@ pub(super) struct Publication {
     at: Instant,
     bytes: usize,
     was_accepted: bool,
-    /// Whether its publisher may have dropped the marker by which subscribers count it.
-    is_uncountable: bool,
 }
 
 /// The part of an application that uses one topic.
@@ -40,18 +40,9 @@ pub(super) struct TopicUser {
     /// The subscription began at some point in this period. `None` until the node has joined.
     began: Option<Range<Instant>>,
     received: BTreeSet<usize>,
-    /// The first and the last message that has arrived from each publisher.
-    ends: BTreeMap<usize, (usize, usize)>,
-    missed: u64,
-}
-
-/// Whether a message that hasn't arrived has to be counted as missed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Debt {
-    MustCount,
-    MayCount,
-    /// It was published before the subscription began.
-    Old,
+    /// The last message that has arrived from each publisher.
+    last: BTreeMap<usize, usize>,
+    last_missed: Option<Instant>,
 }
 
 impl Run<'_> {
@@ -68,8 +59,8 @@ impl Run<'_> {
             handle,
             began: process.ready.map(|_| now..now),
             received: BTreeSet::new(),
-            ends: BTreeMap::new(),
-            missed: 0,
+            last: BTreeMap::new(),
+            last_missed: None,
         });
         process.topics = users.collect();
         self.count(Operation::SubscribeToTopic);
@@ -83,82 +74,75 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn publish(&mut self, id: usize, topic: usize, bytes: usize) {
-        let Some(user) = self.processes[id].topics.get(topic) else { return };
-        let number = self.publications.len();
-        let result = user.handle.publish(&numbered(number, bytes));
-        let was_accepted = result.is_ok();
-        let publication = Publication {
-            topic,
-            publisher: id,
-            at: self.now(),
-            bytes,
-            was_accepted,
-            is_uncountable: false,
-        };
-        self.note(format_args!("sees {publication}, number {number}: {result:?}"));
-        self.publications.push(publication);
-        self.count(Operation::Publish);
-        match result {
-            Ok(()) => self.note_dropped_markers(id, topic),
-            Err(Error::MapFull { .. }) => {}
-            Err(Error::Overloaded { .. }) => self.count(Operation::PublishTooFast),
-            Err(error) => self.check(Rule::MessagesArriveInOrder, id, Some(error.to_string())),
+    pub(super) fn note_known_publishers(&mut self, id: usize) {
+        let process = &self.processes[id];
+        if process.topics.iter().any(|user| user.began.is_some()) {
+            let mut known = self.running();
+            known.retain(|other| process.lists_as_alive(&self.processes[*other]));
+            self.processes[id].known_while_listening.extend(known);
         }
     }
 
-    /// A publisher that fills all of its slots with one topic drops the marker of the other.
-    fn note_dropped_markers(&mut self, id: usize, topic: usize) {
-        let slots = self.torture.deployment.config.limits.keys / 4;
-        // Clocks drift by up to 5%.
-        let since = self.now() - RETENTION.mul_f64(1.06);
-        let is_retained = |it: &&Publication| {
-            it.was_accepted && (it.publisher, it.topic) == (id, topic) && it.at >= since
-        };
-        if self.publications.iter().filter(is_retained).count() >= slots {
-            for sent in &mut self.publications {
-                sent.is_uncountable |= sent.publisher == id && sent.topic != topic;
+    pub(super) fn publish(&mut self, id: usize, topic: usize, bytes: usize) {
+        let Some(user) = self.processes[id].topics.get(topic) else { return };
+        let number = self.publications.len();
+        let result = user.handle.publish_timeout(&numbered(number, bytes), Duration::ZERO);
+        let was_accepted = result.is_ok();
+        let publication = Publication { topic, publisher: id, at: self.now(), bytes, was_accepted };
+        self.note(format_args!("sees {publication}, number {number}: {result:?}"));
+        self.publications.push(publication);
+        self.count(Operation::Publish);
+        let Err(error) = result else { return };
+        let is_justified = match error {
+            Error::MapFull { .. } => {
+                self.processes[id].own_values("") >= self.torture.deployment.config.limits.keys
             }
-        }
+            Error::Overloaded { .. } => {
+                self.count(Operation::PublishTooFast);
+                self.has_published_much(id)
+            }
+            _ => false,
+        };
+        self.check(Rule::RejectionsAreJustified, id, (!is_justified).then(|| error.to_string()));
+    }
+
+    /// Whether the retained messages of a process nearly fill its slots, or take more than a
+    /// second of its send budget.
+    fn has_published_much(&self, id: usize) -> bool {
+        let since = self.now() - RETENTION - self.engine().ttl_tolerance(RETENTION);
+        let is_retained =
+            |it: &&Publication| it.was_accepted && it.publisher == id && it.at >= since;
+        let retained = || self.publications.iter().filter(is_retained);
+        let bytes: usize = retained().map(|sent| sent.bytes + OVERHEAD_BYTES).sum();
+        let slots = self.torture.deployment.config.limits.keys / 4;
+        retained().count() >= slots * 7 / 8 || bytes as f64 > self.processes[id].budget()
     }
 
     /// Lets an application read its subscriptions, and checks what has arrived.
     pub(super) fn read_messages(&mut self, id: usize) {
         for topic in 0..self.processes[id].topics.len() {
-            let missed_before = self.processes[id].topics[topic].missed;
-            let mut has_news = false;
             while let Ok(delivery) = self.processes[id].topics[topic].subscription.try_recv() {
-                has_news = true;
                 match delivery {
                     Delivery::Message(message) => self.check_message(id, topic, &message),
-                    Delivery::Missed { count } => {
-                        self.note(format_args!("sees that process {id} has missed {count}"));
+                    Delivery::Missed { .. } => {
+                        self.note(format_args!("sees that process {id} may have missed messages"));
                         self.count(Operation::MissMessages);
-                        self.processes[id].topics[topic].missed += count;
+                        self.processes[id].topics[topic].last_missed = Some(self.now());
+                        self.check_reason_for_warning(id);
                     }
                 }
-            }
-            if has_news {
-                self.check_missed_count(id, topic, |_| false);
-            }
-            if self.processes[id].topics[topic].missed > missed_before {
-                self.check_reason_for_missing(id, topic);
             }
         }
     }
 
-    /// Checks that every message has arrived or been counted, if its publisher is still running or
-    /// left while the subscriber was within reach.
+    /// Checks that every message has arrived, or that its loss has a reason and was reported.
     pub(super) fn check_topics_at_rest(&mut self) {
         for id in self.running() {
             self.read_messages(id);
-            let ready = self.processes[id].ready;
-            let is_complete = |publisher: &Process| match publisher.ended {
-                Some(ended) => publisher.left_in_sync && ready < Some(ended),
-                None => true,
-            };
             for topic in 0..self.processes[id].topics.len() {
-                self.check_missed_count(id, topic, is_complete);
+                for number in self.lost_messages(id, topic, 0..self.publications.len()) {
+                    self.check_loss(id, number, self.report_due_after(id, number));
+                }
             }
         }
     }
@@ -178,89 +162,89 @@ impl Run<'_> {
             return self.check(Rule::MessagesArriveInOrder, id, Some(problem));
         };
         let sent = &self.publications[number];
+        let publisher = sent.publisher;
         let replayed = self.is_old(&self.processes[id].topics[topic], sent);
         let replayed = replayed.then(|| format!("{sent} is from before the subscription"));
         let user = &mut self.processes[id].topics[topic];
-        let last = user.ends.get(&sent.publisher).map(|(_, last)| *last);
+        let last = user.last.insert(publisher, number);
         let disorder = last.filter(|last| *last >= number);
         let disorder =
             disorder.map(|last| format!("{sent} arrives after {}", self.publications[last]));
         user.received.insert(number);
-        user.ends.entry(sent.publisher).or_insert((number, number)).1 = number;
         self.check(Rule::MessagesArriveInOrder, id, disorder);
         self.check(Rule::OldMessagesAreNotReplayed, id, replayed);
+        for skipped in self.lost_messages(id, topic, last.unwrap_or(0)..number) {
+            if self.publications[skipped].publisher == publisher {
+                self.check_loss(id, skipped, Some(self.publications[skipped].at));
+            }
+        }
     }
 
-    /// Checks the sum of the counts in `Delivery::Missed`. The last messages of a publisher have to
-    /// be included only if it `is_complete`.
-    fn check_missed_count(
-        &mut self,
-        id: usize,
-        topic: usize,
-        is_complete: impl Fn(&Process) -> bool,
-    ) {
+    /// The messages among these that a subscriber should have received, but hasn't.
+    fn lost_messages(&self, id: usize, topic: usize, numbers: Range<usize>) -> Vec<usize> {
         let user = &self.processes[id].topics[topic];
-        let debts: Vec<_> = self.debts(user, topic, &is_complete).collect();
-        // A subscriber can't tell how many of the messages before its first gap are old.
-        let with_early_gap: BTreeSet<usize> = debts
-            .iter()
-            .filter(|(number, debt)| *debt != Debt::Old && !user.has_earlier(*number, self))
-            .map(|(number, _)| self.publications[*number].publisher)
-            .collect();
-        let may_count = |(number, debt): &&(usize, Debt)| {
-            *debt != Debt::Old || with_early_gap.contains(&self.publications[*number].publisher)
+        let is_lost = |number: &usize| {
+            let sent = &self.publications[*number];
+            let is_missing =
+                sent.was_accepted && sent.topic == topic && !user.received.contains(number);
+            is_missing && user.began.as_ref().is_some_and(|began| sent.at > began.end)
         };
-        let required = || debts.iter().filter(|(_, debt)| *debt == Debt::MustCount);
-        let fewest = required().count() as u64;
-        let most = debts.iter().filter(may_count).count() as u64;
-        let problem = (!(fewest..=most).contains(&user.missed)).then(|| {
-            let example = required().next_back().map(|(it, _)| self.publications[*it].to_string());
-            format!("it has counted {}, not {fewest} to {most}, such as {example:?}", user.missed)
-        });
-        self.check(Rule::MissedMessagesAreCounted, id, problem);
+        numbers.filter(is_lost).collect()
     }
 
-    /// Checks that there is a reason why a subscriber has just missed messages.
-    fn check_reason_for_missing(&mut self, id: usize, topic: usize) {
-        let user = &self.processes[id].topics[topic];
+    /// The time after which a subscriber must have been warned about a lost message. If everyone
+    /// who saw the message is gone, all that it can notice is the failure of a publisher it knew.
+    fn report_due_after(&self, id: usize, number: usize) -> Option<Instant> {
+        let sent = &self.publications[number];
+        let publisher = &self.processes[sent.publisher];
+        let is_witness = |it: &Process| {
+            it.is_running() && it.topics.iter().any(|user| user.received.contains(&number))
+        };
+        if publisher.is_running() || self.processes.iter().any(is_witness) {
+            return Some(sent.at);
+        }
+        self.processes[id]
+            .known_while_listening
+            .contains(&sent.publisher)
+            .then_some(publisher.started)
+    }
+
+    fn check_loss(&mut self, id: usize, number: usize, report_due_after: Option<Instant>) {
+        let sent = &self.publications[number];
+        let user = &self.processes[id].topics[sent.topic];
+        if self.may_seem_old(user, sent, |fault| matches!(fault, Fault::Drift(..))) {
+            return;
+        }
+        let silent = (user.last_missed < report_due_after).then(|| format!("it has lost {sent}"));
+
         // A subscriber stops waiting for a large payload when it forgets the publisher.
-        let long_outage = self.graces().into_iter().fold(LONG_OUTAGE, Duration::min);
-        let has_reason = |(number, debt): (usize, Debt)| {
-            let sent = &self.publications[number];
-            // A large payload can be lost with its publisher, while later ones have got through.
-            let is_cut_short =
-                self.processes[sent.publisher].ended.is_some_and(|it| it < sent.at + LONG_OUTAGE);
-            debt != Debt::Old
-                && (is_cut_short || self.outages.longest(sent.at, self.now()) > long_outage)
-        };
-        let problem = (!self.debts(user, topic, &|_| false).any(has_reason))
-            .then(|| "it has missed messages although everyone was within reach".to_owned());
-        self.check(Rule::MessagesAreRarelyMissed, id, problem);
+        let has_forgotten = self.processes[id].forgotten.get(&sent.publisher) >= Some(&sent.at);
+        let publisher = &self.processes[sent.publisher];
+        let is_cut_short =
+            !publisher.left_in_sync && publisher.ended.is_some_and(|it| it < sent.at + RETENTION);
+        let has_reason = is_cut_short
+            || self.outages.longest(sent.at, self.now()) > LONG_OUTAGE
+            || has_forgotten
+            || self.may_seem_old(user, sent, |it| {
+                matches!(it, Fault::Suspend(_, SuspendedClock::Stops))
+            });
+        let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
+        self.check(Rule::NoMessageIsLostSilently, id, silent);
+        self.check(Rule::MessagesAreRarelyMissed, id, needless);
     }
 
-    /// The messages to a topic that a subscriber hasn't received.
-    fn debts<'s>(
-        &'s self,
-        user: &'s TopicUser,
-        topic: usize,
-        is_complete: &'s dyn Fn(&Process) -> bool,
-    ) -> impl Iterator<Item = (usize, Debt)> + 's {
-        let is_due = move |(number, sent): &(usize, &Publication)| {
-            sent.was_accepted && sent.topic == topic && !user.received.contains(number)
-        };
-        self.publications.iter().enumerate().filter(is_due).map(move |(number, sent)| {
-            let has_later = user.ends.get(&sent.publisher).is_some_and(|(_, last)| *last > number);
-            let is_known =
-                !sent.is_uncountable && (has_later || is_complete(&self.processes[sent.publisher]));
-            let debt = if self.is_old(user, sent) {
-                Debt::Old
-            } else if is_known && (user.has_earlier(number, self) || self.is_new(user, sent)) {
-                Debt::MustCount
-            } else {
-                Debt::MayCount
-            };
-            (number, debt)
-        })
+    /// Checks that something has gone wrong before a subscriber gets `Missed`.
+    fn check_reason_for_warning(&mut self, id: usize) {
+        let since = self.now() - RETENTION - self.intervals(70);
+        let is_uneventful = self.is_network_healthy(since)
+            && self.outages.are_absent(since)
+            && self
+                .processes
+                .iter()
+                .all(|it| it.left_in_sync && !it.has_junk() || it.ended < Some(since));
+        let problem =
+            is_uneventful.then(|| "it gets `Missed` although nothing went wrong".to_owned());
+        self.check(Rule::MessagesAreRarelyMissed, id, problem);
     }
 
     /// Whether a subscriber can tell that a message was published before it began to listen.
@@ -271,28 +255,22 @@ impl Run<'_> {
         user.began.as_ref().is_none_or(|began| sent.at + tolerance < began.start)
     }
 
-    /// Whether a subscriber can tell that a message was published after it began to listen.
-    fn is_new(&self, user: &TopicUser, sent: &Publication) -> bool {
-        let distorts_ages =
-            |it: &Fault| matches!(it, Fault::Drift(..) | Fault::Suspend(_, SuspendedClock::Stops));
-        let Some(began) = &user.began else { return false };
-        let mut tolerance = Duration::ZERO;
-        if self.faults_since(began.start).any(distorts_ages) {
-            tolerance = self.error_of_ages_since(began.start);
-        }
-        sent.at > began.end + tolerance
+    /// Whether a faulty clock may make a message look as if it predated the subscription.
+    fn may_seem_old(
+        &self,
+        user: &TopicUser,
+        sent: &Publication,
+        distorts_ages: fn(&Fault) -> bool,
+    ) -> bool {
+        user.began.as_ref().is_some_and(|began| {
+            self.faults_since(began.start).any(distorts_ages)
+                && sent.at <= began.end + self.error_of_ages_since(began.start)
+        })
     }
 
     fn error_of_ages_since(&self, since: Instant) -> Duration {
         let age = self.now() - since;
         self.engine().ttl_tolerance(age)
-    }
-}
-
-impl TopicUser {
-    /// Whether an earlier message has arrived from the publisher of this one.
-    fn has_earlier(&self, number: usize, run: &Run<'_>) -> bool {
-        self.ends.get(&run.publications[number].publisher).is_some_and(|(first, _)| *first < number)
     }
 }
 

@@ -61,12 +61,8 @@ impl Run<'_> {
         if !has_been_calm || !process.is_running() {
             return;
         }
-        let (per_second, held) = with_core(&process.node, |core, _| {
-            let config = core.config();
-            let budget_period = config.interval.min(Duration::from_secs(1));
-            let held = core.members().bytes_on_the_wire();
-            (config.rumor_bytes as f64 / budget_period.as_secs_f64(), held as f64)
-        });
+        let per_second = process.budget();
+        let held = with_core(&process.node, |core, _| core.members().bytes_on_the_wire() as f64);
         let seconds = (self.now() - start.time).as_secs_f64();
         let others = OVERHEAD * seconds * self.members.len() as f64;
         let allowed =

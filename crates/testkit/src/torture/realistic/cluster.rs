@@ -12,6 +12,7 @@ use crate::checker::Rule;
 use crate::torture::Outcome;
 use crate::torture::coverage::{Coverage, Item};
 use crate::torture::deployment::{ALL, STEPS_TO_ENCRYPTION, address, keyring};
+use crate::torture::disks::data_dir;
 use crate::torture::plan::{pick, site_of};
 use crate::torture::realistic::keys::{History, SPREAD};
 use crate::torture::realistic::messages::{Publication, Subscriber};
@@ -48,6 +49,7 @@ pub(super) struct Cluster {
     /// Describes the current episode.
     pub(super) episode: String,
     pub(super) coverage: Coverage,
+    pub(super) time_without_power: Duration,
     has_keys: bool,
     has_zones: bool,
     /// Whether applications open the shared keys at startup, rather than when they need one.
@@ -61,6 +63,7 @@ pub(super) struct Cluster {
 /// The machine of a long-lived member.
 pub(super) struct Host {
     pub(super) address: PeerAddr,
+    pub(super) has_disk: bool,
     uses_shared_keys: bool,
 }
 
@@ -92,8 +95,10 @@ impl Cluster {
         let loss = pick(&mut rng, [0.0, 0.0, 0.002]);
         sim.set_faults(Faults::NONE.with_delay(delay / 2..delay).with_loss(loss));
         let share_of_users = pick(&mut rng, [1.0, 1.0, 1.0, 0.5, 0.2, 0.0]);
+        let share_of_disks = pick(&mut rng, [1.0, 1.0, 0.3, 0.0]);
         let host = |number| Host {
             address: address(number),
+            has_disk: rng.f64() < share_of_disks,
             uses_shared_keys: rng.f64() < share_of_users,
         };
         Cluster {
@@ -108,6 +113,7 @@ impl Cluster {
             bytes_written: 0,
             episode: "the setup".to_owned(),
             coverage: Coverage::default(),
+            time_without_power: Duration::ZERO,
             has_keys: plan.has_keys,
             has_zones: rng.bool(),
             opens_at_startup: rng.u8(..4) > 0,
@@ -135,7 +141,7 @@ impl Cluster {
 
     pub(super) fn into_outcome(mut self, played: Played) -> Outcome {
         self.violations.extend(played.err());
-        let simulated = self.now();
+        let simulated = self.now() - self.time_without_power;
         let engine = self.sim.engine();
         Outcome {
             statistics: engine.statistics(),
@@ -162,6 +168,9 @@ impl Cluster {
         self.note(format_args!("starts process {id}: {name} at {peer}"));
         self.sim.set_hostname(ALL, self.hosts.iter().map(|host| host.address.socket_addr().ip()));
         let mut builder = Node::builder().name(name).bind(peer.socket_addr()).seed(ALL);
+        if let Some(host) = host.filter(|host| self.hosts[*host].has_disk) {
+            builder = builder.data_dir(data_dir(host));
+        }
         if self.has_zones {
             builder = builder.zone(format!("zone{}", site_of(host.unwrap_or(id))));
         }
@@ -220,7 +229,7 @@ impl Cluster {
     pub(super) fn crash(&mut self, id: usize) {
         self.note(format_args!("kills process {id}"));
         let Some(process) = self.processes.remove(&id) else { return };
-        process.node.stop();
+        self.sim.cut_power(&process.node);
         self.history.doubt(id, self.now().saturating_sub(SPREAD));
     }
 
@@ -287,6 +296,13 @@ impl Cluster {
     /// The ids of the running processes that meet a condition.
     pub(super) fn select(&self, holds: impl Fn(&Process) -> bool) -> Vec<usize> {
         self.processes.iter().filter(|(_, it)| holds(it)).map(|(id, _)| *id).collect()
+    }
+
+    /// The running processes in a random order.
+    pub(super) fn shuffled(&mut self) -> Vec<usize> {
+        let mut ids = self.select(|_| true);
+        self.rng.shuffle(&mut ids);
+        ids
     }
 
     /// Adds a line to the recording.

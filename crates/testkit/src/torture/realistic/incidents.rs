@@ -36,18 +36,29 @@ pub enum Incident {
     Partition,
     /// A member is briefly cut off or paused while another one publishes and restarts.
     Blip,
+    /// Every host loses power, for a second or up to a month.
+    PowerCut,
+    /// A host misses some writes, stays off for a week, and is the first to boot after a power cut.
+    StaleDisk,
+    /// One member's disk is full for a while, and the disks of the others are slow.
+    BadDisks,
 }
 
 /// The counters at the start of a recovery.
-struct Meter {
+pub(super) struct Meter {
     at: Duration,
     bytes_sent: u64,
-    bytes_written: usize,
+    pub(super) bytes_written: usize,
 }
 
 impl Cluster {
     pub(super) fn play(&mut self, number: usize, episode: Episode) -> Played {
-        let Episode { incident, load, seed } = episode;
+        let Episode { mut incident, load, seed } = episode;
+        let needs_disks =
+            matches!(incident, Incident::PowerCut | Incident::StaleDisk | Incident::BadDisks);
+        if needs_disks && self.with_disks().len() < 2 {
+            incident = Incident::Rollout;
+        }
         self.episode = format!("episode {number} ({incident:?}, {load:?})");
         self.note(format_args!("begins {}", self.episode));
         self.coverage.count(Item::Incident(incident));
@@ -66,6 +77,9 @@ impl Cluster {
             Incident::Partition if self.rng.bool() => self.split(|host| site_of(host) == 0)?,
             Incident::Partition => self.split(|host| host == 1)?,
             Incident::Blip => self.restart_during_a_blip()?,
+            Incident::PowerCut => self.cut_power()?,
+            Incident::StaleDisk => self.boot_from_a_stale_disk()?,
+            Incident::BadDisks => self.impair_disks()?,
         }
         self.settle()?;
         self.troubled_until = self.troubled_until.min(self.now() + secs(8));
@@ -179,24 +193,17 @@ impl Cluster {
         started?.into_iter().try_for_each(|id| self.await_join(id))
     }
 
-    /// The running processes in a random order.
-    fn shuffled(&mut self) -> Vec<usize> {
-        let mut ids = self.select(|_| true);
-        self.rng.shuffle(&mut ids);
-        ids
-    }
-
-    fn hosts_of(&self, ids: &[usize]) -> Vec<usize> {
+    pub(super) fn hosts_of(&self, ids: &[usize]) -> Vec<usize> {
         ids.iter().filter_map(|id| self.processes[id].host).collect()
     }
 
-    fn meter(&self) -> Meter {
+    pub(super) fn meter(&self) -> Meter {
         let bytes_sent = self.processes.values().map(|it| it.node.stats().bytes_sent).sum();
         Meter { at: self.now(), bytes_sent, bytes_written: self.bytes_written }
     }
 
     /// Checks what the members have sent since `start`. None of them may have stopped since.
-    fn check_cost(&mut self, start: &Meter) {
+    pub(super) fn check_cost(&mut self, start: &Meter) {
         let end = self.meter();
         let members = self.processes.len() as f64;
         let seconds = (end.at - start.at).as_secs_f64();

@@ -52,7 +52,7 @@ impl Cluster {
         let bytes = if self.rng.u8(..50) == 0 { 3_000 } else { self.rng.usize(..100) };
         self.bytes_written += bytes + OVERHEAD_BYTES;
         let payload = numbered(self.publications.len(), bytes);
-        let error = subscriber.topic.publish(&payload).err();
+        let error = subscriber.topic.publish_timeout(&payload, Duration::ZERO).err();
         if error.is_none() {
             let at = self.now();
             self.publications.push(Publication { publisher: id, at, may_be_lost: false });

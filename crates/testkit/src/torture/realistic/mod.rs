@@ -6,6 +6,7 @@
 //! only the public API.
 
 mod cluster;
+mod disks;
 mod incidents;
 mod keys;
 mod load;
