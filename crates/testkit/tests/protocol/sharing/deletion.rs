@@ -50,7 +50,7 @@ fn deleted_key_stays_gone_when_a_paused_member_wakes_up() {
 #[test]
 fn key_expires_on_both_sides_of_a_partition_of_any_length() {
     for length in [GRACE / 2, 4 * GRACE] {
-        let sim = &Sim::new(1);
+        let sim = &checked_sim(1);
         let members = cluster(sim, 6);
         members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(20))).unwrap();
         sim.run_for(secs(5));
@@ -92,7 +92,7 @@ fn shared_ttl_ends_on_time_although_the_writer_crashes_and_members_change() {
 /// joining and leaving, so that the tombstones are copied repeatedly.
 #[test]
 fn removed_keys_stay_gone_although_members_come_and_go() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let mut members = cluster(sim, 5);
     write_and_remove_keys(sim, &members);
     for number in 5..10 {
@@ -109,7 +109,7 @@ fn removed_keys_stay_gone_although_members_come_and_go() {
 /// alertmanager#1643: the fix for returning entries blocked new ones.
 #[test]
 fn removed_key_can_be_set_again_by_a_member_whose_clock_is_behind() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let mut members = cluster(sim, 5);
     write_and_remove_keys(sim, &members);
     members.push(Member::new(sim.start_with_clock(builder(5), -86_400_000).unwrap()));
@@ -163,7 +163,7 @@ fn small_cluster(sim: &Sim) -> Vec<Member> {
 
 #[test]
 fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = small_cluster(sim);
     for (number, member) in members.iter().enumerate() {
         for key in 0..25 {

@@ -20,7 +20,7 @@ use grapevine::{
     Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, SharedWrite, Value, Watch,
 };
 use grapevine_testkit::nodes::{addr, at, each_seed, start_all};
-use grapevine_testkit::secs;
+use grapevine_testkit::{checked_sim, secs};
 
 const TIMEOUT: Duration = secs(30);
 /// A grace period that is short enough to simulate many times.

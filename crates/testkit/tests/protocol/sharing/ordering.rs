@@ -10,7 +10,7 @@ const DAY_MS: i64 = 86_400_000;
 
 #[test]
 fn any_member_sets_lists_and_deletes_shared_keys() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = cluster(sim, 5);
     members[0].shared.set("config/b", "1").unwrap();
     members[1].shared.set("config/a", "2").unwrap();
@@ -71,7 +71,7 @@ fn later_write_wins_when_a_partition_ends() {
 #[test]
 fn write_wins_over_what_it_has_seen_whatever_the_clocks_say() {
     for offset in [60_000, DAY_MS, 3_650 * DAY_MS] {
-        let sim = &Sim::new(1);
+        let sim = &checked_sim(1);
         let mut members = cluster(sim, 3);
         members.push(Member::new(sim.start_with_clock(builder(3), offset).unwrap()));
         members.push(Member::new(sim.start_with_clock(builder(4), -offset).unwrap()));
@@ -112,7 +112,7 @@ fn write_before_the_join_waits_and_wins_over_a_fast_clock() {
 
 #[test]
 fn write_fails_and_has_no_effect_if_the_node_cannot_join() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let early = Member::start(sim, builder(1));
     assert!(matches!(early.shared.set("key", "lost"), Err(Error::NotJoined { .. })));
     assert!(matches!(early.shared.delete("key"), Err(Error::NotJoined { .. })));
@@ -179,7 +179,7 @@ fn watch_reports_each_change_once_although_members_change() {
 
 #[test]
 fn shared_value_can_be_as_large_as_any_value() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let mut members = cluster(sim, 5);
     let limit = Limits::default().value_bytes;
     let too_large = members[4].shared.set("key", value_of_size(limit + 1));
@@ -198,7 +198,7 @@ fn shared_value_can_be_as_large_as_any_value() {
 
 #[test]
 fn entry_names_its_writer_and_the_time_on_that_members_clock() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let first = Member::join(sim, builder(0).name("first"));
     let fast = Member::new(sim.start_with_clock(builder(1), DAY_MS).unwrap());
     fast.shared.set("key", "ahead").unwrap();
@@ -216,7 +216,7 @@ fn entry_names_its_writer_and_the_time_on_that_members_clock() {
 
 #[test]
 fn import_beyond_a_limit_changes_nothing() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let mut limits = Limits::default();
     limits.keys = 40;
     let member = Member::join(sim, builder(0).limits(limits));

@@ -81,7 +81,7 @@ fn replicated_value_survives_a_crash_of_its_writer() {
 
 #[test]
 fn isolated_writer_is_told_that_its_value_is_not_replicated() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = cluster(sim, 4);
     sim.isolate(members[3].node.addr());
     let write = members[3].shared.set("key", "value").unwrap();
@@ -123,7 +123,7 @@ fn values_survive_a_rolling_restart_without_pauses() {
 
 #[test]
 fn shared_keys_are_lost_when_all_members_stop() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = cluster(sim, 3);
     members[0].shared.set("key", "value").unwrap().wait_replicated(TIMEOUT).unwrap();
     drop(members);
@@ -227,7 +227,7 @@ fn write_on_a_restarted_seedless_node_waits_for_its_cluster() {
 
 #[test]
 fn write_to_a_key_that_changes_all_the_time_is_confirmed() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = cluster(sim, 5);
     sim.set_faults(Faults::NONE.with_delay(ms(20)..ms(21)));
     let write = members[0].shared.set("load", "first").unwrap();
@@ -240,7 +240,7 @@ fn write_to_a_key_that_changes_all_the_time_is_confirmed() {
 
 #[test]
 fn leave_reports_a_write_that_it_could_not_hand_over() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let members = cluster(sim, 3);
     sim.isolate(members[2].node.addr());
     sim.run_for(secs(20));
@@ -255,7 +255,7 @@ fn leave_reports_a_write_that_it_could_not_hand_over() {
 #[ignore = "slow"]
 fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
     for seed in 0..12 {
-        let sim = &Sim::new(seed);
+        let sim = &checked_sim(seed);
         let seeded = |number| at(number).name(format!("n{number}")).seeds((0..10).map(addr));
         let members: Vec<Member> =
             start_all(sim, 10, seeded).into_iter().map(Member::new).collect();
@@ -276,7 +276,7 @@ fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
 
 #[test]
 fn seedless_node_stays_ready_once_it_has_been_found() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let first = Member::start(sim, at(0));
     assert!(first.shared.wait_ready(Duration::ZERO).is_err());
     let second = Member::join(sim, builder(1));
@@ -287,7 +287,7 @@ fn seedless_node_stays_ready_once_it_has_been_found() {
 
 #[test]
 fn member_with_low_limits_holds_all_shared_keys_and_keeps_its_own_room() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let mut limits = grapevine::Limits::default();
     limits.keys = 10;
     limits.value_bytes = 200;
@@ -301,7 +301,7 @@ fn member_with_low_limits_holds_all_shared_keys_and_keeps_its_own_room() {
 
 #[test]
 fn member_without_memory_for_the_shared_keys_says_so_and_confirms_nothing() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let writer = Member::join(sim, builder(0));
     let write = import(&writer, 3, 60_000);
     let mut limits = grapevine::Limits::default();
@@ -340,7 +340,7 @@ fn join_goes_on_with_another_member_if_its_source_restarts() {
 #[test]
 fn last_holder_hands_over_other_members_writes_or_fails_to_leave() {
     for timeout in [ms(500), TIMEOUT] {
-        let sim = &Sim::new(1);
+        let sim = &checked_sim(1);
         let members = cluster(sim, 2);
         import(&members[1], 30, 60_000);
         members[1].node.leave(TIMEOUT).unwrap();

@@ -11,7 +11,7 @@ const RETENTION: Duration = secs(60);
 
 #[test]
 fn every_subscriber_of_a_topic_receives_its_messages_and_no_others() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let nodes = start_all(sim, 3, |number| builder(number).name(format!("m{number}")));
     let subscriptions = [0, 1, 1, 2].map(|number| topic(&nodes[number]).subscribe());
     let other = Topic::new(&nodes[1], "topic/other").unwrap().subscribe();
@@ -158,7 +158,7 @@ fn subscriber_is_told_that_it_missed_the_last_messages() {
 
 #[test]
 fn subscriber_that_was_suspended_for_hours_is_told_that_it_missed_messages() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let nodes = start_all(sim, 2, builder);
     let mut reader = Reader::new(&nodes[1]);
     let mut publisher = Publisher::new(&nodes[0]);
@@ -219,7 +219,7 @@ fn no_message_is_lost_silently_with_a_job_that_ran_during_an_outage() {
     for outage in [ms(0), secs(20), secs(300)] {
         for (is_paused, crashes) in [(false, false), (true, false), (false, true)] {
             println!("{outage:?}, paused: {is_paused}, crashes: {crashes}");
-            let sim = &Sim::new(1);
+            let sim = &checked_sim(1);
             let nodes = start_all(sim, 5, builder);
             let mut readers = [&nodes[3], &nodes[4]].map(Reader::new);
             sim.run_for(secs(5));
@@ -275,7 +275,7 @@ fn no_message_is_lost_silently_when_its_sender_restarts_during_a_short_cut() {
 #[test]
 fn subscriber_is_told_when_a_sender_crashes_before_anyone_has_its_message() {
     for restarts in [false, true] {
-        let sim = &Sim::new(1);
+        let sim = &checked_sim(1);
         let nodes = start_all(sim, 3, builder);
         let mut reader = Reader::new(&nodes[1]);
         sim.isolate(nodes[2].addr());
@@ -418,7 +418,7 @@ fn large_and_small_messages_arrive_in_order() {
 /// serf#530: an event that was rejected was still delivered locally.
 #[test]
 fn rejected_message_is_delivered_to_nobody_and_is_not_missed() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let early = sim.start(builder(2)).unwrap();
     let early_reader = Reader::new(&early);
     assert!(matches!(topic(&early).publish(&7), Err(Error::NotJoined { .. })));
@@ -501,7 +501,7 @@ fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
 
 #[test]
 fn publisher_waits_for_room_until_its_timeout() {
-    let sim = &Sim::new(1);
+    let sim = &checked_sim(1);
     let limits = with!(Limits { keys: 16, ..Limits::default() });
     let node = sim.start(Builder::from(with!(Config { limits, ..Config::default() }))).unwrap();
     Publisher::new(&node).publish(4);
