@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{
-    AnswerLimit, Compare, Content, Delta, DeltaMessage, Digest, DigestMessage, Draws, End, Entry,
-    Fetch, Fragment, Handover, Header, Heartbeat, Instant, Intruder, Message, NO_KEY, Opened,
-    Outbox, Page, Part, Piece, Progress, Pull, Purpose, Query, Receipt, Record, RecordsMessage,
-    Report, Rumor, START_MS, Seal, SharedRecord, Software, Stamp, Status, ValueId, generation_hash,
-    put_ack, put_delta, put_digest, put_entry, put_list, put_range, put_record, put_shared,
-    put_shared_id, put_sum,
+    AnswerLimit, Compare, Content, Delta, DeltaMessage, Departure, DeparturesMessage, Digest,
+    DigestMessage, Draws, End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, Instant,
+    Intruder, Message, NO_KEY, Opened, Outbox, Page, Part, Piece, Progress, Pull, Purpose, Query,
+    Receipt, Record, RecordsMessage, Report, Rumor, START_MS, Seal, SharedRecord, Software, Stamp,
+    Status, ValueId, generation_hash, put_ack, put_delta, put_departure, put_digest, put_entry,
+    put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
 };
 use grapevine::{Config, Key, MemberState, PeerAddr, Value};
 
@@ -146,6 +146,9 @@ impl Liar {
         let Some(about) = about else { return };
         self.tell(to, &[about], outbox);
         self.forge(to, about, outbox);
+        if kind == 3 {
+            self.forge_departure(to, about, outbox);
+        }
         if kind == 1 {
             self.request(to, about, outbox);
         }
@@ -296,6 +299,20 @@ impl Liar {
         } else {
             Message::Rumor(Rumor { deltas: &deltas, ..Rumor::default() })
         };
+        outbox.send(to, self.encode(to, &message));
+    }
+
+    fn forge_departure(&mut self, to: SocketAddr, about: Record, outbox: &mut Outbox) {
+        let departure = Departure {
+            peer: about.peer,
+            generation: about.progress.generation,
+            has_left: self.rng.bool(),
+            version: self.number(),
+            age: Duration::from_millis(self.number()),
+        };
+        let mut departures = Vec::new();
+        put_departure(&mut departures, &departure, START_MS);
+        let message = Message::Departures(DeparturesMessage { departures: &departures });
         outbox.send(to, self.encode(to, &message));
     }
 
