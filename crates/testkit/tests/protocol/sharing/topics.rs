@@ -476,7 +476,7 @@ fn publisher_that_is_too_fast_is_slowed_down_and_loses_nothing() {
 #[test]
 #[ignore = "slow"]
 fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
-    for (size, busy) in [(800, 7), (4_000, 7), (4_000, 1)] {
+    for (size, busy) in [(4_000, 7), (4_000, 1), (800, 7)].into_iter().take(sized(1, 3)) {
         let sim = &Sim::new(1);
         let config = with!(Config { rumor_bytes: 30_000, ..Config::default() });
         let slow = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
