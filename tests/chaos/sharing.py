@@ -230,7 +230,7 @@ class Sharing:
         for outage in self.ledger.outages_of([reader.worker], reader.started, self.due(message)):
             if outage.kind == "stop" or outage.start < reader.started:
                 continue
-            resumed = min((when for when in reader.resumed if when > outage.start), default=0)
+            resumed = max((when for when in reader.resumed if when > outage.start), default=0)
             if outage.unit == reader.worker or message.sent < resumed:
                 return True
         return False
