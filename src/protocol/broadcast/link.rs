@@ -24,6 +24,8 @@ const MAX_TIMEOUTS: u32 = 5;
 /// A queue that hasn't drained for this long counts as a backlog. A neighbor that is falling behind
 /// says so twice within this time.
 const BACKLOG_AFTER: Duration = Duration::from_millis(500);
+/// Shared keys get this long instead, because an import fills the queue without being overload.
+const SHARED_BACKLOG_AFTER: Duration = Duration::from_secs(15);
 /// How long an ack waits for the next batch, unless its rumor allows more. It doesn't shrink with
 /// the interval, because hosts that are short of CPU time would then repeat rumors that weren't
 /// lost.
@@ -77,6 +79,8 @@ pub(super) struct Link {
     ack_at: Option<Instant>,
     /// When batches started leaving changes behind in the queue.
     blocked_since: Option<Instant>,
+    /// Whether those changes have included shared keys.
+    is_blocked_by_shared: bool,
     /// The time until which the neighbor counts as behind.
     behind_until: Instant,
 }
@@ -97,6 +101,7 @@ impl Link {
             unacked: Vec::new(),
             ack_at: None,
             blocked_since: None,
+            is_blocked_by_shared: false,
             behind_until: cx.now,
         }
     }
@@ -133,7 +138,8 @@ impl Link {
     /// Whether changes are being made faster than this neighbor receives them.
     pub(super) fn has_backlog(&self, now: Instant) -> bool {
         // Leftovers from one batch aren't a backlog if the next batch clears them.
-        let patience = BACKLOG_AFTER.max(self.period * 2);
+        let shortest = if self.is_blocked_by_shared { SHARED_BACKLOG_AFTER } else { BACKLOG_AFTER };
+        let patience = shortest.max(self.period * 2);
         let is_blocked = self.blocked_since.is_some_and(|since| now - since >= patience);
         let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.is_silent();
         let is_neighbor_behind = now < self.behind_until;
@@ -178,6 +184,8 @@ impl Link {
     /// Notes that a batch of maps was due, and whether the send budget is used up.
     pub(super) fn end_batch(&mut self, now: Instant, is_budget_exhausted: bool) {
         let is_blocked = is_budget_exhausted || self.queue.has_maps();
+        self.is_blocked_by_shared =
+            is_blocked && (self.is_blocked_by_shared || self.queue.has_shared());
         if !is_blocked {
             self.blocked_since = None;
         } else if self.blocked_since.is_none() {

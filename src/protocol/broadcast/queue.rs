@@ -84,7 +84,11 @@ impl Queue {
 
     /// Whether any maps or shared keys have changed.
     pub(super) fn has_maps(&self) -> bool {
-        !self.maps.is_empty() || !self.shared.is_empty()
+        !self.maps.is_empty() || self.has_shared()
+    }
+
+    pub(super) fn has_shared(&self) -> bool {
+        !self.shared.is_empty()
     }
 
     /// Whether any of the queued changes are due.

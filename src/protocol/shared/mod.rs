@@ -155,6 +155,7 @@ pub(super) fn merge(
     // time to spread again, the members could pass it around forever.
     let spread_by = if old.is_some() { spreading_deadline(cx) } else { None };
     warn_if_ahead(cx, &key, &record, wall_clock);
+    warn_if_cut_short(cx, &key, &record);
     store(cx, &key, record, spread_by);
     Ok(Some(key))
 }
@@ -208,6 +209,19 @@ fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord, wall_clock:
             "the shared key {key:?} has a timestamp {seconds} s in the future, so of two \
              concurrent writes to it, the earlier one may win; check the clocks of this host and \
              of {culprit}"
+        );
+        cx.out.log(Level::Warn, text);
+    }
+}
+
+/// Warns if another member has let a value expire long before this node would have.
+fn warn_if_cut_short(cx: &mut Context, key: &str, new: &SharedRecord) {
+    let same_write = cx.table.get(key).filter(|old| old.stamp() == new.stamp());
+    let seconds = same_write.and_then(|old| old.ttl(cx.now)).unwrap_or_default().as_secs();
+    if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
+        let text = format!(
+            "the shared key {key:?} has expired on another member, although it had {seconds} s left \
+             here; check the clocks of the hosts that have just started, and set it again if needed"
         );
         cx.out.log(Level::Warn, text);
     }

@@ -49,7 +49,12 @@ fn join_with_10_000_keys_costs_at_most_2_mb() {
     let start = sim.elapsed();
     let bytes = traffic(sim, &nodes_of(&members), || {
         import(&members[0], 10_000, 100);
-        settle(sim, &members, 10_000);
+        let has_all = |member: &Member| {
+            let stats = member.node.stats();
+            assert!(!stats.overloaded);
+            stats.shared_keys == 10_000
+        };
+        assert!(sim.run_until(TIMEOUT, || members.iter().all(has_all)));
         println!("the import took {:?}", sim.elapsed() - start);
     });
     println!("import: {} kB", bytes / 1_000);
