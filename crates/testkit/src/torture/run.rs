@@ -54,6 +54,7 @@ pub(super) struct Run<'a> {
     /// Every attempt to publish a message.
     pub(super) publications: Vec<Publication>,
     pub(super) outages: Outages,
+    pub(super) next_poll: Instant,
     /// The start of the current action. Time may pass in it without any application looking.
     pub(super) unobserved_since: Option<Instant>,
     pub(super) coverage: Coverage,
@@ -243,6 +244,7 @@ impl<'a> Run<'a> {
             write_loops: BTreeMap::new(),
             writes: Vec::new(),
             publications: Vec::new(),
+            next_poll: Instant::ZERO,
             outages: Outages::default(),
             unobserved_since: None,
             coverage: Coverage::default(),
@@ -320,6 +322,7 @@ impl<'a> Run<'a> {
                     self.look(id);
                 }
             }
+            self.poll_if_due();
             self.unobserved_since = None;
             if !self.engine().step(end)? {
                 return Ok(());

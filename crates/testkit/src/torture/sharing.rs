@@ -17,6 +17,7 @@ use crate::torture::workload::random_pause;
 
 /// The time between checks of whether every member is within reach.
 const TICK: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(200);
 /// The ordinary workload of a run can exceed a send budget of fewer bytes per second.
 const SMALL_BUDGET: f64 = 100_000.0;
 /// The reserved keys under which a process keeps its messages.
@@ -108,10 +109,22 @@ impl Run<'_> {
         self.note_outages();
         for id in self.running() {
             self.begin_sharing_if_due(id);
-            self.read_shared_changes(id);
             self.poll_shared_writes(id);
             self.expect_routine_save(id);
             self.note_known_publishers(id);
+        }
+    }
+
+    /// Lets the applications read the changes to shared keys and the `Missed` notices, which come
+    /// without an event.
+    pub(super) fn poll_if_due(&mut self) {
+        if self.torture.sharing.is_none() || self.now() < self.next_poll {
+            return;
+        }
+        self.next_poll = self.now() + POLL;
+        for id in self.running() {
+            self.read_shared_changes(id);
+            self.read_messages(id);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::checker::Rule;
 use crate::torture::coverage::Item;
 use crate::torture::plan::{log_uniform, pick, site_of};
 use crate::torture::realistic::cluster::{Cluster, Played};
-use crate::torture::realistic::keys::SPREAD;
+use crate::torture::realistic::keys::{OVERHEAD_BYTES, SPREAD};
 use crate::torture::realistic::{Episode, Load};
 use crate::torture::topics::LONG_OUTAGE;
 use crate::{ms, secs};
@@ -207,7 +207,9 @@ impl Cluster {
         let end = self.meter();
         let members = self.processes.len() as f64;
         let seconds = (end.at - start.at).as_secs_f64();
-        let written = (end.bytes_written - start.bytes_written) as f64;
+        // A publisher writes a tombstone when a message expires.
+        let tombstones = self.messages_expired_since(start.at) * OVERHEAD_BYTES;
+        let written = (end.bytes_written - start.bytes_written + tombstones) as f64;
         let sent = (end.bytes_sent - start.bytes_sent) as f64 / members;
         let allowed = BYTES_PER_SECOND * seconds
             + BYTES_PER_PEER * members

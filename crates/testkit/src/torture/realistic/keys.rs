@@ -14,8 +14,8 @@ use crate::{ms, secs};
 
 /// The time in which a write reaches every member on a healthy network.
 pub(super) const SPREAD: Duration = secs(4);
-/// What the key, the headers and the acks add to a write or a message.
-pub(super) const OVERHEAD_BYTES: usize = 200;
+/// What the key, the headers, encryption and the acks add to a write or a message.
+pub(super) const OVERHEAD_BYTES: usize = 400;
 /// How far off the end of a TTL may be.
 const TTL_TOLERANCE: Duration = secs(1);
 const YEAR: Duration = secs(365 * 86_400);

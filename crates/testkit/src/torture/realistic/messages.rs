@@ -10,6 +10,7 @@ use crate::secs;
 use crate::torture::realistic::cluster::{Cluster, Played};
 use crate::torture::realistic::keys::OVERHEAD_BYTES;
 use crate::torture::sharing::{number_of, numbered};
+use crate::torture::topics::RETENTION;
 
 /// A subscriber may keep waiting for a message for as long as it is retained.
 const REPORT_WITHIN: Duration = secs(75);
@@ -60,6 +61,12 @@ impl Cluster {
         self.note(format_args!("sees process {id} publish {bytes} bytes"));
         let problem = error.map(|error| format!("process {id} can't publish: {error}"));
         self.check(Rule::RejectionsAreJustified, problem);
+    }
+
+    /// The number of messages whose retention has ended since then.
+    pub(super) fn messages_expired_since(&self, since: Duration) -> usize {
+        let period = since..self.now();
+        self.publications.iter().filter(|sent| period.contains(&(sent.at + RETENTION))).count()
     }
 
     /// Notes that subscribers may get `Missed` instead of the messages since then.

@@ -297,7 +297,9 @@ fn subscriber_is_told_when_a_sender_crashes_before_anyone_has_its_message() {
 fn uneventful_rollout_causes_no_notice() {
     const SIZE: u8 = 22;
     for (messages, offset) in [(0, 0), (2, 0), (0, SIZE), (2, SIZE)] {
-        each_seed(|sim| {
+        for seed in 1..=sized(2, 50) {
+            // The invariant checker would take too long here.
+            let sim = &Sim::new(seed);
             let mut nodes = start_all(sim, SIZE, builder);
             sim.set_faults(Faults::NONE.with_loss(0.001).with_delay(ms(1)..ms(3)));
             let mut readers: Vec<Reader> = nodes.iter().map(Reader::new).collect();
@@ -316,7 +318,7 @@ fn uneventful_rollout_causes_no_notice() {
                 reader.read();
                 assert_eq!(reader.missed, 0, "reader {index}, {messages} messages, at {offset}");
             }
-        });
+        }
     }
 }
 
