@@ -285,6 +285,7 @@ struct Process {
     /// The number of deltas that arrived too early, and their longest time in transit. A later
     /// datagram applies them.
     gaps: (u64, Duration),
+    table_changes: u64,
     outlines: Outlines,
     maps: MapLog,
     members: MemberLog,
@@ -340,7 +341,10 @@ impl Monitor for Checker {
             view.cause = Cause::Start;
             view.events.clear();
         }
-        if view.has_changed {
+        let table_changes = step.core.table().changes();
+        let has_table_changed =
+            std::mem::replace(&mut process.table_changes, table_changes) != table_changes;
+        if view.has_changed || has_table_changed {
             delays.longest = delays.longest.max(transit);
         }
         #[cfg(test)]

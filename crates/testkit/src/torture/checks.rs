@@ -447,6 +447,14 @@ impl Run<'_> {
         let mut facts = ready.first().map(|id| self.facts_known_to(*id)).unwrap_or_default();
         facts.retain(|fact| readers().all(|reader| has_entry(&reader.node, &fact.entry)));
         facts.retain(|fact| ready.contains(&fact.owner));
+        // A change is still spreading while a joining member has the owner's map without it.
+        for id in self.running().into_iter().filter(|id| !ready.contains(id)) {
+            let joining = &self.processes[id];
+            facts.retain(|fact| {
+                !joining.lists_as_alive(&self.processes[fact.owner])
+                    || has_entry(&joining.node, &fact.entry)
+            });
+        }
         facts
     }
 

@@ -465,8 +465,14 @@ impl Run<'_> {
         if result.is_ok() || !has_bad_disk {
             self.expect_on_disk(id, held);
         }
-        let is_due_to_disk = has_bad_disk && matches!(result, Err(Error::NotSaved { .. }));
-        if must_succeed && !is_due_to_disk {
+
+        let is_justified = match result {
+            Err(Error::NotSaved { .. }) => has_bad_disk,
+            // Nobody is left who could take its writes.
+            Err(Error::NotReplicated { .. }) => self.running() == [id],
+            _ => false,
+        };
+        if must_succeed && !is_justified {
             self.processes[id].left_cleanly = result.is_ok();
             self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
         }

@@ -282,12 +282,12 @@ impl Run<'_> {
         self.check(Rule::SharedWatchMatchesList, id, difference);
     }
 
-    /// The writes that every ready member has.
+    /// The writes that have spread to every member that is ready, or has fetched some of the table.
     pub(super) fn common_holdings(&self) -> Holdings {
-        let mut ready = self.running();
-        ready.retain(|id| self.processes[*id].ready.is_some());
+        let mut members = self.running();
+        members.retain(|id| self.processes[*id].ready.is_some() || !self.holdings(*id).is_empty());
         let oldest = |key: Key| {
-            let rank = ready.iter().map(|id| self.processes[*id].rank_of(&key)).min()??;
+            let rank = members.iter().map(|id| self.processes[*id].rank_of(&key)).min()??;
             Some((key, rank))
         };
         self.shared_keys().filter_map(oldest).collect()
