@@ -33,8 +33,10 @@ pub(crate) enum Notice {
     MapChanged(PeerAddr, u64),
     /// A shared key has changed, and peers other than `source` may not know yet.
     SharedChanged { key: Key, source: PeerAddr },
-    /// This node has the changes to a peer's table, up to this one.
-    CaughtUp(Path, u64),
+    /// This node has the changes to a peer's table after `since`, up to `changes`.
+    CaughtUp { peer: Path, since: u64, changes: u64 },
+    /// This node is about to leave, and has nobody to hand the shared keys to.
+    NeedsSuccessor,
     /// A peer has become alive, or is no longer alive.
     StateChanged(PeerAddr),
     /// A known peer has a new generation.

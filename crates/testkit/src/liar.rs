@@ -319,11 +319,19 @@ impl Liar {
     fn lie_about_shared_keys(&mut self, to: SocketAddr, outbox: &mut Outbox) {
         let shared = self.forged_shared_key();
         let sums = vec![0; self.rng.usize(..200)];
-        let query = Query::Differences { after: None, sums }.encode();
+        let query = Query::Differences { since: self.number(), after: None, sums }.encode();
         let message = match self.rng.u8(..4) {
             0 => Message::Rumor(Rumor { shared: &shared, ..Rumor::default() }),
-            1 => Message::Handover(Handover { changes: self.number(), table_sum: self.number() }),
-            2 => Message::Receipt(Receipt { changes: self.number(), is_leaving: self.rng.bool() }),
+            1 => Message::Handover(Handover {
+                since: self.number(),
+                changes: self.number(),
+                table_sum: self.number(),
+            }),
+            2 => Message::Receipt(Receipt {
+                since: self.number(),
+                changes: self.number(),
+                is_leaving: self.rng.bool(),
+            }),
             _ => Message::Pull(Pull { id: self.rng.u32(..), limit: self.limit(), query: &query }),
         };
         outbox.send(to, self.encode(to, &message));

@@ -527,7 +527,10 @@ impl Core {
                 Notice::SharedChanged { key, source } => {
                     self.broadcast.add_shared(cx.now, &cx.members, key, source);
                 }
-                Notice::CaughtUp(path, changes) => self.receipts.send(cx, &path, changes),
+                Notice::CaughtUp { peer, since, changes } => {
+                    self.receipts.send(cx, &peer, since, changes);
+                }
+                Notice::NeedsSuccessor => self.joiner.look_for_members(cx),
                 Notice::StateChanged(peer) => {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
@@ -604,6 +607,7 @@ impl Core {
         self.transfers.flush(&mut self.cx, is_joining);
         if !self.has_left() {
             self.repair.flush(&mut self.cx);
+            self.receipts.look_for_successor(&mut self.cx);
         }
 
         // A transfer may have delivered a large value that a peer or a join is waiting for.

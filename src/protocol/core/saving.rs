@@ -71,7 +71,11 @@ impl Core {
     pub(crate) fn begin_save(&mut self, now: Instant, wall_ms: u64) -> Option<Save> {
         let cx = &mut self.cx;
         let peers = self.joiner.remembered(&cx.members)?;
-        self.saver.as_mut()?.begin(now, wall_ms, &mut cx.table, peers, &cx.config.cluster)
+        let saver = self.saver.as_mut()?;
+        if self.repair.has_found_cluster() {
+            saver.leave_ttls_to_peers();
+        }
+        saver.begin(now, wall_ms, &mut cx.table, peers, &cx.config.cluster)
     }
 
     /// Records the outcome of a save.

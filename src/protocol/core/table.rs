@@ -40,8 +40,9 @@ impl Core {
         self.unless_left(now, out, |core| {
             let cx = &mut core.cx;
             let Some(last) = changes.last() else { return Ok(0) };
+            let since = cx.table.changes();
             shared::write(cx, changes, system_clock.unwrap_or(cx.wall_clock_micros()))?;
-            core.receipts.note_write(cx.table.changes(), last.key.clone());
+            core.receipts.note_write(since, cx.table.changes(), last.key.clone());
             Ok(cx.table.changes())
         })?
     }

@@ -146,6 +146,10 @@ impl Joiner {
         let mut parts = self.get(id).report(cx);
         if id.is_none() && self.has_recalled_peers && cx.members.alive().is_empty() {
             parts.push("no remembered peer has answered".to_owned());
+            if cx.table.changes() > 0 && !self.initial.seeds.is_empty() {
+                let advice = "to use the saved shared keys on their own, restart without seeds";
+                parts.push(advice.to_owned());
+            }
         }
         parts.join("; ")
     }
@@ -357,7 +361,7 @@ impl Joiner {
             return;
         }
         self.initial.advance(cx, &is_fetching);
-        if self.should_start_cluster(cx.now, &cx.members) {
+        if !cx.awaits_table && self.should_start_cluster(cx.now, &cx.members) {
             self.initial.end();
         }
         if self.initial.is_done() {
@@ -385,11 +389,15 @@ impl Joiner {
         if let Some(remembered) = &mut self.remembered {
             remembered.refresh(&cx.members);
         }
+        self.look_for_members(cx);
+        self.warn(cx);
+    }
+
+    pub(super) fn look_for_members(&mut self, cx: &mut Context) {
         self.look_for_failed_peers(cx);
         if cx.has_joined {
             self.look_for_seeds(cx);
         }
-        self.warn(cx);
     }
 
     /// Contacts some of the failed peers. The live members share this work.

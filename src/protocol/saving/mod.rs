@@ -138,6 +138,14 @@ impl Saver {
         if self.wanted > attempted { self.next_early_save } else { self.next_check }
     }
 
+    /// Stops taking a step of the clock for time spent switched off. That is only a guess, and the
+    /// members that were running before this node will expire the values on time.
+    pub(super) fn leave_ttls_to_peers(&mut self) {
+        if let Some(restored) = &mut self.restored {
+            restored.last_change = 0;
+        }
+    }
+
     /// Asks for a change to be saved as soon as possible.
     pub(super) fn hurry(&mut self, change: u64) {
         self.wanted = self.wanted.max(change);

@@ -17,7 +17,7 @@ use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::maps;
-use crate::protocol::state::{MAX_TOMBSTONES, SharedRecord, Stamp, Table};
+use crate::protocol::state::{MAX_TOMBSTONES, SharedRecord, Stamp};
 use crate::protocol::wire::{SharedContent, SharedItem};
 use crate::stats::Refusal;
 use crate::value::{Key, Value};
@@ -25,8 +25,10 @@ use crate::value::{Key, Value};
 pub(super) use receipts::Receipts;
 pub(super) use repair::Repair;
 
-/// For how many seconds a deletion has priority over the tombstones of expired keys: ten days.
-const KEEP_DELETION: u64 = 10 * 24 * 3600;
+/// For how many seconds a deletion has priority over the tombstones of expired keys: a year.
+const KEEP_DELETION: u64 = 365 * 24 * 3600;
+/// Dropping a deletion that is fewer seconds old than this gets a warning: ten days.
+const RECENT_DELETION: u64 = 10 * 24 * 3600;
 /// Even in a full table, a new tombstone gets this many intervals to reach the other members.
 const SPREADING_INTERVALS: u32 = 60;
 /// With this many tombstones, deletions are rejected until some have spread.
@@ -66,7 +68,7 @@ pub(super) fn write(
     for change in changes {
         let len = change.value.as_ref().map_or(0, |value| value.as_bytes().len());
         maps::check_entry(&limits, &change.key, len)?;
-        let record = new_record(&cx.table, cx.now, change, &writer, wall_clock);
+        let record = new_record(cx, change, &writer, wall_clock);
         if record.is_tombstone() && cx.table.tombstones() >= CROWDED_TOMBSTONES {
             return Err(Error::Overloaded { retry_after: cx.config.interval });
         }
@@ -81,21 +83,15 @@ pub(super) fn write(
     }
     for (SharedChange { key, .. }, record) in changes.iter().zip(records) {
         warn_if_ahead(cx, key, &record, wall_clock);
-        store(cx, key, record, spreading_deadline(cx));
+        store(cx, key, record);
         cx.notify(Notice::SharedChanged { key: key.clone(), source: cx.me() });
     }
     Ok(())
 }
 
 /// Creates a record that supersedes the one in the table.
-fn new_record(
-    table: &Table,
-    now: Instant,
-    change: &SharedChange,
-    writer: &str,
-    wall_clock: u64,
-) -> SharedRecord {
-    let old = table.get(&change.key);
+fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64) -> SharedRecord {
+    let old = cx.table.get(&change.key);
     let after_old = old.map_or(0, |old| old.stamp().timestamp.saturating_add(1));
     let timestamp = wall_clock.max(after_old);
     let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
@@ -106,7 +102,10 @@ fn new_record(
         (Some(_), Some(ttl)) => ttl.as_secs().max(old.map_or(0, |old| keep_for(old, timestamp))),
     };
     let stamp = Stamp { timestamp, lead: timestamp - wall_clock, writer, keep };
-    let deadline = change.ttl.map(|ttl| now + ttl);
+    let deadline = match value {
+        Some(_) => change.ttl.map(|ttl| cx.now + ttl),
+        None => spreading_deadline(cx),
+    };
     SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_bytes)), deadline)
 }
 
@@ -126,8 +125,7 @@ pub(super) fn merge(
     age: Duration,
 ) -> Result<Option<Key>, Refusal> {
     let SharedContent::Record(encoded, ttl) = item.content else { return Ok(None) };
-    let old = cx.table.get(item.key);
-    if old.is_some_and(|old| item.is(old)) {
+    if cx.table.get(item.key).is_some_and(|old| item.is(old)) {
         // Most changes arrive twice.
         return Ok(None);
     }
@@ -138,10 +136,12 @@ pub(super) fn merge(
     let key = Key::from(item.key);
     let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
     let mut record = SharedRecord::new(&key, encoded, deadline);
-    if record.has_expired(cx.now) {
-        record = record.to_tombstone(&key);
+    if record.is_tombstone() {
+        record.set_deadline(deadline.min(spreading_deadline(cx)));
+    } else if record.has_expired(cx.now) {
+        record = record.to_tombstone(&key, spreading_deadline(cx));
     }
-    if !cx.table.is_news(&key, &record) {
+    if !cx.table.is_news(cx.now, &key, &record) {
         return Ok(None);
     }
     // Only memory limits what a node accepts. A key outlives its writer, so a value beyond one of
@@ -151,12 +151,9 @@ pub(super) fn merge(
     if size.bytes > cx.config.limits.total_bytes {
         return Err(Refusal::MemoryFull);
     }
-    // A tombstone that hides nothing here may be one that this node has dropped before. If it got
-    // time to spread again, the members could pass it around forever.
-    let spread_by = if old.is_some() { spreading_deadline(cx) } else { None };
     warn_if_ahead(cx, &key, &record, wall_clock);
     warn_if_cut_short(cx, &key, &record);
-    store(cx, &key, record, spread_by);
+    store(cx, &key, record);
     Ok(Some(key))
 }
 
@@ -164,13 +161,13 @@ pub(super) fn merge(
 /// rumors.
 pub(super) fn expire(cx: &mut Context) {
     while let Some((key, record)) = cx.table.next_expired(cx.now) {
-        store(cx, &key, record.to_tombstone(&key), spreading_deadline(cx));
+        store(cx, &key, record.to_tombstone(&key, spreading_deadline(cx)));
     }
     drop_excess_tombstones(cx);
 }
 
-fn store(cx: &mut Context, key: &Key, record: SharedRecord, spread_by: Option<Instant>) {
-    cx.table.insert(key, record, spread_by);
+fn store(cx: &mut Context, key: &Key, record: SharedRecord) {
+    cx.table.insert(key, record);
     cx.note_shared_change(key);
     drop_excess_tombstones(cx);
 }
@@ -182,8 +179,9 @@ fn spreading_deadline(cx: &Context) -> Option<Instant> {
 
 fn drop_excess_tombstones(cx: &mut Context) {
     while let Some(tombstone) = cx.table.drop_excess_tombstone() {
-        let is_early =
-            tombstone.stamp().keep_until() > cx.wall_clock_micros() / 1_000_000 + MAX_SKEW;
+        let stamp = tombstone.stamp();
+        let age = cx.wall_clock_micros().saturating_sub(stamp.timestamp) / 1_000_000;
+        let is_early = age + MAX_SKEW < stamp.keep.min(RECENT_DELETION);
         if is_early && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
             let text = format!(
                 "more than {MAX_TOMBSTONES} different shared keys were deleted within ten days, so \

@@ -9,7 +9,7 @@ use crate::instant::Instant;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::shared::merge;
-use crate::protocol::state::{BUCKETS, SortedMap, Table, ValueId};
+use crate::protocol::state::{BUCKETS, SortedMap, Table, ValueId, bucket_of};
 use crate::protocol::transfer::{
     Assembly, FIRST_WINDOW, Window, begin_request, measure_round_trip,
 };
@@ -26,6 +26,8 @@ pub(super) const MAX_PULLS: usize = 4;
 const LARGEST_VALUE: usize = 16 << 20;
 /// A pull ends after this many pages, in case its peer makes them up.
 const MAX_PAGES: usize = 1 << 16;
+/// A query names only a few dozen keys, so asking for this many takes too many round trips.
+const MANY_KEYS: usize = 100;
 /// The maximum size of a key's length in a query.
 const LENGTH_BYTES: usize = 3;
 
@@ -77,6 +79,7 @@ pub(super) enum Status {
 /// The part of a peer's table that remains to be compared.
 #[derive(Debug)]
 struct Listing {
+    since: u64,
     /// This node's sums at the start. Buckets that were empty then keep getting whole records.
     sums: Vec<u64>,
     after: Option<Key>,
@@ -124,9 +127,10 @@ impl Pull {
         }
     }
 
-    /// Prepares to fetch every record that the peer has and this table lacks.
-    pub(super) fn of_table(server: Path, table: &Table, is_recent: bool) -> Pull {
-        let listing = Listing { sums: table.bucket_sums().to_vec(), after: None };
+    /// Prepares to fetch every record that this table lacks, and that the peer has stored after the
+    /// change `since`.
+    pub(super) fn of_table(server: Path, table: &Table, since: u64, is_recent: bool) -> Pull {
+        let listing = Listing { since, sums: table.bucket_sums().to_vec(), after: None };
         Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
     }
 
@@ -249,13 +253,13 @@ impl Pull {
         if let Some(Partial { id, assembly, .. }) = &self.partial {
             return Query::Rest(*id, &assembly.encode_missing(room)).encode();
         }
-        if let Some(Listing { sums, after }) = &self.listing
+        if let Some(Listing { since, sums, after }) = &self.listing
             && self.wanted.is_empty()
         {
             let after = after.as_deref();
             let count = room.saturating_sub(after.map_or(0, str::len)) / SUM_BYTES;
             let sums = fold_sums(sums, count.clamp(1, BUCKETS));
-            return Query::Differences { after, sums }.encode();
+            return Query::Differences { since: *since, after, sums }.encode();
         }
         // A late answer to an earlier request counts too, so a repeated query names no more keys.
         let limit = self.asked_up_to.take();
@@ -294,11 +298,36 @@ impl Pull {
         if let Some(asked_up_to) = self.asked_up_to.take() {
             let answered_up_to = if page.is_last { &asked_up_to } else { last_key };
             self.drop_settled(&cx.table, answered_up_to);
+        } else if self.switch_to_whole_buckets(page) {
+            // The same keys are listed again.
+            self.wanted = SortedMap::new();
         } else if page.is_last {
             self.listing = None;
         } else if let Some(listing) = &mut self.listing {
             listing.after = Some(last_key.into());
         }
+    }
+
+    /// If many listed records are missing, passes off the buckets in which most are as empty, so that
+    /// the peer sends their records unasked. Returns whether that changes anything.
+    fn switch_to_whole_buckets(&mut self, page: &Page<'_>) -> bool {
+        let Some(listing) = &mut self.listing else { return false };
+        if self.wanted.len() < MANY_KEYS {
+            return false;
+        }
+        let mut majorities = [0; BUCKETS];
+        for item in SharedItems::new(page.items).flatten() {
+            let is_missing = self.wanted.get(item.key).is_some();
+            majorities[bucket_of(item.key)] += if is_missing { 1 } else { -1 };
+        }
+        let mut has_switched = false;
+        for (sum, majority) in listing.sums.iter_mut().zip(majorities) {
+            if majority > 0 && *sum != 0 {
+                *sum = 0;
+                has_switched = true;
+            }
+        }
+        has_switched
     }
 
     /// Merges a record, or notes that it has to be fetched. Returns whether it was news.

@@ -1,25 +1,29 @@
 //! Finds out whether another member has this node's shared keys.
 //!
 //! A peer sends a receipt whenever it has fetched everything in this node's table. A writer that
-//! waits, or a node that is about to leave, asks for that with a handover.
+//! waits, or a node that is about to leave, asks for that with a handover. A writer only asks about
+//! the changes since its first unconfirmed write, which stays cheap in a large and busy table.
 
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
-use crate::protocol::context::Context;
+use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Handover, Message, Receipt};
 use crate::value::Key;
+
+/// How often the last member looks for a successor before it leaves.
+const SEARCH_PERIOD: Duration = Duration::from_millis(100);
 
 /// Tracks how much of the table is safe with a peer. The numbers count the table's changes.
 #[derive(Debug, Default)]
 pub(crate) struct Receipts {
     /// This node's latest write.
     written: Option<(u64, Key)>,
-    /// A peer has had all changes up to this one.
+    /// Peers have had all of this node's own writes up to this change.
     replicated: u64,
     /// The latest change that somebody has waited for.
     awaited: u64,
@@ -44,7 +48,11 @@ struct Departure {
 }
 
 impl Receipts {
-    pub(crate) fn note_write(&mut self, change: u64, key: Key) {
+    /// Notes that the changes after `since`, up to `change`, are this node's own.
+    pub(crate) fn note_write(&mut self, since: u64, change: u64, key: Key) {
+        if !self.has_unconfirmed_write() {
+            self.replicated = since;
+        }
         self.written = Some((change, key));
         if let Some(departure) = &mut self.departure {
             departure.leaving.clear();
@@ -64,27 +72,29 @@ impl Receipts {
         is_alone || self.replicated >= change
     }
 
-    /// Tells a peer that this node has its changes up to this one.
-    pub(crate) fn send(&mut self, cx: &mut Context, path: &Path, changes: u64) {
+    /// Tells a peer that this node has its changes after `since`, up to `changes`.
+    pub(crate) fn send(&mut self, cx: &mut Context, path: &Path, since: u64, changes: u64) {
         self.holder = self.holder.or(Some(*path));
         let is_leaving = self.departure.is_some();
-        cx.send(path, &Message::Receipt(Receipt { changes, is_leaving }));
+        cx.send(path, &Message::Receipt(Receipt { since, changes, is_leaving }));
     }
 
     /// A heartbeat with this node's sum is as good as a receipt.
     pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, sender: &Sender, table_sum: u64) {
         if table_sum == cx.table.sum() {
-            self.confirm(cx, sender, cx.table.changes());
+            self.confirm(cx, sender, 0, cx.table.changes());
         }
     }
 
     pub(crate) fn handle_receipt(&mut self, cx: &mut Context, sender: &Sender, receipt: Receipt) {
-        let Receipt { changes, is_leaving } = receipt;
-        if sender.is_stranger || changes > cx.table.changes() {
+        let Receipt { since, changes, is_leaving } = receipt;
+        if sender.is_stranger || since > self.replicated || changes > cx.table.changes() {
             return;
         }
-        self.confirm(cx, sender, changes);
-        if let Some(departure) = &mut self.departure {
+        self.confirm(cx, sender, since, changes);
+        if since == 0
+            && let Some(departure) = &mut self.departure
+        {
             if !is_leaving {
                 departure.handed_over = departure.handed_over.max(changes);
             } else if changes >= self.awaited && !departure.leaving.contains(&sender.peer) {
@@ -98,14 +108,25 @@ impl Receipts {
 
     /// Gives a peer more time while it is working on the handover.
     pub(crate) fn handle_pull(&mut self, cx: &Context, peer: PeerAddr) {
-        if self.asked == Some(peer) {
+        // Its pulls may belong to a long comparison that the handover is queued behind, so a second
+        // peer gets a chance regardless.
+        if self.asked == Some(peer) && self.attempts > 1 {
             self.next_attempt = self.next_attempt.max(cx.now + cx.round_trip.timeout() * 4);
         }
     }
 
     pub(crate) fn next_deadline(&self, members: &Members) -> Option<Instant> {
-        let can_ask = self.is_waiting() && self.candidates(members).next().is_some();
-        can_ask.then_some(self.next_attempt)
+        let has_work = self.has_candidates(members) || self.departure.is_some();
+        (self.is_waiting() && has_work).then_some(self.next_attempt)
+    }
+
+    /// In a rolling restart, a seed may be back already without this node having found it yet.
+    pub(crate) fn look_for_successor(&mut self, cx: &mut Context) {
+        let is_due = self.next_deadline(&cx.members).is_some_and(|due| due <= cx.now);
+        if is_due && !self.has_candidates(&cx.members) {
+            self.next_attempt = cx.now + SEARCH_PERIOD;
+            cx.notify(Notice::NeedsSuccessor);
+        }
     }
 
     /// Sends a handover if one is due. The first goes to `neighbor`, which probably has the changes
@@ -120,7 +141,8 @@ impl Receipts {
         let candidates: Vec<PeerAddr> = self.candidates(&cx.members).collect();
         let neighbor = neighbor.filter(|peer| self.attempts == 0 && candidates.contains(peer));
         let Some(peer) = neighbor.or_else(|| cx.rng.choice(candidates)) else { return };
-        let handover = Handover { changes: cx.table.changes(), table_sum: cx.table.sum() };
+        let since = if self.has_unconfirmed_write() { self.replicated } else { 0 };
+        let handover = Handover { since, changes: cx.table.changes(), table_sum: cx.table.sum() };
         cx.send(&cx.path_to(peer), &Message::Handover(handover));
         self.asked = Some(peer);
         self.attempts = self.attempts.saturating_add(1);
@@ -141,10 +163,9 @@ impl Receipts {
         if !self.is_waiting() {
             return true;
         }
-        if self.candidates(&cx.members).next().is_some() {
+        if self.has_candidates(&cx.members) {
             return false;
         }
-        // In a rolling restart, a seed may be back already without this node having found it yet.
         let successor_wait = (cx.config.interval * 2).max(Duration::from_secs(1));
         cx.members.is_empty() || waited >= successor_wait
     }
@@ -160,7 +181,7 @@ impl Receipts {
             let peer = PeerAddr::from(holder.to);
             cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
         };
-        let is_unfinished = cx.has_joined && self.next_deadline(&cx.members).is_some();
+        let is_unfinished = cx.has_joined && self.is_waiting() && self.has_candidates(&cx.members);
         if is_unfinished
             && !self.holder.is_some_and(is_running)
             && let Some(key) = cx.table.rows().first_key()
@@ -176,8 +197,18 @@ impl Receipts {
         confirmed < self.awaited
     }
 
-    fn confirm(&mut self, cx: &mut Context, sender: &Sender, changes: u64) {
-        self.holder = Some(cx.path_to(sender.peer));
+    fn has_unconfirmed_write(&self) -> bool {
+        self.written.as_ref().is_some_and(|(change, _)| *change > self.replicated)
+    }
+
+    fn has_candidates(&self, members: &Members) -> bool {
+        self.candidates(members).next().is_some()
+    }
+
+    fn confirm(&mut self, cx: &mut Context, sender: &Sender, since: u64, changes: u64) {
+        if since == 0 {
+            self.holder = Some(cx.path_to(sender.peer));
+        }
         if changes > self.replicated {
             self.replicated = changes;
             cx.out.has_progress = true;

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use log::Level;
+
 use crate::instant::Instant;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
@@ -34,7 +36,7 @@ const QUIET_INTERVALS: u32 = 2;
 const YIELDING_INTERVALS: u32 = 10;
 /// A join waits for an established member's table until none has been heard for this many
 /// intervals.
-const SOURCE_INTERVALS: u32 = 10;
+const SOURCE_INTERVALS: u32 = 30;
 /// After this many unanswered requests, a pull makes way for others.
 const IMPATIENT_AFTER: u32 = 4;
 
@@ -51,11 +53,13 @@ struct Announced {
 struct Candidate {
     path: Path,
     sum: u64,
-    since: Instant,
+    added: Instant,
     /// Whether a join or a writer is waiting for the comparison.
     is_urgent: bool,
-    /// The peer's number of changes at `sum`, if it has asked for a receipt.
-    changes: Option<u64>,
+    /// Whether a heartbeat has shown that the peer is not joining.
+    is_established: bool,
+    /// The peer's request for a receipt, if it has made one.
+    handover: Option<Handover>,
 }
 
 #[derive(Debug)]
@@ -68,7 +72,7 @@ struct Running {
 /// All pulls of shared keys to this node.
 #[derive(Debug, Default)]
 pub(crate) struct Repair {
-    /// At most one per peer, and at most one comparison, or records would arrive twice.
+    /// At most one per peer, and one comparison of the whole table, or records would arrive twice.
     running: Vec<Running>,
     announced: Vec<Announced>,
     waiting: Vec<Candidate>,
@@ -84,6 +88,7 @@ pub(crate) struct Repair {
     complete_at: Option<Instant>,
     /// Until this time, an established member is assumed to have records that this node lacks.
     has_source_until: Instant,
+    has_found_cluster: bool,
     is_over_limit: bool,
 }
 
@@ -125,8 +130,10 @@ impl Repair {
         is_joining: bool,
     ) {
         let is_established = !heartbeat.is_joining;
+        self.has_found_cluster |= is_established && !cx.has_joined;
         if has_all_of(&cx.table, heartbeat.table_sum) {
-            if is_established {
+            let lacks_table_too = heartbeat.table_sum == 0 && cx.awaits_table;
+            if is_established && !lacks_table_too {
                 self.has_compared = true;
                 self.complete_at = Some(cx.now);
             }
@@ -138,14 +145,15 @@ impl Repair {
         if is_established {
             self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
         }
-        let is_due = if is_joining {
+        let is_urgent = is_joining || cx.awaits_table;
+        let is_due = if is_urgent {
             self.waiting.len() < MAX_WAITING_FOR_JOIN
         } else {
             is_established && self.is_routine_due(cx.now, cx.config.interval)
         };
         if is_due {
             let candidate = Candidate::new(cx, sender, heartbeat.table_sum);
-            self.add(Candidate { is_urgent: is_joining, ..candidate });
+            self.add(Candidate { is_urgent, is_established, ..candidate });
         }
     }
 
@@ -154,19 +162,18 @@ impl Repair {
     /// A node without seeds counts as joined from its start. When a running cluster finds it, it
     /// must know that it lacks the table before it knows the members, or it would seem complete.
     pub(crate) fn handle_introduction(&mut self, cx: &Context, sender: &Sender, sum: u64) {
-        if cx.has_joined && !self.has_compared && !has_all_of(&cx.table, sum) {
+        if cx.has_joined && self.may_lack_table(cx) && !has_all_of(&cx.table, sum) {
+            self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
             self.add(Candidate::new(cx, sender, sum));
         }
     }
 
     /// Fetches whatever a peer has and this node lacks, so that the peer gets its receipt.
     pub(crate) fn handle_handover(&mut self, cx: &mut Context, sender: &Sender, it: Handover) {
-        let Handover { changes, table_sum } = it;
-        let candidate = Candidate::new(cx, sender, table_sum);
-        if has_all_of(&cx.table, table_sum) {
-            cx.notify(Notice::CaughtUp(candidate.path, changes));
-        } else {
-            self.add(Candidate { changes: Some(changes), ..candidate });
+        let candidate =
+            Candidate { handover: Some(it), ..Candidate::new(cx, sender, it.table_sum) };
+        if !self.settle(cx, &candidate) {
+            self.add(candidate);
         }
     }
 
@@ -229,9 +236,14 @@ impl Repair {
     /// Whether a join that `began` at one time, and has known all members since `agreed`, still has
     /// to wait for shared keys. Later writes don't count, or a busy cluster could never be joined.
     pub(crate) fn holds_up_join(&self, now: Instant, began: Instant, agreed: Instant) -> bool {
-        let is_comparing = self.candidates().any(|candidate| candidate.since <= agreed);
+        let is_comparing = self.candidates().any(|candidate| candidate.added <= agreed);
         let lacks_table = self.complete_at < Some(began) && now < self.has_source_until;
         is_comparing || lacks_table
+    }
+
+    /// Whether this node has joined members that were running before it.
+    pub(crate) fn has_found_cluster(&self) -> bool {
+        self.has_found_cluster
     }
 
     /// Whether the last comparison found more shared keys than fit in this node's memory.
@@ -247,7 +259,7 @@ impl Repair {
     pub(crate) fn flush(&mut self, cx: &mut Context) {
         self.advance(cx);
         if std::mem::take(&mut self.has_changed) {
-            self.begin_comparison(cx);
+            self.begin_comparisons(cx);
             while self.running.len() < MAX_PULLS
                 && let Some(pull) = self.take_announced(&cx.table)
             {
@@ -255,9 +267,29 @@ impl Repair {
             }
             self.advance(cx);
         }
-        let awaits_table = !self.has_compared && self.candidates().next().is_some();
-        cx.out.has_progress |= cx.awaits_table && !awaits_table;
-        cx.awaits_table = awaits_table;
+        self.update_awaits_table(cx);
+    }
+
+    fn update_awaits_table(&self, cx: &mut Context) {
+        let may_lack_table = self.may_lack_table(cx);
+        let was_waiting = cx.awaits_table;
+        cx.awaits_table = may_lack_table && cx.now < self.has_source_until;
+        if was_waiting && !cx.awaits_table {
+            cx.out.has_progress = true;
+            if may_lack_table {
+                let text = "lost touch with the cluster before all shared keys had arrived, so some \
+                            are missing here until another member is back; check the network";
+                cx.out.log(Level::Warn, text.to_owned());
+            }
+        }
+    }
+
+    /// Whether this node has nothing of the cluster's table yet, or only a part.
+    fn may_lack_table(&self, cx: &Context) -> bool {
+        if !cx.has_joined {
+            return self.complete_at.is_none();
+        }
+        !self.has_compared && (cx.awaits_table || cx.table.changes() == 0)
     }
 
     fn find(&mut self, id: u32) -> Result<&mut Pull, Refusal> {
@@ -265,24 +297,28 @@ impl Repair {
         pulls.find(|pull| pull.has_request(id)).ok_or(Refusal::Unsolicited)
     }
 
-    /// The running comparison, and then the waiting ones.
+    /// The running comparisons, and then the waiting ones.
     fn candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.running.iter().flat_map(|running| &running.candidate).chain(&self.waiting)
     }
 
     fn is_routine_due(&self, now: Instant, interval: Duration) -> bool {
         let intervals = if self.running.is_empty() { 0 } else { YIELDING_INTERVALS };
-        now >= self.next_routine + interval * intervals && self.candidates().next().is_none()
+        now >= self.next_routine + interval * intervals
+            && !self.candidates().any(Candidate::is_whole)
     }
 
     fn add(&mut self, new: Candidate) {
         // Without room for the records, a comparison would only fetch them again and again.
-        if self.is_over_limit && new.since < self.next_routine {
+        if self.is_over_limit && new.added < self.next_routine {
             return;
         }
         self.has_changed = true;
-        if let Some(old) = self.waiting.iter_mut().find(|old| old.path.to == new.path.to) {
-            *old = Candidate { since: old.since, ..new };
+        let is_same = |old: &&mut Candidate| {
+            old.path.to == new.path.to && old.handover.is_some() == new.handover.is_some()
+        };
+        if let Some(old) = self.waiting.iter_mut().find(is_same) {
+            *old = Candidate { added: old.added, ..new };
         } else if self.waiting.len() < MAX_WAITING {
             self.waiting.push(new);
         }
@@ -304,8 +340,7 @@ impl Repair {
 
     /// Whether a pull is an urgent comparison, or keeps one waiting.
     fn is_urgent(&self, running: &Running) -> bool {
-        let mut urgent = self.candidates().filter(|candidate| candidate.is_urgent);
-        urgent.any(|it| running.candidate.is_some() || it.path.to == running.pull.server.to)
+        self.candidates().any(|candidate| candidate.is_urgent && running.holds_up(candidate))
     }
 
     fn end(&mut self, cx: &mut Context, ended: &Running, status: Status) {
@@ -315,38 +350,57 @@ impl Repair {
             self.announced.retain(|announced| announced.source.to != server.to);
         }
         let Some(candidate) = ended.candidate else { return };
-        let pause = (findings.wasted_bytes / WASTE_PER_INTERVAL).clamp(1, MAX_PAUSE_INTERVALS);
-        self.next_routine = cx.now + cx.config.interval * pause as u32;
-        self.is_over_limit = findings.is_over_limit;
+        if candidate.is_whole() || findings.is_over_limit {
+            let pause = (findings.wasted_bytes / WASTE_PER_INTERVAL).clamp(1, MAX_PAUSE_INTERVALS);
+            self.next_routine = cx.now + cx.config.interval * pause as u32;
+            self.is_over_limit = findings.is_over_limit;
+        }
         if status == Status::Failed || findings.is_over_limit {
             return;
         }
-        self.has_compared = true;
-        if !findings.is_joining {
-            self.complete_at = self.complete_at.max(Some(candidate.since));
+        if candidate.is_whole() {
+            self.note_complete(&Candidate { is_established: !findings.is_joining, ..candidate });
         }
         if !findings.has_refused {
-            cx.notify(Notice::CaughtUp(server, findings.changes));
+            let since = candidate.since();
+            cx.notify(Notice::CaughtUp { peer: server, since, changes: findings.changes });
         }
     }
 
-    fn begin_comparison(&mut self, cx: &mut Context) {
-        self.waiting.retain(|candidate| {
-            let has_caught_up = has_all_of(&cx.table, candidate.sum);
-            if has_caught_up && let Some(changes) = candidate.changes {
-                cx.notify(Notice::CaughtUp(candidate.path, changes));
+    /// Notes that this node has everything in a peer's table.
+    fn note_complete(&mut self, candidate: &Candidate) {
+        self.has_compared = true;
+        if candidate.is_established {
+            self.complete_at = self.complete_at.max(Some(candidate.added));
+        }
+    }
+
+    /// Finishes with a peer if there is no need to compare, and returns whether it did.
+    fn settle(&mut self, cx: &mut Context, candidate: &Candidate) -> bool {
+        if !has_all_of(&cx.table, candidate.sum) {
+            // One established member's table is enough for the first join.
+            return candidate.is_established && !cx.has_joined && self.complete_at.is_some();
+        }
+        self.note_complete(candidate);
+        if let Some(Handover { changes, .. }) = candidate.handover {
+            cx.notify(Notice::CaughtUp { peer: candidate.path, since: 0, changes });
+        }
+        true
+    }
+
+    fn begin_comparisons(&mut self, cx: &mut Context) {
+        for candidate in std::mem::take(&mut self.waiting) {
+            if self.settle(cx, &candidate) {
+                continue;
             }
-            !has_caught_up
-        });
-        let Some(&candidate) = self.waiting.first() else { return };
-        let is_in_the_way = |running: &Running| {
-            running.candidate.is_some() || running.pull.server.to == candidate.path.to
-        };
-        if self.running.len() < MAX_PULLS && !self.running.iter().any(is_in_the_way) {
-            self.waiting.remove(0);
+            let is_held_up = self.running.iter().any(|running| running.holds_up(&candidate));
+            if is_held_up || self.running.len() >= MAX_PULLS {
+                self.waiting.push(candidate);
+                continue;
+            }
             // What a newcomer lacks is no news to anyone else.
             let is_recent = cx.has_joined && self.has_compared;
-            let pull = Pull::of_table(candidate.path, &cx.table, is_recent);
+            let pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
             self.running.push(Running { pull, candidate: Some(candidate) });
         }
     }
@@ -373,9 +427,32 @@ impl Repair {
     }
 }
 
+impl Running {
+    fn holds_up(&self, other: &Candidate) -> bool {
+        let are_both_whole = other.is_whole() && self.candidate.is_some_and(|it| it.is_whole());
+        are_both_whole || self.pull.server.to == other.path.to
+    }
+}
+
 impl Candidate {
     fn new(cx: &Context, sender: &Sender, sum: u64) -> Candidate {
-        Candidate { path: cx.source(sender), sum, since: cx.now, is_urgent: true, changes: None }
+        Candidate {
+            path: cx.source(sender),
+            sum,
+            added: cx.now,
+            is_urgent: true,
+            is_established: false,
+            handover: None,
+        }
+    }
+
+    /// The peer's change after which the comparison begins.
+    fn since(&self) -> u64 {
+        self.handover.map_or(0, |handover| handover.since)
+    }
+
+    fn is_whole(&self) -> bool {
+        self.since() == 0
     }
 }
 

@@ -32,4 +32,5 @@ pub use replica::{Applied, Replica};
 pub(crate) use shared_record::SharedFields;
 pub use shared_record::{SharedRecord, Stamp};
 pub(crate) use sorted::SortedMap;
+pub(crate) use table::bucket_of;
 pub use table::{BUCKETS, MAX_TOMBSTONES, Table, TableSnapshot};

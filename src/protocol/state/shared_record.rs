@@ -97,8 +97,8 @@ impl<'a> SharedFields<'a> {
 pub struct SharedRecord {
     encoded: Arc<[u8]>,
     hash: u64,
-    /// When the value expires. It travels as the time remaining, so it doesn't depend on wall
-    /// clocks.
+    /// When a value expires, or a new tombstone has had time to spread. It travels as the time
+    /// remaining, so it doesn't depend on wall clocks.
     deadline: Option<Instant>,
 }
 
@@ -110,11 +110,7 @@ impl SharedRecord {
         // No key contains this byte, so it marks the end of the key.
         hasher.write_u8(0xff);
         hasher.write(encoded);
-        let mut record = SharedRecord { encoded: encoded.into(), hash: hasher.finish(), deadline };
-        if record.is_tombstone() {
-            record.deadline = None;
-        }
-        record
+        SharedRecord { encoded: encoded.into(), hash: hasher.finish(), deadline }
     }
 
     /// The record as its writer encoded it.
@@ -137,12 +133,16 @@ impl SharedRecord {
         self.fields().is_tombstone
     }
 
-    /// When the value expires, if it has a TTL.
+    /// When a value with a TTL expires, or a new tombstone has had time to spread.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// The remaining TTL, if there is one.
+    pub(crate) fn set_deadline(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline;
+    }
+
+    /// The time until the deadline, if there is one.
     pub fn ttl(&self, now: Instant) -> Option<Duration> {
         self.deadline.map(|deadline| deadline - now)
     }
@@ -157,8 +157,8 @@ impl SharedRecord {
     }
 
     /// The tombstone that this value leaves when it expires. Every member derives the same one.
-    pub(crate) fn to_tombstone(&self, key: &str) -> SharedRecord {
-        SharedRecord::new(key, &self.stamp().encode(None), None)
+    pub(crate) fn to_tombstone(&self, key: &str, spread_by: Option<Instant>) -> SharedRecord {
+        SharedRecord::new(key, &self.stamp().encode(None), spread_by)
     }
 
     /// Whether this record wins over another one for the same key.

@@ -15,6 +15,9 @@ pub const BUCKETS: usize = 128;
 /// The number of tombstones that a table keeps once they have spread. It is not a setting, because
 /// tables can only be equal if they all drop the same ones.
 pub const MAX_TOMBSTONES: usize = 32_768;
+/// A full table doesn't take a tombstone that it would drop within this time. A deadline gets later
+/// with each hop, so the members could otherwise pass it around forever.
+const FADING: Duration = Duration::from_secs(5);
 
 /// A record in a table.
 #[derive(Clone, Debug)]
@@ -23,8 +26,6 @@ pub(crate) struct Row {
     /// The value of [`Table::changes`] after the record was stored.
     pub(crate) change: u64,
     pub(crate) bucket: u8,
-    /// The row's place in `timers`, if it has one.
-    due: Option<Instant>,
 }
 
 /// A table's records at one moment.
@@ -104,33 +105,32 @@ impl Table {
     }
 
     /// Whether a record is later than this table's, and wouldn't be dropped right away.
-    pub(crate) fn is_news(&self, key: &Key, record: &SharedRecord) -> bool {
+    pub(crate) fn is_news(&self, now: Instant, key: &Key, record: &SharedRecord) -> bool {
         if let Some(old) = self.get(key) {
             return record.supersedes(old);
         }
-        if !record.is_tombstone() || self.settled.len() < MAX_TOMBSTONES {
+        let is_spreading = record.ttl(now) > Some(FADING);
+        if !record.is_tombstone() || is_spreading || self.settled.len() < MAX_TOMBSTONES {
             return true;
         }
         self.settled.first_key() < Some(&rank(key, record))
     }
 
-    /// Stores a record. If it is a tombstone, it stays at least until `spread_by`.
-    pub(crate) fn insert(&mut self, key: &Key, record: SharedRecord, spread_by: Option<Instant>) {
+    pub(crate) fn insert(&mut self, key: &Key, record: SharedRecord) {
         self.remove(key);
         if let Some(bytes) = record.bytes(key) {
             self.values.add_entry(bytes);
         }
-        let due = if record.is_tombstone() { spread_by } else { record.deadline() };
-        if let Some(due) = due {
+        if let Some(due) = record.deadline() {
             self.timers.insert((due.as_micros(), key.clone()), ());
         } else if record.is_tombstone() {
             self.settled.insert(rank(key, &record), ());
         }
-        let bucket = SipHasher13::new().hash(key.as_bytes()) as usize % BUCKETS;
+        let bucket = bucket_of(key);
         self.sums.resize(BUCKETS, 0);
         self.sums[bucket] = self.sums[bucket].wrapping_add(record.hash());
         self.changes += 1;
-        let row = Row { record, change: self.changes, bucket: bucket as u8, due };
+        let row = Row { record, change: self.changes, bucket: bucket as u8 };
         self.rows.insert(key.clone(), row);
     }
 
@@ -148,7 +148,7 @@ impl Table {
             self.timers.remove(&(old.as_micros(), key.clone()));
             self.timers.insert((new.as_micros(), key.clone()), ());
             let record = SharedRecord::new(key, row.record.encoded(), Some(new));
-            self.rows.insert(key.clone(), Row { record, due: Some(new), ..*row });
+            self.rows.insert(key.clone(), Row { record, ..*row });
         }
     }
 
@@ -158,12 +158,12 @@ impl Table {
         while self.next_deadline()? <= now {
             let first = self.timers.first_key()?.clone();
             let ((_, key), ()) = self.timers.remove(&first)?;
-            let row = self.rows.get_mut(&key)?;
-            row.due = None;
-            if !row.record.is_tombstone() {
-                return Some((key, row.record.clone()));
+            let record = &mut self.rows.get_mut(&key)?.record;
+            if !record.is_tombstone() {
+                return Some((key, record.clone()));
             }
-            self.settled.insert(rank(&key, &row.record), ());
+            record.set_deadline(None);
+            self.settled.insert(rank(&key, record), ());
         }
         None
     }
@@ -185,7 +185,7 @@ impl Table {
         if let Some(bytes) = record.bytes(&key) {
             self.values.remove_entry(bytes);
         }
-        match row.due {
+        match record.deadline() {
             Some(due) => self.timers.remove(&(due.as_micros(), key)),
             None => self.settled.remove(&rank(&key, record)),
         };
@@ -193,6 +193,10 @@ impl Table {
         *sum = sum.wrapping_sub(record.hash());
         Some(row)
     }
+}
+
+pub(crate) fn bucket_of(key: &str) -> usize {
+    SipHasher13::new().hash(key.as_bytes()) as usize % BUCKETS
 }
 
 fn rank(key: &Key, tombstone: &SharedRecord) -> (u64, Key) {

@@ -39,8 +39,8 @@ impl Pages {
     ) -> Option<(Entry, Vec<Range<usize>>)> {
         let mut items = Vec::new();
         let is_last = match Query::decode(query).ok()? {
-            Query::Differences { after, sums } => {
-                put_differences(&mut items, &cx.table, cx.now, after, &sums)
+            Query::Differences { since, after, sums } => {
+                put_differences(&mut items, &cx.table, cx.now, since, after, &sums)
             }
             Query::Keys(keys) => put_records(&mut items, &cx.table, cx.now, &keys),
             Query::Rest(id, ranges) => {
@@ -84,13 +84,14 @@ fn put_differences(
     items: &mut Vec<u8>,
     table: &Table,
     now: Instant,
+    since: u64,
     after: Option<&str>,
     their_sums: &[u32],
 ) -> bool {
     let own_sums = fold_sums(table.bucket_sums(), their_sums.len());
     for (key, row) in table.rows().iter_from(after.unwrap_or("")) {
         let bucket = usize::from(row.bucket) % their_sums.len();
-        if own_sums[bucket] == their_sums[bucket] || after == Some(key) {
+        if own_sums[bucket] == their_sums[bucket] || row.change <= since || after == Some(key) {
             continue;
         }
         if items.len() >= PAGE_BYTES {

@@ -197,6 +197,8 @@ pub struct Pull<'a> {
 /// Asks the receiver to pull the shared keys that it lacks, and then to send a [`Receipt`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Handover {
+    /// Only the changes after this one matter. It is 0 for the whole table.
+    pub since: u64,
     /// The number of changes to the sender's table so far.
     pub changes: u64,
     /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
@@ -206,7 +208,9 @@ pub struct Handover {
 /// Confirms that the sender has the receiver's shared keys, or later writes to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The number of changes to the receiver's table that it covers.
+    /// It covers the changes to the receiver's table after this one.
+    pub since: u64,
+    /// The last change that it covers.
     pub changes: u64,
     /// Whether the sender is about to leave.
     pub is_leaving: bool,
@@ -361,11 +365,11 @@ impl<'a> Message<'a> {
                 limit.put(out);
                 out.put_bin(query);
             }
-            Message::Handover(Handover { changes, table_sum }) => {
-                out.put_uints(&[changes, table_sum]);
+            Message::Handover(Handover { since, changes, table_sum }) => {
+                out.put_uints(&[since, changes, table_sum]);
             }
-            Message::Receipt(Receipt { changes, is_leaving }) => {
-                out.put_uints(&[changes, is_leaving.into()]);
+            Message::Receipt(Receipt { since, changes, is_leaving }) => {
+                out.put_uints(&[since, changes, is_leaving.into()]);
             }
         }
         header.finish(start, out);
@@ -635,13 +639,17 @@ impl<'a> Pull<'a> {
 
 impl Handover {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Handover { changes: reader.uint()?, table_sum: reader.uint()? })
+        Ok(Handover { since: reader.uint()?, changes: reader.uint()?, table_sum: reader.uint()? })
     }
 }
 
 impl Receipt {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Receipt { changes: reader.uint()?, is_leaving: read_flag(reader)? })
+        Ok(Receipt {
+            since: reader.uint()?,
+            changes: reader.uint()?,
+            is_leaving: read_flag(reader)?,
+        })
     }
 }
 

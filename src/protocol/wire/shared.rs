@@ -118,6 +118,8 @@ reads!(SharedItems, SharedItem<'a>);
 pub enum Query<'a> {
     /// A page that lists the buckets whose sums differ from the sender's.
     Differences {
+        /// Only the records stored after this change are listed.
+        since: u64,
         /// The last key on the previous page.
         after: Option<&'a str>,
         /// The result of [`fold_sums`], with 1 to [`BUCKETS`] sums.
@@ -134,8 +136,8 @@ impl<'a> Query<'a> {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Query::Differences { after, sums } => {
-                out.put_uint(0);
+            Query::Differences { since, after, sums } => {
+                out.put_uints(&[0, *since]);
                 match after {
                     Some(key) => out.put_str(key),
                     None => out.put_nil(),
@@ -162,12 +164,16 @@ impl<'a> Query<'a> {
         let mut reader = Reader::new(bytes);
         match reader.uint::<u8>()? {
             0 => {
+                let since = reader.uint()?;
                 let after = if reader.nil() { None } else { Some(reader.str()?) };
                 let mut sums = vec![reader.uint()?];
                 while !reader.is_empty() && sums.len() < BUCKETS {
                     sums.push(reader.uint()?);
                 }
-                reader.is_empty().then_some(Query::Differences { after, sums }).ok_or(Malformed)
+                reader
+                    .is_empty()
+                    .then_some(Query::Differences { since, after, sums })
+                    .ok_or(Malformed)
             }
             1 => {
                 let mut keys = Vec::new();

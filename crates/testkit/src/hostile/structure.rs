@@ -288,8 +288,8 @@ impl<'a> Reader<'a> {
                 self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags])?;
                 self.bytes(Role::Content)
             }
-            14 => self.uints(&[Role::Counter, Role::Hash]),
-            15 => self.uints(&[Role::Counter, Role::Flags]),
+            14 => self.uints(&[Role::Counter, Role::Counter, Role::Hash]),
+            15 => self.uints(&[Role::Counter, Role::Counter, Role::Flags]),
             16 => self.bytes(Role::Content),
             _ => None,
         }

@@ -13,6 +13,8 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
     let sim = &Sim::new(1);
     let members = cluster(sim, 100);
     let nodes = nodes_of(&members);
+    // From the first shared key on, each heartbeat is nine bytes longer.
+    members[0].shared.set("other", "value").unwrap();
     sim.run_for(TIMEOUT);
     let idle = traffic(sim, &nodes, || {});
     let plain = traffic(sim, &nodes, || {
@@ -26,8 +28,6 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
         ("delete", None),
     ];
     for (what, value) in changes {
-        // Heartbeats grow with the first shared key, which counts toward the first write.
-        let idle = traffic(sim, &nodes, || {});
         let writer = &members[50];
         let bytes = traffic(sim, &nodes, || {
             match &value {
@@ -65,6 +65,42 @@ fn join_with_10_000_keys_costs_at_most_2_mb() {
     });
     println!("join: {} kB", bytes / 1_000);
     assert!(bytes <= 2_000_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn confirming_a_write_is_quick_in_a_busy_table_that_is_full_of_tombstones() {
+    let sim = &Sim::new(1);
+    let mut members = cluster(sim, 2);
+    let delete = |member: &Member, prefix: &str, count| {
+        for number in 0..count {
+            member.shared.delete(&format!("{prefix}/{number}")).unwrap();
+        }
+    };
+    delete(&members[0], "old", MAX_TOMBSTONES);
+    sim.run_for(GRACE);
+    delete(&members[0], "new", 500);
+    sim.run_for(secs(5));
+    members.push(Member::join(sim, builder(2)));
+    assert_eq!(members[2].node.stats().shared_tombstones, MAX_TOMBSTONES + 500);
+
+    sim.set_faults(round_trip(ms(80)));
+    delete(&members[0], "in flight", 3_000);
+    members[2].shared.set("key", "value").unwrap().wait_replicated(secs(1)).unwrap();
+}
+
+#[test]
+fn host_that_has_missed_an_import_catches_up_in_a_few_round_trips() {
+    let sim = &Sim::new(1);
+    let first = Member::join(sim, builder(0));
+    import(&first, 1_000, 1);
+    let host = || builder(1).data_dir("data");
+    Member::join(sim, host()).node.leave(TIMEOUT).unwrap();
+    import(&first, 4_000, 20);
+    sim.set_faults(round_trip(ms(80)));
+    let returned = Member::start(sim, host());
+    returned.node.wait_joined(secs(2)).unwrap();
+    assert_eq!(returned.shared.list(""), first.shared.list(""));
 }
 
 #[test]

@@ -40,6 +40,21 @@ fn keys_survive_a_power_cut_of_a_second_or_a_month() {
 }
 
 #[test]
+fn correcting_a_slow_clock_does_not_end_the_ttls_of_a_running_cluster() {
+    each_seed(|sim| {
+        let healthy = Member::join(sim, host(1));
+        set_with_ttl(&healthy, "silence", HOUR);
+        let start_slow = || sim.start_with_clock(host(0).seed(addr(1)), -7_200_000).unwrap();
+        start_slow().wait_joined(TIMEOUT).unwrap();
+        let restarted = Member::new(start_slow());
+        restarted.node.wait_joined(TIMEOUT).unwrap();
+        set_clock(sim);
+        sim.run_for(secs(5));
+        assert!(healthy.get("silence").is_some() && restarted.get("silence").is_some());
+    });
+}
+
+#[test]
 fn other_members_save_within_a_second() {
     each_seed(|sim| {
         let members = cluster(sim, 3);

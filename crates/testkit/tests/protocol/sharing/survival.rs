@@ -352,3 +352,35 @@ fn last_holder_hands_over_other_members_writes_or_fails_to_leave() {
         assert_eq!(has_left, newcomer.shared.list("").len() == 30);
     }
 }
+
+#[test]
+fn restarted_seed_is_not_ready_with_a_part_of_the_table() {
+    for restarted in [at(0), builder(0)] {
+        let sim = &checked_sim(1);
+        let members = cluster(sim, 3);
+        import(&members[1], 30, 20_000);
+        settle(sim, &members, 30);
+        sim.set_faults(Faults::NONE.with_delay(ms(10)..ms(11)));
+        members[0].node.stop();
+        let first = Member::start(sim, restarted);
+        assert!(sim.run_until(TIMEOUT, || first.node.stats().shared_keys > 0));
+        sim.isolate(first.node.addr());
+        assert!(first.shared.wait_ready(secs(20)).is_err());
+        sim.heal();
+        first.shared.wait_ready(TIMEOUT).unwrap();
+        assert_eq!(first.shared.list("").len(), 30);
+    }
+}
+
+#[test]
+fn last_member_finds_its_restarted_seed_within_a_short_leave() {
+    each_seed(|sim| {
+        let members = cluster(sim, 2);
+        members[1].shared.set("level", "debug").unwrap();
+        members[0].node.leave(TIMEOUT).unwrap();
+        sim.run_for(secs(5));
+        let first = Member::start(sim, at(0));
+        members[1].node.leave(ms(600)).unwrap();
+        assert_eq!(first.get("level").as_deref(), Some("debug"));
+    });
+}

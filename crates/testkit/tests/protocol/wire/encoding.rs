@@ -92,8 +92,8 @@ proptest! {
             Message::Retry(Retry { id }),
             Message::Ping(Ping { id, is_answer: counter & 1 == 1 }),
             Message::Pull(Pull { id, limit, query: &one }),
-            Message::Handover(Handover { changes: counter, table_sum: hash }),
-            Message::Receipt(Receipt { changes: counter, is_leaving: is_behind }),
+            Message::Handover(Handover { since: millis, changes: counter, table_sum: hash }),
+            Message::Receipt(Receipt { since: millis, changes: counter, is_leaving: is_behind }),
         ];
         for message in messages {
             let mut bytes = vec![1, 2, 3];

@@ -189,15 +189,16 @@ fn add_shared_keys(mut add: impl FnMut(&'static str, Message<'_>), limit: Answer
     let stamp = Stamp { timestamp: GENERATION * 1_000, lead: 0, writer: "web-1", keep: 4 };
     let deadline = Some(Instant::from_micros(4_000_000));
     let value = SharedRecord::new("mode", &stamp.encode(Some(b"\xa4fast")), deadline);
-    let tombstone = SharedRecord::new("old", &Stamp { keep: 864_000, ..stamp }.encode(None), None);
+    let tombstone =
+        SharedRecord::new("old", &Stamp { keep: 31_536_000, ..stamp }.encode(None), None);
     let mut shared = Vec::new();
     put_shared(&mut shared, "mode", &value, Instant::ZERO);
     put_shared(&mut shared, "old", &tombstone, Instant::ZERO);
     add("shared", Message::Rumor(Rumor { id: 4, shared: &shared, ..Rumor::default() }));
 
     let table_sum = value.hash().wrapping_add(tombstone.hash());
-    add("handover", Message::Handover(Handover { changes: 2, table_sum }));
-    let query = Query::Differences { after: None, sums: vec![table_sum as u32] }.encode();
+    add("handover", Message::Handover(Handover { since: 0, changes: 2, table_sum }));
+    let query = Query::Differences { since: 0, after: None, sums: vec![table_sum as u32] }.encode();
     add("pull", Message::Pull(Pull { id: 11, limit, query: &query }));
     let mut items = Vec::new();
     put_shared_id(&mut items, "mode", &value);
@@ -206,7 +207,7 @@ fn add_shared_keys(mut add: impl FnMut(&'static str, Message<'_>), limit: Answer
     let fragment = Fragment { id: 11, sequence: 0, end: End::Complete };
     let value = ValueId::of(bytes);
     add("page", Message::Piece(Piece { fragment, value, version: 0, ttl: None, offset: 0, bytes }));
-    add("receipt", Message::Receipt(Receipt { changes: 2, is_leaving: false }));
+    add("receipt", Message::Receipt(Receipt { since: 0, changes: 2, is_leaving: false }));
 }
 
 /// The keyring of the document. Its only key is the bytes 0 to 31.
