@@ -160,16 +160,13 @@ impl Departures {
         self.kept.remove(index).map(|kept| kept.departure)
     }
 
-    /// Combines a departure with what is already known about it, and returns the result.
-    fn merge(&mut self, now: Instant, mut departure: Departure) -> Departure {
+    /// Keeps a departure unless a better report of it is known, and returns the one that is kept.
+    fn merge(&mut self, now: Instant, departure: Departure) -> Departure {
         if let Some(index) = self.position(departure.peer, departure.generation) {
             let known = self.kept[index].at(now);
             if !adds_to(&departure, &known) {
                 return known;
             }
-            let has_left = known.has_left || departure.has_left;
-            let latest = if known.version > departure.version { known } else { departure };
-            departure = Departure { has_left, ..latest };
             self.kept.remove(index);
         } else if self.kept.len() >= MAX_KEPT {
             let dispensable = self.kept.iter().position(|kept| !self.is_news(&kept.at(now)));
@@ -201,8 +198,10 @@ impl Kept {
     }
 }
 
+/// Reports are never mixed, because the age of a failure would make the last message of a member
+/// that has left look recent.
 fn adds_to(new: &Departure, known: &Departure) -> bool {
-    new.version > known.version || (new.has_left && !known.has_left)
+    (new.version, new.has_left) > (known.version, known.has_left)
 }
 
 fn describe(now: Instant, peer: PeerAddr, member: &Member, state: MemberState) -> Departure {
@@ -240,6 +239,22 @@ fn unknown(wall_clock: u64) -> Departure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leave_keeps_its_age_in_any_order_of_reports() {
+        let presumed_crash = Departure { version: 57, ..unknown(0) };
+        let incomplete = Departure { has_left: true, ..unknown(0) };
+        let complete = Departure { has_left: true, age: ROUND * 6, ..presumed_crash };
+        let mut reports = [presumed_crash, incomplete, complete];
+        for _ in 0..reports.len() {
+            let mut departures = Departures::new(ROUND);
+            for report in reports {
+                departures.hear(Instant::ZERO, report);
+            }
+            assert_eq!(departures.changed_since(Instant::ZERO, 0), [complete]);
+            reports.rotate_left(1);
+        }
+    }
 
     #[test]
     fn overflow_is_reported_as_an_unknown_departure() {
