@@ -27,7 +27,11 @@ const { parsePattern } = require('./pattern')
 const { argumentsOf, environment, findUnknown } = require('./settings')
 const { SharedKeys, Topic } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
-const { Deadline, repeatIfOverloaded } = require('./waiting')
+const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
+
+// The agent stops reading from a connection with 256 waiting requests, which would hold up all
+// others. So messages beyond this number wait here, where their timeouts keep running.
+const MAX_PUBLISHING = 128
 
 const START_MS = 60_000
 const ATTACH_MS = 10_000
@@ -62,6 +66,7 @@ class Node extends EventEmitter {
   #events
   #leaving
   #isDrained = false
+  #publishing = new Slots(MAX_PUBLISHING)
   // What shared keys and topics need from this node.
   #access = {
     request: (...args) => this.#request(...args),
@@ -398,7 +403,20 @@ class Node extends EventEmitter {
   #write(name, fields, options) {
     const deadline = waitDeadline(options)
     const fieldsFor = () => ({ ...fields, timeout_ms: deadline.left })
-    return traced(() => this.#link.request(name, fieldsFor, deadline, { isIdempotent: false }))
+    const send = () => this.#link.request(name, fieldsFor, deadline, { isIdempotent: false })
+    return traced(name === 'publish' ? () => this.#publishInTurn(deadline, send) : send)
+  }
+
+  async #publishInTurn(deadline, send) {
+    const text = 'earlier messages are still waiting; publish more slowly, or use a longer timeout'
+    if (!this.#publishing.tryTake()) {
+      await this.#publishing.wait(deadline, () => refused('overloaded', text))
+    }
+    try {
+      return await send()
+    } finally {
+      this.#publishing.release()
+    }
   }
 
   async #setUp(agent) {

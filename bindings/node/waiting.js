@@ -91,8 +91,8 @@ class Slots {
   }
 
   /** Waits until `release` hands over a slot. */
-  async wait(deadline) {
-    if (!(await this.#waiters.wait(deadline))) throw notSent()
+  async wait(deadline, timeoutError = notSent) {
+    if (!(await this.#waiters.wait(deadline))) throw timeoutError()
   }
 
   release() {

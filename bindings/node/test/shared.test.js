@@ -161,6 +161,18 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     assert(missed > 0)
   })
 
+  test('a flood of messages that have to wait does not hold up other requests', async (t) => {
+    const node = await start(t, { 'limits.keys': 16 })
+    const topic = node.topic('flood')
+    const codes = []
+    const publish = (_, n) => topic.publish(n, { timeout: 3000 }).catch(({ code }) => codes.push(code))
+    const flood = Array.from({ length: 600 }, publish)
+    await node.set('k', 1)
+    assert.equal(codes.length, 0)
+    await Promise.all(flood)
+    assert.deepEqual(codes, Array(596).fill('overloaded'))
+  })
+
   test('invalid arguments are refused, and waits for the join end', async (t) => {
     const { control } = await startAgent(t, { args: ['--seed=127.0.0.1:1', LEAVE_FAST] })
     const node = await attach(t, { control })
