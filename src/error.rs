@@ -191,7 +191,7 @@ pub enum Error {
     /// [`unless_overloaded`](crate::node::SetOptions::unless_overloaded), was refused because
     /// earlier ones are still spreading. Nothing has changed.
     #[error(
-        "members are writing faster than the cluster can keep up with; slow down, or try again in \
+        "earlier messages or writes are still spreading; slow down, or try again in \
          {retry_after:?}"
     )]
     Overloaded {

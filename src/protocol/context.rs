@@ -88,7 +88,7 @@ pub(crate) struct Context {
     pub(crate) departures: Departures,
     /// The lowest version of this node's map that a peer has just requested. It tells a publisher
     /// how far behind its messages are.
-    pub(crate) requested_version: Option<u64>,
+    pub(crate) requested_version: Option<(PeerAddr, u64)>,
     /// The estimated round trip to an arbitrary member.
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,

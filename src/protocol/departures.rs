@@ -3,7 +3,7 @@
 //! Messages live in their sender's map. A restart replaces that map, and nobody fetches the map of
 //! a member that came and went unnoticed. Only the members that were present know what it held, so
 //! every node is a witness, whether or not it uses topics. A departure causes traffic only if the
-//! member had published.
+//! member had published, or may have done so while it was out of reach.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,6 +29,10 @@ const MAX_KEPT: usize = 1_024;
 const ROUND: Duration = Duration::from_secs(1);
 /// The number of rounds that are left to reach a member that was away for [`RETENTION`].
 const SPARE_ROUNDS: u32 = 60;
+/// The number of rounds for the end of a failed member that nobody has seen publishing.
+const BRIEF_ROUNDS: u32 = 15;
+/// No message has a lower version, because the count is written first.
+const FIRST_MESSAGE: u64 = 2;
 /// Nodes that report an unknown departure within this many milliseconds usually give it the same
 /// identity, so subscribers are told only once.
 const UNKNOWN_PERIOD_MS: u64 = 10_000;
@@ -41,6 +45,7 @@ pub(crate) struct Departures {
     revision: u64,
     /// The age up to which a publisher's departure is passed on.
     spread_for: Duration,
+    round: Duration,
     /// When this node last learned of a publisher's departure.
     last_of_publisher: Option<Instant>,
     /// Whether some member may have missed a departure that is no longer passed on.
@@ -62,6 +67,7 @@ impl Departures {
             kept: VecDeque::new(),
             revision: 0,
             spread_for: RETENTION + interval.max(ROUND) * SPARE_ROUNDS,
+            round: interval.max(ROUND),
             last_of_publisher: None,
             has_gap: false,
             rounds: Limiter::default(),
@@ -92,19 +98,17 @@ impl Departures {
             (_, MemberState::Left) | (MemberState::Alive, _) => {
                 self.merge(now, describe(now, peer, member, state));
             }
+            (MemberState::Failed, MemberState::Forgotten) => self.giving_up(now, peer, member),
             _ => {}
         }
     }
 
     /// Notes that a later generation is about to replace a peer.
     pub(super) fn restarting(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
-        if matches!(member.state(), MemberState::Alive | MemberState::Failed) {
-            let mut departure = describe(now, peer, member, MemberState::Failed);
-            // It may have kept publishing after it was reported as failed, so this is news again.
-            if let Some(earlier) = self.take_failure(peer, member) {
-                departure.version = departure.version.max(earlier.version);
-            }
-            self.merge(now, departure);
+        if [member.state(), member.status().state()].contains(&MemberState::Failed) {
+            self.giving_up(now, peer, member);
+        } else if member.state() == MemberState::Alive {
+            self.renew(now, member, describe(now, peer, member, MemberState::Failed));
         }
     }
 
@@ -144,6 +148,22 @@ impl Departures {
         self.kept.iter().map(|kept| kept.at(now)).filter(|it| self.is_news(it)).collect()
     }
 
+    /// Notes that the rest of a failed member's map will never arrive. It may have kept publishing,
+    /// so it is assumed to have got further. That makes it news to everyone, including the members
+    /// that joined after the failure and never knew it.
+    fn giving_up(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+        let seen = describe(now, peer, member, MemberState::Failed);
+        self.renew(now, member, Departure { version: seen.version.saturating_add(1), ..seen });
+    }
+
+    /// Records a failure as recent, even if it has been reported before.
+    fn renew(&mut self, now: Instant, member: &Member, mut departure: Departure) {
+        if let Some(earlier) = self.take_failure(departure.peer, member) {
+            departure.version = departure.version.max(earlier.version);
+        }
+        self.merge(now, departure);
+    }
+
     fn returning(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
         self.take_failure(peer, member);
         let Some(last) = self.last_of_publisher else { return };
@@ -173,7 +193,7 @@ impl Departures {
             self.has_gap |= dispensable.is_none();
             self.kept.remove(dispensable.unwrap_or(0));
         }
-        if departure.version > 0 {
+        if departure.version >= FIRST_MESSAGE {
             self.last_of_publisher = Some(now);
         }
         self.revision += 1;
@@ -187,7 +207,11 @@ impl Departures {
     }
 
     fn is_news(&self, departure: &Departure) -> bool {
-        departure.version > 0 && departure.age < self.spread_for
+        match departure.version {
+            0 => false,
+            1..FIRST_MESSAGE => departure.age < self.round * BRIEF_ROUNDS,
+            _ => departure.age < self.spread_for,
+        }
     }
 }
 
@@ -231,7 +255,7 @@ fn unknown(wall_clock: u64) -> Departure {
         peer: PeerAddr::LOWEST,
         generation: wall_clock / UNKNOWN_PERIOD_MS,
         has_left: false,
-        version: 1,
+        version: FIRST_MESSAGE,
         age: Duration::ZERO,
     }
 }

@@ -78,8 +78,8 @@ impl Maps<'_> {
         self.0.round_trip.mean()
     }
 
-    /// The lowest version of this node's map that a peer has requested in this step.
-    pub(crate) fn take_requested_version(&mut self) -> Option<u64> {
+    /// The peer that has requested part of this node's map in this step, and the lowest version.
+    pub(crate) fn take_requested_version(&mut self) -> Option<(PeerAddr, u64)> {
         self.0.requested_version.take()
     }
 

@@ -95,8 +95,10 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
 
 fn forget(cx: &mut Context, peer: PeerAddr) {
     let now = cx.now;
-    cx.members
-        .change(peer, |member| member.change_state(now, member.status(), MemberState::Forgotten));
+    cx.members.change(peer, |member| {
+        cx.departures.changing(now, peer, member, MemberState::Forgotten);
+        member.change_state(now, member.status(), MemberState::Forgotten);
+    });
     cx.notify(Notice::StateChanged(peer));
     update(cx, peer, None);
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
+use crate::member::PeerAddr;
 
 /// A publisher waits while its backlog would take longer than this to send.
 const LIMIT: Duration = Duration::from_secs(4);
@@ -15,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(4);
 const RECEIVERS: usize = 4;
 /// A peer is lagging if it requests a message that is older than this.
 const LAG: Duration = Duration::from_secs(3);
-/// While a peer is lagging, the backlog drains this many times more slowly.
+/// While peers are lagging, the backlog drains this many times more slowly.
 const SLOWDOWN: u32 = 64;
 
 #[derive(Debug, Default)]
@@ -24,6 +25,8 @@ pub(super) struct Backlog {
     sending_time: Duration,
     updated: Instant,
     lagging_until: Instant,
+    /// The last peer that was lagging, and when.
+    laggard: Option<(PeerAddr, Instant)>,
 }
 
 impl Backlog {
@@ -39,9 +42,20 @@ impl Backlog {
         self.sending_time += config.budget_period().mul_f64(sent / config.rumor_bytes as f64);
     }
 
-    /// Notes that a peer has requested a message of this age.
-    pub(super) fn note_request(&mut self, now: Instant, age: Duration) {
-        if age > LAG {
+    /// Notes that one of `peers` has requested a message of this age. If it lags while the others
+    /// keep up, the problem is at its end, and must not keep messages from everyone else.
+    pub(super) fn note_request(
+        &mut self,
+        now: Instant,
+        peer: PeerAddr,
+        age: Duration,
+        peers: usize,
+    ) {
+        if age <= LAG {
+            return;
+        }
+        let previous = self.laggard.replace((peer, now));
+        if peers == 1 || previous.is_some_and(|(other, at)| other != peer && now - at <= LAG) {
             self.drain(now);
             self.lagging_until = now + LAG;
         }

@@ -52,8 +52,8 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 struct Position {
     next_sequence: u64,
-    /// The generation and version of the latest count. Every message before it will be either
-    /// delivered or reported as a gap.
+    /// The generation and version of the latest count that wasn't held back. Every message before
+    /// it was old, or has been delivered or reported as a gap.
     counted: (u64, u64),
     /// Whether the stream has had a message that wasn't old. Later ones can't be old then, although
     /// they may seem so after this node's clock has stood still.
@@ -129,9 +129,7 @@ impl Inbox {
     fn check_for_losses(&mut self, maps: &mut Maps<'_>) {
         let since = *self.listening_since.get_or_insert(maps.now());
         let has_all = |&Departure { peer, generation, version, .. }: &Departure| {
-            let mut streams = self.streams.range((peer, 0)..=(peer, u32::MAX));
-            let complete = (generation, version)..=(generation, u64::MAX);
-            streams.any(|(_, position)| complete.contains(&position.counted))
+            counted(&self.streams, peer, generation) >= version
         };
         let has_lost = self.losses.update(maps, since, has_all);
 
@@ -165,9 +163,6 @@ impl Inbox {
         self.prune(maps.now());
         let position = self.streams.entry((sender, record.stream)).or_default();
         position.ends = maps.now() + COUNT_TTL * 2;
-        if record.body.is_none() && entry.version > 0 {
-            position.counted = position.counted.max(place);
-        }
         // A TTL is sent as the time remaining, so it gives us the age without a wall clock.
         let (ttl, gap) = match &record.body {
             Some(body) => (RETENTION, Duration::from_millis(body.gap_ms.into())),
@@ -189,7 +184,7 @@ impl Inbox {
     /// Delivers a sender's messages, up to the first one that is still being fetched.
     fn release(&mut self, maps: &mut Maps<'_>, sender: PeerAddr) {
         let Some(mut held) = self.held.remove(&sender) else { return };
-        let barrier = first_awaited(maps, sender).map(|it| (generation_of(maps, sender), it));
+        let barrier = self.first_awaited(maps, sender);
         let capacity = maps.config().limits.keys;
         while let Some((place, _)) = held.first_key_value() {
             let has_to_wait = barrier.is_some_and(|barrier| barrier < *place);
@@ -197,15 +192,35 @@ impl Inbox {
                 self.held.insert(sender, held);
                 return;
             }
-            if let Some((_, received)) = held.pop_first() {
-                self.deliver(maps, sender, received);
+            if let Some((place, received)) = held.pop_first() {
+                self.deliver(maps, sender, place, received);
             }
         }
     }
 
-    fn deliver(&mut self, maps: &mut Maps<'_>, peer: PeerAddr, received: Received) {
+    /// The generation and version of a sender's first message whose payload is still being fetched.
+    /// Those from before this node began to listen aren't worth waiting for.
+    fn first_awaited(&self, maps: &Maps<'_>, sender: PeerAddr) -> Option<(u64, u64)> {
+        self.listening_since?;
+        let generation = generation_of(maps, sender);
+        let counted = counted(&self.streams, sender, generation);
+        let versions =
+            maps.of(sender)?.awaited_messages(maps.now()).map(|(_, it)| it.entry.version);
+        Some((generation, versions.filter(|version| *version > counted).min()?))
+    }
+
+    fn deliver(
+        &mut self,
+        maps: &mut Maps<'_>,
+        peer: PeerAddr,
+        place: (u64, u64),
+        received: Received,
+    ) {
         let Received { record, sender, is_old, follows_old } = received;
         let position = self.streams.entry((peer, record.stream)).or_default();
+        if record.body.is_none() && place.1 > 0 {
+            position.counted = position.counted.max(place);
+        }
         // A map may be transferred again.
         let Some(skipped) = record.sequence.checked_sub(position.next_sequence) else { return };
         position.next_sequence = match record.body {
@@ -248,9 +263,12 @@ fn generation_of(maps: &Maps<'_>, member: PeerAddr) -> u64 {
     maps.members().map_to_serve(member).map_or(0, |served| served.progress.generation)
 }
 
-/// The version of a sender's first message whose payload is still being fetched.
-fn first_awaited(maps: &Maps<'_>, sender: PeerAddr) -> Option<u64> {
-    let awaited = maps.of(sender)?.awaited().filter(|(key, _)| key.starts_with(MESSAGE_PREFIX));
-    let unexpired = awaited.filter(|(_, entry)| entry.deadline.is_some_and(|it| it > maps.now()));
-    unexpired.map(|(_, entry)| entry.version).min()
+/// The version up to which the messages of a sender's generation are accounted for.
+fn counted(
+    streams: &BTreeMap<(PeerAddr, u32), Position>,
+    sender: PeerAddr,
+    generation: u64,
+) -> u64 {
+    let counts = streams.range((sender, 0)..=(sender, u32::MAX)).map(|(_, it)| it.counted);
+    counts.filter(|(of, _)| *of == generation).map(|(_, version)| version).max().unwrap_or(0)
 }

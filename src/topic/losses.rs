@@ -34,7 +34,7 @@ struct Doubt {
 
 impl Losses {
     /// Returns whether messages from after `listening_since` may have been lost. `has_all` tells
-    /// whether this node has seen the last count of a member that has left.
+    /// whether this node has all the messages of a member that has left.
     pub(super) fn update(
         &mut self,
         maps: &mut Maps<'_>,

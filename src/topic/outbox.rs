@@ -92,10 +92,11 @@ impl Outbox {
         let now = maps.now();
         self.expire(now);
         maps.stats().messages_retained = self.retained.len();
-        let Some(version) = maps.take_requested_version() else { return };
+        let Some((peer, version)) = maps.take_requested_version() else { return };
         let index = self.retained.partition_point(|message| message.version < version);
         if let Some(message) = self.retained.get(index) {
-            self.backlog.note_request(now, now - message.published);
+            let peers = maps.members().alive().len();
+            self.backlog.note_request(now, peer, now - message.published, peers);
             self.allow_time_to_spread(maps);
         }
     }

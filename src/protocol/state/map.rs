@@ -2,6 +2,7 @@
 
 use crate::config::Limits;
 use crate::instant::Instant;
+use crate::protocol::departures::MESSAGE_PREFIX;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
 use crate::value::{Key, RESERVED_PREFIX, Value};
@@ -165,9 +166,17 @@ impl Map {
     }
 
     /// Whether any key that had a large value at this version has yet to receive either that value
-    /// or a later one.
+    /// or a later one. Messages don't count, because nobody reads them as part of the map.
     pub fn lacks_values_up_to(&self, version: u64) -> bool {
-        self.awaited.iter().any(|(_, awaited)| awaited.after < version)
+        self.awaited.iter().any(|(key, it)| it.after < version && !key.starts_with(MESSAGE_PREFIX))
+    }
+
+    /// The messages whose payloads haven't arrived, and that expire after `time`.
+    pub(crate) fn awaited_messages(&self, time: Instant) -> impl Iterator<Item = (&Key, &Awaited)> {
+        self.awaited
+            .iter_after(MESSAGE_PREFIX)
+            .take_while(|(key, _)| key.starts_with(MESSAGE_PREFIX))
+            .filter(move |(_, awaited)| awaited.entry.deadline > Some(time))
     }
 
     /// Drops the entries left over from before the owner restarted.

@@ -20,6 +20,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
+use crate::protocol::departures::{MESSAGE_PREFIX, RETENTION};
 use crate::protocol::path::{Path, RoundTrip, Sender};
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::{
@@ -41,6 +42,8 @@ const MAX_TRANSFERS: usize = 64;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
 /// four round trips.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
+/// Messages expire, so this many bytes of them may go ahead of each of their owner's other values.
+const MESSAGE_LEAD: usize = 256 << 10;
 
 #[derive(Debug)]
 enum Target {
@@ -182,6 +185,8 @@ struct MissingValues {
     source: Path,
     /// The key that was requested last. Keys take turns too.
     last: Key,
+    /// The bytes of messages that have been requested since then.
+    lead: usize,
     /// When values started waiting to be requested.
     since: Option<Instant>,
 }
@@ -201,6 +206,8 @@ pub(super) struct Transfers {
     behind_until: Instant,
     /// `Some` while this node is joining.
     helpers: Option<Helpers>,
+    /// Messages that expire by this time were published before this node had joined.
+    old_messages_until: Instant,
 }
 
 impl Transfers {
@@ -227,7 +234,7 @@ impl Transfers {
 
     /// Fetches a map's large values from `source`.
     pub(super) fn fetch_values(&mut self, now: Instant, owner: PeerAddr, source: Path) {
-        let new = || MissingValues { source, last: "".into(), since: None };
+        let new = || MissingValues { source, last: "".into(), lead: 0, since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
         missing.source = source;
         if missing.since.is_none() {
@@ -243,11 +250,20 @@ impl Transfers {
         self.has_changed = true;
     }
 
-    /// Retries abandoned value transfers whose owners are still alive.
-    pub(super) fn handle_interval(&mut self, cx: &Context) {
-        for owner in cx.members.awaiting().filter(|owner| cx.members.is_alive(*owner)) {
-            if !self.values.contains_key(&owner) {
-                self.fetch_values(cx.now, owner, cx.path_to(owner));
+    /// Retries abandoned value transfers. If the owner is gone, that is only worthwhile for
+    /// messages, which other members may have.
+    pub(super) fn handle_interval(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let lacks_messages = |member: &Member| member.map().awaited_messages(now).next().is_some();
+        for owner in cx.members.awaiting().collect::<Vec<_>>() {
+            if cx.members.is_alive(owner) {
+                if !self.values.contains_key(&owner) {
+                    self.fetch_values(now, owner, cx.path_to(owner));
+                }
+            } else if cx.members.get(owner).is_some_and(lacks_messages)
+                && let Some(server) = random_server(cx)
+            {
+                self.fetch_values(now, owner, server);
             }
         }
     }
@@ -380,7 +396,12 @@ impl Transfers {
     /// Whether this node or the owner is joining. A large state takes a while to fetch, but that is
     /// not overload, because it needs only one copy of each map.
     fn is_part_of_join(&self, members: &Members, transfer: &Transfer) -> bool {
-        self.helpers.is_some() || transfer.is_for_arrival(members)
+        // The join doesn't wait for old messages, so they may arrive after it.
+        let message = transfer.name().filter(|name| name.key.starts_with(MESSAGE_PREFIX));
+        let deadline =
+            message.and_then(|it| members.get(it.owner)?.map().awaits(&it.key)?.entry.deadline);
+        let is_old_message = deadline.is_some_and(|it| it <= self.old_messages_until);
+        self.helpers.is_some() || transfer.is_for_arrival(members) || is_old_message
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -390,6 +411,9 @@ impl Transfers {
     /// Continues transfers whose answers are finished or overdue, and starts new ones. Set
     /// `is_joining` while this node is fetching a cluster's state.
     pub(super) fn flush(&mut self, cx: &mut Context, is_joining: bool) {
+        if !cx.has_joined {
+            self.old_messages_until = cx.now + RETENTION;
+        }
         if !is_joining {
             self.helpers = None;
         } else if self.helpers.is_none() {
@@ -616,15 +640,28 @@ impl Transfers {
             self.running.iter().filter(|transfer| transfer.name().is_some_and(is_of_owner));
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
-        let next = member.map().awaited_after(&missing.last).find(|(key, _)| !is_running(key));
-        let Some((key, awaited)) = next else {
+        let mut waiting =
+            member.map().awaited_after(&missing.last).filter(|(key, _)| !is_running(key));
+        let Some(first) = waiting.next() else {
             missing.since = None;
             return;
         };
-        if in_flight(running) >= max_in_flight {
+        if in_flight(running.clone()) >= max_in_flight {
             return;
         }
-        missing.last = key.clone();
+        let messages = member.map().awaited_messages(self.old_messages_until.max(cx.now));
+        let oldest =
+            messages.filter(|(key, _)| !is_running(key)).min_by_key(|(_, it)| it.entry.version);
+        let is_ordinary = |key: &Key| !key.starts_with(MESSAGE_PREFIX);
+        let ordinary = std::iter::once(first).chain(waiting).find(|(key, _)| is_ordinary(key));
+        let urgent = oldest.filter(|_| missing.lead < MESSAGE_LEAD);
+        let (key, awaited) = urgent.or(ordinary).or(oldest).unwrap_or(first);
+        if is_ordinary(key) {
+            missing.last = key.clone();
+            missing.lead = 0;
+        } else {
+            missing.lead = missing.lead.saturating_add(awaited.entry.value_id().size);
+        }
         let name = Name { owner, generation: member.generation(), key: key.clone() };
         let value = ValueTransfer::new(name, awaited.entry.value_id(), awaited.after);
         let source = missing.source;

@@ -270,7 +270,8 @@ impl Server {
             self.answer(cx, request);
             return;
         }
-        cx.requested_version = request.own_version(&cx.members);
+        cx.requested_version =
+            request.own_version(&cx.members).map(|it| (request.path.to.into(), it));
         let Request { path, id, .. } = request;
         // A turn that has few requests finds room even when a write loop has filled the queue.
         let same_turn = self.queued.iter().filter(|other| other.turn() == request.turn()).count();

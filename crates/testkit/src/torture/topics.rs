@@ -21,6 +21,8 @@ pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
 pub(super) const RETENTION: Duration = Duration::from_secs(60);
 /// An outage that is shorter than this leaves time to catch up on the retained messages.
 pub(super) const LONG_OUTAGE: Duration = Duration::from_secs(55);
+/// The time that a subscriber may take to report a loss once the publisher is gone.
+const NOTICE_DELAY: Duration = Duration::from_secs(10);
 /// At most this many bytes are added to a payload.
 const OVERHEAD_BYTES: usize = 100;
 
@@ -193,20 +195,22 @@ impl Run<'_> {
     }
 
     /// The time after which a subscriber must have been warned about a lost message. If everyone
-    /// who saw the message is gone, all that it can notice is the failure of a publisher it knew.
+    /// who saw the message is gone, all that it can notice is the failure of a publisher it knew,
+    /// and later that the publisher is not coming back.
     fn report_due_after(&self, id: usize, number: usize) -> Option<Instant> {
         let sent = &self.publications[number];
         let publisher = &self.processes[sent.publisher];
         let is_witness = |it: &Process| {
             it.is_running() && it.topics.iter().any(|user| user.received.contains(&number))
         };
-        if publisher.is_running() || self.processes.iter().any(is_witness) {
+        let knew_it = self.processes[id].known_while_listening.contains(&sent.publisher);
+        let forgotten = self.processes[id].forgotten.get(&sent.publisher);
+        let has_given_up = knew_it
+            && forgotten.is_some_and(|at| (sent.at..self.now() - NOTICE_DELAY).contains(at));
+        if has_given_up || publisher.is_running() || self.processes.iter().any(is_witness) {
             return Some(sent.at);
         }
-        self.processes[id]
-            .known_while_listening
-            .contains(&sent.publisher)
-            .then_some(publisher.started)
+        knew_it.then_some(publisher.started)
     }
 
     fn check_loss(&mut self, id: usize, number: usize, report_due_after: Option<Instant>) {
@@ -243,7 +247,11 @@ impl Run<'_> {
             let owner = &self.processes[*owner];
             owner.started >= since && owner.node.generation() > *generation
         });
+        let mut forgotten = self.processes.iter().flat_map(|it| &it.forgotten);
+        let has_given_up =
+            forgotten.any(|(other, at)| *at >= since && !self.processes[*other].left_in_sync);
         let is_uneventful = self.is_network_healthy(since)
+            && !has_given_up
             && !(has_wrong_clocks && has_new_generation)
             && self.outages.are_absent(since)
             && self

@@ -36,6 +36,8 @@ pub enum Incident {
     Partition,
     /// A member is briefly cut off or paused while another one publishes and restarts.
     Blip,
+    /// A member is cut off, publishes after a newcomer has joined without it, and is replaced.
+    Stranded,
     /// Every host loses power, for a second or up to a month.
     PowerCut,
     /// A host misses some writes, stays off for a week, and is the first to boot after a power cut.
@@ -77,6 +79,7 @@ impl Cluster {
             Incident::Partition if self.rng.bool() => self.split(|host| site_of(host) == 0)?,
             Incident::Partition => self.split(|host| host == 1)?,
             Incident::Blip => self.restart_during_a_blip()?,
+            Incident::Stranded => self.replace_a_stranded_sender()?,
             Incident::PowerCut => self.cut_power()?,
             Incident::StaleDisk => self.boot_from_a_stale_disk()?,
             Incident::BadDisks => self.impair_disks()?,
@@ -184,6 +187,29 @@ impl Cluster {
         self.work_for(length)?;
         self.sim.resume(absent);
         self.sim.engine().heal();
+        Ok(())
+    }
+
+    fn replace_a_stranded_sender(&mut self) -> Played {
+        // Under load, the sender would take shared writes with it.
+        self.settle()?;
+        let mut users = self.shuffled();
+        users.retain(|id| self.processes[id].subscriber.is_some());
+        let sender = users[0];
+        let hosts = self.hosts_of(&[sender]);
+        self.sim.isolate(self.processes[&sender].node.addr());
+        self.work_for(secs(20))?;
+        let newcomer = self.start_job()?;
+        self.publish(sender);
+        self.doubt_messages(self.now());
+        self.crash(sender);
+        self.sim.engine().heal();
+        if self.rng.bool() {
+            self.hosts[hosts[0]].address = self.new_address();
+        }
+        self.restart(&hosts)?;
+        self.account_for_messages()?;
+        self.leave(newcomer);
         Ok(())
     }
 

@@ -12,8 +12,8 @@ use crate::torture::realistic::keys::OVERHEAD_BYTES;
 use crate::torture::sharing::{number_of, numbered};
 use crate::torture::topics::RETENTION;
 
-/// A subscriber may keep waiting for a message for as long as it is retained.
-const REPORT_WITHIN: Duration = secs(75);
+/// Once the cluster is whole, a subscriber must not wait for a lost message to expire.
+const REPORT_WITHIN: Duration = secs(20);
 
 /// An accepted message. Its index is part of its payload.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Messages arrive once and in order, or the subscriber is told that it may have missed some.
 
-use grapevine::sim::Faults;
+use grapevine::sim::{Faults, Scope};
 use grapevine::{Config, Delivery, Error, Limits, Subscription, Topic};
 use grapevine_testkit::{ms, sized, with};
 
@@ -284,7 +284,7 @@ fn subscriber_is_told_when_a_sender_crashes_before_anyone_has_its_message() {
         sim.run_for(ms(10));
         sim.heal();
         let _restarted = restarts.then(|| sim.start(builder(2)).unwrap());
-        sim.run_for(3 * RETENTION);
+        sim.run_for(if restarts { 3 * RETENTION } else { GRACE });
         reader.assert_has(&nodes[2], 0..0);
         assert_eq!(reader.missed, 1);
         assert!(nodes[1].metrics().contains("grapevine_message_losses_total 1\n"));
@@ -512,6 +512,90 @@ fn publisher_waits_for_room_until_its_timeout() {
     assert_eq!(sim.elapsed() - start, secs(3));
     topic(&node).publish_timeout(&4, Duration::MAX).unwrap();
     assert_eq!(sim.elapsed() - start, RETENTION);
+}
+
+/// The notice of the failure comes before the message, and the newcomer never knew the sender.
+#[test]
+fn subscribers_are_told_when_a_member_that_was_cut_off_is_replaced_or_forgotten() {
+    for successor in [Some(3), Some(9), None] {
+        let sim = &checked_sim(1);
+        let named = |number| builder(number).name(format!("m{number}")).grace(secs(50));
+        let nodes = start_all(sim, 4, named);
+        sim.isolate(nodes[3].addr());
+        sim.run_for(secs(20));
+        let newcomer = sim.start(named(4)).unwrap();
+        let mut readers = [&nodes[1], &newcomer].map(Reader::new);
+        sim.run_for(secs(10));
+        readers.iter_mut().for_each(Reader::forget_notices);
+        Publisher::new(&nodes[3]).publish(1);
+        nodes[3].stop();
+        sim.run_for(secs(1));
+        sim.heal();
+        let successor = successor.map(|number| sim.start(builder(number).name("m3")).unwrap());
+        sim.run_for(if successor.is_some() { secs(15) } else { secs(50) });
+        for reader in &mut readers {
+            reader.assert_has_or_was_told(1);
+        }
+    }
+}
+
+#[test]
+fn payloads_that_leave_with_their_sender_are_reported_within_seconds() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 3, builder);
+    let mut reader = Reader::new(&nodes[0]);
+    sim.set_faults(Faults::NONE.with_delay(ms(100)..ms(110)));
+    let mut publisher = Publisher::new(&nodes[2]);
+    for _ in 0..17 {
+        publisher.publish_padded(60_000);
+    }
+    assert!(nodes[2].leave(ms(600)).is_err());
+    sim.run_for(secs(10));
+    reader.assert_has_or_was_told(17);
+}
+
+#[test]
+fn message_overtakes_the_large_values_of_its_sender() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 2, builder);
+    let mut reader = Reader::new(&nodes[0]);
+    sim.set_faults(Faults::NONE.with_delay(ms(40)..ms(50)));
+    for number in 0..200 {
+        nodes[1].set(&format!("a{number}"), value_of_size(60_000)).unwrap();
+    }
+    Publisher::new(&nodes[1]).publish_padded(3_000);
+    sim.run_for(secs(2));
+    reader.assert_has(&nodes[1], 0..1);
+}
+
+#[test]
+fn newcomer_does_not_wait_for_old_messages() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 1, builder);
+    let mut publisher = Publisher::new(&nodes[0]);
+    for _ in 0..200 {
+        publisher.publish_padded(60_000);
+    }
+    sim.set_faults(Faults::NONE.with_delay(ms(75)..ms(80)));
+    let newcomer = sim.start(builder(1)).unwrap();
+    let mut reader = Reader::new(&newcomer);
+    newcomer.wait_joined(secs(3)).unwrap();
+    publisher.publish_padded(3_000);
+    sim.run_for(secs(2));
+    reader.assert_has(&nodes[0], 200..201);
+    assert_eq!(reader.missed, 0);
+}
+
+#[test]
+fn one_slow_peer_does_not_hold_back_a_publisher() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 5, builder);
+    let slow = with!(Faults { bytes_per_second: Some(10_000), ..Faults::NONE });
+    sim.add_faults(Scope::Node(nodes[4].addr()), slow);
+    for _ in 0..100 {
+        topic(&nodes[0]).publish_timeout(value_of_size(60_000), Duration::ZERO).unwrap();
+        sim.run_for(ms(400));
+    }
 }
 
 fn topic(node: &Node) -> Topic {
