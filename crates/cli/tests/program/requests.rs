@@ -226,7 +226,8 @@ fn members_and_counters_are_returned() {
         let counters = stats.as_object().unwrap();
         for (name, count) in counters {
             let is_count = count.is_u64()
-                || ["overloaded", "isolated"].contains(&name.as_str()) && count == false
+                || ["overloaded", "isolated", "save_failing"].contains(&name.as_str())
+                    && count == false
                 || ["refused", "dropped_by_kernel", "service"].contains(&name.as_str());
             assert!(is_count, "{name}: {count}");
         }
