@@ -176,8 +176,13 @@ impl Run<'_> {
         self.check(Rule::MessagesArriveInOrder, id, disorder);
         self.check(Rule::OldMessagesAreNotReplayed, id, replayed);
         for skipped in self.lost_messages(id, topic, last.unwrap_or(0)..number) {
-            if self.publications[skipped].publisher == publisher {
-                self.check_loss(id, skipped, Some(self.publications[skipped].at));
+            let sent = &self.publications[skipped];
+            // A node learns that its clock has stood still only when it hears that it was suspected,
+            // so that notice may follow later messages. It is checked at the end of the run.
+            let may_report_later =
+                self.may_seem_old(&self.processes[id].topics[topic], sent, stops_a_clock);
+            if sent.publisher == publisher && !may_report_later {
+                self.check_loss(id, skipped, Some(sent.at));
             }
         }
     }
@@ -229,9 +234,7 @@ impl Run<'_> {
         let has_reason = is_cut_short
             || self.outages.longest(sent.at, self.now()) > LONG_OUTAGE
             || has_forgotten
-            || self.may_seem_old(user, sent, |it| {
-                matches!(it, Fault::Suspend(_, SuspendedClock::Stops))
-            });
+            || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
         self.check(Rule::NoMessageIsLostSilently, id, silent);
         self.check(Rule::MessagesAreRarelyMissed, id, needless);
@@ -295,4 +298,8 @@ impl fmt::Display for Publication {
         let Publication { topic, publisher, at, bytes, .. } = self;
         write!(f, "a message of {bytes} bytes to topic {topic} (process {publisher}, {at:?})")
     }
+}
+
+fn stops_a_clock(fault: &Fault) -> bool {
+    matches!(fault, Fault::Suspend(_, SuspendedClock::Stops))
 }

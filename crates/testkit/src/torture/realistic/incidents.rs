@@ -38,6 +38,8 @@ pub enum Incident {
     Blip,
     /// A member is cut off, publishes after a newcomer has joined without it, and is replaced.
     Stranded,
+    /// A newcomer is cut off for a while when it has only some of the shared keys.
+    InterruptedJoin,
     /// Every host loses power, for a second or up to a month.
     PowerCut,
     /// A host misses some writes, stays off for a week, and is the first to boot after a power cut.
@@ -80,6 +82,7 @@ impl Cluster {
             Incident::Partition => self.split(|host| host == 1)?,
             Incident::Blip => self.restart_during_a_blip()?,
             Incident::Stranded => self.replace_a_stranded_sender()?,
+            Incident::InterruptedJoin => self.interrupt_a_join()?,
             Incident::PowerCut => self.cut_power()?,
             Incident::StaleDisk => self.boot_from_a_stale_disk()?,
             Incident::BadDisks => self.impair_disks()?,
@@ -210,6 +213,31 @@ impl Cluster {
         self.restart(&hosts)?;
         self.account_for_messages()?;
         self.leave(newcomer);
+        Ok(())
+    }
+
+    fn interrupt_a_join(&mut self) -> Played {
+        // A member with a disk would have the keys already, so a job stands in for it.
+        let old = self.shuffled()[0];
+        let host = self.processes[&old].host.filter(|host| !self.hosts[*host].has_disk);
+        if host.is_some() {
+            self.leave(old);
+        }
+        let spread = self.now() - SPREAD;
+        let id = self.start(host)?;
+        let node = self.processes[&id].node.clone();
+        node.wait_until(secs(5), |node| node.stats().shared_keys > 0);
+        self.sim.isolate(node.addr());
+        let is_ready = |cluster: &Cluster| cluster.processes[&id].ready.is_some();
+        let length = log_uniform(&mut self.rng, ms(500), secs(20));
+        self.work_until(length, is_ready)?;
+        self.sim.engine().heal();
+        self.work_until(secs(30), is_ready)?;
+        self.check(Rule::NewcomersHaveSharedKeys, self.wrong_read(id, spread));
+        self.settle()?;
+        if host.is_none() {
+            self.leave(id);
+        }
         Ok(())
     }
 
