@@ -17,7 +17,7 @@ use crate::{ms, secs};
 
 /// What a member may send during a recovery: per second for heartbeats and probes, per peer to
 /// tell who is alive, and for each byte that was written. Nothing is allowed for unchanged values.
-const BYTES_PER_SECOND: f64 = 1_000.0;
+const BYTES_PER_SECOND: f64 = 2_000.0;
 const BYTES_PER_PEER: f64 = 1_500.0;
 const BYTES_PER_WRITTEN_BYTE: f64 = 4.0;
 
