@@ -455,6 +455,7 @@ impl Run<'_> {
     fn leave(&mut self, id: usize) {
         self.count(Operation::Leave);
         let must_succeed = self.can_leave_cleanly(id);
+        self.note_outages();
         self.processes[id].left_in_sync = self.is_in_sync();
         let has_bad_disk = self.disk_faults_since(self.processes[id].member, self.now()).is_some();
         let held = self.holdings(id);
