@@ -26,6 +26,9 @@ pub(crate) const NAME_KEY: &str = "grapevine/name";
 #[cfg(feature = "encryption")]
 pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";
 
+/// A sender keeps its messages under this prefix, followed by a slot number.
+pub(crate) const MESSAGE_PREFIX: &str = "grapevine/message/";
+
 /// Whether this key's entries and events are visible to an application that asks for `prefix`.
 ///
 /// Reserved keys are left out unless the prefix names them, like dot files.

@@ -13,9 +13,8 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::state::Member;
 use crate::protocol::wire::Departure;
+use crate::value::MESSAGE_PREFIX;
 
-/// A sender keeps its messages under this prefix, followed by a slot number.
-pub(crate) const MESSAGE_PREFIX: &str = "grapevine/message/";
 /// A sender rewrites this key after every message.
 pub(crate) const COUNT_KEY: &str = "grapevine/message/count";
 /// The TTL of a message. Receivers work out ages from this and [`COUNT_TTL`], so both are part of

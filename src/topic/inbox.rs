@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
-use crate::protocol::departures::{COUNT_TTL, MESSAGE_PREFIX, RETENTION};
+use crate::protocol::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::layer::{Maps, News};
 use crate::protocol::state::Status;
 use crate::protocol::wire::Departure;
@@ -21,7 +21,7 @@ use crate::sync::Mutex;
 use crate::topic::losses::Losses;
 use crate::topic::record::{Body, Record};
 use crate::topic::{Delivery, Message, QUEUE_MESSAGES};
-use crate::value::Key;
+use crate::value::{Key, MESSAGE_PREFIX};
 
 /// How often to check whether the large message that holds others back has expired or is gone.
 const RECHECK: Duration = Duration::from_secs(1);

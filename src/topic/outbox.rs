@@ -8,12 +8,12 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::protocol::departures::{COUNT_KEY, COUNT_TTL, MESSAGE_PREFIX, RETENTION};
+use crate::protocol::departures::{COUNT_KEY, COUNT_TTL, RETENTION};
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Entry;
 use crate::topic::backlog::Backlog;
 use crate::topic::record::{Body, Record};
-use crate::value::{Key, Value};
+use crate::value::{Key, MESSAGE_PREFIX, Value};
 
 /// Messages may use a map's limits divided by this number.
 const PARTS_OF_A_MAP: usize = 4;

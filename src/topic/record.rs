@@ -72,7 +72,7 @@ impl Record {
 mod tests {
     use super::*;
     use crate::config::Limits;
-    use crate::protocol::departures::MESSAGE_PREFIX;
+    use crate::value::MESSAGE_PREFIX;
 
     fn largest() -> Record {
         let topic = "t".repeat(MAX_TOPIC_BYTES).into();

@@ -2,10 +2,9 @@
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::protocol::departures::MESSAGE_PREFIX;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
-use crate::value::{Key, RESERVED_PREFIX, Value};
+use crate::value::{Key, MESSAGE_PREFIX, RESERVED_PREFIX, Value};
 
 /// An entry whose value has not arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -20,14 +20,14 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::departures::{MESSAGE_PREFIX, RETENTION};
+use crate::protocol::departures::RETENTION;
 use crate::protocol::path::{Path, RoundTrip, Sender};
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
 use crate::stats::Refusal;
-use crate::value::Key;
+use crate::value::{Key, MESSAGE_PREFIX};
 
 pub(super) use assembly::Assembly;
 use entries::EntriesTransfer;

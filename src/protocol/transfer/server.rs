@@ -10,7 +10,6 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::departures::MESSAGE_PREFIX;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
 use crate::protocol::transfer::Transfers;
@@ -23,6 +22,7 @@ use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
     Packer, Piece, Pull, UPDATE_ROOM,
 };
+use crate::value::MESSAGE_PREFIX;
 
 /// The maximum number of values, and of snapshots, kept for running transfers. It also limits the
 /// requests waiting for a value.
