@@ -16,7 +16,8 @@ START = "import grapevine, os, sys, threading, time\nnode = grapevine.Node(seed=
         "node.wait_for('cmd:none')",
         "node.join(['127.0.0.1:1'])",
         "node.watch('none').next(None)",
-        "node.shared.set('k', 1, wait=True, timeout=60)",
+        "peer = grapevine.Node(); writer = grapevine.Node(seed=peer.addr); writer.wait_joined(); "
+        "peer.close(); writer.shared.set('k', 1, wait=True, timeout=60)",
         "grapevine.Node(seed='127.0.0.1:1').topic('t').publish(1, timeout=60)",
     ],
 )

@@ -188,9 +188,11 @@ def test_no_timeout_and_a_ttl_of_zero(node):
 
 
 def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch):
-    nodes = [Node(seed=other.addr) for _ in range(2)]
+    peers = [other, Node()]
+    nodes = [Node(seed=peer.addr) for peer in peers]
     assert all(node.wait_joined(LONG) for node in nodes)
-    other.close()
+    for peer in peers:
+        peer.close()
     nodes[0].shared.set("a", 1)
     assert code_of(nodes[0].leave, 0.05) == "not_replicated"
     nodes[0].close()
