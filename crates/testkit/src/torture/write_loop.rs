@@ -62,11 +62,13 @@ impl Run<'_> {
             return;
         }
         let per_second = process.budget();
-        let held = with_core(&process.node, |core, _| core.members().bytes_on_the_wire() as f64);
+        let in_maps = with_core(&process.node, |core, _| core.members().bytes_on_the_wire());
+        let held = (in_maps + process.node.stats().shared_bytes) as f64;
+        // Duplicates get the changes too.
+        let nodes = self.members.len().max(self.running().len());
         let seconds = (self.now() - start.time).as_secs_f64();
-        let others = OVERHEAD * seconds * self.members.len() as f64;
-        let allowed =
-            per_second * (1.25 * seconds + 3.0) + (self.members.len() + 1) as f64 * held + others;
+        let others = OVERHEAD * seconds * nodes as f64;
+        let allowed = per_second * (1.25 * seconds + 3.0) + (nodes + 1) as f64 * held + others;
         let sent = (process.node.stats().bytes_sent - start.bytes_sent) as f64;
         let problem = format!("it has sent {sent} bytes in {seconds:.1} s, not {allowed:.0}");
         self.check(
