@@ -38,8 +38,13 @@ impl Backlog {
     }
 
     pub(super) fn add(&mut self, config: &Config, peers: usize, bytes: usize) {
-        let sent = bytes as f64 * peers.min(RECEIVERS) as f64;
-        self.sending_time += config.budget_period().mul_f64(sent / config.rumor_bytes as f64);
+        self.sending_time += sending_time(config, peers, bytes);
+    }
+
+    /// Forgets whatever exceeds the messages that are left, because expired ones are never sent.
+    pub(super) fn limit_to(&mut self, now: Instant, config: &Config, bytes: usize) {
+        self.drain(now);
+        self.sending_time = self.sending_time.min(sending_time(config, RECEIVERS, bytes));
     }
 
     /// Notes that one of `peers` has requested a message of this age. If it lags while the others
@@ -67,4 +72,9 @@ impl Backlog {
         self.sending_time = self.sending_time.saturating_sub(fast + slow / SLOWDOWN);
         self.updated = now;
     }
+}
+
+fn sending_time(config: &Config, peers: usize, bytes: usize) -> Duration {
+    let sent = bytes as f64 * peers.min(RECEIVERS) as f64;
+    config.budget_period().mul_f64(sent / config.rumor_bytes as f64)
 }

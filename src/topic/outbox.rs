@@ -130,6 +130,8 @@ impl Outbox {
 
     fn check_pace(&mut self, maps: &mut Maps<'_>, bytes: usize) -> Result<(), Error> {
         let now = maps.now();
+        let wire_bytes = self.retained_bytes - self.retained.len() * Entry::OVERHEAD;
+        self.backlog.limit_to(now, maps.config(), wire_bytes);
         let until_room = self.room_at(&maps.config().limits, bytes) - now;
         let retry_after = self.backlog.time_to_wait(now).max(until_room);
         let was_throttled = std::mem::replace(&mut self.is_throttled, !retry_after.is_zero());

@@ -670,3 +670,15 @@ impl Reader {
         assert_eq!(numbers, expected.collect::<Vec<_>>(), "{} missed", self.missed);
     }
 }
+
+#[test]
+fn expired_message_no_longer_holds_its_publisher_back() {
+    let sim = &grapevine_testkit::checked_sim(1);
+    let mut config = grapevine::Config::default();
+    config.rumor_bytes = 1_400;
+    let nodes = start_all(sim, 4, |it| Builder::from(config.clone()).bind(addr(it)).seed(addr(0)));
+    let topic = Topic::new(&nodes[0], "topic").unwrap();
+    topic.publish(value_of_size(60_000)).unwrap();
+    sim.run_for(secs(61));
+    topic.publish_timeout("next", Duration::ZERO).unwrap();
+}
