@@ -673,8 +673,8 @@ impl Reader {
 
 #[test]
 fn expired_message_no_longer_holds_its_publisher_back() {
-    let sim = &grapevine_testkit::checked_sim(1);
-    let mut config = grapevine::Config::default();
+    let sim = &checked_sim(1);
+    let mut config = Config::default();
     config.rumor_bytes = 1_400;
     let nodes = start_all(sim, 4, |it| Builder::from(config.clone()).bind(addr(it)).seed(addr(0)));
     let topic = Topic::new(&nodes[0], "topic").unwrap();
