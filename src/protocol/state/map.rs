@@ -145,7 +145,7 @@ impl Map {
     }
 
     /// The entries whose values have not arrived yet, in key order.
-    #[cfg(feature = "sim")]
+    #[cfg(any(test, feature = "sim"))]
     pub fn awaited(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.awaited.iter().map(|(key, awaited)| (key, &awaited.entry))
     }
