@@ -206,7 +206,7 @@ pub fn fold_sums(bucket_sums: &[u64], count: usize) -> Vec<u32> {
 /// The answer to a [`Query`]. It travels in pieces, like a large value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page<'a> {
-    /// Whether the answer is complete. If not, it covers the keys up to that of its last item.
+    /// Whether the answer is complete. If not, it covers the keys up to its last item.
     pub is_last: bool,
     /// Whether the sender may not have the cluster's table yet.
     pub is_joining: bool,
