@@ -43,8 +43,8 @@ pub enum Refusal {
     BadAddress,
     /// The message claims to change this node's own map.
     OwnState,
-    /// A member's generation is more than 278 years ahead of this node's.
-    FutureGeneration,
+    /// A member's generation or a shared key's timestamp is centuries ahead of this node's clock.
+    FarFuture,
     /// A new peer was not added, because [`Limits::peers`](crate::config::Limits::peers) is reached
     /// and all known peers are alive.
     TooManyPeers,
@@ -118,8 +118,9 @@ impl fmt::Display for Refusal {
                  `advertise` on the sender"
             }
             Refusal::OwnState => "the message claims to change this node's own map",
-            Refusal::FutureGeneration => {
-                "a member's start time is centuries ahead of this node's; check both clocks"
+            Refusal::FarFuture => {
+                "a member's start time or a shared key's timestamp is centuries ahead; check the \
+                 clocks of this host and of the sender"
             }
             Refusal::TooManyPeers => "`limits.peers` has been reached; raise it on every node",
             Refusal::KeyTooLong => {

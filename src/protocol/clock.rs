@@ -7,6 +7,10 @@ use crate::instant::Instant;
 /// How late a timer must fire to count as a pause. Shorter delays are normal on a busy machine.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 
+/// The start of 2020, in milliseconds since 1970. A wall clock that shows an earlier time was never
+/// set, and may show the same time at every start.
+pub(super) const YEAR_2020_MS: u64 = 1_577_836_800_000;
+
 /// A clock that stops while this node is paused: suspended, swapped out or starved of CPU time.
 ///
 /// Without it, a node would mistake its own pause for the silence of all its peers.

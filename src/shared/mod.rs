@@ -84,7 +84,8 @@ pub struct SharedEntry {
     pub ttl: Option<Duration>,
     /// The member that wrote the value. It may have left long ago.
     pub writer: Name,
-    /// When the value was written, by the writer's clock.
+    /// When the value was written, by the writer's clock. If the previous writer's clock was up
+    /// to ten minutes ahead, it is just after that write instead.
     #[serde(rename = "written_ms", serialize_with = "unix_milliseconds")]
     pub written: SystemTime,
 }
@@ -329,7 +330,7 @@ impl SharedEntry {
 
     fn new(now: Instant, key: Key, record: &SharedRecord) -> Option<SharedEntry> {
         let stamp = record.stamp();
-        let since_epoch = Duration::from_micros(stamp.timestamp.saturating_sub(stamp.lead));
+        let since_epoch = Duration::from_micros(stamp.written());
         Some(SharedEntry {
             key,
             value: Value::from_bytes(record.value(now)?),

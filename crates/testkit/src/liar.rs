@@ -12,17 +12,20 @@ use grapevine::internals::{
     DigestMessage, Draws, End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, Instant,
     Intruder, Message, NO_KEY, Opened, Outbox, Page, Part, Piece, Progress, Pull, Purpose, Query,
     Receipt, Record, RecordsMessage, Report, Rumor, START_MS, Seal, SharedRecord, Software, Stamp,
-    Status, ValueId, generation_hash, put_ack, put_delta, put_departure, put_digest, put_entry,
-    put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
+    Status, ValueId, WireContent, Zone, generation_hash, put_ack, put_delta, put_departure,
+    put_digest, put_entry, put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
 };
 use grapevine::{Config, Key, MemberState, PeerAddr, Value};
 
+/// Any member may write a shared key, so the liar keeps to keys with this prefix.
+pub(crate) const FORGED_PREFIX: &str = "forged/";
 /// The time between false claims.
 const EVERY: Duration = Duration::from_millis(150);
 /// The number of datagrams that it keeps for replays.
 const MAX_RECORDED: usize = 500;
 /// The number of invented peers that fit into one datagram.
 const INVENTED_AT_ONCE: usize = 40;
+const COUNT_KEY: &str = "grapevine/message/count";
 /// The largest rumor, in bytes.
 const MAX_DATAGRAM: usize = 1_400;
 
@@ -38,9 +41,15 @@ pub struct Liar {
     counter: u64,
     /// The members that it knows.
     known: BTreeMap<PeerAddr, Record>,
+    most_known: usize,
     heard: BTreeMap<SocketAddr, Heard>,
     recorded: Vec<(SocketAddr, Vec<u8>)>,
     invented: u32,
+    /// Whether it keeps making the same mistake, as a faulty implementation would: it doubles the
+    /// generation of every member that it hears from.
+    doubles_generations: bool,
+    /// The latest message count that it has seen of each publisher.
+    counts: BTreeMap<PeerAddr, Vec<u8>>,
 }
 
 impl Liar {
@@ -60,9 +69,12 @@ impl Liar {
             next: Instant::ZERO,
             counter: 0,
             known: nodes.iter().map(unknown).collect(),
+            most_known: 2 * nodes.len(),
             heard: BTreeMap::new(),
             recorded: Vec::new(),
             invented: 0,
+            doubles_generations: seed.is_multiple_of(3),
+            counts: BTreeMap::new(),
         }
     }
 
@@ -123,6 +135,11 @@ impl Liar {
         number.wrapping_add(self.rng.u64(0..3))
     }
 
+    /// The time of the latest lie, in milliseconds since 1970.
+    fn wall_clock(&self) -> u64 {
+        START_MS + (self.next - EVERY).as_micros() / 1_000
+    }
+
     fn random_member(&mut self) -> Option<Record> {
         let known: Vec<Record> = self.known.values().copied().collect();
         self.rng.choice(known)
@@ -165,10 +182,8 @@ impl Liar {
             1 => about.progress.max_version = self.number(),
             2 => about.progress.gc_version = self.number(),
             3 => about.progress.generation = self.number(),
-            // Around the highest generation that receivers accept.
-            _ => {
-                about.progress.generation = START_MS + (1 << 43) + self.rng.u64(0..100_000_000);
-            }
+            // The highest generation that receivers accept.
+            _ => about.progress.generation = self.wall_clock() + (1 << 52),
         }
         Some(about)
     }
@@ -235,6 +250,9 @@ impl Liar {
 
     fn distorted(&mut self, mut about: Record) -> Record {
         let incarnation = about.status.incarnation() + self.rng.u32(0..3);
+        if self.rng.u8(..4) == 0 {
+            about.zone = Zone::new("forged");
+        }
         match self.rng.u8(0..6) {
             0 => about.status = Status::new(incarnation, MemberState::Left),
             1 => about.status = Status::new(incarnation, MemberState::Forgotten),
@@ -272,19 +290,9 @@ impl Liar {
         let from = if self.rng.bool() { max_version.saturating_sub(1) } else { 0 };
         let next = from.saturating_add(1);
         let version = if self.rng.bool() { max_version.max(next) } else { next };
-        let value = Value::from_bytes([0xa4, b'l', b'i', b'e', b's']);
-        let content = if self.rng.u8(0..4) > 0 { Content::Value(value) } else { Content::Deleted };
-        let keys = ["a", "b", "c", "forged", "grapevine/message/0"];
-        let key = Key::from(self.rng.choice(keys).unwrap_or("a"));
+        let (key, entry) = self.forged_entry(about.peer, version);
         let mut entries = Vec::new();
-        put_entry(
-            &mut entries,
-            &key,
-            &Entry::new(version, content, None),
-            from,
-            Instant::ZERO,
-            self.rng.u8(..) > 0,
-        );
+        put_entry(&mut entries, &key, &entry, from, Instant::ZERO, self.rng.u8(..) > 0);
         let delta = Delta {
             generation,
             from,
@@ -300,6 +308,21 @@ impl Liar {
             Message::Rumor(Rumor { deltas: &deltas, ..Rumor::default() })
         };
         outbox.send(to, self.encode(to, &message));
+    }
+
+    fn forged_entry(&mut self, owner: PeerAddr, version: u64) -> (Key, Entry) {
+        if let Some(mut count) = self.counts.remove(&owner) {
+            // It ends with the number of messages. Subscribers skip any with a lower number.
+            count.truncate(count.len().saturating_sub(8));
+            count.extend(self.number().to_be_bytes());
+            let content = Content::Value(Value::from_bytes(count));
+            let deadline = Instant::ZERO + Duration::from_secs(3_600);
+            return (COUNT_KEY.into(), Entry::new(version, content, Some(deadline)));
+        }
+        let value = Value::from_bytes(*b"\xa4lies");
+        let content = if self.rng.u8(0..4) > 0 { Content::Value(value) } else { Content::Deleted };
+        let keys = ["a", "b", "c", "forged", "grapevine/message/0", "grapevine/name"];
+        (self.rng.choice(keys).unwrap_or("a").into(), Entry::new(version, content, None))
     }
 
     fn forge_departure(&mut self, to: SocketAddr, about: Record, outbox: &mut Outbox) {
@@ -337,17 +360,21 @@ impl Liar {
         outbox.send(to, self.encode(to, &message));
     }
 
-    /// Encodes or announces a record with extreme numbers. Any member may write a shared key, so the
-    /// liar keeps to keys of its own.
+    /// Encodes or announces a record with extreme numbers.
     fn forged_shared_key(&mut self) -> Vec<u8> {
-        let key = format!("forged/{}", self.rng.u8(..8));
+        let key = format!("{FORGED_PREFIX}{}", self.rng.u8(..8));
+        let latest_accepted = self.wall_clock() * 1_000 + (1 << 53) - 1;
         let stamp = Stamp {
-            timestamp: self.number(),
+            timestamp: if self.rng.u8(..8) == 0 { latest_accepted } else { self.number() },
             lead: self.number(),
             writer: "liar",
             keep: self.number(),
         };
-        let encoded = stamp.encode(self.rng.bool().then_some(b"\xa4lies"));
+        let mut encoded = stamp.encode(self.rng.bool().then_some(b"\xa4lies"));
+        if self.rng.u8(..4) == 0 {
+            // The type of record follows the array's length.
+            encoded[1] = self.rng.u8(2..100);
+        }
         let deadline = self.rng.bool().then(|| Instant::from_micros(self.number()));
         let record = SharedRecord::new(&key, &encoded, deadline);
         let mut item = Vec::new();
@@ -444,11 +471,22 @@ impl Liar {
         outbox.send(to, self.encode(to, &answer));
     }
 
+    fn note_counts(&mut self, rumor: &Rumor<'_>, base: u64) {
+        for part in rumor.deltas(base).flatten() {
+            for entry in part.entries.flatten().filter(|entry| entry.key == COUNT_KEY) {
+                if let WireContent::Value(count) = entry.content {
+                    self.counts.insert(part.owner, count.to_vec());
+                }
+            }
+        }
+    }
+
     fn note(&mut self, records: impl Iterator<Item = Record>) {
         for record in records.filter(|record| record.peer != self.me) {
             self.known.insert(record.peer, record);
-            if self.known.len() > 100 {
-                self.known.pop_first();
+            if self.known.len() > self.most_known {
+                // Invented peers have the highest addresses, and must not displace the real ones.
+                self.known.pop_last();
             }
         }
     }
@@ -489,8 +527,14 @@ impl Intruder for Liar {
             self.answer(from, &message, outbox);
         }
         let base = header.generation;
+        if self.doubles_generations && self.rng.u8(..8) == 0 {
+            self.tell(from, &[record(header.sender, base.wrapping_mul(2), 1)], outbox);
+        }
         match &message {
-            Message::Rumor(rumor) => self.note(rumor.records(base).flatten()),
+            Message::Rumor(rumor) => {
+                self.note(rumor.records(base).flatten());
+                self.note_counts(rumor, base);
+            }
             Message::Compare(compare) => {
                 for (_, part) in compare.parts(base).flatten() {
                     if let Part::Records(records) = part {

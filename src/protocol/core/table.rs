@@ -60,7 +60,7 @@ impl Core {
     ) -> Result<(), Refusal> {
         self.step(now, out, |core| {
             for item in SharedItems::new(items) {
-                shared::merge(&mut core.cx, &item.map_err(|_| Refusal::Malformed)?, age)?;
+                shared::restore(&mut core.cx, &item.map_err(|_| Refusal::Malformed)?, age)?;
             }
             Ok(())
         })

@@ -16,19 +16,20 @@ use crate::protocol::state::{Members, Record, Status};
 use crate::stats::Refusal;
 
 pub(super) use names::{NameConflicts, yield_name};
-use refutation::MAX_GENERATION_JUMP;
 pub(super) use refutation::{Refutation, first_generation};
 
 /// Applies a peer's record. Returns whether the peer is new or has restarted.
 pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> {
     let Record { peer, status, .. } = *record;
     let generation = record.progress.generation;
+    if generation == 0 {
+        return Err(Refusal::Malformed);
+    }
     let says_alive = status.state() == MemberState::Alive;
     let member = cx.members.get(peer);
     let known_generation = member.map_or(0, |member| member.generation());
-    let max_generation = known_generation.max(cx.generation()).saturating_add(MAX_GENERATION_JUMP);
-    if generation > max_generation {
-        return Err(Refusal::FutureGeneration);
+    if generation > known_generation {
+        refutation::check_generation(generation, cx.wall_clock_micros())?;
     }
     let Some(member) = member else {
         // Only members that are alive are added.

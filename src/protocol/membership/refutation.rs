@@ -8,20 +8,18 @@ use log::Level;
 
 use crate::event::Event;
 use crate::member::MemberState;
-use crate::protocol::clock::Limiter;
+use crate::protocol::clock::{Limiter, YEAR_2020_MS};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::state::{OwnMap, Progress, Status};
 use crate::protocol::wire::{OwnerDelta, WireEntry};
 use crate::stats::Refusal;
 
-/// The start of 2020, in milliseconds since 1970. A wall clock that shows an earlier time was never
-/// set, and may show the same time at every start.
-const YEAR_2020_MS: u64 = 1_577_836_800_000;
 /// A generation that has to exceed another is picked at random from a range this wide, so that two
 /// runs rarely pick the same one.
 const GENERATION_SPREAD: u64 = 32_768;
-/// The largest plausible distance between two generations: 278 years. Clocks may be years off.
-pub(super) const MAX_GENERATION_JUMP: u64 = 1 << 43;
+/// How far a generation may be ahead of the wall clock, in milliseconds. This dwarfs the error of
+/// any clock, and still keeps generations exact in JavaScript.
+const MAX_GENERATION_AHEAD: u64 = 1 << 52;
 
 /// The generation of a node that starts now.
 pub(crate) fn first_generation(unix_ms: u64, rng: &mut Rng) -> u64 {
@@ -29,14 +27,18 @@ pub(crate) fn first_generation(unix_ms: u64, rng: &mut Rng) -> u64 {
     if is_clock_set { unix_ms } else { unix_ms.max(1) + rng.u64(..GENERATION_SPREAD) }
 }
 
+/// Refuses a generation that is too high. The limit rises with the clock, so a member can soon
+/// exceed any generation that was accepted, and newcomers apply the same limit as everyone else.
+pub(super) fn check_generation(generation: u64, wall_clock_micros: u64) -> Result<(), Refusal> {
+    let limit = wall_clock_micros / 1_000 + MAX_GENERATION_AHEAD;
+    if generation <= limit { Ok(()) } else { Err(Refusal::FarFuture) }
+}
+
 /// Refutes false claims, at a limited rate. Members repeat a claim until it is refuted.
 #[derive(Debug, Default)]
 pub(crate) struct Refutation {
     incarnations: Limiter,
-    /// Limits the average rate of new generations.
     generations: Limiter,
-    /// Enforces a minimum gap between new generations.
-    generations_at_once: Limiter,
     /// The rate of new generations that restarts can explain. Anything more suggests an address
     /// conflict.
     expected_generations: Limiter,
@@ -68,11 +70,10 @@ impl Refutation {
         // A higher incarnation only refutes a wrong status, and only until incarnations run out.
         if !is_ahead && let Some(refuted) = status.refuted() {
             self.raise_incarnation(cx, from, status.state(), refuted);
+        } else if let Err(reason) = check_generation(claim.generation, cx.wall_clock_micros()) {
+            cx.refuse(reason, from);
         } else {
-            // Members refuse a generation that is too far ahead, so the jump is limited. If the
-            // claim is still higher, members repeat it, and this node jumps again.
-            let reachable = mine.generation.saturating_add(MAX_GENERATION_JUMP / 2);
-            self.raise_generation(cx, from, claim.generation.min(reachable));
+            self.raise_generation(cx, from, claim.generation);
         }
     }
 
@@ -120,11 +121,7 @@ impl Refutation {
             );
             cx.out.log(Level::Warn, text);
         }
-        // Give the members time to learn each generation, because they would refuse several jumps
-        // combined.
-        let is_allowed = self.generations_at_once.allows(now, Duration::from_millis(500), 1)
-            && self.generations.allows(now, Duration::from_secs(2), 3);
-        if !is_allowed {
+        if !self.generations.allows(now, Duration::from_secs(2), 3) {
             return;
         }
         let generation = take_generation_above(cx, claimed);

@@ -16,6 +16,7 @@ use log::Level;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
+use crate::protocol::clock::YEAR_2020_MS;
 use crate::protocol::output::Output;
 use crate::protocol::state::{Table, TableSnapshot};
 use crate::protocol::wire::encode_table;
@@ -37,8 +38,6 @@ const BLOCK_BYTES: u64 = 4_096;
 const STALL: Duration = Duration::from_secs(10);
 /// The wall clock has been stepped if it has moved this far relative to the node's clock.
 const CLOCK_STEP_MS: u64 = 2_000;
-/// A wall clock that shows a time before 2020 hasn't been set.
-const EARLIEST_MS: u64 = 1_577_836_800_000;
 /// How long after startup a wall clock that is behind the files may still be waiting for NTP.
 const CLOCK_PATIENCE: Duration = Duration::from_secs(3_600);
 
@@ -110,7 +109,7 @@ impl Saver {
         // Whatever the clock says, it can't be earlier than the last save.
         let assumed_ms = wall_ms.max(latest.saved_ms);
         let age = |file: &Contents| {
-            let is_comparable = file.saved_ms >= EARLIEST_MS || assumed_ms < EARLIEST_MS;
+            let is_comparable = file.saved_ms >= YEAR_2020_MS || assumed_ms < YEAR_2020_MS;
             let age_ms = if is_comparable { assumed_ms.saturating_sub(file.saved_ms) } else { 0 };
             Duration::from_millis(age_ms)
         };
@@ -125,7 +124,7 @@ impl Saver {
         if let Some(recent) = &saved.recent {
             self.saved = restore(RECENT, &recent.body, age(recent))?;
         }
-        if latest.saved_ms >= EARLIEST_MS {
+        if latest.saved_ms >= YEAR_2020_MS {
             let epoch_ms = assumed_ms.cast_signed();
             self.restored = Some(Restored { last_change: self.saved, epoch_ms });
         }
@@ -252,7 +251,7 @@ impl Saver {
 
     /// The time to put in the files. If it were too early, the next run would expire all TTLs.
     fn plausible_time(&self, now: Instant, wall_ms: u64) -> u64 {
-        let may_be_unset = wall_ms < EARLIEST_MS || now - Instant::ZERO < CLOCK_PATIENCE;
+        let may_be_unset = wall_ms < YEAR_2020_MS || now - Instant::ZERO < CLOCK_PATIENCE;
         match &self.restored {
             Some(restored) if may_be_unset => {
                 wall_ms.max((now.as_micros() / 1_000).saturating_add_signed(restored.epoch_ms))

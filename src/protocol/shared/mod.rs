@@ -14,7 +14,7 @@ use log::Level;
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::protocol::clock::Limiter;
+use crate::protocol::clock::{Limiter, YEAR_2020_MS};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::maps;
 use crate::protocol::state::{MAX_TOMBSTONES, SharedRecord, Stamp};
@@ -27,6 +27,8 @@ pub(super) use repair::Repair;
 
 /// For how many seconds a deletion has priority over the tombstones of expired keys: a year.
 const KEEP_DELETION: u64 = 365 * 24 * 3600;
+/// A deletion loses that priority if it was made more seconds in the future than this: a day.
+const MAX_DELETION_AHEAD: u64 = 24 * 3600;
 /// Dropping a deletion that is fewer seconds old than this gets a warning: ten days.
 const RECENT_DELETION: u64 = 10 * 24 * 3600;
 /// Even in a full table, a new tombstone gets this many intervals to reach the other members.
@@ -67,7 +69,11 @@ pub(super) fn write(
     let mut records = Vec::with_capacity(changes.len());
     for change in changes {
         let len = change.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        maps::check_entry(&limits, &change.key, len)?;
+        // Whatever another member has stored can be deleted.
+        let deletes_known_key = change.value.is_none() && cx.table.get(&change.key).is_some();
+        if !deletes_known_key {
+            maps::check_entry(&limits, &change.key, len)?;
+        }
         let record = new_record(cx, change, &writer, wall_clock);
         if record.is_tombstone() && cx.table.tombstones() >= CROWDED_TOMBSTONES {
             return Err(Error::Overloaded { retry_after: cx.config.interval });
@@ -82,7 +88,6 @@ pub(super) fn write(
         return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
     }
     for (SharedChange { key, .. }, record) in changes.iter().zip(records) {
-        warn_if_ahead(cx, key, &record, wall_clock);
         store(cx, key, record);
         cx.notify(Notice::SharedChanged { key: key.clone(), source: cx.me() });
     }
@@ -92,16 +97,17 @@ pub(super) fn write(
 /// Creates a record that supersedes the one in the table.
 fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64) -> SharedRecord {
     let old = cx.table.get(&change.key);
-    let after_old = old.map_or(0, |old| old.stamp().timestamp.saturating_add(1));
-    let timestamp = wall_clock.max(after_old);
+    let time = time_after(old.map(SharedRecord::stamp).unwrap_or_default(), wall_clock);
     let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
     let keep = match (value, change.ttl) {
         (None, _) => KEEP_DELETION,
         (Some(_), None) => 0,
         // Once this value has expired, its tombstone must still hide whatever it has replaced.
-        (Some(_), Some(ttl)) => ttl.as_secs().max(old.map_or(0, |old| keep_for(old, timestamp))),
+        (Some(_), Some(ttl)) => {
+            ttl.as_secs().max(old.map_or(0, |old| keep_for(old, time.written())))
+        }
     };
-    let stamp = Stamp { timestamp, lead: timestamp - wall_clock, writer, keep };
+    let stamp = Stamp { writer, keep, ..time };
     let deadline = match value {
         Some(_) => change.ttl.map(|ttl| cx.now + ttl),
         None => spreading_deadline(cx),
@@ -109,17 +115,39 @@ fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64
     SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_bytes)), deadline)
 }
 
-/// For how many seconds after `timestamp` this record, or a value that it hides, may turn up.
-fn keep_for(old: &SharedRecord, timestamp: u64) -> u64 {
+/// The timestamp and lead for a write that follows `old`.
+fn time_after(old: Stamp<'_>, wall_clock: u64) -> Stamp<'static> {
+    let mut written = wall_clock.max(old.written().saturating_add(1));
+    let mut timestamp = old.timestamp.max(written);
+    if written - wall_clock > MAX_SKEW * 1_000_000 {
+        // One of the two clocks is wrong. Everyone who replaces `old` picks the same timestamp, so
+        // that their own clocks decide among them.
+        written = wall_clock;
+        timestamp = old.timestamp.saturating_add(1);
+    }
+    Stamp { timestamp, lead: timestamp - written, ..Stamp::default() }
+}
+
+/// For how many seconds after `written` this record, or a value that it hides, may turn up.
+fn keep_for(old: &SharedRecord, written: u64) -> u64 {
     let is_permanent = !old.is_tombstone() && old.deadline().is_none();
     if is_permanent {
         return KEEP_DELETION;
     }
-    old.stamp().keep_until().saturating_sub(timestamp / 1_000_000).min(KEEP_DELETION)
+    old.stamp().keep_until().saturating_sub(written / 1_000_000).min(KEEP_DELETION)
 }
 
-/// Merges an item that was encoded `age` ago. Returns its key if that has changed the table.
-pub(super) fn merge(
+/// Merges an item that a peer encoded `age` ago. Returns its key if that has changed the table.
+fn merge(cx: &mut Context, item: &SharedItem<'_>, age: Duration) -> Result<Option<Key>, Refusal> {
+    if item.timestamp.saturating_sub(cx.wall_clock_micros()) >= MAX_MICROS_AHEAD {
+        return Err(Refusal::FarFuture);
+    }
+    restore(cx, item, age)
+}
+
+/// Like [`merge`], for an item that this node has accepted before. It doesn't check the timestamp,
+/// because a host has to start even if its clock hasn't been set yet.
+pub(super) fn restore(
     cx: &mut Context,
     item: &SharedItem<'_>,
     age: Duration,
@@ -129,10 +157,6 @@ pub(super) fn merge(
         // Most changes arrive twice.
         return Ok(None);
     }
-    let wall_clock = cx.wall_clock_micros();
-    if item.timestamp.saturating_sub(wall_clock) >= MAX_MICROS_AHEAD {
-        return Err(Refusal::Malformed);
-    }
     let key = Key::from(item.key);
     let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
     let mut record = SharedRecord::new(&key, encoded, deadline);
@@ -141,7 +165,7 @@ pub(super) fn merge(
     } else if record.has_expired(cx.now) {
         record = record.to_tombstone(&key, spreading_deadline(cx));
     }
-    if !cx.table.is_news(cx.now, &key, &record) {
+    if !cx.table.is_news(cx.now, &key, &record, horizon(cx.wall_clock_micros())) {
         return Ok(None);
     }
     // Only memory limits what a node accepts. A key outlives its writer, so a value beyond one of
@@ -151,7 +175,7 @@ pub(super) fn merge(
     if size.bytes > cx.config.limits.total_bytes {
         return Err(Refusal::MemoryFull);
     }
-    warn_if_ahead(cx, &key, &record, wall_clock);
+    warn_if_ahead(cx, &key, &record);
     warn_if_cut_short(cx, &key, &record);
     store(cx, &key, record);
     Ok(Some(key))
@@ -177,10 +201,24 @@ fn spreading_deadline(cx: &Context) -> Option<Instant> {
     (cx.table.tombstones() < MOST_TOMBSTONES).then_some(cx.now + time)
 }
 
+/// The latest time until which a tombstone may ask to be kept, in seconds since 1970.
+fn horizon(wall_clock: u64) -> u64 {
+    let is_clock_set = wall_clock / 1_000 >= YEAR_2020_MS;
+    if is_clock_set {
+        wall_clock / 1_000_000 + MAX_DELETION_AHEAD + KEEP_DELETION
+    } else {
+        u64::MAX
+    }
+}
+
 fn drop_excess_tombstones(cx: &mut Context) {
-    while let Some(tombstone) = cx.table.drop_excess_tombstone() {
+    let wall_clock = cx.wall_clock_micros();
+    while let Some(tombstone) = cx.table.drop_excess_tombstone(horizon(wall_clock)) {
         let stamp = tombstone.stamp();
-        let age = cx.wall_clock_micros().saturating_sub(stamp.timestamp) / 1_000_000;
+        if stamp.keep_until() > horizon(wall_clock) {
+            continue;
+        }
+        let age = wall_clock.saturating_sub(stamp.written()) / 1_000_000;
         let is_early = age + MAX_SKEW < stamp.keep.min(RECENT_DELETION);
         if is_early && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
             let text = format!(
@@ -197,16 +235,14 @@ fn allows_once_an_hour(limiter: &mut Limiter, now: Instant) -> bool {
     limiter.allows(now, Duration::from_secs(3600), 1)
 }
 
-fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord, wall_clock: u64) {
-    let Stamp { timestamp, lead, writer, .. } = record.stamp();
-    let seconds = timestamp.saturating_sub(wall_clock) / 1_000_000;
+fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
+    let stamp = record.stamp();
+    let seconds = stamp.written().saturating_sub(cx.wall_clock_micros()) / 1_000_000;
     if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
-        let is_inherited = lead / 1_000_000 > MAX_SKEW;
-        let culprit = if is_inherited { "its earlier writers" } else { writer };
+        let writer = stamp.writer;
         let text = format!(
-            "the shared key {key:?} has a timestamp {seconds} s in the future, so of two \
-             concurrent writes to it, the earlier one may win; check the clocks of this host and \
-             of {culprit}"
+            "the shared key {key:?} was written {seconds} s in the future, so that write wins over \
+             concurrent ones even if they are later; check the clocks of this host and of {writer}"
         );
         cx.out.log(Level::Warn, text);
     }

@@ -138,7 +138,9 @@ impl Member {
     pub fn name_in_map(&self, peer: PeerAddr) -> Option<Name> {
         let version = self.progress().max_version;
         let is_complete = version >= self.map().owner_version.max(1);
-        let may_lack_name = version < NAME_VERSION && !is_complete;
+        // A faulty member may put an entry before the name. It has to be reported under some name.
+        let has_entry = || version > 0 && self.map().iter().any(|(_, it)| it.version == version);
+        let may_lack_name = version < NAME_VERSION && !is_complete && !has_entry();
         if self.state() == MemberState::Forgotten || may_lack_name {
             return None;
         }

@@ -1,5 +1,6 @@
 //! One write to a shared key.
 
+use std::cmp::Reverse;
 use std::hash::Hasher;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,19 +24,26 @@ pub struct Stamp<'a> {
     /// (Kulkarni et al. 2014, section 3): the writer's wall clock, or just after the latest write
     /// that it had seen if that is later.
     pub timestamp: u64,
-    /// How many microseconds the timestamp was ahead of the writer's wall clock.
+    /// How many microseconds the timestamp is ahead of the time of the write. Once a wrong clock
+    /// has pushed a key's timestamp into the future, later writes keep that timestamp, and the one
+    /// with the lowest lead wins.
     pub lead: u64,
     /// The writer's name, which breaks ties.
     pub writer: &'a str,
-    /// For how many seconds after the timestamp an older value may still turn up. It decides which
+    /// For how many seconds after the write an older value may still turn up. It decides which
     /// tombstones a full table drops first.
     pub keep: u64,
 }
 
 impl Stamp<'_> {
+    /// The time of the write, in microseconds since 1970.
+    pub fn written(&self) -> u64 {
+        self.timestamp.saturating_sub(self.lead)
+    }
+
     /// The end of [`Stamp::keep`], in seconds since 1970.
     pub fn keep_until(&self) -> u64 {
-        (self.timestamp / 1_000_000).saturating_add(self.keep)
+        (self.written() / 1_000_000).saturating_add(self.keep)
     }
 
     /// Encodes a record with this stamp and a value, or a tombstone for `None`.
@@ -57,8 +65,8 @@ impl Stamp<'_> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SharedFields<'a> {
     pub(crate) stamp: Stamp<'a>,
-    is_tombstone: bool,
-    /// `None` for a tombstone, and for a type of record from a later version.
+    /// `None` for a tombstone. A type of record from a later version counts as a tombstone, because
+    /// nobody could list or delete it if it took up room among the values.
     value: Option<&'a [u8]>,
 }
 
@@ -75,13 +83,13 @@ impl<'a> SharedFields<'a> {
             keep: reader.uint()?,
         };
         let value = if kind == VALUE { Some(reader.bin()?) } else { None };
-        Ok(SharedFields { stamp, is_tombstone: kind == TOMBSTONE, value })
+        Ok(SharedFields { stamp, value })
     }
 
     /// Like [`SharedFields::read`], for a record that comes from outside.
     pub(crate) fn checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let fields = SharedFields::read(bytes)?;
-        let is_oversized = fields.is_tombstone && bytes.len() > HEAD_BYTES;
+        let is_oversized = fields.value.is_none() && bytes.len() > HEAD_BYTES;
         if is_oversized || !Name::is_printable(fields.stamp.writer) {
             return Err(Malformed);
         }
@@ -130,7 +138,7 @@ impl SharedRecord {
 
     /// Whether the key was deleted or has expired.
     pub fn is_tombstone(&self) -> bool {
-        self.fields().is_tombstone
+        self.fields().value.is_none()
     }
 
     /// When a value with a TTL expires, or a new tombstone has had time to spread.
@@ -169,16 +177,15 @@ impl SharedRecord {
     /// The size that counts toward the limits, or `None` for a tombstone. It doesn't depend on the
     /// writer's name, so that any member can restore the backup of a full table.
     pub(crate) fn bytes(&self, key: &str) -> Option<usize> {
-        let fields = self.fields();
-        let value = fields.value.map_or(0, <[u8]>::len);
+        let value = self.fields().value?.len();
         let content = value.max(self.encoded.len().saturating_sub(HEAD_BYTES));
-        (!fields.is_tombstone).then_some(key.len() + content + Entry::OVERHEAD)
+        Some(key.len() + content + Entry::OVERHEAD)
     }
 
     /// An expired value's tombstone has the same stamp, so it has to win that tie.
-    fn rank(&self) -> (u64, &str, bool, u64) {
-        let SharedFields { stamp, is_tombstone, .. } = self.fields();
-        (stamp.timestamp, stamp.writer, is_tombstone, self.hash)
+    fn rank(&self) -> (u64, Reverse<u64>, &str, bool, u64) {
+        let SharedFields { stamp, value } = self.fields();
+        (stamp.timestamp, Reverse(stamp.lead), stamp.writer, value.is_none(), self.hash)
     }
 
     fn fields(&self) -> SharedFields<'_> {

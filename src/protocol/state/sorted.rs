@@ -60,6 +60,10 @@ impl<K, V> SortedMap<K, V> {
         self.chunks().first()?.first().map(|(key, _)| key)
     }
 
+    pub(crate) fn last_key(&self) -> Option<&K> {
+        self.chunks().last()?.last().map(|(key, _)| key)
+    }
+
     /// The items with keys at or above `key`.
     pub(crate) fn iter_from<'a, Q: Ord + ?Sized>(
         &'a self,

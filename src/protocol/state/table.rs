@@ -48,7 +48,8 @@ pub struct Table {
 }
 
 /// Keys in the order of a number.
-type Ranking = SortedMap<(u64, Key), ()>;
+type Ranking = SortedMap<Rank, ()>;
+type Rank = (u64, Key);
 
 impl Table {
     /// The latest record of a key, which may be a tombstone.
@@ -105,7 +106,13 @@ impl Table {
     }
 
     /// Whether a record is later than this table's, and wouldn't be dropped right away.
-    pub(crate) fn is_news(&self, now: Instant, key: &Key, record: &SharedRecord) -> bool {
+    pub(crate) fn is_news(
+        &self,
+        now: Instant,
+        key: &Key,
+        record: &SharedRecord,
+        horizon: u64,
+    ) -> bool {
         if let Some(old) = self.get(key) {
             return record.supersedes(old);
         }
@@ -113,7 +120,10 @@ impl Table {
         if !record.is_tombstone() || is_spreading || self.settled.len() < MAX_TOMBSTONES {
             return true;
         }
-        self.settled.first_key() < Some(&rank(key, record))
+        let new = &rank(key, record);
+        let lowest = self.settled.first_key().map_or(new, |first| first.min(new));
+        let highest = self.settled.last_key().map_or(new, |last| last.max(new));
+        least_important(lowest, highest, horizon) != new
     }
 
     pub(crate) fn insert(&mut self, key: &Key, record: SharedRecord) {
@@ -169,11 +179,12 @@ impl Table {
     }
 
     /// Drops the least important of the settled tombstones, if there are too many.
-    pub(crate) fn drop_excess_tombstone(&mut self) -> Option<SharedRecord> {
+    pub(crate) fn drop_excess_tombstone(&mut self, horizon: u64) -> Option<SharedRecord> {
         if self.settled.len() <= MAX_TOMBSTONES {
             return None;
         }
-        let (_, key) = self.settled.first_key()?.clone();
+        let (_, key) =
+            least_important(self.settled.first_key()?, self.settled.last_key()?, horizon).clone();
         let row = self.remove(&key)?;
         self.last_dropped = self.last_dropped.max(row.change);
         Some(row.record)
@@ -199,6 +210,14 @@ pub(crate) fn bucket_of(key: &str) -> usize {
     SipHasher13::new().hash(key.as_bytes()) as usize % BUCKETS
 }
 
-fn rank(key: &Key, tombstone: &SharedRecord) -> (u64, Key) {
+/// Picks the tombstone to drop, which is normally the lowest. But one that asks to be kept beyond
+/// `horizon` (in seconds since 1970) comes from a faulty member or clock, and enough of those would
+/// displace every real deletion for years.
+fn least_important<'a>(lowest: &'a Rank, highest: &'a Rank, horizon: u64) -> &'a Rank {
+    let (keep_until, _) = highest;
+    if *keep_until > horizon { highest } else { lowest }
+}
+
+fn rank(key: &Key, tombstone: &SharedRecord) -> Rank {
     (tombstone.stamp().keep_until(), key.clone())
 }

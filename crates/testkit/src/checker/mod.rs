@@ -150,6 +150,9 @@ pub enum Rule {
     NoMessageIsLostSilently,
     /// A write or a message is rejected only if its own node has reached a documented limit.
     RejectionsAreJustified,
+    /// Once a liar is gone, a newcomer can join, a rolling restart succeeds, and the liar's shared
+    /// keys can be deleted. All other rules hold again after that.
+    DamageEnds,
 
     // Only the realistic runs check these.
     /// A node joins a running cluster within a few seconds, however busy the cluster is.

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use grapevine::internals::{Content, Core, Entry, Instant, Member, Message, Output, Span, Status};
+use grapevine::internals::{
+    Content, Core, Entry, Instant, Member, Message, Output, START_MS, Span, Status,
+};
 use grapevine::{Config, EventKind, Key, MemberState, PeerAddr};
 
-/// The largest step of a generation. Claims up to 2^43 ms ahead are accepted, and a node takes a
-/// slightly higher generation than the claimed one.
-const MAX_JUMP: u64 = (1 << 43) + 32_768;
+/// Claims up to 2^52 ms ahead of the clock are accepted, and a node takes a slightly higher
+/// generation than the claimed one. No run lasts a day.
+const MAX_GENERATION: u64 = START_MS + (1 << 52) + 86_400_000;
 
 /// The state of a node before a datagram.
 pub struct Before {
@@ -162,11 +164,7 @@ fn is_an_answer(datagram: &[u8]) -> bool {
 pub fn of_generations(node: &Core, before: u64) {
     let generation = node.generation();
     assert!(generation >= before, "the generation went back");
-    assert!(
-        generation - before <= MAX_JUMP,
-        "a generation {} above the last one",
-        generation - before
-    );
+    assert!(generation <= MAX_GENERATION, "the generation has run away to {generation}");
 }
 
 pub fn of_what_is_sent(node: &Core, datagram: &[u8]) {

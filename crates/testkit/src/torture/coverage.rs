@@ -90,6 +90,7 @@ impl Coverage {
     pub fn missing(&self, kinds: &[FaultKind]) -> Vec<String> {
         let is_expected = |item: &Item| match item {
             Item::Fault(kind) => kinds.contains(kind),
+            Item::Check(Rule::DamageEnds) => kinds.contains(&FaultKind::Lies),
             _ => true,
         };
         let missing = all_items().filter(is_expected).filter(|item| self.get(*item) == 0);

@@ -23,6 +23,9 @@ impl Run<'_> {
         self.unobserved_since = Some(self.now());
         self.engine().calm();
         self.apply_network_faults();
+        if self.is_damaged {
+            self.correct_clocks();
+        }
         for member in 0..self.members.len() {
             self.start_member(member);
         }
@@ -34,7 +37,11 @@ impl Run<'_> {
             return Ok(());
         }
         self.settled = self.now() - calm_since;
-        if self.torture.writes_afterwards {
+        let was_damaged = self.is_damaged;
+        if was_damaged && !self.recover_from_lies()? {
+            return Ok(());
+        }
+        if self.torture.writes_afterwards || was_damaged {
             self.work_for(Duration::from_secs(20))?;
             if !self.must_agree()? {
                 return Ok(());
@@ -63,13 +70,14 @@ impl Run<'_> {
         self.running().into_iter().find(|id| self.processes[*id].ready.is_none())
     }
 
-    fn must_agree(&mut self) -> Result<bool, Violation> {
+    pub(super) fn must_agree(&mut self) -> Result<bool, Violation> {
         let agrees = self.agrees_within(self.intervals(self.torture.settle_within))?
             || self.agrees_within(self.time_for_backlog())?;
         let Some(first) = self.running().first().copied() else { return Ok(false) };
         let id = self.first_not_ready().unwrap_or(first);
         let not_joined = self.processes[id].node.wait_joined(Duration::ZERO).err();
-        self.check(Rule::JoinsEnd, id, not_joined.map(|error| error.to_string()));
+        let rule = if self.is_damaged { Rule::DamageEnds } else { Rule::JoinsEnd };
+        self.check(rule, id, not_joined.map(|error| error.to_string()));
         let disagreement = self.engine().disagreement();
         self.check(Rule::Agreement, id, disagreement);
         if agrees {

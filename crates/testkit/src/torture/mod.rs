@@ -12,6 +12,7 @@ mod finale;
 mod operator;
 mod plan;
 mod realistic;
+mod recovery;
 mod run;
 mod shared_keys;
 mod sharing;

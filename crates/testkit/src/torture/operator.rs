@@ -237,7 +237,7 @@ impl Run<'_> {
         }
     }
 
-    fn new_address(&mut self) -> PeerAddr {
+    pub(super) fn new_address(&mut self) -> PeerAddr {
         self.addresses += 1;
         address(self.addresses - 1)
     }
@@ -298,6 +298,7 @@ impl Run<'_> {
     }
 
     fn start_liar(&mut self) {
+        self.is_damaged = true;
         let peers: Vec<PeerAddr> = self.members.iter().map(|member| member.address).collect();
         let addr = SocketAddr::from(LIAR);
         let liar = Liar::new(self.torture.plan.seed, addr, &self.config_of(0), &peers);

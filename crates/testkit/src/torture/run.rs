@@ -12,7 +12,7 @@ use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
-use crate::torture::plan::{Fault, FaultKind};
+use crate::torture::plan::Fault;
 use crate::torture::shared_keys::{Holdings, SharedUser, Write};
 use crate::torture::sharing::Outages;
 use crate::torture::tables::{EventTable, Incidents, WatchTable};
@@ -46,6 +46,8 @@ pub(super) struct Run<'a> {
     pub(super) last_false_failure: Option<Instant>,
     /// The last time that a process became ready without another one that was ready.
     pub(super) last_founding: Option<Instant>,
+    /// Whether a liar may have confused the processes that are running.
+    pub(super) is_damaged: bool,
     pub(super) stalled: Vec<Subscription>,
     /// The write loops that are running, by their index in the plan.
     pub(super) write_loops: BTreeMap<usize, write_loop::Start>,
@@ -171,6 +173,20 @@ pub(super) enum Action {
     Ping,
 }
 
+impl Member {
+    pub(super) fn new(number: usize, address: PeerAddr, key_step: u8) -> Member {
+        Member {
+            name: format!("m{number}"),
+            address,
+            process: None,
+            holds: 0,
+            wall_ms: 0,
+            saved: Holdings::new(),
+            key_step,
+        }
+    }
+}
+
 impl Process {
     pub(super) fn is_running(&self) -> bool {
         self.ended.is_none()
@@ -214,15 +230,8 @@ impl<'a> Run<'a> {
         if torture.record {
             engine.record();
         }
-        let member = |number: usize| Member {
-            name: format!("m{number}"),
-            address: address(number),
-            process: None,
-            holds: 0,
-            wall_ms: 0,
-            saved: Holdings::new(),
-            key_step: if torture.deployment.has_keys { STEPS_TO_ENCRYPTION } else { 0 },
-        };
+        let key_step = if torture.deployment.has_keys { STEPS_TO_ENCRYPTION } else { 0 };
+        let member = |number| Member::new(number, address(number), key_step);
         Run {
             torture,
             start: engine.now(),
@@ -240,6 +249,7 @@ impl<'a> Run<'a> {
             begun: BTreeMap::new(),
             last_false_failure: None,
             last_founding: None,
+            is_damaged: false,
             stalled: Vec::new(),
             write_loops: BTreeMap::new(),
             writes: Vec::new(),
@@ -436,6 +446,7 @@ impl<'a> Run<'a> {
         let holds_among_liars = matches!(
             rule,
             Rule::Agreement
+                | Rule::DamageEnds
                 | Rule::EventsMatchTheState
                 | Rule::SharedKeysAgree
                 | Rule::SharedKeysNeverGoBack
@@ -443,7 +454,7 @@ impl<'a> Run<'a> {
                 | Rule::LaterWritesWin
                 | Rule::SavedKeysComeBack
         );
-        if self.torture.plan.has(FaultKind::Lies) && !holds_among_liars {
+        if self.is_damaged && !holds_among_liars {
             return;
         }
         self.coverage.count(Item::Check(rule));

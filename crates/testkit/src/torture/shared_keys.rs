@@ -14,6 +14,7 @@ use grapevine::{
 };
 
 use crate::checker::{Checks, Rule};
+use crate::liar::FORGED_PREFIX;
 use crate::torture::coverage::Operation;
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
@@ -21,8 +22,8 @@ use crate::torture::sharing::{number_of, numbered};
 /// How long a period may take if one clock measures it and another one runs at the opposite drift.
 const SHORTEST_SHARE: f64 = 0.89;
 
-/// A write's timestamp and the name of its writer. The higher rank wins.
-type Rank = (u64, String);
+/// A write's timestamp, its time and the name of its writer. The higher rank wins.
+type Rank = (u64, u64, String);
 /// The rank of the latest write to each key.
 pub(super) type Holdings = BTreeMap<Key, Rank>;
 
@@ -204,7 +205,7 @@ impl Run<'_> {
             return;
         };
         // Nobody can tell which values the keys of a liar should have.
-        for key in user.table.catch_up().into_iter().filter(|key| !key.starts_with("forged/")) {
+        for key in user.table.catch_up().into_iter().filter(|key| !key.starts_with(FORGED_PREFIX)) {
             let Some(user) = &self.processes[id].shared else { return };
             let seen = user.seen.get(&key).copied();
             let result = match user.handle.get(&key) {
@@ -381,7 +382,7 @@ impl Process {
     fn rank_of(&self, key: &str) -> Option<Rank> {
         with_core(&self.node, |core, _| {
             let stamp = core.table().get(key)?.stamp();
-            Some((stamp.timestamp, stamp.writer.to_owned()))
+            Some((stamp.timestamp, stamp.written(), stamp.writer.to_owned()))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Random runs of whole deployments, each drawn from a seed. `lab` has a program for manymore.
+//! Random runs of whole deployments, each drawn from a seed. `lab` has a program for many more.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -44,8 +44,6 @@ fn guarantees_hold_with_all_faults_at_once() {
 #[ignore = "slow"]
 fn forged_data_is_corrected() {
     let duration = Duration::from_secs(sized(60, 300));
-    // After a forged claim, a node may have a generation far ahead. If its clock is then set back,
-    // it refuses its own old run as implausible, and cannot join until the clock is right.
     use FaultKind::{Crash, Cut, Delay, Leave, Lies, Loss, NewAddress, Pause, Recorder, Replay};
     let kinds = [Crash, Cut, Delay, Leave, Lies, Loss, NewAddress, Pause, Recorder, Replay];
     let (_, statistics) =

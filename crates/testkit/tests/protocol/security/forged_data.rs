@@ -169,33 +169,36 @@ fn forged_gc_version_is_corrected_by_the_owner() {
     }
 }
 
-/// Clocks may be years off, so only generations that are centuries ahead are refused.
+/// Clocks may be years off, so only generations that are far beyond that are refused.
 #[test]
 fn forged_generation_is_corrected_or_refused() {
     let century = 100 * 365 * 86_400_000;
-    for ahead in [1, 3_600_000, century, 3 * century, TWO_53, u64::MAX - START_MS - 2_000] {
+    for ahead in [1, 3_600_000, century, TWO_53 / 4, TWO_53, u64::MAX - START_MS - 2_000] {
         let (mut net, peers) = three();
         let [a, b, _] = peers;
         let forger = Forger::new();
         let generation = net.core(b).generation() + ahead;
         let part = forger.part(b, delta(generation, 0, 9), &[("forged", 9, "x")]);
         net.inject(a, forger.addr(), &forger.rumor_with(&[record(b, generation, 9)], &part));
-        let refused = net.core(a).stats().refused.get(Refusal::FutureGeneration);
-        assert_eq!(refused > 0, ahead > 2 * century, "{ahead} ms ahead");
+        let refused = net.core(a).stats().refused.get(Refusal::FarFuture);
+        assert_eq!(refused > 0, ahead >= TWO_53, "{ahead} ms ahead");
         heals(net, peers, "generation");
     }
 }
 
-/// Each of these generations is plausible after the one before.
 #[test]
-fn forged_generations_that_build_on_each_other_are_corrected() {
+fn newcomer_can_join_after_a_generation_was_pushed_as_far_as_it_goes() {
     for receiver in 0..2 {
         let (mut net, peers) = three();
         let b = peers[1];
-        let generation = net.core(b).generation();
-        let claims: Vec<Record> =
-            (1..=4).map(|jump| record(b, generation + jump * ((1 << 43) - 100_000), 9)).collect();
-        net.inject(peers[receiver], Forger::new().addr(), &Forger::new().rumor(&claims));
+        for bits in (10..60).rev() {
+            let claim = record(b, net.core(b).generation() + (1 << bits), 9);
+            net.inject(peers[receiver], Forger::new().addr(), &Forger::new().rumor(&[claim]));
+            net.run_for(secs(2));
+        }
+        net.run_for(secs(40));
+        let seeds = vec![b.to_string()];
+        net.start_at(peer("10.0.1.2:9000"), with!(Config { seeds, ..config() }), 0);
         heals(net, peers, "generations");
     }
 }

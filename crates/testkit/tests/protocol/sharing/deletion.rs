@@ -222,3 +222,26 @@ fn keys_that_expire_do_not_push_out_the_tombstones_of_settings() {
     sim.heal();
     settle(sim, &members, 0);
 }
+
+#[test]
+#[ignore = "slow"]
+fn tombstones_from_the_future_do_not_push_out_later_deletions() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 2);
+    let visitor = Member::new(sim.start_with_clock(builder(2), 3_650 * 86_400_000).unwrap());
+    import(&visitor, 1, 3);
+    for number in 0..MAX_TOMBSTONES {
+        visitor.shared.delete(&format!("job/{number}")).unwrap();
+    }
+    members[0].shared.set("setting", "old").unwrap();
+    sim.run_for(GRACE);
+    visitor.node.stop();
+    settle(sim, &members, 2);
+
+    sim.isolate(members[1].node.addr());
+    members[0].shared.delete("setting").unwrap();
+    members[0].shared.delete("key/0").unwrap();
+    sim.run_for(GRACE);
+    sim.heal();
+    settle(sim, &members, 0);
+}

@@ -91,6 +91,27 @@ fn write_wins_over_what_it_has_seen_whatever_the_clocks_say() {
     }
 }
 
+#[test]
+fn later_write_wins_again_once_a_member_with_a_fast_clock_is_gone() {
+    let sim = &checked_sim(1);
+    let members = cluster(sim, 3);
+    let visitor = Member::new(sim.start_with_clock(builder(3), 3_650 * DAY_MS).unwrap());
+    visitor.shared.set("key", "from the future").unwrap();
+    visitor.node.leave(TIMEOUT).unwrap();
+    converge(sim, &members, "key", Some("from the future"));
+    for (busy, late) in [(0, 1), (2, 0)] {
+        sim.isolate(members[0].node.addr());
+        for _ in 0..3 {
+            members[busy].shared.set("key", "earlier").unwrap();
+        }
+        sim.run_for(ms(10));
+        let later = format!("later, by {late}");
+        members[late].shared.set("key", &later).unwrap();
+        sim.heal();
+        converge(sim, &members, "key", Some(&later));
+    }
+}
+
 /// alertmanager#1209 and #1456: a node acted before it had the state.
 #[test]
 fn write_before_the_join_waits_and_wins_over_a_fast_clock() {
