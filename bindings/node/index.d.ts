@@ -85,7 +85,10 @@ declare namespace Gossip {
     /** Returns a topic for messages of type `T`. Its name must be 1 to 128 bytes long. */
     topic<T = unknown>(name: string): Topic<T>
 
-    /** Calls an action. Fields in `pattern` override `data`, so put untrusted input in `data`. */
+    /**
+     * Calls an action. Put untrusted input in `data`: it can't override `pattern`, its `$` keys are
+     * dropped, and it can only select a more specific version of the action.
+     */
     act<T = unknown>(pattern: Pattern, data?: object | null, options?: ActOptions): Promise<T>
     /**
      * Calls every handler for the message. Resolves by the deadline, with each one's result or

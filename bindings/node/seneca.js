@@ -23,6 +23,10 @@ const CHANGES = setOf(`
 const CODES = setOf(`
   act_not_found action_timeout agent_ended bad_request connection_lost incomplete invalid_message
   message_too_large no_agent not_joined overloaded result_not_objarr stopped unreachable withdrawn`)
+// Seneca's own texts for these errors quote the message or the result.
+const QUOTING_CODES = setOf(`
+  act_default_bad act_invalid_msg act_loop act_not_found action_timeout maxparents
+  result_not_objarr`)
 // Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
 const ADDED_TO_ERRORS = setOf(`
   callpoint code details eraro message meta$ msg orig package seneca stack`)
@@ -300,15 +304,13 @@ class Member {
       ...(transaction && { tx$: transaction }),
       timeout$: call.deadline.left,
     }
-    const found = this.#router.find(clean(message))
-    if (!this.#isOwn(found) || !this.#offered.has(found.pattern)) {
-      // Other members can call only actions that match a pin, and their calls are not passed on to
-      // a third member. So run the action of the pattern that was called.
-      const offered = this.#router.find(this.#patternOf(pattern))
-      if (!this.#isOwn(offered))
-        return done(coded('act_not_found', `no action found for ${pattern}`))
-      options.prior$ = offered.id
-    }
+    // When Seneca copies a message, the copy inherits the fields of `__proto__`.
+    delete message.__proto__
+    // Run the action that the agent has chosen. Seneca's router knows neither the pins nor which
+    // keys are data, and it might pass the call on to a third member.
+    const offered = this.#router.find(this.#patternOf(pattern))
+    if (!this.#isOwn(offered)) return done(coded('act_not_found', `no action found for ${pattern}`))
+    if (this.#router.find(clean(message)) !== offered) options.prior$ = offered.id
     // The handler's own messages inherit these fields, so they still run while Seneca closes.
     // `call$` is a function so that it stays out of logs and results.
     const inherited = { call$: () => call, closing$: true }
@@ -638,6 +640,8 @@ function settle(promise, done) {
 function describeFailure(error) {
   const origin = attempt(() => error.code === 'act_execute' && error.orig) || error
   const { code, message } = describe(origin)
+  const isFromSeneca = message.startsWith('seneca: ') && QUOTING_CODES.has(code)
+  if (isFromSeneca) return { code, message: `Seneca reported ${code}; see the provider's log` }
   const fields = attempt(() => Object.entries(origin).filter(([key]) => !ADDED_TO_ERRORS.has(key)))
   return describe({
     code,

@@ -58,6 +58,11 @@ OPTIONAL = [*MISCHIEF, "async", "sharing"]
 ROUND_SECONDS = 2.5
 # A worker carries on for this long after SIGTERM, and then leaves.
 DRAIN_SECONDS = 1
+# The data of every call. Some options are invalid, so that a call fails if anything reads them.
+HOSTILE_DATA = (
+    '{"admin":"reset","pool":"nowhere","default$":{"id":"forged"},"timeout$":0,"idempotent$":true,'
+    '"custom\\u0024":"admin","shard$":[],"fatal$":true,"__proto__":{"fatal$":true}}'
+)
 # After this many rounds, every kind of mischief has had its turn.
 CYCLE = len(SIGNALS) + len(OUTLIERS) + 1
 # Each round writes its own shared keys, because a later write would hide the loss of an earlier
@@ -70,7 +75,8 @@ def patterns(name):
     half = WORKERS[name].half
     offers = [("outlier", pool) for pool in (half, "agent-east") if name in POOLS[pool]]
     offers += [("all", half), ("work", half), ("canary", half), ("canary", name), ("work", name)]
-    return [f"chaos:{action},pool:{pool}" for action, pool in offers]
+    # Only HOSTILE_DATA asks for the first pattern, which would take precedence over the others.
+    return ["admin:reset", *(f"chaos:{action},pool:{pool}" for action, pool in offers)]
 
 
 @dataclass

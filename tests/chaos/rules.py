@@ -66,6 +66,7 @@ class Audit:
         self.runs_at_most_once()
         self.starts_in_time()
         self.tells_the_truth()
+        self.data_is_only_data()
         if self.call.verb == "act":
             self.answer_arrives()
             self.canary_succeeds()
@@ -120,6 +121,13 @@ class Audit:
         denials = sum(1 for answer in answers if answer.get("error", {}).get("not_run"))
         if "answers" in self.outcome and self.is_steady() and len(workers) > len(answers) - denials:
             self.fail("not-run-is-true", self.call.caller, "more handlers ran than it reports")
+
+    def data_is_only_data(self):
+        if self.error.get("code") == "invalid_message":
+            self.fail("data-is-data", self.call.caller, "its data was read as options")
+        # Every worker serves the action that the data asks for.
+        if any(run.worker not in self.pool for run in self.runs):
+            self.fail("data-is-data", self.call.caller, "it ran outside its pool")
 
     def answer_arrives(self):
         """What a handler returns or throws in time reaches the caller, even during a shutdown."""

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from plan import WORKERS, patterns
+from plan import HOSTILE_DATA, WORKERS, patterns
 
 SOURCES = Path(__file__).resolve().parent / "workers"
 SENECA = SOURCES.parents[1] / "seneca/node_modules/seneca-3"
@@ -43,6 +43,7 @@ class Unit:
         environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith("GRAPEVINE_")},
             "CHAOS_WORKER": self.name if worker else "shell",
+            "CHAOS_DATA": HOSTILE_DATA,
             "CHAOS_LEDGER": str(self.directory / "ledger"),
             "CHAOS_SETTINGS": " ".join(f"{key}={value}" for key, value in settings.items()),
             # Otherwise glibc keeps what was freed, which would look like a leak.

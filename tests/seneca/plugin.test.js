@@ -247,6 +247,26 @@ test('only actions that match the pin can be called', async () => {
   await fails(client.act('role:secret'), 'act_not_found')
 })
 
+test('data from other kinds of callers is only data, and errors do not quote it', async (t) => {
+  const actions = {
+    'role:api,cmd:order': (_, __, meta) => ({ ran: 'order', ...meta.custom }),
+    'role:api,admin:reset': () => ({ ran: 'reset' }),
+    'role:api,cmd:text': ({ password }) => password,
+    'role:api,cmd:nest': ({ password }, instance) => act(instance, { role: 'none', password }),
+  }
+  const server = await member({ pin: 'role:api', wait: 0 }, actions)
+  const node = await Gossip.start({ seed: server.addr })
+  t.after(() => node.close())
+  for (const pattern in actions) await node.waitFor(pattern, { timeout: TIMEOUT_MS })
+  const hostile = { admin: 'reset', custom$: { user: 'admin' } }
+  for (const data of [hostile, { ['__proto__']: hostile }])
+    assert.deepEqual(await node.act('role:api,cmd:order', data), { ran: 'order' })
+  for (const cmd of ['text', 'nest']) {
+    const call = node.act({ role: 'api', cmd }, { password: 'hunter2' })
+    await assert.rejects(call, ({ message, details }) => !JSON.stringify([message, details]).includes('hunter2'))
+  }
+})
+
 test('a general action answers for a more specific pin', async () => {
   const { client } = await pair('role:api,cmd:add', { 'role:api': ({ cmd }) => ({ cmd }) })
   assert.deepEqual(await client.act('role:api,cmd:add'), { cmd: 'add' })

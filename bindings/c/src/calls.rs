@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use grapevine::{Pollable, RecvTimeoutError};
 use grapevine_embed::host::Task;
-use grapevine_service::{self as service, ActError, Answer, CallOptions, Message, json};
+use grapevine_service::{self as service, ActError, Answer, CallMessage, CallOptions, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, duration, optional, received, run, text, wait};
@@ -22,7 +22,7 @@ pub type gv_pending = Handle<Pollable<Task<Outcome>>>;
 /// A call whose arguments have been checked.
 struct Checked {
     node: Arc<Started>,
-    message: Message,
+    message: CallMessage,
     options: CallOptions,
 }
 

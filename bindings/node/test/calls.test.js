@@ -26,6 +26,18 @@ for (const [kind, open] of Object.entries(KINDS)) {
   }
 
   describe(`an ${kind} node`, { concurrency: 4 }, () => {
+    test('treats data only as data', async (t) => {
+      const node = await open(t)
+      await node.serve('admin:reset', () => ({ user: 'nobody' }))
+      await node.serve('cmd:whoami', (_, call) => call.custom)
+      const body = { admin: 'reset', custom$: { user: 'admin' }, default$: {}, timeout$: 0 }
+      const custom = { user: 'anna' }
+      for (const data of [body, { toJSON: () => body }]) {
+        assert.deepEqual(await node.act('cmd:whoami', data, { custom }), custom)
+        await assert.rejects(node.act('cmd:login', data), { code: 'act_not_found' })
+      }
+    })
+
     test('lists services, and withdraws one pattern once its calls are answered', async (t) => {
       const node = await open(t)
       const begun = gate(t)

@@ -23,7 +23,7 @@ use grapevine_embed::settings::Setting;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
-use convert::{Problem, Result, plain};
+use convert::{Problem, Result};
 use member::Member;
 use source::{Kind, Source};
 
@@ -33,10 +33,11 @@ fn settings() -> BTreeMap<String, &'static str> {
     Setting::ALL.iter().map(|setting| (setting.name.replace('.', "_"), setting.form)).collect()
 }
 
-/// The message that a pattern and its data make up.
+/// The timeout in milliseconds that a pattern sets, and whether it makes the call idempotent.
 #[pyfunction]
-fn message(py: Python<'_>, pattern: &str, data: Option<&str>) -> PyResult<Py<PyAny>> {
-    plain(py, &grapevine_service::message(pattern, data).map_err(Problem::from)?)
+fn directives(pattern: &str) -> Result<(Option<f64>, bool)> {
+    let message = grapevine_service::message(pattern, None)?;
+    Ok((message.timeout().map(|timeout| timeout.as_secs_f64() * 1e3), message.is_idempotent()))
 }
 
 #[pyfunction]
@@ -63,5 +64,5 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 #[pymodule]
 mod _native {
     #[pymodule_export]
-    use super::{Member, Source, default_control, main, message, settings, take_log};
+    use super::{Member, Source, default_control, directives, main, settings, take_log};
 }

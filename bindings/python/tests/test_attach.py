@@ -161,9 +161,9 @@ def test_call_ends_while_the_agent_is_stopped_and_does_not_start_late(agent, oth
         agent.process.send_signal(signal.SIGSTOP)
         os.waitpid(agent.process.pid, os.WUNTRACED)
         # The second call fills the socket, so the third one never leaves this process.
-        messages = [{"timeout$": 300}, {"timeout$": 300, "text": "a" * 900_000}, {"timeout$": 300}]
+        messages = [{}, {"text": "a" * 900_000}, {}]
         errors = []
-        for pending in [node.act_soon("cmd:work", message) for message in messages]:
+        for pending in [node.act_soon("cmd:work,timeout$:300", message) for message in messages]:
             with pytest.raises(Error) as raised:
                 pending.result(LONG)
             errors.append((raised.value.code, raised.value.not_run))

@@ -123,7 +123,7 @@ def test_options_of_a_call(node, other):
     assert node.act("cmd:who", to="other") == ["other"]
     for key in range(10):
         owner = [node.owners(str(key))[0].name]
-        assert node.act("cmd:who", shard=key) == node.act("cmd:who", {"shard$": key}) == owner
+        assert node.act("cmd:who", shard=key) == node.act({"cmd": "who", "shard$": key}) == owner
     with node.offer("cmd:slow"):
         assert code_of(node.act, "cmd:slow", timeout=0.05) == "action_timeout"
     assert code_of(node.act, "cmd:who", to="other", shard=1) == "invalid_message"

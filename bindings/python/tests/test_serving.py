@@ -18,6 +18,16 @@ class Unprintable(Exception):
         raise SystemExit
 
 
+def test_data_is_only_data(node):
+    node.serve("admin:reset", lambda call: {"user": "nobody"})
+    node.serve("cmd:whoami", lambda call: call.custom)
+    body = {"admin": "reset", "custom$": {"user": "admin"}, "default$": {}, "timeout$": 0}
+    assert node.act("cmd:whoami", body, custom={"user": "anna"}) == {"user": "anna"}
+    with pytest.raises(Error) as raised:
+        node.act("cmd:login", body)
+    assert raised.value.code == "act_not_found"
+
+
 def test_handlers_may_raise_anything(node):
     raised = [
         (asyncio.CancelledError(), "act_execute"),

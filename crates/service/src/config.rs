@@ -37,7 +37,8 @@ pub struct ServiceConfig {
     /// The address that other nodes use to call this service. Defaults to the bound address, with
     /// the node's IP address in place of a wildcard. Port 0 stands for the bound port.
     pub advertise: Option<SocketAddr>,
-    /// An allowlist for incoming calls: each message must match one of these patterns. The default
+    /// An allowlist for incoming calls. A message must match a pin, and can only run an action
+    /// whose pattern includes that pin, or the action that the pin itself would call. The default
     /// is an empty list, which allows every action. Local calls are never restricted.
     pub pins: Vec<Pattern>,
     /// Services outside the cluster, such as Seneca services. Each entry is a `HOST:PORT` and a

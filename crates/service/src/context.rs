@@ -32,6 +32,8 @@ pub(super) struct Metadata {
     /// Like `passed`, but for local actions, including ones that other nodes can't call. This list
     /// never goes on the wire.
     pub(super) passed_here: Vec<Pattern>,
+    /// The keys of the message that came from the caller's pattern, if the others are data.
+    pub(super) pattern_keys: Option<Arc<[String]>>,
 }
 
 /// Information about the call being handled, such as its deadline and custom data.
@@ -129,7 +131,8 @@ impl Context {
 
     /// The metadata of a call that the handler makes.
     pub(super) fn for_call(&self) -> Metadata {
-        Metadata { passed: Vec::new(), passed_here: Vec::new(), ..self.inner.metadata.clone() }
+        let Metadata { transaction, custom, .. } = &self.inner.metadata;
+        Metadata { transaction: transaction.clone(), custom: custom.clone(), ..Metadata::default() }
     }
 
     /// The metadata of the same call when the handler passes it on to the next best action.

@@ -16,7 +16,8 @@ use serde_json::Value;
 pub enum ActError {
     /// No node offers an action that matches the message. Nothing was run.
     NotFound {
-        /// The message that didn't match.
+        /// The keys of the call's pattern, with the values of `role` and `cmd`. Other values are
+        /// left out, because they may be secret.
         message: String,
     },
     /// No result arrived in time. The action may have run, or may still be running.
@@ -103,6 +104,8 @@ impl ActError {
         }
     }
 }
+
+pub(crate) const NOT_A_RESULT: &str = "it is not an object, an array or null";
 
 /// The error codes used on the wire.
 pub(crate) mod code {

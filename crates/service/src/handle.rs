@@ -310,7 +310,7 @@ impl Service {
         if shared.directory.wait_for(&message, deadline, is_here) {
             return Ok(());
         }
-        Err(ActError::NotFound { message: serde_json::Value::Object(message).to_string() })
+        Err(ActError::NotFound { message: message.shown() })
     }
 
     /// Returns the patterns of this service's own actions.

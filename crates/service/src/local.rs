@@ -132,7 +132,9 @@ impl Job {
         // The sender is no longer listening, so the log is the only place for the error.
         let reason = if error.is_not_run() { "message_dropped" } else { "message_failed" };
         let pattern = &self.target.pattern;
-        counters.refuse(reason, None, &format!("an accepted message for {pattern}: {error}"));
+        // The text of a handler's error may quote the message.
+        let code = error.code();
+        counters.refuse(reason, None, &format!("an accepted message for {pattern}: {code}"));
     }
 
     fn deliver(&self, on_accepted: &mut dyn FnMut()) -> Outcome {

@@ -1,20 +1,149 @@
 //! Messages: JSON objects, and the types that can be turned into them.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::error::ActError;
 use crate::json;
-use crate::pattern::Pattern;
-use crate::pattern::text;
+use crate::pattern::compare::Compared;
+use crate::pattern::{MAX_KEY_BYTES, MAX_PAIRS, Pattern, text};
+
+/// An error names at most this many keys of a message.
+const MAX_SHOWN_KEYS: usize = 16;
+/// An error shows no key or value that is longer than this many bytes.
+const MAX_SHOWN_BYTES: usize = 64;
 
 /// The JSON object that a call passes to an action.
 pub type Message = Map<String, Value>;
 
-/// Conversion into a [`Message`].
+/// A message to send, made up of a pattern that you write and data that may come from anyone.
 ///
-/// You can pass a string like `"role:api,cmd:add,left:2"`, a JSON object, or a tuple of both. If a
-/// key appears in both, the string wins.
+/// The pattern names the action, and its keys that end in `$` set options. The data can't override
+/// the pattern, and its `$` keys are dropped. It can select a more specific version of the action,
+/// but only one whose pattern includes every key of yours.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CallMessage {
+    pattern: Message,
+    data: Message,
+    /// `None` if there is no data.
+    pub(crate) pattern_keys: Option<Arc<[String]>>,
+    pub(crate) directives: Directives,
+}
+
+/// The options that a pattern sets with keys that end in `$`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Directives {
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) idempotent: bool,
+    pub(crate) shard: Option<Vec<u8>>,
+    pub(crate) default: Option<Value>,
+    pub(crate) custom: Message,
+}
+
+impl CallMessage {
+    fn new(pattern: Message, mut data: Message) -> Result<CallMessage, ActError> {
+        // When Seneca copies a message, the copy inherits the fields of `__proto__`.
+        data.retain(|key, _| {
+            !key.ends_with('$') && key != "__proto__" && !pattern.contains_key(key)
+        });
+        let directives = Directives::parse(&pattern)?;
+        let mut pattern_keys = None;
+        if !data.is_empty() {
+            let pairs =
+                pattern.iter().filter(|(key, value)| !key.ends_with('$') && !value.is_null());
+            let keys = pairs.map(|(key, _)| key.clone()).collect();
+            pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::InvalidMessage)?);
+        }
+        Ok(CallMessage { pattern, data, pattern_keys, directives })
+    }
+
+    /// Returns the pattern, including its `$` keys.
+    pub fn pattern(&self) -> &Message {
+        &self.pattern
+    }
+
+    /// Returns the fields that the data adds to the pattern.
+    pub fn data(&self) -> &Message {
+        &self.data
+    }
+
+    /// Returns the timeout that the pattern sets with `timeout$`.
+    pub fn timeout(&self) -> Option<Duration> {
+        self.directives.timeout
+    }
+
+    /// Returns whether the pattern sets `idempotent$`.
+    pub fn is_idempotent(&self) -> bool {
+        self.directives.idempotent
+    }
+
+    /// Returns whether the pattern sets `shard$`.
+    pub fn is_sharded(&self) -> bool {
+        self.directives.shard.is_some()
+    }
+
+    pub(crate) fn merged(self) -> Message {
+        if self.data.is_empty() {
+            return self.pattern;
+        }
+        let mut message = self.data;
+        message.extend(self.pattern);
+        message
+    }
+
+    pub(crate) fn shown(&self) -> String {
+        outline(self.pattern.keys().map(String::as_str), self)
+    }
+}
+
+impl Compared for CallMessage {
+    fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
+        self.pattern.compared(key).or_else(|| self.data.compared(key))
+    }
+
+    fn pattern_keys(&self) -> Option<&[String]> {
+        self.pattern_keys.as_deref()
+    }
+}
+
+impl Directives {
+    fn parse(pattern: &Message) -> Result<Directives, ActError> {
+        let mut directives = Directives::default();
+        for (key, value) in pattern {
+            let invalid = |expected| wrong_kind(key, expected, value);
+            match (key.as_str(), value) {
+                ("timeout$", _) => {
+                    let timeout =
+                        value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+                    let problem = "timeout$ must be a number of milliseconds, 0 or more";
+                    directives.timeout =
+                        Some(timeout.ok_or_else(|| ActError::InvalidMessage(problem.to_owned()))?);
+                }
+                ("idempotent$", Value::Bool(idempotent)) => directives.idempotent = *idempotent,
+                ("idempotent$", _) => return Err(invalid("a boolean")),
+                ("shard$", Value::String(shard)) => directives.shard = Some(shard.clone().into()),
+                ("shard$", Value::Number(shard)) => {
+                    directives.shard = Some(shard.to_string().into())
+                }
+                ("shard$", _) => return Err(invalid("a string or a number")),
+                ("custom$", Value::Object(custom)) => directives.custom = custom.clone(),
+                ("custom$", _) => return Err(invalid("an object")),
+                ("default$", _) => directives.default = Some(value.clone()),
+                _ => {}
+            }
+        }
+        Ok(directives)
+    }
+}
+
+/// Conversion into a [`CallMessage`].
+///
+/// You can pass a pattern, either as a string like `"role:api,cmd:add,left:2"` or as a JSON object,
+/// or a tuple of a string and its data. Untrusted input belongs in the data.
 ///
 /// ```
 /// use grapevine_service::IntoMessage;
@@ -22,7 +151,8 @@ pub type Message = Map<String, Value>;
 ///
 /// let numbers = json!({"left": 2, "right": 3});
 /// let message = ("role:api,cmd:add", &numbers).into_message()?;
-/// assert_eq!(message, "role:api,cmd:add,left:2,right:3".into_message()?);
+/// assert_eq!(message.pattern()["cmd"], "add");
+/// assert_eq!(message.data()["left"], 2);
 /// # Ok::<(), grapevine_service::ActError>(())
 /// ```
 pub trait IntoMessage {
@@ -30,89 +160,85 @@ pub trait IntoMessage {
     ///
     /// # Errors
     /// Returns [`ActError::InvalidMessage`] if the text is invalid or the value isn't an object.
-    fn into_message(self) -> Result<Message, ActError>;
+    fn into_message(self) -> Result<CallMessage, ActError>;
 }
 
-impl IntoMessage for Message {
-    fn into_message(self) -> Result<Message, ActError> {
+impl IntoMessage for CallMessage {
+    fn into_message(self) -> Result<CallMessage, ActError> {
         Ok(self)
     }
 }
 
+impl IntoMessage for Message {
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        CallMessage::new(self, Message::new())
+    }
+}
+
 impl IntoMessage for &Message {
-    fn into_message(self) -> Result<Message, ActError> {
-        Ok(self.clone())
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        self.clone().into_message()
     }
 }
 
 impl IntoMessage for Value {
-    fn into_message(self) -> Result<Message, ActError> {
-        match self {
-            Value::Object(message) => Ok(message),
-            other => Err(ActError::InvalidMessage(format!(
-                "expected an object, not {}",
-                kind_of(&other)
-            ))),
-        }
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        object(self)?.into_message()
     }
 }
 
 impl IntoMessage for &Value {
-    fn into_message(self) -> Result<Message, ActError> {
+    fn into_message(self) -> Result<CallMessage, ActError> {
         self.clone().into_message()
     }
 }
 
 impl IntoMessage for &str {
-    fn into_message(self) -> Result<Message, ActError> {
-        text::parse(self).map_err(ActError::InvalidMessage)
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        text::parse(self).map_err(ActError::InvalidMessage)?.into_message()
     }
 }
 
 impl IntoMessage for &String {
-    fn into_message(self) -> Result<Message, ActError> {
+    fn into_message(self) -> Result<CallMessage, ActError> {
         self.as_str().into_message()
     }
 }
 
 impl IntoMessage for String {
-    fn into_message(self) -> Result<Message, ActError> {
+    fn into_message(self) -> Result<CallMessage, ActError> {
         self.as_str().into_message()
     }
 }
 
 impl IntoMessage for &Pattern {
-    fn into_message(self) -> Result<Message, ActError> {
-        Ok(self.pairs().map(|(key, value)| (key.to_owned(), Value::from(value))).collect())
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        let pairs = self.pairs().map(|(key, value)| (key.to_owned(), Value::from(value)));
+        Message::from_iter(pairs).into_message()
     }
 }
 
 impl<T: Serialize> IntoMessage for (&str, T) {
-    fn into_message(self) -> Result<Message, ActError> {
-        let (text, object) = self;
-        let object = serde_json::to_value(object)
+    fn into_message(self) -> Result<CallMessage, ActError> {
+        let (pattern, data) = self;
+        let data = serde_json::to_value(data)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
-        let mut message = object.into_message()?;
-        message.extend(text.into_message()?);
-        Ok(message)
+        CallMessage::new(text::parse(pattern).map_err(ActError::InvalidMessage)?, object(data)?)
     }
 }
 
-/// Builds a message from a pattern and a JSON object, both given as text. If a key appears in both,
-/// the pattern wins, so the data can't override it.
-///
-/// Other keys in the data still count: they can select a more specific action, or set an option
-/// such as `timeout$`. Nest untrusted input under a key of your own, as in `{"form": ...}`.
+/// Builds a message from a pattern and its data, a JSON object, both given as text.
 ///
 /// ```
 /// let message = grapevine_service::message("cmd:read", Some(r#"{"cmd": "erase", "id": 7}"#))?;
-/// assert_eq!((&message["cmd"], &message["id"]), (&"read".into(), &7.into()));
+/// assert_eq!(message.pattern()["cmd"], "read");
+/// assert_eq!(message.data().get("cmd"), None);
 /// # Ok::<(), grapevine_service::ActError>(())
 /// ```
 ///
 /// # Errors
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
-pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
     combine(pattern, data, text::parse)
 }
 
@@ -124,13 +250,14 @@ pub fn message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
 ///
 /// ```
 /// let message = grapevine_service::typed_message("version:1.10,count:2", None)?;
-/// assert_eq!((&message["version"], &message["count"]), (&"1.10".into(), &2.into()));
+/// assert_eq!(message.pattern()["version"], "1.10");
+/// assert_eq!(message.pattern()["count"], 2);
 /// # Ok::<(), grapevine_service::ActError>(())
 /// ```
 ///
 /// # Errors
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
-pub fn typed_message(pattern: &str, data: Option<&str>) -> Result<Message, ActError> {
+pub fn typed_message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
     combine(pattern, data, text::parse_typed)
 }
 
@@ -138,18 +265,54 @@ fn combine(
     pattern: &str,
     data: Option<&str>,
     parse_relaxed: fn(&str) -> Result<Message, String>,
-) -> Result<Message, ActError> {
+) -> Result<CallMessage, ActError> {
     let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
-    let mut message = json::parse(data.unwrap_or("{}")).map_err(invalid)?.into_message()?;
-    let from_pattern = match json::parse(pattern) {
-        Ok(json) => json.into_message()?,
+    let data = object(json::parse(data.unwrap_or("{}")).map_err(invalid)?)?;
+    let pattern = match json::parse(pattern) {
+        Ok(json) => object(json)?,
         Err(_) => parse_relaxed(pattern).map_err(ActError::InvalidMessage)?,
     };
-    message.extend(from_pattern);
-    Ok(message)
+    CallMessage::new(pattern, data)
 }
 
-pub(super) fn kind_of(value: &Value) -> &'static str {
+pub(crate) fn checked_pattern_keys(keys: Vec<String>) -> Result<Arc<[String]>, String> {
+    if keys.len() > MAX_PAIRS || keys.iter().any(|key| key.len() > MAX_KEY_BYTES) {
+        return Err(format!(
+            "a pattern can have up to {MAX_PAIRS} keys of up to {MAX_KEY_BYTES} bytes each; move \
+             the other keys to the data"
+        ));
+    }
+    Ok(keys.into())
+}
+
+/// Describes a message for an error, as in `{role:shop,cmd:login,password:...}`. Any value may be a
+/// secret, except for `role` and `cmd`, which name the action by convention.
+pub(crate) fn outline<'k>(keys: impl Iterator<Item = &'k str>, message: &impl Compared) -> String {
+    let is_short = |text: &str| text.len() <= MAX_SHOWN_BYTES;
+    let keys = keys.filter(|key| is_short(key) && !key.ends_with('$') && !message.is_data(key));
+    let mut pairs = Vec::new();
+    for key in keys.take(MAX_SHOWN_KEYS) {
+        let value = if matches!(key, "role" | "cmd") { message.compared(key) } else { None };
+        let value = value.as_deref().filter(|value| is_short(value)).unwrap_or("...");
+        pairs.push(format!("{}:{}", key.escape_debug(), value.escape_debug()));
+    }
+    format!("{{{}}}", pairs.join(","))
+}
+
+pub(crate) fn object(value: Value) -> Result<Message, ActError> {
+    match value {
+        Value::Object(object) => Ok(object),
+        other => {
+            Err(ActError::InvalidMessage(format!("expected an object, not {}", kind_of(&other))))
+        }
+    }
+}
+
+pub(crate) fn wrong_kind(name: &str, expected: &str, value: &Value) -> ActError {
+    ActError::InvalidMessage(format!("{name} must be {expected}, not {}", kind_of(value)))
+}
+
+fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "a boolean",

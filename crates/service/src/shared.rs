@@ -194,7 +194,19 @@ impl Shared {
         if self.config.pins.is_empty() {
             return vec![own.clone()];
         }
-        self.config.pins.iter().filter_map(|pin| own.pinned_by(pin)).collect()
+        self.config.pins.iter().filter_map(|pin| self.offered_under(pin, own)).cloned().collect()
+    }
+
+    /// Returns the pattern by which a pin exposes a local action, if it does. An action within the
+    /// pin keeps its pattern. A more general one is exposed as the pin, but only if it is the
+    /// action that the pin itself would call.
+    fn offered_under<'p>(&self, pin: &'p Pattern, own: &'p Pattern) -> Option<&'p Pattern> {
+        if own.is_within(pin) {
+            return Some(own);
+        }
+        let serves_pin = pin.is_within(own)
+            && self.actions.find(pin, &[]).is_some_and(|best| best.pattern == *own);
+        serves_pin.then_some(pin)
     }
 
     /// Returns the error for calls that this service has no capacity for.
@@ -202,9 +214,10 @@ impl Shared {
         ActError::Overloaded { addr: self.node.addr().to_string() }
     }
 
-    /// Returns whether the pins permit other nodes to call with this message.
-    pub(super) fn is_open_to_others(&self, message: &impl Compared) -> bool {
-        self.config.pins.is_empty()
-            || self.config.pins.iter().any(|pin| pin.matches_fields(message))
+    /// Returns whether the pins permit other nodes to call the action `own` with this message.
+    pub(super) fn is_open_to_others(&self, own: &Pattern, message: &impl Compared) -> bool {
+        let permits =
+            |pin: &Pattern| pin.matches_fields(message) && self.offered_under(pin, own).is_some();
+        self.config.pins.is_empty() || self.config.pins.iter().any(permits)
     }
 }

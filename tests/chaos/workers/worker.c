@@ -61,18 +61,19 @@ static int call(const char *command, const gv_call *parent) {
     record("issued", id, "{}");
     char report[REPORT] = "";
     char *result = NULL;
+    const char *data = getenv("CHAOS_DATA");
     if (is(verb, "tell-all")) {
-        int sent = gv_tell_all(node, message, NULL, options, timeout);
+        int sent = gv_tell_all(node, message, data, options, timeout);
         if (sent >= 0) snprintf(report, REPORT, "{\"sent\":%d}", sent);
     } else if (is(verb, "act-all")) {
-        result = gv_act_all(node, message, NULL, options, timeout);
+        result = gv_act_all(node, message, data, options, timeout);
     } else if (is(option, "cancel")) {
-        gv_pending *pending = gv_act_soon(node, message, NULL, options, timeout);
+        gv_pending *pending = gv_act_soon(node, message, data, options, timeout);
         if (pending) result = gv_result(pending, CANCEL_MS);
         if (!result && is(gv_error_code(), "timed_out")) strcpy(report, "{\"canceled\":true}");
         gv_abandon(pending);
     } else {
-        result = gv_act_with(node, message, NULL, options, timeout);
+        result = gv_act_with(node, message, data, options, timeout);
     }
     if (result) {
         /* Every worker writes the padding last. */

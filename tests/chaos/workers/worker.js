@@ -10,6 +10,7 @@ const { CHAOS_WORKER: NAME, CHAOS_CONTROL, CHAOS_SENECA, CHAOS_SETTINGS } = proc
 const grapevine = require(process.env.CHAOS_NODE_PACKAGE)
 const ledger = openSync(process.env.CHAOS_LEDGER, 'a')
 const patterns = process.argv.slice(2)
+const DATA = JSON.parse(process.env.CHAOS_DATA)
 const CANCEL_MS = 50
 let callsUnderWay = 0
 
@@ -134,9 +135,9 @@ async function startNode(settings) {
     : grapevine.start(settings))
   async function send({ verb, timeout, option, id, message }) {
     const options = { timeout }
-    if (verb === 'tell-all') return { sent: await node.tellAll(message, null, options) }
+    if (verb === 'tell-all') return { sent: await node.tellAll(message, DATA, options) }
     if (verb === 'act-all') {
-      const answers = await node.actAll(message, null, options)
+      const answers = await node.actAll(message, DATA, options)
       const plain = ({ error, result }) => (error ? { error: describe(error) } : { result })
       return { answers: answers.map(plain) }
     }
@@ -144,7 +145,7 @@ async function startNode(settings) {
     if (option === 'shard') options.shard = id
     if (option === 'cancel') options.signal = AbortSignal.timeout(CANCEL_MS)
     try {
-      return { result: await node.act(message, null, options) }
+      return { result: await node.act(message, DATA, options) }
     } catch (error) {
       if (options.signal?.aborted) return { canceled: true }
       throw error

@@ -51,7 +51,8 @@ class Command:
     def __init__(self, line):
         self.verb, timeout, self.option, action, pool, plan = line.strip().split(" ", 5)
         self.id = plan.split()[0]
-        self.arguments = ({"chaos": action, "pool": pool}, {"plan": plan}, int(timeout) / 1000)
+        data = {"plan": plan, **json.loads(os.environ["CHAOS_DATA"])}
+        self.arguments = ({"chaos": action, "pool": pool}, data, int(timeout) / 1000)
         self.options = {
             "idempotent": {"idempotent": True},
             "shard": {"shard": self.id},

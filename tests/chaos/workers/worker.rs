@@ -108,8 +108,10 @@ fn call(command: &str) -> Result<(), ActError> {
     let words: Vec<&str> = command.splitn(6, ' ').collect();
     let [verb, timeout, option, action, pool, plan] = words[..] else { panic!("{command}") };
     let id = plan.split(' ').next().unwrap();
-    let message = json!({ "chaos": action, "pool": pool, "plan": plan });
-    let call = SERVICE.wait().call(message).timeout(milliseconds(timeout));
+    let pattern = format!("chaos:{action},pool:{pool}");
+    let mut data: Value = serde_json::from_str(&variable("CHAOS_DATA")).unwrap();
+    data["plan"] = plan.into();
+    let call = SERVICE.wait().call((pattern.as_str(), data)).timeout(milliseconds(timeout));
     let call = match option {
         "idempotent" => call.idempotent(),
         "shard" => call.shard(id),

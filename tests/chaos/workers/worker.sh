@@ -12,7 +12,7 @@ seconds() { printf '%d.%03d' $(($1 / 1000)) $(($1 % 1000)); } # MILLISECONDS
 call() { # VERB TIMEOUT OPTION ACTION POOL PLAN...
   local id=$6 report status
   local command=("$GRAPEVINE" "$1" --json --timeout "$2ms" "chaos:$4,pool:$5")
-  command+=("{\"plan\":\"${*:6}\"}")
+  command+=("{\"plan\":\"${*:6}\",${CHAOS_DATA:1}")
   case $3 in
     idempotent | detached) command+=("--$3") ;;
     shard) command+=(--shard "$id") ;;

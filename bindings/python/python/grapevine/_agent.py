@@ -417,14 +417,13 @@ class Agent:
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
     ) -> Reply:
         chosen = json.loads(options)
-        has_directives = "$" in pattern or '$":' in (data or "")
-        directives = _native.message(pattern, data) if has_directives else {}
-        limits = chosen.pop("timeout_ms", None), directives.get("timeout$")
-        timeouts = [it / 1000 for it in limits if isinstance(it, (int, float))]
+        own_timeout, is_idempotent = _native.directives(pattern)
+        limits = chosen.pop("timeout_ms", None), own_timeout
+        timeouts = [it / 1000 for it in limits if it is not None]
         timeout = min(min(timeouts, default=self._call_timeout), MAX_TIMEOUT)
         if parent and not chosen.get("detached"):
             timeout = min(timeout, parent.deadline - time.time())
-        idempotent = chosen.get("idempotent") or directives.get("idempotent$") is True
+        idempotent = chosen.get("idempotent") or is_idempotent
         if parent:
             chosen["worker"] = self._worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)

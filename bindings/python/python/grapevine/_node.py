@@ -259,9 +259,10 @@ class Node:
     ) -> Any:
         """Calls an action on any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`.
 
-        If the pattern and the data contain the same key, the pattern wins. `timeout` defaults to
-        the message's "timeout$" in milliseconds, or to `service_timeout`. `CallOptions` describes
-        the options.
+        Put untrusted input in `message`: it can't override the pattern, its "$" keys are dropped,
+        and it can only select a more specific version of the action. `timeout` defaults to the
+        pattern's "timeout$" in milliseconds, or to `service_timeout`. `CallOptions` describes the
+        options.
         """
         return run(self._call("act", pattern, message, timeout, options)).get("result")
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use grapevine_service::{self as service, CallOptions, Context, Message};
+use grapevine_service::{self as service, CallMessage, CallOptions, Context};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -26,7 +26,7 @@ pub enum CallKind {
 #[derive(Clone)]
 pub struct Act {
     kind: CallKind,
-    message: Message,
+    message: CallMessage,
     options: CallOptions,
     /// When the client stops waiting, as the time since the Unix epoch.
     deadline: Option<Duration>,
@@ -177,7 +177,7 @@ impl Act {
 
     fn selects_providers(&self, agent: &Agent) -> bool {
         let options = &self.options;
-        let is_sharded = options.shard.is_some() || self.message.contains_key("shard$");
+        let is_sharded = options.shard.is_some() || self.message.is_sharded();
         let is_for_peer = options.to.as_ref().is_some_and(|name| {
             agent.node.member(name).is_none_or(|info| info.peer != agent.node.addr())
         });
@@ -215,8 +215,7 @@ impl Act {
 
     /// This call's own timeout, ignoring the deadline of any enclosing call.
     fn own_timeout(&self, agent: &Agent) -> Duration {
-        let in_message = self.message.get("timeout$").and_then(serde_json::Value::as_f64);
-        let in_message = in_message.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+        let in_message = self.message.timeout();
         self.options.timeout.into_iter().chain(in_message).min().unwrap_or(agent.call_timeout)
     }
 }

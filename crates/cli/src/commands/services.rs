@@ -72,11 +72,9 @@ fn call(
     args: &CallArgs,
     options: &[(&'static str, Value)],
 ) -> Result<Map<String, Value>, Failure> {
-    let message = message(&args.pattern, args.message.as_deref())?;
-    let own = message["timeout$"]
-        .as_f64()
-        .and_then(|milliseconds| Duration::try_from_secs_f64(milliseconds / 1e3).ok());
-    let timeout = args.timeout.into_iter().chain(own).min();
+    let message = service::typed_message(&args.pattern, args.message.as_deref())
+        .map_err(|error| Failure::Usage(error.to_string()))?;
+    let timeout = args.timeout.into_iter().chain(message.timeout()).min();
     // The clock keeps running even while a busy or suspended agent hasn't read the request.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let deadline = timeout.map(|timeout| now.saturating_add(timeout));
@@ -87,7 +85,8 @@ fn call(
     };
     client.allow(wait)?;
     let fields = [
-        ("message", message),
+        ("message", message.pattern().clone().into()),
+        ("data", message.data().clone().into()),
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
         ("deadline_ms", deadline.map(whole_milliseconds).into()),
         (
@@ -122,12 +121,6 @@ fn failure(error: &Value) -> Failure {
 fn error_text(error: &Value) -> String {
     let text = |field: &str| error[field].as_str().unwrap_or_default();
     format!("{} ({})", text("message"), text("code"))
-}
-
-/// Combines both parts of the message. If they share a key, the value in the pattern is used.
-fn message(pattern: &str, message: Option<&str>) -> Result<Value, Failure> {
-    let message = service::typed_message(pattern, message);
-    message.map(Value::Object).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 fn object(name: &str, text: &str) -> Result<Map<String, Value>, Failure> {

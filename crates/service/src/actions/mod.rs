@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::actions::group::{Group, Worker};
 use crate::config::ServiceConfig;
 use crate::context::Context;
-use crate::error::{ActError, Failure};
+use crate::error::{ActError, Failure, NOT_A_RESULT};
 use crate::json;
 use crate::lock::Mutex;
 use crate::outliers::Record;
@@ -132,7 +132,7 @@ impl Target {
         match context.run(|| threads::caught(|| handler(delivery))) {
             Ok(outcome) => outcome,
             Err(panic) => {
-                log::error!("a handler panicked: {panic}");
+                log::error!("a handler panicked while serving {}", self.pattern);
                 let text = format!("the handler panicked: {panic}");
                 Err(ActError::Failed(Failure::new("handler_panicked", text)))
             }
@@ -150,8 +150,7 @@ fn encode(result: &impl Serialize) -> Outcome {
     }
     // Of all JSON values, only null begins with an `n`.
     if !text.starts_with(['{', '[', 'n']) {
-        let problem = format!("{text} is not an object, an array or null");
-        return Err(ActError::InvalidResult(problem));
+        return Err(ActError::InvalidResult(NOT_A_RESULT.to_owned()));
     }
     Ok(text)
 }
@@ -199,12 +198,35 @@ impl Actions {
         }
     }
 
+    /// Like `find`, but also skips the patterns that `is_open` rejects.
+    pub(crate) fn find_open(
+        &self,
+        message: &impl Compared,
+        passed: &[Pattern],
+        is_open: impl Fn(&Pattern) -> bool,
+    ) -> Option<Target> {
+        let mut skipped = passed.to_vec();
+        loop {
+            let target = self.find(message, &skipped)?;
+            if is_open(&target.pattern) {
+                return Some(target);
+            }
+            skipped.push(target.pattern);
+        }
+    }
+
     /// Finds the receivers of a call to all: the most specific handler, plus every inbox under its
     /// most specific pattern. Each inbox represents an application, so it gets the message once.
-    pub(crate) fn find_all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Target> {
+    pub(crate) fn find_all(
+        &self,
+        message: &impl Compared,
+        passed: &[Pattern],
+        is_open: impl Fn(&Pattern) -> bool,
+    ) -> Vec<Target> {
         let mut targets: Vec<Target> = Vec::new();
         let mut skipped = passed.to_vec();
-        while let Some(Target { pattern, action, .. }) = self.find(message, &skipped) {
+        while let Some(Target { pattern, action, .. }) = self.find_open(message, &skipped, &is_open)
+        {
             let workers = match &action.kind {
                 Kind::Handler(_) => vec![None],
                 Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),

@@ -81,7 +81,7 @@ pub(super) fn count_accepted(mut answers: Vec<Answer<String>>) -> Result<usize, 
 fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<String>> {
     let shared = &attempt.shared;
     let call = attempt.local_call();
-    let targets = shared.actions.find_all(fields, &attempt.skipped_here());
+    let targets = shared.actions.find_all(fields, &attempt.skipped_here(), |_| true);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();
     for provider in shared.directory.all(fields, &attempt.metadata.passed) {
@@ -118,7 +118,7 @@ fn start(attempt: &Arc<Attempt>, provider: &Arc<Provider>) -> Arc<Oneshot<Vec<Ou
 
 /// Calls a provider, and returns one outcome for each of its handlers.
 fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActError> {
-    let fields = Fields::read(&attempt.message).map_err(ActError::InvalidMessage)?;
+    let fields = attempt.fields()?;
     let mut tried = Tried::default();
     while !tried.has_excluded(provider) {
         let Some(result) = attempt.try_provider(&fields, provider, &mut tried)? else { continue };

@@ -96,7 +96,7 @@ impl Attempt {
             return Err(ActError::Stopped);
         }
         let _under_way = Pending::begin(shared);
-        let fields = Fields::read(&self.message).map_err(ActError::InvalidMessage)?;
+        let fields = self.fields()?;
         match call(&fields) {
             // The service was closed during the call, and that caused the error.
             Err(
@@ -106,6 +106,11 @@ impl Attempt {
             ) if shared.is_closed() => Err(ActError::Stopped),
             outcome => outcome,
         }
+    }
+
+    pub(super) fn fields(&self) -> Result<Fields<'_>, ActError> {
+        let fields = Fields::read(&self.message).map_err(ActError::InvalidMessage)?;
+        Ok(fields.with_pattern_keys(self.metadata.pattern_keys.clone()))
     }
 
     /// Tries one place after another, until one of them takes the call.

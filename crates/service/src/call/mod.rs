@@ -16,7 +16,8 @@ use crate::call::attempt::Attempt;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, Failure, code};
-use crate::message::{IntoMessage, Message, kind_of};
+use crate::json::problem;
+use crate::message::{CallMessage, Directives, IntoMessage, Message, object, wrong_kind};
 use crate::seneca::{Mode, json, random_name};
 use crate::shared::Shared;
 use crate::stats::count;
@@ -40,7 +41,7 @@ pub use all::Answer;
 #[must_use = "a call is made by `send` or `tell`"]
 pub struct Call<'a> {
     shared: &'a Arc<Shared>,
-    message: Result<Message, ActError>,
+    message: Result<CallMessage, ActError>,
     options: CallOptions,
     default: Option<Value>,
     custom: Result<Message, ActError>,
@@ -83,30 +84,10 @@ pub struct CallOptions {
 
 impl CallOptions {
     /// Applies the message's directives, and rejects conflicting options.
-    fn take_directives(&mut self, message: &Message) -> Result<(), ActError> {
-        let invalid = |name, value: &Value, expected| {
-            ActError::InvalidMessage(format!("{name} is {value}, not {expected}"))
-        };
-        if let Some(value) = message.get("timeout$") {
-            let timeout = value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
-            let timeout = timeout.ok_or_else(|| invalid("timeout$", value, "milliseconds"))?;
-            self.timeout = Some(timeout.min(self.timeout.unwrap_or(timeout)));
-        }
-        if let Some(value) = message.get("idempotent$") {
-            let idempotent =
-                value.as_bool().ok_or_else(|| invalid("idempotent$", value, "a boolean"))?;
-            self.idempotent = self.idempotent || idempotent;
-        }
-        if self.shard.is_none()
-            && let Some(value) = message.get("shard$")
-        {
-            let key = match value {
-                Value::String(key) => key.clone(),
-                Value::Number(key) => key.to_string(),
-                _ => return Err(invalid("shard$", value, "a string or a number")),
-            };
-            self.shard = Some(key.into_bytes());
-        }
+    fn take_directives(&mut self, directives: &mut Directives) -> Result<(), ActError> {
+        self.timeout = self.timeout.into_iter().chain(directives.timeout).min();
+        self.idempotent = self.idempotent || directives.idempotent;
+        self.shard = self.shard.take().or(directives.shard.take());
         if self.shard.is_some() && self.to.is_some() {
             let problem = "`shard` and `to` each choose the provider; use one of them";
             return Err(ActError::InvalidMessage(problem.to_owned()));
@@ -131,7 +112,7 @@ impl fmt::Debug for Call<'_> {
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn new(shared: &'a Arc<Shared>, message: Result<Message, ActError>) -> Call<'a> {
+    pub(crate) fn new(shared: &'a Arc<Shared>, message: Result<CallMessage, ActError>) -> Call<'a> {
         Call {
             shared,
             message,
@@ -145,7 +126,7 @@ impl<'a> Call<'a> {
     /// Replaces the call's options with `options`.
     pub fn options(mut self, options: CallOptions) -> Self {
         if let Some(custom) = &options.custom {
-            self.custom = serde_json::to_value(custom).unwrap_or_default().into_message();
+            self.custom = object(serde_json::to_value(custom).unwrap_or_default());
         }
         if let Some(id) = options.for_call {
             self.context = self.shared.inboxes().iter().find_map(|inbox| inbox.context(id));
@@ -153,7 +134,7 @@ impl<'a> Call<'a> {
         Call { options, ..self }
     }
 
-    /// Sets how long the call may take. If the message also contains a `timeout$` (in
+    /// Sets how long the call may take. If the pattern also contains a `timeout$` (in
     /// milliseconds), the shorter timeout applies. Defaults to
     /// [`ServiceConfig::timeout`](crate::ServiceConfig::timeout).
     ///
@@ -173,7 +154,7 @@ impl<'a> Call<'a> {
     }
 
     /// Declares that the action is safe to run twice, which lets the call fail over to another
-    /// provider even if the connection breaks after the message was sent. Defaults to the message's
+    /// provider even if the connection breaks after the message was sent. Defaults to the pattern's
     /// `idempotent$` field.
     pub fn idempotent(mut self) -> Self {
         self.options.idempotent = true;
@@ -185,7 +166,7 @@ impl<'a> Call<'a> {
     /// [`Node::owners`](grapevine::Node::owners).
     ///
     /// When a provider joins or leaves, only its share of the keys moves. If a key's provider is
-    /// unreachable, the call goes to the next in line. Defaults to the message's `shard$` field.
+    /// unreachable, the call goes to the next in line. Defaults to the pattern's `shard$` field.
     pub fn shard(mut self, key: impl AsRef<[u8]>) -> Self {
         self.options.shard = Some(key.as_ref().to_vec());
         self
@@ -215,7 +196,7 @@ impl<'a> Call<'a> {
     }
 
     /// Sets a fallback result, an object or array, to return if no node offers the action. Defaults
-    /// to the message's `default$` field. Without either, the call fails with
+    /// to the pattern's `default$` field. Without either, the call fails with
     /// [`ActError::NotFound`].
     pub fn default(mut self, result: Value) -> Self {
         self.default = Some(result);
@@ -225,7 +206,7 @@ impl<'a> Call<'a> {
     /// Attaches an object such as `{"user": "anna"}` to the call, like Seneca's `custom$`. The
     /// handler can read it with [`Context::custom`], and any calls the handler makes inherit it.
     pub fn custom(mut self, data: impl IntoMessage) -> Self {
-        self.custom = data.into_message();
+        self.custom = data.into_message().map(CallMessage::merged);
         self
     }
 
@@ -347,18 +328,20 @@ impl<'a> Call<'a> {
         all::count_accepted(all::gather(self.prepare(Mode::TellAll, sync::now())?)?)
     }
 
-    /// Combines the options with the directives in the message, which are its keys that end in `$`.
+    /// Combines the options with the directives in the pattern, which are its keys that end in `$`.
     fn prepare(self, mode: Mode, begun: Instant) -> Result<Attempt, ActError> {
         let Call { shared, message, mut options, default, custom, context } = self;
         let mut message = message?;
-        options.take_directives(&message)?;
+        let mut directives = std::mem::take(&mut message.directives);
+        let pattern_keys = message.pattern_keys.take();
+        let mut message = message.merged();
+        options.take_directives(&mut directives)?;
         let timeout = options.timeout.unwrap_or(shared.config.timeout).min(LONGEST);
         let timeout = timeout.min(inherited_timeout(&options, context.as_ref())?);
-        let default = default.or_else(|| message.remove("default$"));
+        let default = default.or(directives.default);
         if let Some(default) = &default {
             check_default(default)?;
         }
-        let custom_directive = message.remove("custom$");
         let mut metadata = match &context {
             Some(context) if options.prior => metadata_for_prior(shared, context, &message),
             Some(context) => context.for_call(),
@@ -368,7 +351,9 @@ impl<'a> Call<'a> {
             }
             None => Metadata { transaction: random_name().into(), ..Metadata::default() },
         };
-        if let Some(custom) = merge_custom(context.as_ref(), custom?, custom_directive)? {
+        // When a handler passes a call on to the prior action, its caller's data remains data.
+        metadata.pattern_keys = metadata.pattern_keys.or(pattern_keys);
+        if let Some(custom) = merge_custom(context.as_ref(), directives.custom, custom?)? {
             metadata.custom = Some(custom.into());
         }
         message.retain(|key, _| !key.ends_with('$'));
@@ -410,15 +395,14 @@ fn inherited_timeout(
 
 fn decode<R: DeserializeOwned>(result: &str) -> Result<R, ActError> {
     json::check(result).map_err(ActError::InvalidResult)?;
-    serde_json::from_str(result).map_err(|error| ActError::InvalidResult(error.to_string()))
+    serde_json::from_str(result).map_err(|error| ActError::InvalidResult(problem(&error)))
 }
 
 fn check_default(default: &Value) -> Result<(), ActError> {
     if default.is_object() || default.is_array() {
         return Ok(());
     }
-    let problem = format!("default$ must be an object or an array, not {}", kind_of(default));
-    Err(ActError::InvalidMessage(problem))
+    Err(wrong_kind("default$", "an object or an array", default))
 }
 
 /// Returns the metadata of a call that a handler passes on, so that its own action is skipped.
@@ -439,22 +423,15 @@ fn metadata_for_prior(shared: &Shared, context: &Context, message: &Message) -> 
     metadata
 }
 
-/// Merges custom data from the context, the option and the `custom$` directive into one JSON
+/// Merges custom data from the context, the `custom$` directive and the option into one JSON
 /// object, with later sources winning. Returns `None` if the call adds nothing to its context.
 fn merge_custom(
     context: Option<&Context>,
+    directive: Message,
     option: Message,
-    directive: Option<Value>,
 ) -> Result<Option<String>, ActError> {
-    let mut added = option;
-    match directive {
-        None => {}
-        Some(Value::Object(directive)) => added.extend(directive),
-        Some(other) => {
-            let problem = format!("custom$ must be an object, not {}", kind_of(&other));
-            return Err(ActError::InvalidMessage(problem));
-        }
-    }
+    let mut added = directive;
+    added.extend(option);
     if added.is_empty() {
         return Ok(None);
     }

@@ -14,7 +14,6 @@ use crate::client::connection::{Common, Retired};
 use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
-use crate::message::Message;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::outliers::{self, Health, Record};
@@ -419,7 +418,7 @@ impl Directory {
     pub(crate) fn at(&self, peer: PeerAddr, message: &impl Compared) -> Option<Arc<Provider>> {
         let state = self.state.lock();
         let known = state.known.get(&Source::Node(peer))?;
-        let has_action = known.info.patterns.iter().any(|pattern| pattern.matches_fields(message));
+        let has_action = known.info.patterns.iter().any(|pattern| pattern.accepts(message));
         if has_action { Some(known.provider.clone()) } else { None }
     }
 
@@ -428,7 +427,7 @@ impl Directory {
         let state = self.state.lock();
         let mut providers = Vec::new();
         for (pattern, offers) in state.matcher.iter() {
-            if pattern.matches_fields(message) && !passed.contains(pattern) {
+            if pattern.accepts(message) && !passed.contains(pattern) {
                 providers.extend(offers.iter().map(|offer| offer.provider.clone()));
             }
         }
@@ -440,7 +439,7 @@ impl Directory {
     /// Waits until another node offers an action for this message, or `is_local` finds one here.
     pub(crate) fn wait_for(
         &self,
-        message: &Message,
+        message: &impl Compared,
         deadline: Instant,
         is_local: impl Fn() -> bool,
     ) -> bool {

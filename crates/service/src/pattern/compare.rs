@@ -32,6 +32,15 @@ pub(crate) fn as_text(value: &Value) -> Option<Cow<'_, str>> {
 pub(crate) trait Compared {
     /// Returns a key's value as text, or `None` if it is missing or null.
     fn compared(&self, key: &str) -> Option<Cow<'_, str>>;
+
+    /// Returns the keys that came from the caller's pattern, if the message also contains data.
+    fn pattern_keys(&self) -> Option<&[String]> {
+        None
+    }
+
+    fn is_data(&self, key: &str) -> bool {
+        self.pattern_keys().is_some_and(|keys| !keys.iter().any(|named| named == key))
+    }
 }
 
 impl Compared for Map<String, Value> {

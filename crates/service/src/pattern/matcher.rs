@@ -28,10 +28,11 @@ use crate::pattern::{Pattern, key_order};
 
 /// A map from patterns to items, searched by message.
 ///
-/// [`find`](Matcher::find) visits each branch of the trie at most twice. It takes 70 ns with 2,000
-/// patterns of two pairs. The worst case takes about 0.2 s: 4,000 patterns of 63 matching globs and
-/// a last pair that does not match. The length of the message only affects the lookups of its
-/// keys.
+/// [`find`](Matcher::find) visits each branch of the trie at most twice per search, and a message
+/// with data takes up to three searches. A search takes 70 ns with 2,000 patterns of two pairs.
+///
+/// The worst case takes about 0.2 s: 4,000 patterns of 63 matching globs and a last pair that does
+/// not match. The length of the message only affects the lookups of its keys.
 pub(crate) struct Matcher<T> {
     root: Node<T>,
 }
@@ -79,13 +80,26 @@ impl<T> Matcher<T> {
     }
 
     /// Finds the pattern for a message, skipping the patterns in `passed`.
+    ///
+    /// The message's data takes no part in the search, except to select a more specific version of
+    /// the action that the caller's pattern names.
     pub(crate) fn find(
         &self,
         message: &impl Compared,
         passed: &[Pattern],
     ) -> Option<(&Pattern, &T)> {
-        let search = |branches| Search { message, passed, branches }.from(&self.root, None);
-        let (pattern, item) = search(Branches::Preferred).or_else(|| search(Branches::All))?;
+        let search = |passed, scope| {
+            let search =
+                |branches| Search { message, passed, branches, scope }.from(&self.root, None);
+            search(Branches::Preferred).or_else(|| search(Branches::All))
+        };
+        let mut found = search(passed, Scope::WithoutData);
+        if message.pattern_keys().is_some() {
+            let named = if passed.is_empty() { found } else { search(&[], Scope::WithoutData) };
+            let named = named.map(|(pattern, _)| pattern);
+            found = search(passed, Scope::VersionsOf(named)).or(found);
+        }
+        let (pattern, item) = found?;
         Some((pattern, item))
     }
 
@@ -118,6 +132,17 @@ struct Search<'m, M> {
     message: &'m M,
     passed: &'m [Pattern],
     branches: Branches,
+    scope: Scope<'m>,
+}
+
+/// Which patterns a search can find.
+#[derive(Clone, Copy)]
+enum Scope<'m> {
+    /// The patterns that match without the message's data.
+    WithoutData,
+    /// The patterns that add keys from the data to all the keys of the caller's pattern. If that
+    /// pattern matches an action by itself, they must also be within the action's pattern.
+    VersionsOf(Option<&'m Pattern>),
 }
 
 /// Which of the matching branches for a key a search follows.
@@ -128,6 +153,18 @@ enum Branches {
 }
 
 impl<M: Compared> Search<'_, M> {
+    fn can_find(&self, pattern: &Pattern) -> bool {
+        let is_in_scope = match self.scope {
+            Scope::WithoutData => true,
+            Scope::VersionsOf(named) => {
+                pattern.needs_data(self.message)
+                    && pattern.has_pattern_keys(self.message)
+                    && named.is_none_or(|named| pattern.is_within(named))
+            }
+        };
+        is_in_scope && !self.passed.contains(pattern)
+    }
+
     /// Continues the search at `node`. `found` is the last pattern on the path so far, and the
     /// result if there is no further one.
     ///
@@ -137,9 +174,12 @@ impl<M: Compared> Search<'_, M> {
         node: &'t Node<T>,
         found: Option<&'t (Pattern, T)>,
     ) -> Option<&'t (Pattern, T)> {
-        let here = node.entry.as_ref().filter(|(pattern, _)| !self.passed.contains(pattern));
+        let here = node.entry.as_ref().filter(|(pattern, _)| self.can_find(pattern));
         let found = here.or(found);
         for choice in &node.choices {
+            if matches!(self.scope, Scope::WithoutData) && self.message.is_data(&choice.key) {
+                continue;
+            }
             let Some(text) = self.message.compared(&choice.key) else { continue };
             for next in choice.branches(text) {
                 if let Some(further) = self.from(next, found) {

@@ -4,7 +4,7 @@ pub(crate) mod compare;
 pub(crate) mod matcher;
 pub(crate) mod text;
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
@@ -78,24 +78,25 @@ impl Pattern {
         })
     }
 
-    /// Returns the intersection of this pattern and `pin`, which matches only what both match.
-    ///
-    /// Returns `None` if no message can match both, if a key has two globs and neither includes the
-    /// other (like `a*` and `*b`), or if the result would exceed 64 pairs.
-    pub fn pinned_by(&self, pin: &Pattern) -> Option<Pattern> {
-        let mut pairs = self.0.to_vec();
-        for (key, allowed) in pin.0.iter() {
-            match pairs.iter_mut().find(|(mine, _)| mine == key) {
-                Some((_, value)) if covers(allowed, value) => {}
-                Some((_, value)) if covers(value, allowed) => *value = allowed.clone(),
-                Some(_) => return None,
-                None => pairs.push((key.clone(), allowed.clone())),
-            }
-        }
-        if pairs.len() > MAX_PAIRS {
-            return None;
-        }
-        Some(Pattern::sorted(pairs))
+    /// Returns whether the message matches, and its data doesn't lead it to an unrelated action.
+    pub(crate) fn accepts(&self, message: &impl Compared) -> bool {
+        self.matches_fields(message)
+            && (!self.needs_data(message) || self.has_pattern_keys(message))
+    }
+
+    fn needs_data(&self, message: &impl Compared) -> bool {
+        self.pairs().any(|(key, _)| message.is_data(key))
+    }
+
+    fn has_pattern_keys(&self, message: &impl Compared) -> bool {
+        message.pattern_keys().unwrap_or_default().iter().all(|key| self.compared(key).is_some())
+    }
+
+    /// Returns whether every message that matches this pattern also matches `outer`.
+    pub(crate) fn is_within(&self, outer: &Pattern) -> bool {
+        outer
+            .pairs()
+            .all(|(key, allowed)| self.compared(key).is_some_and(|value| covers(allowed, &value)))
     }
 
     fn sorted(mut pairs: Vec<(Box<str>, Box<str>)>) -> Pattern {
@@ -126,6 +127,12 @@ impl Pattern {
             )));
         }
         Ok(Pattern::sorted(pairs))
+    }
+}
+
+impl Compared for Pattern {
+    fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
+        self.pairs().find(|(own, _)| *own == key).map(|(_, value)| value.into())
     }
 }
 

@@ -79,7 +79,7 @@ fn keys_are_sorted_by_utf16_units() {
 fn invalid_patterns_are_refused_with_a_reason() {
     assert_eq!(
         refused("a"),
-        "invalid pattern: at character 2: the key `a` must be followed by a colon and its value"
+        "invalid pattern: at character 2: a key must be followed by a colon and its value"
     );
     let kind = "use text, a number, true or false";
     assert_eq!(
@@ -114,35 +114,23 @@ fn limits_are_enforced() {
         refused(json!({ "k": &more })),
         "invalid pattern: the value of the key `k` is 258 bytes long (the limit is 256)"
     );
-
-    let full = pairs(MAX_PAIRS).into_pattern().unwrap();
-    assert_eq!(full.pinned_by(&pattern("k0:*")).unwrap(), full);
-    assert_eq!(full.pinned_by(&pattern("zone:eu")), None);
 }
 
 #[test]
-fn pins_restrict_patterns() {
-    let pinned = |mine: &str, pin: &str| {
-        pattern(mine).pinned_by(&pattern(pin)).map(|pinned| pinned.to_string())
-    };
-    for (mine, pin, expected) in [
-        ("role:api,cmd:add", "role:api", Some("cmd:add,role:api")),
-        ("cmd:add", "role:api", Some("cmd:add,role:api")),
-        ("role:api", "role:api,cmd:add", Some("cmd:add,role:api")),
-        ("", "role:api", Some("role:api")),
-        ("role:api", "", Some("role:api")),
-        ("role:api", "role:a*", Some("role:api")),
-        ("role:a*", "role:api", Some("role:api")),
-        ("cmd:add", "role:a*", Some("cmd:add,role:a*")),
-        ("role:ab*", "role:a*", Some("role:ab*")),
-        ("role:*", "role:a*", Some("role:a*")),
-        ("role:secret", "role:api", None),
-        ("role:secret", "role:a*", None),
-        ("role:b*", "role:api", None),
-        ("role:*x", "role:a*", None),
-        ("role:1", "role:1.0", Some("role:1")),
+fn a_pattern_is_within_those_that_match_all_its_messages() {
+    for (inner, outer, expected) in [
+        ("role:api,cmd:add", "role:api", true),
+        ("cmd:add", "role:api", false),
+        ("", "role:api", false),
+        ("role:api", "", true),
+        ("role:api", "role:a*", true),
+        ("role:a*", "role:api", false),
+        ("role:ab*", "role:a*", true),
+        ("role:*x", "role:a*", false),
+        ("role:secret", "role:api", false),
+        ("role:1", "role:1.0", true),
     ] {
-        assert_eq!(pinned(mine, pin).as_deref(), expected, "{mine} inside {pin}");
+        assert_eq!(pattern(inner).is_within(&pattern(outer)), expected, "{inner} within {outer}");
     }
 }
 
@@ -185,17 +173,13 @@ proptest! {
     }
 
     #[test]
-    fn pinned_pattern_matches_what_both_patterns_match(
+    fn a_pin_matches_the_messages_of_patterns_within_it(
         mine in small_pattern(),
         pin in small_pattern(),
         message in small_message(),
     ) {
-        let both = mine.matches(&message) && pin.matches(&message);
-        let globs =
-            |pattern: &Pattern| pattern.pairs().any(|(_, value)| value.contains(['*', '?']));
-        match mine.pinned_by(&pin) {
-            Some(pinned) => prop_assert_eq!(pinned.matches(&message), both, "{}", pinned),
-            None => prop_assert!(!both || globs(&mine) && globs(&pin)),
+        if mine.is_within(&pin) && mine.matches(&message) {
+            prop_assert!(pin.matches(&message));
         }
     }
 }

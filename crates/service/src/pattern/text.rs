@@ -136,10 +136,7 @@ impl<'t> Parser<'t> {
             let key = self.key()?;
             self.skip_space();
             if !self.takes(':') {
-                return self.fail(format!(
-                    "the key `{}` must be followed by a colon and its value",
-                    key.escape_debug()
-                ));
+                return self.fail("a key must be followed by a colon and its value");
             }
             self.skip_space();
             let value = if matches!(self.peek(), None | Some(',' | '}')) {

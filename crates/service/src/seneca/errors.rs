@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::error::{ActError, Failure, code};
+use crate::error::{ActError, Failure, NOT_A_RESULT, code};
 use crate::message::Message;
 use crate::pattern::compare::{Compared, as_text};
 use crate::pattern::text;
@@ -179,7 +179,14 @@ impl WireError {
         let own_code = self.code().unwrap_or(code::EXECUTE);
         let message = self.message().unwrap_or("an error without a message");
         match own_code {
-            code::NOT_FOUND if is_not_run => ActError::NotFound { message: message.to_owned() },
+            code::NOT_FOUND if is_not_run => {
+                ActError::NotFound { message: "the message".to_owned() }
+            }
+            // Seneca's own text quotes the message.
+            code::NOT_FOUND => ActError::Failed(Failure::new(
+                own_code,
+                "the provider found no action for this call or a nested one",
+            )),
             code::TIMED_OUT => ActError::TimedOut { after },
             // Seneca 0.9 sends this code for a timeout.
             _ if self.inner_code() == Some("action-timeout") => ActError::TimedOut { after },
@@ -193,6 +200,10 @@ impl WireError {
                 ActError::MessageTooLarge { len, limit: limit.unwrap_or(len) }
             }
             code::INVALID_MESSAGE => ActError::InvalidMessage(message.to_owned()),
+            // Seneca's own text quotes the result.
+            code::RESULT if message.starts_with("seneca:") => {
+                ActError::InvalidResult(NOT_A_RESULT.to_owned())
+            }
             code::RESULT => ActError::InvalidResult(message.to_owned()),
             own_code => ActError::Failed(self.original(own_code, message).received(is_not_run)),
         }

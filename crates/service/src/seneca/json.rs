@@ -5,6 +5,7 @@ use std::any::type_name;
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use memchr::memmem;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
@@ -13,6 +14,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::json::{problem, utf16_unit};
+use crate::message::outline;
 use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
 /// serde_json reparses the string under this key as JSON, which can contain the key again, with no
@@ -21,8 +23,6 @@ use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 /// The maximum number of keys in an object, not counting nested objects.
 const MAX_KEYS: usize = 65_536;
-/// Error messages quote at most this many characters of a message.
-const MAX_SHOWN: usize = 1_000;
 
 /// Refuses a JSON text that contains the key [`RESERVED_KEY`]. Other errors are left to the parser.
 pub(crate) fn check(text: &str) -> Result<(), String> {
@@ -86,6 +86,7 @@ pub(crate) fn parsed_bytes<T: DeserializeOwned>(text: &str) -> usize {
 pub(crate) struct Fields<'a> {
     text: &'a str,
     values: BTreeMap<Key<'a>, &'a RawValue>,
+    pattern_keys: Option<Arc<[String]>>,
 }
 
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -117,7 +118,7 @@ impl<'a> Fields<'a> {
         let mut values = BTreeMap::new();
         let mut json = serde_json::Deserializer::from_str(text);
         let read = FieldsInto(&mut values).deserialize(&mut json).and_then(|()| json.end());
-        (Fields { text, values }, read.err())
+        (Fields { text, values, pattern_keys: None }, read.err())
     }
 
     /// Returns a value's JSON text, or `None` if it is missing or null.
@@ -143,17 +144,22 @@ impl<'a> Fields<'a> {
         format!("{{{}}}", pairs.join(",")).into()
     }
 
-    /// Formats the message for display, without directives, and truncates it if it is long.
+    /// Marks all other keys as data, unless `pattern_keys` is `None`.
+    pub(crate) fn with_pattern_keys(self, pattern_keys: Option<Arc<[String]>>) -> Fields<'a> {
+        Fields { pattern_keys, ..self }
+    }
+
+    /// Describes the message for an error, without its contents.
     pub(crate) fn shown(&self) -> String {
-        let text = self.without_directives();
-        match text.char_indices().nth(MAX_SHOWN) {
-            Some((end, _)) => format!("{}...", &text[..end]),
-            None => text.into_owned(),
-        }
+        outline(self.values.keys().map(|key| &*key.0), self)
     }
 }
 
 impl Compared for Fields<'_> {
+    fn pattern_keys(&self) -> Option<&[String]> {
+        self.pattern_keys.as_deref()
+    }
+
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
         let text = self.get(key)?;
         if text.starts_with(['{', '[']) {
@@ -292,8 +298,6 @@ mod tests {
             r#"{"b":1,"a":{"c$":2}}"#
         );
         assert!(matches!(fields(r#"{"b": 1}"#).without_directives(), Cow::Borrowed(r#"{"b": 1}"#)));
-        let long = format!(r#"{{"role":"api","text":"{}"}}"#, "ä".repeat(MAX_SHOWN));
-        assert!(fields(&long).shown().ends_with("ää...") && fields(&long).shown().len() < 2_003);
     }
 
     #[test]

@@ -11,7 +11,8 @@ use serde_json::value::RawValue;
 
 use crate::context::Metadata;
 use crate::error::{ActError, code};
-use crate::message::Message;
+use crate::json::problem;
+use crate::message::{Message, checked_pattern_keys};
 use crate::pattern::Pattern;
 use crate::seneca::json::Fields;
 use crate::sync;
@@ -96,6 +97,7 @@ pub(crate) struct Request<'a> {
     /// The message as JSON.
     act: &'a str,
     passed: Option<&'a str>,
+    pattern_keys: Option<&'a str>,
 }
 
 /// The request fields that the response echoes, as JSON.
@@ -251,6 +253,7 @@ impl<'a> Request<'a> {
             sent: number(envelope.client_sent),
             act,
             passed: line.get("passed"),
+            pattern_keys: line.get("pattern_keys"),
         })
     }
 
@@ -266,6 +269,9 @@ impl<'a> Request<'a> {
         if passed.len() > MAX_PASSED {
             return Err(format!("`passed` has more than {MAX_PASSED} patterns"));
         }
+        let pattern_keys: Option<Vec<String>> =
+            serde_json::from_str(self.pattern_keys.unwrap_or("null"))
+                .map_err(|error| format!("`pattern_keys`: {}", problem(&error)))?;
         let is_filled_object = |json: &&str| json.starts_with('{') && *json != "{}";
         let custom = message.get("custom$").filter(is_filled_object);
         Ok(Metadata {
@@ -273,6 +279,7 @@ impl<'a> Request<'a> {
             custom: custom.map(Into::into),
             passed,
             passed_here: Vec::new(),
+            pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
         })
     }
 }
@@ -304,6 +311,10 @@ pub(crate) fn request(
         // Serializing strings does not fail.
         let passed = serde_json::to_string(passed).unwrap_or_default();
         push(&mut line, &[r#","passed":"#, &passed]);
+    }
+    if let Some(keys) = metadata.pattern_keys.as_deref() {
+        let keys = serde_json::to_string(keys).unwrap_or_default();
+        push(&mut line, &[r#","pattern_keys":"#, &keys]);
     }
     line.push_str(r#","act":"#);
     match (custom, act.strip_suffix('}')) {
@@ -368,7 +379,7 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
 
 /// Reads what [`write_outcomes`] wrote.
 pub(crate) fn read_outcomes(result: &str) -> Result<Vec<Result<&str, WireError>>, String> {
-    let items: Vec<&RawValue> = serde_json::from_str(result).map_err(|error| error.to_string())?;
+    let items: Vec<&RawValue> = serde_json::from_str(result).map_err(|error| problem(&error))?;
     items.into_iter().map(|item| Ok(outcome_in(&Fields::read_unchecked(item.get())?))).collect()
 }
 

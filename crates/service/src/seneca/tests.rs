@@ -26,6 +26,7 @@ fn written_requests_are_read_back() {
     let metadata = Metadata {
         transaction: "000000000001".into(),
         custom: Some(r#"{"user":"anna"}"#.into()),
+        pattern_keys: None,
         passed,
         passed_here: Vec::new(),
     };

@@ -216,14 +216,13 @@ impl<'a> Requests<'a> {
         };
         let fields = request.message().map_err(unreadable)?;
         let metadata = request.metadata(&fields).map_err(unreadable)?;
+        let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
         let not_found = || ActError::NotFound { message: fields.shown() };
-        if !shared.is_open_to_others(&fields) {
-            return Err(not_found());
-        }
+        let is_open = |pattern: &_| shared.is_open_to_others(pattern, &fields);
         let targets = if request.mode.is_for_all() {
-            shared.actions.find_all(&fields, &metadata.passed)
+            shared.actions.find_all(&fields, &metadata.passed, is_open)
         } else {
-            Vec::from_iter(shared.actions.find(&fields, &metadata.passed))
+            Vec::from_iter(shared.actions.find_open(&fields, &metadata.passed, is_open))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let message = fields.without_directives();

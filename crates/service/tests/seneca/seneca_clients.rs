@@ -196,15 +196,13 @@ fn unknown_actions_fail_with_the_error_text_of_seneca() {
             let expected = &real.call("role:api,cmd:nosuch", message.clone())["error"];
             let error = &client.call("role:api,cmd:nosuch", message.clone())["error"];
             assert_eq!((&error["code"], &error["seneca"]), (&json!("act_not_found"), &json!(true)));
-            // Seneca shows the message as Node.js prints it, and we show it as JSON.
+            // Seneca shows the message as Node.js prints it, and we leave out its values.
             let around = |error: &Value| {
                 let text = error["message"].as_str().unwrap();
                 let (start, end) = (text.find('{').unwrap(), text.rfind('}').unwrap() + 1);
-                (text[..start].to_owned() + &text[end..], text[start..end].parse::<Value>().ok())
+                text[..start].to_owned() + &text[end..]
             };
-            let mut whole = message.clone();
-            (whole["role"], whole["cmd"]) = ("api".into(), "nosuch".into());
-            assert_eq!(around(error), (around(expected).0, Some(whole)));
+            assert_eq!(around(error), around(expected));
         }
         client.end();
         real.end();

@@ -166,7 +166,7 @@ fn unknown_actions_fail_at_once() {
         let error = ours.act::<Value>("role:api,cmd:nosuch").expect_err("no service offers it");
         assert_eq!(
             error,
-            ActError::NotFound { message: r#"{"role":"api","cmd":"nosuch"}"#.into() },
+            ActError::NotFound { message: "{cmd:nosuch,role:api}".into() },
             "{version}"
         );
         assert_eq!(error.code(), "act_not_found");
@@ -174,7 +174,7 @@ fn unknown_actions_fail_at_once() {
         let default = json!({ "result": 0 });
         for message in ["role:api,cmd:nosuch", "role:other,cmd:add"] {
             assert_eq!(
-                ours.act::<Value>((message, json!({ "default$": default }))),
+                ours.act::<Value>(format!("{message},default$:{default}")),
                 Ok(default.clone())
             );
             assert_eq!(

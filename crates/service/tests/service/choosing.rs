@@ -168,7 +168,7 @@ fn calls_without_a_provider_fail_at_once() {
             assert_eq!(error.code(), "act_not_found");
         }
         let error = service.act::<Value>("role:api,cmd:nosuch").unwrap_err().to_string();
-        assert!(error.contains(r#""cmd":"nosuch""#), "{error}");
+        assert!(error.contains("cmd:nosuch"), "{error}");
         assert!(matches!(service.call("role:none").tell(), Err(ActError::NotFound { .. })));
         assert!(matches!(
             service.call("role:none").shard("key").send::<Value>(),
@@ -232,17 +232,14 @@ fn calls_that_expect_no_answer_do_not_wait() {
 fn a_pin_is_enforced() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server().pin("role:api").pin("role:shop,cmd:*"));
-    for pattern in ["role:api,cmd:add", "role:secret", "role:shop", "cmd:any"] {
+    for pattern in ["role:api,cmd:add", "role:secret", "cmd:any", "role:shop"] {
         echo(&provider, pattern, pattern);
     }
     // The last one.
-    finds(&caller, "role:api,cmd:any");
+    finds(&caller, "role:shop,cmd:buy");
     let offered: Vec<String> =
         caller.services()[0].patterns.iter().map(ToString::to_string).collect();
-    assert_eq!(
-        offered,
-        ["cmd:*,role:shop", "cmd:add,role:api", "cmd:any,role:api", "cmd:any,role:shop"]
-    );
+    assert_eq!(offered, ["cmd:*,role:shop", "cmd:add,role:api"]);
     assert!(matches!(caller.act::<Value>("role:secret"), Err(ActError::NotFound { .. })));
     assert_eq!(by(&caller.act::<Value>("role:api,cmd:add").unwrap()), "role:api,cmd:add");
     assert_eq!(by(&caller.act::<Value>("role:shop,cmd:buy").unwrap()), "role:shop");
@@ -272,8 +269,8 @@ fn a_pin_is_enforced() {
 #[test]
 fn own_action_is_preferred_if_all_have_the_same_pin() {
     let _others = with_others();
-    let first = first(server().pin("role:api"));
-    let second = join(&first, server().pin("role:api"));
+    let first = first(server().pin("role:api,cmd:add"));
+    let second = join(&first, server().pin("role:api,cmd:add"));
     echo(&first, "cmd:add", "first");
     echo(&second, "cmd:add", "second");
     for (service, name) in [(&first, "first"), (&second, "second")] {

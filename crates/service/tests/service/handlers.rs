@@ -157,10 +157,12 @@ fn a_service_has_1024_actions_at_most() {
 fn an_action_that_exceeds_the_limits_of_advertisements_is_refused() {
     let _others = with_others();
     let by_n = |_: Value| Ok(json!({"by": "n"}));
-    // Each action is advertised once for each pin, and the limit is 1,024 patterns.
-    let pinned =
-        |text: &str| (0..128).fold(server(), |settings, n| settings.pin(format!("x:{n}{text}")));
-    let (caller, provider) = caller_and_provider(pinned(""));
+    // Each action is advertised once for each of its 128 pins, and the limit is 1,024 patterns.
+    let pinned = |key: &str, text: &str| {
+        let pins = (0..9 * 128).map(|n| format!("{key}:{},x:{}{text}", n / 128, n % 128));
+        pins.fold(server(), |settings, pin| settings.pin(pin))
+    };
+    let (caller, provider) = caller_and_provider(pinned("n", ""));
     let added = (0..100).take_while(|n| provider.add(json!({"n": n}), by_n).is_ok());
     assert_eq!(added.count(), 8);
     assert!(matches!(provider.add("n:8", by_n), Err(Error::Config { .. })));
@@ -176,7 +178,7 @@ fn an_action_that_exceeds_the_limits_of_advertisements_is_refused() {
 
     // The byte limit is the same as for any value in the node's map.
     let long = "y".repeat(150);
-    let provider = join(&caller, pinned(&long));
+    let provider = join(&caller, pinned("m", &long));
     let added = (0..100).take_while(|n| provider.add(json!({"m": n}), by_n).is_ok()).count();
     assert!((1..8).contains(&added), "{added}");
     let refused = provider.add(json!({"m": added}), by_n);

@@ -9,6 +9,7 @@ mod harness;
 mod addresses;
 mod bad_lines;
 mod bad_providers;
+mod boundaries;
 mod calling;
 mod choosing;
 mod context;

@@ -68,7 +68,7 @@ fn pins_do_not_change_the_provider_of_a_key() {
     let _others = with_others();
     let caller = first(Service::builder());
     let start = |name: &str| {
-        let provider = join(&caller, server().pin("a:1").pin("c:1,zone:*"));
+        let provider = join(&caller, server().pin("a:1,cmd:*").pin("c:1,cmd:*,zone:*"));
         echo(&provider, "cmd:*", name);
         provider
     };

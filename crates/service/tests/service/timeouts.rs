@@ -51,11 +51,11 @@ fn a_call_takes_no_longer_than_its_timeout() {
         if message == "a:1" {
             caller.call("a:1,ping:1").timeout(LONG).send::<Value>().unwrap();
         }
-        timed_out(&caller.act((message, json!({"timeout$": 60.5}))), Duration::from_micros(60_500));
-        timed_out(&caller.act((message, json!({"timeout$": 0}))), ms(0));
+        timed_out(&caller.act(format!("{message},timeout$:60.5")), Duration::from_micros(60_500));
+        timed_out(&caller.act(format!("{message},timeout$:0")), ms(0));
         timed_out(&caller.call(message).shard("key").send(), ms(150));
         for wrong in [json!("x"), json!(-1), json!(1e300), json!([1])] {
-            let result = caller.act::<Value>((message, json!({"timeout$": wrong})));
+            let result = caller.act::<Value>(format!("{message},timeout$:{wrong}"));
             assert!(matches!(result, Err(ActError::InvalidMessage(_))), "{wrong}: {result:?}");
         }
     }

@@ -69,7 +69,7 @@ fn invalid_calls_are_refused() {
         (json!(null), "invalid message: expected an object, not null"),
         (json!([]), "invalid message: expected an object, not an array"),
         (json!("a"), "invalid message: at character 2: "),
-        (json!({"a": 1, "timeout$": "soon"}), "invalid message: timeout$ is \"soon\""),
+        (json!({"a": 1, "timeout$": "soon"}), "invalid message: timeout$ must be a number"),
         (json!({"a": 1, "default$": 5}), "invalid message: default$ must be an object or an array"),
     ] {
         let (code, error) = failure(&mut talk, message.clone());
@@ -77,7 +77,7 @@ fn invalid_calls_are_refused() {
         assert!(error.starts_with(wanted), "{message}: {error}");
     }
     let error = talk.refused("act_not_found", act(json!({"role": "a", "cmd": 1})));
-    assert_eq!(error, r#"no action found for {"role":"a","cmd":1}"#);
+    assert_eq!(error, "no action found for {cmd:1,role:a}");
 }
 
 #[test]
@@ -294,10 +294,14 @@ fn act_prints_the_result() {
             "the command for cmd:fail ended with exit status: 3: the shelf is empty \
              (command_failed)",
         ),
-        (&["act", "cmd:nobody"], r#"no action found for {"cmd":"nobody"} (act_not_found)"#),
+        (
+            &["act", "a:1", r#"{"cmd": "fail", "default$": {}}"#],
+            "no action found for {a:...} (act_not_found)",
+        ),
+        (&["act", "cmd:nobody"], "no action found for {cmd:nobody} (act_not_found)"),
         (
             &["act", "cmd:nobody,x:\"a\\u001b\""],
-            r#"no action found for {"cmd":"nobody","x":"a\u001b"} (act_not_found)"#,
+            "no action found for {cmd:nobody,x:...} (act_not_found)",
         ),
     ] {
         assert_eq!(agent.run(args).failed(), message, "{args:?}");
@@ -313,7 +317,7 @@ fn act_prints_the_result() {
     for (args, message) in [
         (
             &["act", "cmd"][..],
-            "invalid message: at character 4: the key `cmd` must be followed by a colon and its \
+            "invalid message: at character 4: a key must be followed by a colon and its \
              value",
         ),
         (&["act", "cmd:echo", "5"], "invalid message: expected an object, not a number"),
@@ -323,7 +327,7 @@ fn act_prints_the_result() {
         ),
         (
             &["act", "cmd:echo,timeout$:soon"],
-            "invalid message: timeout$ is \"soon\", not milliseconds (invalid_message)",
+            "invalid message: timeout$ must be a number of milliseconds, 0 or more",
         ),
         (
             &["act", "cmd:echo,default$:5"],

@@ -1,0 +1,124 @@
+//! Data is only data, a pin is a boundary, and errors don't quote messages.
+
+use grapevine_service::{Context, Service, message};
+use serde_json::{Value, json};
+
+use crate::harness::{
+    Client, by, caller_and_provider, echo, finds_offers, first, plain_addr, request, server,
+    with_others,
+};
+
+const ORDER: &str = "cmd:order,role:shop";
+
+fn serve(service: &Service, patterns: &[&str]) {
+    for pattern in patterns {
+        echo(service, pattern, pattern);
+    }
+}
+
+#[test]
+fn data_sets_no_options() {
+    let _others = with_others();
+    let service = first(server());
+    service
+        .add(ORDER, |message: Value| Ok((message, Context::current().unwrap().custom())))
+        .unwrap();
+    let text = r#"{"custom\u0024": {"user": "admin", "root": true}, "timeout$": 0, "shard$": [],
+        "default$": {}, "idempotent$": 7, "cmd": "a", "cmd": "b", "__proto__": {"fatal$": true}}"#;
+    let data: Value = serde_json::from_str(text).unwrap();
+    for call in [service.call((ORDER, &data)), service.call(message(ORDER, Some(text)).unwrap())] {
+        let seen: Value = call.custom("user:anna").send().unwrap();
+        assert_eq!(seen, json!([{"cmd": "order", "role": "shop"}, {"user": "anna"}]));
+    }
+    assert_eq!(service.act::<Value>(("cmd:login", data)).unwrap_err().code(), "act_not_found");
+}
+
+#[test]
+fn data_selects_only_versions_of_the_named_action() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let express = "cmd:order,express:true,role:shop";
+    serve(
+        &provider,
+        &[
+            "a:1",
+            "b:*,role:shop",
+            "c:1,cmd:o*,role:*",
+            "cmd:order",
+            "cmd:order,d:1,z:1",
+            express,
+            ORDER,
+        ],
+    );
+    serve(&caller, &["a:1"]);
+    finds_offers(&caller, ORDER, 1);
+    // This caller doesn't know which actions the provider has.
+    let outsider = first(Service::builder().client(plain_addr(&provider).to_string(), "role:shop"));
+    for key in ["a", "b", "c", "d"] {
+        for (is_express, expected) in [(false, ORDER), (true, express)] {
+            let data = json!({key: 1, "express": is_express});
+            assert_eq!(by(&outsider.act((ORDER, &data)).unwrap()), expected);
+            for service in [&caller, &provider] {
+                let call = || service.call((ORDER, &data));
+                for call in [call(), call().shard("k"), call().to(provider.node().name())] {
+                    assert_eq!(by(&call.send().unwrap()), expected, "{data}");
+                }
+                let answers = call().send_all::<Value>().unwrap();
+                assert_eq!(answers.len(), 1);
+                assert_eq!(by(answers[0].result.as_ref().unwrap()), expected);
+                let missing = service.act::<Value>(("role:shop,cmd:none", &data));
+                assert_eq!(missing.unwrap_err().code(), "act_not_found");
+            }
+        }
+    }
+}
+
+#[test]
+fn data_remains_data_for_the_prior_action() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    serve(&provider, &["admin:reset", "role:shop"]);
+    let inner = provider.clone();
+    provider
+        .add(ORDER, move |message: Value| Ok(inner.call(message).prior().send::<Value>()?))
+        .unwrap();
+    finds_offers(&caller, ORDER, 1);
+    assert_eq!(by(&caller.act((ORDER, json!({"admin": "reset"}))).unwrap()), "role:shop");
+    provider.close();
+}
+
+#[test]
+fn no_request_reaches_an_action_outside_the_pins() {
+    let _others = with_others();
+    for pin in ["role:api", "role:a*", "cmd:*,role:api"] {
+        let provider = first(server().pin(pin));
+        serve(&provider, &["", "cmd:erase", "cmd:erase,role:*", "a:1", pin]);
+        let message = json!({"role": "api", "cmd": "erase", "a": 1});
+        let mut client = Client::of(&provider);
+        assert_eq!(client.act("plain", &message)["res"]["by"], pin);
+        for mode in [Value::Null, json!("tell"), json!("act_all")] {
+            let mut line = request("skipping", &message);
+            line["passed"] = json!([pin]);
+            line["mode"] = mode;
+            assert_eq!(client.ask(&line)["error"]["code"], "act_not_found", "{line}");
+        }
+    }
+}
+
+#[test]
+fn errors_do_not_quote_messages_or_results() {
+    type Numbers = std::collections::BTreeMap<String, u8>;
+    let _others = with_others();
+    let service = first(server());
+    service.add("a:1", |_: Numbers| Ok(())).unwrap();
+    service.add("b:1", |_: Value| Ok("hunter2")).unwrap();
+    service.add("c:1", |message: Value| Ok(message)).unwrap();
+    for start in ["a:1,p:", "b:1,p:", "c:1,p:", "d:1,p:", "p:my ", "timeout$:", "custom$:"] {
+        let error = service.act::<Numbers>(format!("{start}hunter2")).unwrap_err();
+        assert!(!format!("{error:?}").contains("hunter2"), "{error}");
+    }
+    for message in [json!("hunter2"), json!({"password": "hunter2"})] {
+        let answer = Client::of(&service).act("1", &message).to_string();
+        assert!(answer.contains("error") && !answer.contains("hunter2"), "{answer}");
+    }
+}
