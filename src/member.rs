@@ -206,6 +206,19 @@ impl Name {
         }
     }
 
+    /// Validates the name that a peer claims. Names decide who owns a key, so all members have to
+    /// accept the same ones, whichever version of Unicode they know.
+    pub(crate) fn claimed(text: &str) -> Option<Name> {
+        let is_invisible = |c: char| {
+            matches!(c, '\0'..=' ' | '\u{7f}'..='\u{a0}' | '\u{2000}'..='\u{206f}')
+                || matches!(c, '\u{ad}' | '\u{61c}' | '\u{1680}' | '\u{3000}' | '\u{feff}')
+        };
+        let is_valid = (1..=Name::MAX_BYTES).contains(&text.len())
+            && !text.chars().any(is_invisible)
+            && text.parse::<PeerAddr>().is_err();
+        is_valid.then(|| Name(Form::Given(text.into())))
+    }
+
     /// Whether a name from the network is safe to show. This accepts more than [`Name::given`],
     /// whose idea of a letter depends on the version of Unicode.
     pub(crate) fn is_printable(text: &str) -> bool {
@@ -472,5 +485,16 @@ mod tests {
     fn scope_and_flow_are_not_part_of_the_identity() {
         let addr = SocketAddr::V6(std::net::SocketAddrV6::new(Ipv6Addr::LOCALHOST, 7, 3, 9));
         assert_eq!(PeerAddr::from(addr), "[::1]:7".parse().unwrap());
+    }
+
+    #[test]
+    fn peers_accept_every_valid_name_and_the_letters_of_later_unicode_versions() {
+        for letter in ('\0'..='\u{ffff}').filter(|c| c.is_alphanumeric() || c.is_ascii_graphic()) {
+            assert!(Name::claimed(&letter.to_string()).is_some(), "{letter:?}");
+        }
+        assert!(Name::claimed("\u{40000}").is_some());
+        for text in ["", "a b", "a\n", "a\u{9b}", "a\u{202e}", "10.0.0.1:1"] {
+            assert_eq!(Name::claimed(text), None);
+        }
     }
 }

@@ -198,21 +198,46 @@ impl<'a> Reader<'a> {
             return Err(Malformed);
         }
         let item = read(self, fields)?;
-        for _ in *known.end()..fields {
-            self.skip()?;
+        if fields > *known.end() {
+            self.skip(fields - known.end())?;
         }
         Ok(item)
     }
 
-    /// Skips nil, a boolean, an integer, a `str` or a `bin`.
-    fn skip(&mut self) -> Result<(), Malformed> {
-        match self.rest.first() {
-            Some(0xc0 | 0xc2 | 0xc3) => self.take(1).map(drop),
-            Some(0xc4..=0xc6) => self.bin().map(drop),
-            Some(0xa0..=0xbf | 0xd9..=0xdb) => self.str().map(drop),
-            Some(0xcf) => self.uint::<u64>().map(drop),
-            _ => self.int().map(drop),
+    /// Skips this many objects of any type. Nested objects are counted rather than recursed into,
+    /// and each takes at least a byte, so the input's length bounds the work.
+    fn skip(&mut self, mut objects: u32) -> Result<(), Malformed> {
+        while objects > 0 {
+            let marker = self.big_endian(1)?;
+            let (bytes, nested) = match marker {
+                // Small integers, nil and booleans.
+                0x00..=0x7f | 0xe0.. | 0xc0 | 0xc2 | 0xc3 => (0, 0),
+                // Floats, and integers of 1, 2, 4 or 8 bytes.
+                0xca..=0xd3 => (1 << (marker & 3), 0),
+                // Strings and bins.
+                0xa0..=0xbf => (marker - 0xa0, 0),
+                0xd9..=0xdb => (self.big_endian(1 << (marker - 0xd9))?, 0),
+                0xc4..=0xc6 => (self.big_endian(1 << (marker - 0xc4))?, 0),
+                // Extensions, which have an extra byte for their type.
+                0xd4..=0xd8 => ((1 << (marker - 0xd4)) + 1, 0),
+                0xc7..=0xc9 => (self.big_endian(1 << (marker - 0xc7))?.saturating_add(1), 0),
+                // Arrays.
+                0x90..=0x9f => (0, marker - 0x90),
+                0xdc | 0xdd => (0, self.big_endian(2 << (marker - 0xdc))?),
+                // Maps.
+                0x80..=0x8f => (0, 2 * (marker - 0x80)),
+                0xde | 0xdf => (0, self.big_endian(2 << (marker - 0xde))?.saturating_mul(2)),
+                0xc1 => return Err(Malformed),
+            };
+            self.take(bytes)?;
+            objects = (objects - 1).saturating_add(nested);
         }
+        Ok(())
+    }
+
+    /// Reads a number of up to four bytes that has no marker.
+    fn big_endian(&mut self, len: u32) -> Result<u32, Malformed> {
+        Ok(self.take(len)?.iter().fold(0, |number, byte| (number << 8) | u32::from(*byte)))
     }
 
     /// Reads nil or a non-negative integer.
@@ -299,5 +324,21 @@ mod tests {
         assert_eq!(Reader::new(&[0xdb, 0xff, 0xff, 0xff, 0xff, 1]).str(), Err(Malformed));
         assert_eq!(Reader::new(&[0xa2, 0xff, 0xfe]).str(), Err(Malformed), "not UTF-8");
         assert_eq!(Reader::new(&[]).uint::<u64>(), Err(Malformed));
+    }
+
+    #[test]
+    fn every_type_is_skipped_as_far_as_a_full_decoder_reads() {
+        for marker in 0..=u8::MAX {
+            for length in [&[2][..], &[0, 2], &[0, 0, 0, 2], &[0x7f; 4]] {
+                let bytes = [&[marker], length, &[1; 40]].concat();
+                let mut rest = &bytes[..];
+                let decoded = rmp_serde::from_read::<_, serde::de::IgnoredAny>(&mut rest);
+                let mut reader = Reader::new(&bytes);
+                let skipped = reader.skip(1).ok().map(|()| reader.as_bytes());
+                assert_eq!(skipped, decoded.ok().map(|_| rest), "{bytes:x?}");
+            }
+        }
+        assert_eq!(Reader::new(&vec![0x91; 100_000]).skip(1), Err(Malformed));
+        assert_eq!(Reader::new(&[0xdf; 100]).skip(u32::MAX), Err(Malformed));
     }
 }

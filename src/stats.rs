@@ -74,8 +74,8 @@ impl Refusal {
         self.into()
     }
 
-    /// Returns `true` if this refusal is expected when members join, restart or lose datagrams, and
-    /// doesn't indicate a problem.
+    /// Returns `true` if this refusal is expected when members join, restart, lose datagrams or are
+    /// upgraded, and doesn't indicate a problem.
     pub fn is_usual(self) -> bool {
         matches!(
             self,
@@ -83,6 +83,7 @@ impl Refusal {
                 | Refusal::WrongReceiver
                 | Refusal::FormerGeneration
                 | Refusal::Unsolicited
+                | Refusal::UnknownKind
         )
     }
 }
@@ -101,7 +102,7 @@ impl fmt::Display for Refusal {
             Refusal::Unencrypted => {
                 "not encrypted, but this node requires it; give the sender this cluster's key"
             }
-            Refusal::UnknownKind => "unknown message type; upgrade the older node",
+            Refusal::UnknownKind => "unknown message type, probably from a later version",
             Refusal::Malformed => "malformed message",
             Refusal::WrongCluster => {
                 "the sender belongs to another cluster; check `cluster` and `seed` on both nodes"

@@ -53,7 +53,7 @@ groups:
       - alert: GrapevineDatagramsRefused
         expr: >
           sum by (instance, reason) (rate(grapevine_refused_datagrams_total{
-          reason!~"unvalidated_address|wrong_receiver|former_generation|unsolicited"}[5m])) > 0.1
+          reason!~"unvalidated_address|wrong_receiver|former_generation|unsolicited|unknown_kind"}[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -15,7 +15,7 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::departures::Departures;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
-use crate::protocol::path::{Path, RoundTrip, Sender, Tokens};
+use crate::protocol::path::{Path, ReplyBudget, RoundTrip, Sender, Tokens};
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
@@ -92,6 +92,8 @@ pub(crate) struct Context {
     /// The estimated round trip to an arbitrary member.
     pub(crate) round_trip: RoundTrip,
     pub(crate) tokens: Tokens,
+    /// Set while a datagram is being handled.
+    pub(crate) reply_budget: Option<ReplyBudget>,
     pub(crate) seal: Arc<Seal>,
     pub(crate) key_cache: KeyCache,
     /// The output of the current call into the core.
@@ -126,6 +128,7 @@ impl Context {
             incidents: Incidents::default(),
             round_trip: RoundTrip::UNKNOWN,
             tokens: Tokens::new(&mut rng),
+            reply_budget: None,
             seal: Arc::default(),
             key_cache: KeyCache::default(),
             out: Output::new(),
@@ -237,12 +240,16 @@ impl Context {
         if sender.path.is_validated { sender.path } else { self.path_to(sender.peer) }
     }
 
-    /// Sends a message, and returns the size of the datagram.
+    /// Sends a message, and returns the size of the datagram, or 0 if it exceeds the reply budget.
     pub(crate) fn send(&mut self, path: &Path, message: &Message<'_>) -> usize {
         let Path { to, receiver, echo, token, .. } = *path;
         let header =
             Header { receiver, echo, token, ..header(&self.config, &self.members, &self.seal) };
         let sent = self.out.datagram(to, &self.seal, |bytes| message.encode(&header, bytes));
+        if self.reply_budget.as_mut().is_some_and(|budget| !budget.allows(path, sent)) {
+            self.out.discard_last_datagram();
+            return 0;
+        }
         self.stats.datagrams_sent += 1;
         self.stats.bytes_sent += sent as u64;
         if let Some(contact) = self.members.contact_mut(PeerAddr::from(to)) {

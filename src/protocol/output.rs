@@ -141,6 +141,12 @@ impl Output {
         size
     }
 
+    pub(super) fn discard_last_datagram(&mut self) {
+        if let Some(last) = self.datagrams.pop() {
+            self.bytes.truncate(last.range.start);
+        }
+    }
+
     /// Reports that this node was paused.
     pub(super) fn paused(&mut self, duration: Duration) {
         self.events.push(Event::Paused { duration });

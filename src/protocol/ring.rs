@@ -180,4 +180,19 @@ mod tests {
             assert!(ring.predecessors().eq(sorted.iter().copied().rev().take(3)));
         }
     }
+
+    #[test]
+    #[cfg(not(shuttle))]
+    fn positions_match_the_test_vectors() {
+        use crate::protocol::state::OwnMap;
+
+        let zoned = "127.0.0.1:9000".parse().unwrap();
+        let members = Members::new(zoned, Zone::new("eu-west-1a"), OwnMap::new(1));
+        for (name, peer) in [("A", zoned), ("B", "[2001:db8::1]:9001".parse().unwrap())] {
+            for ring in 0..4 {
+                let position = position(ring, peer, &members).to_be_bytes();
+                crate::test_support::assert_specified(&format!("{name} on ring {ring}"), &position);
+            }
+        }
+    }
 }

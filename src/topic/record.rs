@@ -98,4 +98,17 @@ mod tests {
             assert_eq!(Record::decode(&bytes), Ok(None));
         }
     }
+
+    #[test]
+    #[cfg(not(shuttle))]
+    fn records_match_the_test_vectors() {
+        let body =
+            Body { gap_ms: 1_500, topic: "news".into(), payload: Value::encode("hi").unwrap() };
+        for (name, sequence, body) in
+            [("The message", 2, Some(body)), ("The count after it", 3, None)]
+        {
+            let record = Record { stream: 0x1122_3344, sequence, body };
+            crate::test_support::assert_specified(name, record.encode().as_bytes());
+        }
+    }
 }

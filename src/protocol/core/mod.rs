@@ -37,7 +37,7 @@ use crate::protocol::layer::Layers;
 use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
-use crate::protocol::path::Sender;
+use crate::protocol::path::{ReplyBudget, Sender};
 use crate::protocol::ping::Pings;
 use crate::protocol::saving::Saver;
 use crate::protocol::shared::{self, Receipts, Repair};
@@ -183,6 +183,7 @@ impl Core {
         self.observers.beat(cx);
         self.round_trip_check.handle_interval(cx);
         self.joiner.handle_interval(cx, self.observers.silent());
+        self.joiner.warn_of_limits(cx, self.repair.is_over_limit());
         listing::settle_names(cx);
         NameConflicts::handle_interval(cx);
         witness::handle_interval(cx);
@@ -290,12 +291,14 @@ impl Core {
                 return;
             }
             let mut buffer = std::mem::take(&mut core.opened);
+            core.cx.reply_budget = Some(ReplyBudget::new(from, datagram.len()));
             let result = Message::open(datagram, &core.cx.seal, &mut buffer)
                 .and_then(|opened| core.handle_opened(from, &opened, datagram.len()));
             if let Err(reason) = result {
                 core.cx.refuse(reason, from);
                 core.joiner.refused(&core.cx, from, reason);
             }
+            core.cx.reply_budget = None;
             core.opened = buffer;
         });
     }

@@ -18,7 +18,7 @@ use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
 use crate::protocol::membership;
 use crate::protocol::output::Output;
-use crate::protocol::path::{Path, Sender};
+use crate::protocol::path::{MAX_AMPLIFICATION, Path, Sender};
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Heartbeat, Message, Probe, Report};
@@ -438,13 +438,15 @@ impl Observers {
             return;
         }
         let report = self.report_on(cx.awake, peer);
-        cx.send(&path, &Message::Report(report));
+        let sent = cx.send(&path, &Message::Report(report));
         if cx.awake < self.resumed {
             return;
         }
         self.relayed.retain(|relayed| cx.awake - relayed.since < cx.config.interval);
         let has_seen_heartbeat = report.counter > 0;
-        if !has_seen_heartbeat && cx.members.is_alive(peer) {
+        // The second report is like the first, but with a counter that may be longer.
+        let may_report_again = 2 * sent + size_of::<u64>() <= MAX_AMPLIFICATION * sender.size;
+        if !has_seen_heartbeat && may_report_again && cx.members.is_alive(peer) {
             self.relay_probe(cx, peer, path);
         }
     }

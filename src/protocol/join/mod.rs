@@ -507,6 +507,23 @@ impl Joiner {
         self.initial.seeds[index].contact(cx, &mut self.contacts, CONTACTS_PER_SEED, is_in_touch);
     }
 
+    /// Keeps logging that this node's limits prevent it from joining. Unlike most other causes,
+    /// this one needs an operator, and the application may never ask why it isn't ready.
+    pub(super) fn warn_of_limits(&mut self, cx: &mut Context, is_table_over_limit: bool) {
+        if self.initial.is_done() {
+            return;
+        }
+        let cause = match progress::over_limit(&cx.members) {
+            Some(peer) => format!("the map of {peer} exceeds this node's `limits`"),
+            None if is_table_over_limit => "the shared keys exceed `limits.total_bytes`".to_owned(),
+            None => return,
+        };
+        if self.warnings.allows_once_a_minute(cx.now) {
+            let text = format!("cannot finish joining: {cause}; use the same limits on all nodes");
+            cx.out.log(Level::Error, text);
+        }
+    }
+
     /// Logs that no seed has answered since the start, with the likely causes.
     fn warn(&mut self, cx: &mut Context) {
         // The first node of a cluster may have only itself as a seed.

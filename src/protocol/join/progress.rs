@@ -338,7 +338,7 @@ impl Join {
 }
 
 /// A live member whose map exceeds this node's limits, so that some entries were skipped.
-fn over_limit(members: &Members) -> Option<PeerAddr> {
+pub(super) fn over_limit(members: &Members) -> Option<PeerAddr> {
     let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Member::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)
 }

@@ -21,6 +21,8 @@ use crate::member::PeerAddr;
 
 pub(super) use round_trip::RoundTrip;
 
+/// How many bytes an unvalidated address may receive in reply to each byte that came from it.
+pub(crate) const MAX_AMPLIFICATION: usize = 3;
 /// A token is valid during the hour it was issued in, and the following hour.
 const EPOCH_MICROS: u64 = 3_600_000_000;
 /// A peer receives its next token this long before the previous one expires.
@@ -88,6 +90,29 @@ impl Path {
     /// This path without its tokens, for messages that don't need a validated address.
     pub(crate) fn bare(self) -> Path {
         Path { echo: None, token: None, ..self }
+    }
+}
+
+/// How much may still be sent in reply to a datagram, unless its source address is validated.
+#[derive(Debug)]
+pub(crate) struct ReplyBudget {
+    source: SocketAddr,
+    bytes: usize,
+}
+
+impl ReplyBudget {
+    pub(crate) fn new(source: SocketAddr, received: usize) -> Self {
+        ReplyBudget { source, bytes: received.saturating_mul(MAX_AMPLIFICATION) }
+    }
+
+    /// Returns whether a datagram of this size may be sent, and counts it if so.
+    pub(crate) fn allows(&mut self, path: &Path, size: usize) -> bool {
+        if path.is_validated || path.to != self.source {
+            return true;
+        }
+        let Some(left) = self.bytes.checked_sub(size) else { return false };
+        self.bytes = left;
+        true
     }
 }
 

@@ -151,7 +151,7 @@ impl Member {
     fn given_name(&self) -> Option<Name> {
         let entry = self.map().get(NAME_KEY).filter(|entry| entry.version > 0)?;
         let text = entry.readable(Instant::ZERO)?.as_str()?;
-        Name::given(text).ok()
+        Name::claimed(text)
     }
 
     /// Whether this generation's map has yet to arrive.

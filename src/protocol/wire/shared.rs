@@ -243,3 +243,21 @@ impl<'a> Page<'a> {
         Ok(page)
     }
 }
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::protocol::state::bucket_of;
+    use crate::test_support::assert_specified;
+
+    #[test]
+    fn buckets_match_the_test_vectors() {
+        let mut sums = [0; BUCKETS];
+        for (key, hash) in [("mode", 0x8ccd_b3c4_5304_1938), ("old", 0x4d7f_4ade_0680_d9d4)] {
+            assert_specified(&format!("The bucket of `{key}`"), &[bucket_of(key) as u8]);
+            sums[bucket_of(key)] = hash;
+        }
+        let query = Query::Differences { since: 0, after: None, sums: fold_sums(&sums, 5) };
+        assert_specified("A query for differences, with five sums", &query.encode());
+    }
+}

@@ -517,6 +517,27 @@ fn forged_source_address_does_not_amplify_traffic() {
 }
 
 #[test]
+fn short_datagrams_do_not_draw_long_replies() {
+    let mut net = Net::new(3);
+    let cluster = "c".repeat(64);
+    let nodes = net.cluster(2, with!(Config { cluster, ..Config::default() }));
+    net.run_for(secs(5));
+    let victim: SocketAddr = "203.0.113.5:53".parse().unwrap();
+    // The retry would name the cluster.
+    let stranger = Forger { cluster: "", generation: 1, ..Forger::new() };
+    let datagram = stranger.heartbeat(1);
+    net.tap();
+    net.hand_as_it_is(nodes[0], victim, &datagram);
+    assert!(net.tapped().iter().all(|(_, to, _)| *to != victim));
+
+    // A real node is still told that it has the wrong cluster.
+    let datagram = Forger { cluster: "c", ..Forger::new() }.compare(u32::MAX, &[]);
+    net.tap();
+    net.hand_as_it_is(nodes[0], victim, &datagram);
+    assert!(net.tapped().iter().any(|(_, to, _)| *to == victim));
+}
+
+#[test]
 fn message_with_a_malformed_end_is_refused_as_a_whole() {
     let mut net = Net::new(12);
     let nodes = net.cluster(2, config());

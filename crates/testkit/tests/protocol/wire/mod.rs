@@ -1,6 +1,7 @@
 //! The format of datagrams, and compatibility between versions.
 
 mod encoding;
+mod parts;
 mod releases;
 mod sizes;
 mod upgrades;

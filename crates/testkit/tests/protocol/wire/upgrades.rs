@@ -1,13 +1,15 @@
 //! A node understands the datagrams of later versions, as far as it knows their fields.
 
+use grapevine::Refusal;
 use grapevine::internals::{
     Message, Record, Rumor, START_MS, SharedRecord, Software, Stamp, put_delta, put_shared,
 };
 use grapevine_testkit::forge::{Forger, delta, mend, record};
 use grapevine_testkit::{Net, config, secs};
 
-/// Five fields of all types that may be added.
-const FURTHER: &[u8] = b"\xc0\xc3\xcf\xff\0\0\0\0\0\0\0\xa4name\xc4\x02\xc1\xc1";
+/// Five fields: nil, a float, an extension, an array of an integer and a bin, and a nested map.
+const FURTHER: &[u8] =
+    b"\xc0\xca\0\0\0\0\xd4\x01\xc1\x92\xcf\xff\0\0\0\0\0\0\0\xc4\x02\xc1\xc1\x81\xa4name\x91\xc3";
 
 /// Adds the fields to an array.
 fn grown(array: &[u8]) -> Vec<u8> {
@@ -78,5 +80,15 @@ fn shared_records_of_a_later_version_spread_unchanged() {
             assert_eq!(record.encoded(), encoded);
             assert_eq!(record.value(net.now()), value, "{key}");
         }
+    }
+}
+
+#[test]
+fn unknown_kinds_cause_neither_a_warning_nor_an_alert() {
+    assert!(Refusal::UnknownKind.is_usual());
+    let alerts = include_str!("../../../../../packaging/prometheus/alerts.yml");
+    let exempt = alerts.lines().find(|line| line.contains("reason!~")).unwrap();
+    for (reason, _) in grapevine::Stats::default().refused.iter() {
+        assert_eq!(exempt.contains(reason.as_str()), reason.is_usual(), "{reason:?}");
     }
 }

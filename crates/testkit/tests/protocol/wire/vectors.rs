@@ -17,7 +17,7 @@ use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::{MemberState, PeerAddr, Refusal, Value};
 use grapevine_testkit::keyed::ENCRYPTION_STEPS;
 
-const GENERATION: u64 = 1_760_000_000_000;
+pub const GENERATION: u64 = 1_760_000_000_000;
 const SOFTWARE: Software = Software { version: [1, 2, 3], protocols: [1, 1] };
 
 fn peer(text: &str) -> PeerAddr {
@@ -48,13 +48,13 @@ fn own_map() -> OwnMap {
     own
 }
 
-fn own_record() -> Record {
+pub fn own_record() -> Record {
     let (status, software) = (Status::ALIVE, SOFTWARE);
     let (progress, sum) = (own_map().progress(), Some(own_map().map().sum()));
     Record { peer: peer("127.0.0.1:9000"), status, software, progress, sum, zone: None }
 }
 
-fn other_record() -> Record {
+pub fn other_record() -> Record {
     let progress = Progress { generation: GENERATION - 5000, max_version: 300, gc_version: 12 };
     let (status, software) = (Status::new(2, MemberState::Alive), SOFTWARE);
     Record { peer: peer("[2001:db8::1]:9001"), status, software, progress, sum: None, zone: None }
@@ -211,7 +211,7 @@ fn add_shared_keys(mut add: impl FnMut(&'static str, Message<'_>), limit: Answer
 }
 
 /// The keyring of the document. Its only key is the bytes 0 to 31.
-fn keyring() -> Keyring {
+pub fn keyring() -> Keyring {
     Keyring::new(SecretKey::from_bytes(&std::array::from_fn(|n| n as u8)))
 }
 
