@@ -1,0 +1,255 @@
+"""What members replicate: a record and a map for each member, and one table of shared keys."""
+
+import time
+from dataclasses import dataclass
+
+import wire
+from wire import hash32, hash64, pack, unpack
+
+LARGE_VALUE = 800  # bytes; above this, we send the value ID and let the receiver fetch it
+YEAR = 365 * 24 * 3600
+
+
+def deadline_after(ttl):
+    return None if ttl is None else time.monotonic() + ttl / 1000
+
+
+def ttl_until(deadline):
+    return None if deadline is None else max(0, round((deadline - time.monotonic()) * 1000))
+
+
+def record_hash(record):
+    """One member's share of the fingerprint. The record's generation must be absolute."""
+    identity = (record.member, record.generation, record.status)
+    checksum = 2**32 if record.sum is None else record.sum
+    upper = hash32(*identity, record.max_version, record.gc_version, checksum)
+    return upper << 32 | hash32(*identity)
+
+
+@dataclass
+class MapEntry:
+    version: int
+    content: object  # a value, the size of a value to fetch, None if deleted, or True if expired
+    deadline: float = None
+    value_hash: int = None
+    update_continues: bool = False
+
+    def has_value(self):
+        return isinstance(self.content, bytes) and ttl_until(self.deadline) != 0
+
+    def is_tombstone(self):
+        return self.content is None or (self.content is True and self.deadline is None)
+
+    def needs_fetch(self):
+        return type(self.content) is int and ttl_until(self.deadline) != 0
+
+    def to_wire(self, key, step):
+        ttl = ttl_until(self.deadline)
+        flags = int(self.update_continues)
+        if ttl == 0:
+            return wire.Entry(key, True, step, ttl, None, flags)
+        if self.has_value() and len(key.encode() + self.content) > LARGE_VALUE:
+            return wire.Entry(key, len(self.content), step, ttl, hash64(self.content), flags)
+        return wire.Entry(key, self.content, step, ttl, self.value_hash, flags)
+
+    def hash(self, key):
+        prefix = (self.version, key.encode(), b"\xff")
+        if self.is_tombstone():
+            return hash64(*prefix, b"\x00")
+        if self.deadline is not None:
+            return hash64(*prefix, b"\x02")
+        return hash64(*prefix, b"\x01", self.value_hash or hash64(self.content))
+
+
+class MemberState:
+    """One generation of a member, with our copy of its map."""
+
+    def __init__(self, record):
+        self.first_record = record
+        self.address = record.member
+        self.generation = record.generation
+        self.status = record.status
+        self.entries = {}
+        self.max_version = 1 if record.max_version == 1 else 0  # version 1 is the empty map
+        self.gc_version = 0
+        self.owner_version = 1
+
+    def is_alive(self):
+        return self.status % 4 == wire.ALIVE
+
+    def is_complete(self):
+        return self.max_version >= self.owner_version
+
+    def record(self):
+        checksum = sum(entry.hash(key) for key, entry in self.entries.items()) % 2**32
+        return self.first_record._replace(
+            status=self.status,
+            max_version=self.max_version,
+            gc_version=self.gc_version,
+            sum=checksum if self.is_complete() else None,
+        )
+
+    def get(self, key):
+        entry = self.entries.get(key)
+        return unpack(entry.content)[0] if entry and entry.has_value() else None
+
+    def answer_digest(self, generation, max_version, gc_version):
+        """Follow the table in "Answering a digest"."""
+        if self.max_version < self.gc_version or generation > self.generation:
+            return []
+        if generation < self.generation:
+            return self.deltas_after(0)
+        if max(max_version, self.max_version) < gc_version:
+            return []
+        if max(max_version, gc_version) < self.gc_version:
+            return self.deltas_after(0)
+        return self.deltas_after(max_version, gc_version)
+
+    def deltas_after(self, start, their_gc_version=0):
+        """One delta for each entry or atomic update, so that each fits in a datagram."""
+        gc_version = max(self.gc_version, their_gc_version)
+        keys = {entry.version: key for key, entry in self.entries.items()}
+        entries = b""
+        previous = start
+        for version in range(start + 1, self.max_version + 1):
+            if version in keys:
+                entry = self.entries[keys[version]]
+                entries += pack(entry.to_wire(keys[version], step=version - previous))
+                previous = version
+                if entry.update_continues and version + 1 in keys:
+                    continue
+            if entries or version == self.max_version:
+                ahead = max(self.owner_version, self.max_version) - version
+                versions = (version - start, gc_version, ahead)
+                yield wire.Delta(self.address, self.generation, start, entries, *versions)
+                entries = b""
+                start = version
+
+    def merge(self, record):
+        self.status = max(self.status, record.status)
+        self.owner_version = max(self.owner_version, record.max_version)
+        self.drop_tombstones(record.gc_version)
+
+    def apply(self, delta):
+        """Follow the steps of "Applying a delta"."""
+        end = delta.start + delta.span
+        self.owner_version = max(self.owner_version, end + delta.ahead)
+        if max(self.max_version, self.gc_version) < delta.gc_version:  # a full transfer
+            self.entries.clear()
+            self.max_version = 0
+            self.gc_version = delta.gc_version
+        outdated = max(self.max_version, end, delta.gc_version) < self.gc_version
+        if outdated or delta.start > self.max_version:
+            return
+        self.drop_tombstones(delta.gc_version)
+        version = delta.start
+        for entry in wire.read_all(wire.Entry, delta.entries):
+            version += entry.step
+            if version > self.max_version:
+                continues = bool((entry.flags or 0) & 1)
+                self.entries[entry.key] = MapEntry(
+                    version, entry.content, deadline_after(entry.ttl), entry.hash, continues
+                )
+        self.max_version = max(self.max_version, end)
+
+    def drop_tombstones(self, gc_version):
+        if self.gc_version < gc_version <= self.max_version:
+            self.gc_version = gc_version
+            for key, entry in list(self.entries.items()):
+                if entry.is_tombstone() and entry.version <= gc_version:
+                    del self.entries[key]
+
+
+class SharedEntry:
+    """A shared record, which has to be kept byte for byte, with its key and TTL."""
+
+    def __init__(self, key, encoded, ttl):
+        self.key = key
+        self.encoded = encoded
+        self.deadline = deadline_after(ttl)
+        self.record = wire.read(wire.SharedRecord, unpack(encoded)[0])
+        self.hash = hash64(key.encode(), b"\xff", encoded)
+
+    def has_value(self):
+        return self.record.type == wire.VALUE
+
+    def rank(self):
+        _, timestamp, lead, writer, *_ = self.record
+        return timestamp, -lead, writer.encode(), not self.has_value(), self.hash
+
+    def bucket(self, count):
+        return hash64(self.key.encode()) % 128 % count
+
+    def item(self):
+        return [self.key, self.encoded, ttl_until(self.deadline)]
+
+    def announcement(self):
+        return [self.key, self.record.timestamp, self.hash]
+
+
+class Table:
+    """The greatest record that we have seen for each shared key."""
+
+    def __init__(self):
+        self.entries = {}
+        self.changes = 0
+
+    def get(self, key):
+        entry = self.entries.get(key)
+        return unpack(entry.record.value)[0] if entry and entry.has_value() else None
+
+    def write(self, key, value, writer):
+        """Store an encoded value, or a tombstone for None, and return the new entry."""
+        clock = time.time_ns() // 1000
+        timestamp = clock
+        if key in self.entries:
+            timestamp = max(clock, self.entries[key].record.timestamp + 1)
+        if value is None:
+            record = [wire.TOMBSTONE, timestamp, timestamp - clock, writer, YEAR]
+        else:
+            record = [wire.VALUE, timestamp, timestamp - clock, writer, 0, value]
+        self.store(SharedEntry(key, pack(record), ttl=None))
+        return self.entries[key]
+
+    def store(self, entry):
+        known = self.entries.get(entry.key)
+        if known is None or entry.rank() > known.rank():
+            self.entries[entry.key] = entry
+            self.changes += 1
+
+    def merge(self, items):
+        """Store the records among these items, and return the announced keys that we need."""
+        needed = []
+        for item in unpack(items):
+            if isinstance(item[1], bytes):
+                self.store(SharedEntry(*item[:3]))
+                continue
+            key, timestamp, announced_hash = item[:3]
+            known = self.entries.get(key)
+            if not known or (known.hash != announced_hash and known.record.timestamp <= timestamp):
+                needed.append(key)
+        return sorted(needed)
+
+    def expire(self):
+        for entry in list(self.entries.values()):
+            if entry.has_value() and ttl_until(entry.deadline) == 0:
+                _, timestamp, lead, writer, keep, _ = entry.record
+                tombstone = pack([wire.TOMBSTONE, timestamp, lead, writer, keep])
+                self.store(SharedEntry(entry.key, tombstone, ttl=None))
+
+    def sum(self):
+        return sum(entry.hash for entry in self.entries.values()) % 2**64
+
+    def bucket_sums(self, count):
+        sums = [0] * count
+        for entry in self.entries.values():
+            sums[entry.bucket(count)] += entry.hash
+        return [total % 2**32 for total in sums]
+
+    def differences(self, after, their_sums):
+        """The items that answer a query of type 0."""
+        our_sums = self.bucket_sums(len(their_sums))
+        for key, entry in sorted(self.entries.items()):
+            bucket = entry.bucket(len(their_sums))
+            if (after is None or key > after) and their_sums[bucket] != our_sums[bucket]:
+                yield entry.announcement() if their_sums[bucket] else entry.item()
