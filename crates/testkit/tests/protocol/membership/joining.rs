@@ -302,6 +302,19 @@ fn node_that_cannot_hold_the_state_is_not_ready() {
     assert!(error.contains("the map of 10.0.0.2:9000 exceeds this node's `limits`"), "{error}");
 }
 
+#[test]
+fn node_that_cannot_hold_the_state_keeps_logging_why() {
+    let (mut net, nodes) = grapevine_testkit::Net::settled(1, 2);
+    net.set(nodes[1], "large", &"x".repeat(500));
+    let mut config = grapevine_testkit::config();
+    config.limits.value_bytes = 100;
+    net.run_for(secs(1));
+    net.record();
+    net.join(config, &nodes);
+    net.run_for(secs(90));
+    assert_eq!(net.recorded().matches("cannot finish joining: the map of 10.0.0.1").count(), 2);
+}
+
 fn keyring(keys: &[u8]) -> Keyring {
     let key = |byte: &u8| SecretKey::from_bytes(&[*byte; 32]);
     let mut keyring = Keyring::new(key(&keys[0]));
