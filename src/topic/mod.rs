@@ -20,6 +20,8 @@ use crate::member::{Name, PeerAddr};
 use crate::node::Node;
 use crate::protocol::layer::{Layer, Maps, News};
 use crate::protocol::state::Members;
+#[cfg(feature = "sim")]
+use crate::protocol::{Core, Output};
 use crate::runtime::subscription::{Published, Subscription};
 use crate::value::{IntoValue, Key, Value};
 
@@ -118,9 +120,7 @@ impl Topic {
         if !(1..=MAX_TOPIC_BYTES).contains(&name.len()) {
             return Err(Error::InvalidTopic { len: name.len(), limit: MAX_TOPIC_BYTES });
         }
-        node.add_layer(|maps| {
-            Ok(Topics { inbox: Inbox::new(maps), outbox: Outbox::new(maps.random()) })
-        })?;
+        node.add_layer(Topics::new)?;
         Ok(Topic { node: node.clone(), name: name.into() })
     }
 
@@ -236,6 +236,47 @@ impl Published for Delivery {
 struct Topics {
     inbox: Inbox,
     outbox: Outbox,
+}
+
+impl Topics {
+    fn new(maps: &mut Maps<'_>) -> Result<Topics, Error> {
+        Ok(Topics { inbox: Inbox::new(maps), outbox: Outbox::new(maps.random()) })
+    }
+}
+
+/// Topics for tests that drive a core without a [`Node`].
+#[cfg(feature = "sim")]
+impl Core {
+    /// Like [`Topic::subscribe`].
+    ///
+    /// # Errors
+    /// [`Error::Stopped`] after [`Core::leave`].
+    pub fn subscribe(
+        &mut self,
+        now: Instant,
+        topic: &Key,
+        out: &mut Output,
+    ) -> Result<Subscription<Delivery>, Error> {
+        self.add_layer(now, out, Topics::new)?;
+        self.write_through(now, out, |topics: &mut Topics, _| Ok(topics.inbox.subscribe(topic)))
+    }
+
+    /// Like [`Topic::publish`], but never waits.
+    ///
+    /// # Errors
+    /// The same as [`Topic::publish`].
+    pub fn publish(
+        &mut self,
+        now: Instant,
+        topic: &Key,
+        payload: &Value,
+        out: &mut Output,
+    ) -> Result<(), Error> {
+        self.add_layer(now, out, Topics::new)?;
+        self.write_through(now, out, |topics: &mut Topics, maps| {
+            topics.outbox.publish(maps, topic, payload)
+        })
+    }
 }
 
 impl Layer for Topics {

@@ -123,14 +123,18 @@ fn datagram(body: &[u8]) -> Vec<u8> {
 }
 
 /// Splits the input at the marks. The first datagram needs none.
-fn parts(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn parts(input: &[u8]) -> impl Iterator<Item = &[u8]> {
+    split(input, MARK)
+}
+
+pub(super) fn split<'a>(mut rest: &'a [u8], mark: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
-        let end = rest.windows(MARK.len()).position(|window| window == MARK);
+        let end = rest.windows(mark.len()).position(|window| window == mark);
         let (part, after) =
-            end.map_or((rest, &[][..]), |end| (&rest[..end], &rest[end + MARK.len()..]));
+            end.map_or((rest, &[][..]), |end| (&rest[..end], &rest[end + mark.len()..]));
         rest = after;
         Some(part)
     })

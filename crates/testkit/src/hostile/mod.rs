@@ -3,6 +3,7 @@
 //! The tests in `security` and the fuzz targets in `lab/fuzz/` share this module.
 
 pub mod envelope;
+pub mod files;
 pub mod input;
 pub mod invariants;
 pub mod mutation;

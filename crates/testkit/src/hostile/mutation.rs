@@ -241,6 +241,7 @@ impl Mutation {
             Table::Parts,
             Table::Acks,
             Table::Shared,
+            Table::Departures,
         ] {
             let found: Vec<Vec<Part>> = donor
                 .tables(|table| table == kind)

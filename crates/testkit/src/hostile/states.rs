@@ -6,12 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::internals::{Faults, Instant, Intruder, Outbox};
+use grapevine::internals::{Faults, Handover, Instant, Intruder, Message, Outbox, Ping, Report};
 use grapevine::{Config, Limits, PeerAddr, Value};
 
 use super::peer;
 use super::structure::{Collection, Structure};
 use super::subject::{Act, Script, Subject, start, start_at};
+use crate::forge::Forger;
 use crate::{Net, ms, secs, with};
 
 /// Small limits, so that a few datagrams reach them. Only the number of peers exceeds what fits
@@ -254,6 +255,20 @@ impl Stage {
         self.net.run_for(secs(0));
     }
 
+    /// Records messages that only a waiting application or a late heartbeat would cause.
+    fn send_rare_kinds(&mut self, sender: PeerAddr) {
+        let forger =
+            Forger { sender, generation: self.net.core(sender).generation(), ..Forger::new() };
+        for message in [
+            Message::Handover(Handover { since: 1, changes: 4, table_sum: 7 }),
+            Message::Ping(Ping { id: 1, is_answer: false }),
+            Message::Report(Report { peer: peer(1), counter: 9, age: ms(500) }),
+        ] {
+            let act = Act::Datagram(forger.addr(), forger.encode(&message));
+            self.acts.lock().push((self.net.now(), act));
+        }
+    }
+
     /// Continues with changes of every type, a newcomer and a restart.
     fn sequel(&mut self) {
         if self.others.is_empty() {
@@ -263,6 +278,8 @@ impl Stage {
         }
         self.net.run_for(ms(1_500));
         let other = self.others[1];
+        self.act(other, Act::Publish(encoded("hello")));
+        self.net.run_for(ms(100));
         self.set(other, "large", Value::from_bytes(vec![0xc3; 3_000]));
         self.act(other, Act::Delete("list".to_owned()));
         self.set_with_ttl(other, "brief", 9, secs(1));
@@ -279,6 +296,7 @@ impl Stage {
             self.set(self.me, &format!("many{n}"), Value::from_bytes(vec![0xc2; 100]));
         }
         self.net.run_for(secs(2));
+        self.send_rare_kinds(other);
         self.start(9);
         self.net.run_for(secs(1));
         let restarted = self.start(4);

@@ -58,15 +58,13 @@ pub enum Table {
     Shared,
     /// The encoded record of a shared key, as a single row.
     SharedRecord,
+    Departures,
 }
 
 impl Table {
     /// Whether each row is an array.
     fn has_arrays(self) -> bool {
-        matches!(
-            self,
-            Table::Records | Table::Deltas | Table::Entries | Table::Shared | Table::SharedRecord
-        )
+        !matches!(self, Table::Acks | Table::Parts | Table::Digests | Table::Ranges)
     }
 }
 
@@ -290,7 +288,7 @@ impl<'a> Reader<'a> {
             }
             14 => self.uints(&[Role::Counter, Role::Counter, Role::Hash]),
             15 => self.uints(&[Role::Counter, Role::Counter, Role::Flags]),
-            16 => self.bytes(Role::Content),
+            16 => self.rows(Table::Departures),
             _ => None,
         }
     }
@@ -318,6 +316,10 @@ impl<'a> Reader<'a> {
             Table::Digests => {
                 self.owner()?;
                 self.uints(&[Role::Version, Role::GcVersion, Role::Version])
+            }
+            Table::Departures => {
+                self.owner()?;
+                self.uints(&[Role::Flags, Role::Version, Role::Ttl])
             }
             Table::Ranges => self.uints(&[Role::Size, Role::Size]),
             Table::Deltas => {

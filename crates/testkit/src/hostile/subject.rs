@@ -3,12 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Instant, SharedChange};
-use grapevine::{Config, PeerAddr, Value};
+use grapevine::internals::{End, Engine, Instant, Message, Piece, SharedChange, ValueId};
+use grapevine::{Config, Delivery, PeerAddr, Subscription, Value};
 
 use super::invariants::Before;
 use super::{invariants, peer};
 use crate::{Net, with};
+
+const TOPIC: &str = "news";
 
 /// An input to a node.
 #[derive(Clone, Debug)]
@@ -21,6 +23,8 @@ pub enum Act {
     Delete(String),
     /// The application sets a shared key with a TTL of a minute, or deletes it.
     Share(&'static str, Option<Value>),
+    /// The application publishes a message.
+    Publish(Value),
     /// The node leaves the cluster.
     Leave,
     /// Its process is suspended, so that no timer runs.
@@ -54,6 +58,10 @@ impl Act {
                 let change = SharedChange { key: (*key).into(), value: value.clone(), ttl };
                 let _ = net.act(at, |node, now, out| node.write_shared(now, &[change], None, out));
             }
+            Act::Publish(payload) => {
+                let _ =
+                    net.act(at, |node, now, out| node.publish(now, &TOPIC.into(), payload, out));
+            }
             Act::Leave => net.leave(at),
             Act::Pause => net.pause(at),
             Act::Resume => net.resume(at),
@@ -86,6 +94,8 @@ pub fn start_at(net: &mut Net, at: u8, config: &Config) -> PeerAddr {
 
 pub struct Subject {
     pub net: Net,
+    /// Without a subscriber, the node wouldn't decode topic records. `None` if it has left.
+    pub messages: Option<Subscription<Delivery>>,
     me: PeerAddr,
     generation: u64,
 }
@@ -100,8 +110,9 @@ impl Subject {
             act.perform(&mut net, me);
         }
         net.run_for(script.end - net.now());
+        let messages = net.act(me, |node, now, out| node.subscribe(now, &TOPIC.into(), out)).ok();
         net.tap();
-        Subject { generation: net.core(me).generation(), me, net }
+        Subject { messages, generation: net.core(me).generation(), me, net }
     }
 
     /// Passes an input from the application.
@@ -116,7 +127,7 @@ impl Subject {
         let datagram = if is_first_contact {
             datagram.to_vec()
         } else {
-            self.net.addressed(self.me, from, datagram)
+            self.net.addressed(self.me, from, &with_valid_page(datagram))
         };
         // Each call also sends what is due, which would count as an answer to this datagram.
         if self.net.core(self.me).next_gossip() <= self.net.local(self.me) {
@@ -158,4 +169,17 @@ impl Subject {
         invariants::of_generations(node, self.generation);
         self.generation = node.generation();
     }
+}
+
+/// Corrects the size and hash of a page that fits in one piece, or no mutated page would be read.
+fn with_valid_page(datagram: &[u8]) -> Vec<u8> {
+    if let Ok((header, Message::Piece(piece))) = Message::decode(datagram)
+        && (piece.version, piece.offset, piece.fragment.end) == (0, 0, End::Complete)
+    {
+        let mut out = Vec::new();
+        Message::Piece(Piece { value: ValueId::of(piece.bytes), ..piece })
+            .encode(&header, &mut out);
+        return out;
+    }
+    datagram.to_vec()
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine::Value;
 use grapevine_testkit::hostile::states::Scene;
-use grapevine_testkit::hostile::{envelope, input, values};
+use grapevine_testkit::hostile::{envelope, files, input, values};
 
 fn folder(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../lab/fuzz/corpus").join(target)
@@ -52,6 +52,18 @@ fn no_value_of_the_corpus_violates_an_invariant() {
     }
 }
 
+/// Runs the `files` fuzz target on its seeds, and on each input of its corpus.
+#[test]
+fn no_data_directory_of_the_corpus_violates_an_invariant() {
+    for seed in files::seeds() {
+        assert!(files::check(&seed) > Some(0), "a seed restores shared keys");
+    }
+    for (file, bytes) in corpus("files") {
+        println!("{}", file.display());
+        files::check(&bytes);
+    }
+}
+
 /// Writes the inputs from which the corpus was made: real datagrams, in their order.
 /// `docs/internals/CONTRIBUTING.md` describes the next steps.
 #[test]
@@ -70,6 +82,7 @@ fn make_the_seeds_of_the_corpus() {
         [[&[0], &plain[..]].concat(), [&[1], &body[..]].concat(), [&[2], &plain[..30]].concat()]
     });
     write(&seeds("envelope"), envelopes.collect());
+    write(&seeds("files"), files::seeds().into_iter().collect());
     let values = [
         Value::encode(&()),
         Value::encode(&true),

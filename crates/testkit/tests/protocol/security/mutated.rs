@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use grapevine::Delivery;
 use grapevine::internals::Message;
 use grapevine_testkit::hostile::input;
 use grapevine_testkit::hostile::mutation::Mutation;
-use grapevine_testkit::hostile::states::{STATES, Scene};
+use grapevine_testkit::hostile::states::{STATES, Scene, State};
 use grapevine_testkit::hostile::structure::{Collection, Structure};
 use grapevine_testkit::hostile::subject::Act;
 use proptest::collection::vec;
@@ -73,11 +74,19 @@ fn decoded_datagrams_are_encoded_as_they_were() {
         tables.extend(structure.kinds_of_tables().into_iter().map(|table| format!("{table:?}")));
         seen += 1;
     }
-    let all =
-        ["records", "compare", "delta", "fetch", "heartbeat", "piece", "retry", "rumor", "digest"];
-    let missing: Vec<_> = all.iter().filter(|kind| !kinds.contains(*kind)).collect();
-    assert!(missing.is_empty(), "{missing:?} were not recorded, in {seen} datagrams");
-    assert_eq!(tables.len(), 9, "{tables:?}");
+    assert_eq!(kinds.len(), 16, "only {kinds:?} were recorded, in {seen} datagrams");
+    assert_eq!(tables.len(), 10, "{tables:?}");
+}
+
+#[test]
+fn recorded_datagrams_reach_a_subscriber() {
+    let scene = Scene::new(State::Busy);
+    let mut subject = scene.subject();
+    for (at, act) in &scene.sequel {
+        subject.pass(*at - subject.net.now());
+        subject.act(act);
+    }
+    assert!(matches!(subject.messages.unwrap().try_recv(), Ok(Delivery::Message(_))));
 }
 
 #[test]
