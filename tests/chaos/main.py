@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import json
 import os
 import random
 import shutil
@@ -193,7 +194,22 @@ class Driver:
                 await self.expect_clean_exit(unit)
             await self.start(unit.name)
             self.away.remove(unit.name)
+            await self.call_predecessor(unit)
         await self.end_outage(outage)
+
+    async def call_predecessor(self, unit):
+        """Calls the member whose port the unit has taken over. It may still be listed as alive."""
+        predecessor = f"{unit.name}-{unit.starts - 1}"
+        worker = next(w.name for w in WORKERS.values() if unit.name in (w.name, w.agent))
+        call = Call(worker, "canary", worker)
+        account = self.ledger.open(call, is_probe=True)
+        message = (f"chaos:canary,pool:{worker}", json.dumps({"plan": f"{call.id} ok 0 -"}))
+        options = (f"--to={predecessor}", "--timeout=2s")
+        await asyncio.to_thread(self.units["seed"].ask, "act", *message, *options)
+        self.ledger.read()
+        del self.ledger.accounts[str(call.id)]
+        for run in account.all("started"):
+            self.report.fail("right-member", run.worker, f"it ran a call to {predecessor}", [run])
 
     async def expect_clean_exit(self, unit):
         await until(unit.has_ended, PATIENCE)

@@ -3,8 +3,10 @@
 import contextlib
 import json
 import os
+import random
 import re
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +25,20 @@ class Usage(NamedTuple):
     descriptors: int
 
 
+def free_ports():
+    """Yields ports below those that the system assigns, so that they stay free during a restart."""
+    for port in random.sample(range(20_000, 32_000), 1000):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield port
+
+
+PORTS = free_ports()
+
+
 class Unit:
     def __init__(self, name, directory, settings, without=()):
         self.name = name
@@ -31,14 +47,15 @@ class Unit:
         self.without = without
         self.log = directory / f"{name}.log"
         self.process = None
+        self.listen = f"127.0.0.1:{next(PORTS)}"
         self.starts = 0
         self.baseline = None
 
     def start(self):
         self.starts += 1
         self.baseline = None
-        # Each start has new ports, and a name is taken until its last owner is known to be gone.
-        settings = {"name": f"{self.name}-{self.starts}", "listen": "127.0.0.1:0", **self.settings}
+        # Each start is a new member, which takes over its predecessor's port for calls.
+        settings = {"name": f"{self.name}-{self.starts}", "listen": self.listen, **self.settings}
         worker = WORKERS.get(self.name)
         environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith("GRAPEVINE_")},

@@ -69,14 +69,16 @@ pub struct ServiceConfig {
     /// budget is used up, a message waits for up to one second before it is refused as
     /// `overloaded`.
     ///
-    /// There are two more budgets of the same size: one for call results, and one for data buffered
-    /// for slow readers (beyond the first 1 MiB per connection).
+    /// There are three more budgets of the same size: for call results, for plaintext requests that
+    /// are still arriving, and for data buffered for slow readers.
     pub buffered_bytes: usize,
     /// How long a message may take to arrive after its first byte, from 10 ms to 1 h. Default: 30
     /// s.
     pub line_time: Duration,
     /// The maximum number of incoming connections, from 1 to 65,536. At the limit, a new connection
     /// replaces the longest-idle one, or is refused if none is idle. Default: 2,048.
+    ///
+    /// Whatever you set, they get at most half of the process's file descriptors (`ulimit -n`).
     pub connections: usize,
     /// The maximum number of connections to each provider, from 1 to 64. Another connection is
     /// opened only when the existing ones are busy. Default: 2.

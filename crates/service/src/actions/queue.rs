@@ -50,13 +50,15 @@ impl Serialize for IncomingCall {
             custom: Message,
         }
         let IncomingCall { message, context } = self;
+        // Read the wall clock first, so that a pause in between can't extend the deadline.
+        let now_ms = sync::wall_clock();
         let timeout_ms = whole_milliseconds(context.time_left());
         let form = Form {
             call: context.id(),
             pattern: context.pattern(),
             message,
             timeout_ms,
-            deadline_ms: sync::wall_clock() + timeout_ms,
+            deadline_ms: now_ms + timeout_ms,
             transaction: context.transaction(),
             custom: context.custom(),
         };

@@ -28,6 +28,8 @@ use crate::sync;
 
 /// How many times a call is retried over a new connection to the same provider.
 const RECONNECTIONS: usize = 16;
+/// How much earlier than its caller a provider may time out, due to rounding and clock drift.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
 /// A call in progress.
 pub(crate) struct Attempt {
@@ -66,11 +68,11 @@ struct Candidate {
 /// The providers that were tried.
 #[derive(Default)]
 pub(super) struct Tried {
-    /// The addresses that must not be tried again.
-    excluded: Vec<String>,
-    /// The addresses whose connection broke, perhaps due to a restart. They are tried once more if
+    /// The providers that must not be tried again.
+    excluded: Vec<Arc<Provider>>,
+    /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
     /// there are no others.
-    broken: Vec<String>,
+    broken: Vec<Arc<Provider>>,
     /// Whether the local action has refused the call.
     is_refused_here: bool,
     /// The addresses that failed, each with its reason.
@@ -195,7 +197,12 @@ impl Attempt {
         self.place(fields, tried, &all_tried).or_else(|| self.place(fields, tried, &tried.excluded))
     }
 
-    fn place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
+    fn place(
+        &self,
+        fields: &Fields<'_>,
+        tried: &Tried,
+        excluded: &[Arc<Provider>],
+    ) -> Option<Place> {
         if let Some(name) = &self.to {
             self.named_place(fields, name, tried, excluded)
         } else if let Some(key) = &self.shard {
@@ -211,7 +218,7 @@ impl Attempt {
         fields: &Fields<'_>,
         name: &Name,
         tried: &Tried,
-        excluded: &[String],
+        excluded: &[Arc<Provider>],
     ) -> Option<Place> {
         let peer = match name.as_addr() {
             Some(peer) => peer,
@@ -221,14 +228,21 @@ impl Attempt {
             return tried.local_place(self.own_action(fields)?);
         }
         let provider = self.shared.directory.at(peer, fields)?;
-        if excluded.contains(&provider.addr) {
+        // The directory may still list the previous member at this address.
+        let is_other_member = name.as_addr().is_none() && provider.name != *name;
+        if is_other_member || provider.is_among(excluded) {
             return None;
         }
         Some(Place::Remote(Offer { provider, record: Record::default() }))
     }
 
     /// Returns a place that has the most specific pattern for the message.
-    fn best_place(&self, fields: &Fields<'_>, tried: &Tried, excluded: &[String]) -> Option<Place> {
+    fn best_place(
+        &self,
+        fields: &Fields<'_>,
+        tried: &Tried,
+        excluded: &[Arc<Provider>],
+    ) -> Option<Place> {
         let directory = &self.shared.directory;
         let passed = &self.metadata.passed;
         let choose = |own| directory.choose(fields, passed, excluded, own).map(Place::Remote);
@@ -260,7 +274,7 @@ impl Attempt {
         fields: &Fields<'_>,
         key: &[u8],
         tried: &Tried,
-        excluded: &[String],
+        excluded: &[Arc<Provider>],
     ) -> Option<Place> {
         let here = self.own_action(fields);
         let offers = self.shared.directory.offers(fields, &self.metadata.passed);
@@ -269,7 +283,7 @@ impl Attempt {
         };
         let mut candidates = Vec::new();
         for offer in offers {
-            if !excluded.contains(&offer.provider.addr) {
+            if !offer.provider.is_among(excluded) {
                 let weight = offer.provider.name.weight(key);
                 candidates.push(Candidate { place: Place::Remote(offer), weight });
             }
@@ -312,13 +326,18 @@ impl Attempt {
         provider: &Arc<Provider>,
         tried: &mut Tried,
     ) -> Result<Option<String>, ActError> {
-        let addr = provider.addr.clone();
         match provider.call(self.deadline, self.awaited_from(provider), || self.request(provider)) {
             Reply::Result(result) => return Ok(Some(result)),
             Reply::Error(error) => {
                 let is_not_run = error.is_not_run(fields);
                 let may_fail_over = is_not_run || (self.idempotent && error.may_be_repeated());
                 let error = self.error_of(error, fields, provider);
+                let time_left = self.deadline.saturating_duration_since(sync::now());
+                if error.code() == code::TIMED_OUT && time_left < DEADLINE_MARGIN {
+                    // This provider has used up the time, so the next one must not get the blame.
+                    sync::thread::sleep(time_left);
+                    return Err(ActError::TimedOut { after: self.timeout });
+                }
                 if !may_fail_over {
                     return Err(error);
                 }
@@ -326,28 +345,30 @@ impl Attempt {
                     // If the call fails in the end, its error must not say that nothing has run.
                     tried.lost = Some(error.clone());
                 }
-                tried.refused(addr, error);
+                tried.refused(provider, error);
             }
             Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
             Reply::TooLong(len) => {
                 let limit = self.shared.config.line_bytes;
                 return Err(ActError::MessageTooLarge { len, limit });
             }
-            Reply::TimedOut | Reply::Silence => {
+            Reply::TimedOut | Reply::Silence | Reply::Late => {
                 return Err(ActError::TimedOut { after: self.timeout });
             }
             Reply::Lost(problem) => {
-                let lost =
-                    ActError::ConnectionLost { addr: addr.clone(), problem: problem.clone() };
+                let lost = ActError::ConnectionLost {
+                    addr: provider.addr.clone(),
+                    problem: problem.clone(),
+                };
                 if !self.idempotent {
                     return Err(lost);
                 }
                 tried.lost = Some(lost);
-                tried.broken(addr, problem);
+                tried.broken(provider, problem);
             }
-            Reply::Unreachable(problem) => tried.unreachable(addr, problem),
-            Reply::NotSent(problem) => tried.broken(addr, problem),
-            Reply::Reconnect => tried.reconnect(addr),
+            Reply::Unreachable(problem) => tried.unreachable(provider, problem),
+            Reply::NotSent(problem) => tried.broken(provider, problem),
+            Reply::Reconnect => tried.reconnect(provider),
         }
         Ok(None)
     }
@@ -445,7 +466,7 @@ impl Place {
 
 impl Tried {
     pub(super) fn has_excluded(&self, provider: &Provider) -> bool {
-        self.excluded.contains(&provider.addr)
+        provider.is_among(&self.excluded)
     }
 
     /// Chooses the local action, unless it has already refused the call.
@@ -459,25 +480,25 @@ impl Tried {
         self.lost = Some(error);
     }
 
-    fn unreachable(&mut self, addr: String, problem: String) {
-        self.excluded.push(addr.clone());
-        self.problems.push((addr, problem));
+    fn unreachable(&mut self, provider: &Arc<Provider>, problem: String) {
+        self.excluded.push(provider.clone());
+        self.problems.push((provider.addr.clone(), problem));
     }
 
-    fn broken(&mut self, addr: String, problem: String) {
-        if self.broken.contains(&addr) {
-            self.excluded.push(addr.clone());
+    fn broken(&mut self, provider: &Arc<Provider>, problem: String) {
+        if provider.is_among(&self.broken) {
+            self.excluded.push(provider.clone());
         } else {
-            self.broken.push(addr.clone());
+            self.broken.push(provider.clone());
         }
-        self.problems.push((addr, problem));
+        self.problems.push((provider.addr.clone(), problem));
     }
 
     /// Allows the same provider to be tried over a new connection, up to a limit.
-    fn reconnect(&mut self, addr: String) {
+    fn reconnect(&mut self, provider: &Arc<Provider>) {
         self.reconnections += 1;
         if self.reconnections > RECONNECTIONS {
-            self.broken(addr, "it keeps asking for a new connection".to_owned());
+            self.broken(provider, "it keeps asking for a new connection".to_owned());
         }
     }
 
@@ -486,8 +507,8 @@ impl Tried {
         self.note_refusal(error);
     }
 
-    fn refused(&mut self, addr: String, error: ActError) {
-        self.excluded.push(addr);
+    fn refused(&mut self, provider: &Arc<Provider>, error: ActError) {
+        self.excluded.push(provider.clone());
         self.note_refusal(error);
     }
 

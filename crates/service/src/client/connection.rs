@@ -4,16 +4,17 @@ use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use crate::client::clock::ProviderClock;
 use crate::config::ServiceConfig;
+use crate::error::code;
 use crate::lock::{Mutex, MutexGuard, Oneshot};
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::{Keys, Protection};
 use crate::net::handshake;
 use crate::net::lines::{Ending, Line, LineRefused, Lines};
 use crate::net::outbox::{Outbox, Unsent};
-use crate::net::sockets;
 use crate::seneca::{self, NoResponse, Response, WireError};
 use crate::stats::{Counters, read};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
@@ -21,6 +22,7 @@ use crate::threads;
 
 /// The reason for replacing a connection.
 const REPLACED: &str = "the provider is closing it, or the encryption keys have changed";
+const OTHER_MEMBER: &str = "another member answers at this address";
 /// The number of calls that can wait on one connection.
 const MAX_IN_FLIGHT: usize = 16_384;
 /// After this many consecutive timeouts, we replace the connection and back off from the provider.
@@ -40,6 +42,7 @@ pub(crate) struct Connection {
     name: String,
     last_id: AtomicU64,
     calls: Mutex<Calls>,
+    clock: Mutex<ProviderClock>,
     protection: Protection,
     /// Whether the provider is a cluster member. Only members have encryption keys.
     is_member: bool,
@@ -99,10 +102,12 @@ pub(crate) enum Reply {
     Lost(String),
     /// The request was not sent, for this reason. Another connection may work.
     NotSent(String),
-    /// No connection could be opened, for this reason.
+    /// No connection to this provider could be opened, for this reason.
     Unreachable(String),
     /// The action didn't run, and the call must be retried over a new connection.
     Reconnect,
+    /// The action didn't run, because the deadline had passed on the provider's clock.
+    Late,
     /// The request was not sent, because it is this many bytes long.
     TooLong(usize),
     /// No answer arrived in time.
@@ -132,20 +137,25 @@ impl Connection {
         common: &Arc<Common>,
     ) -> io::Result<Arc<Connection>> {
         let Common { config, keys, counters, .. } = &**common;
-        let stream = Arc::new(sockets::connect(addr, config.connect_timeout)?);
         let keys = if is_member { Some(keys) } else { None };
-        let handshake = handshake::initiate(&stream, keys, config.connect_timeout);
+        let handshake = handshake::initiate(addr, keys, config.connect_timeout);
         if let Err(error) = &handshake
             && error.kind() == io::ErrorKind::InvalidData
         {
             counters.refuse("unauthentic_handshake", Some(addr), error);
         }
         let handshake = handshake?;
+        let mut clock = ProviderClock::default();
+        if is_member {
+            // A member starts the clock before it answers the handshake.
+            clock.observe(Duration::ZERO, handshake.started);
+        }
         let connection = Arc::new(Connection {
-            outbox: Outbox::new(&stream, &common.unsent),
+            outbox: Outbox::new(handshake.incoming.stream(), &common.unsent),
             name: seneca::random_name()[..NAME_DIGITS].to_owned(),
             last_id: AtomicU64::new(0),
             calls: Mutex::default(),
+            clock: Mutex::new(clock),
             protection: handshake.protection,
             is_member,
             version: AtomicU64::new(handshake.version),
@@ -223,6 +233,9 @@ impl Connection {
 
     /// Hands an answer to the waiting call.
     fn deliver(&self, response: Response<'_>, addr: SocketAddr) {
+        if let Some(shown) = response.clock {
+            self.clock.lock().observe(shown, sync::now());
+        }
         let Some(waiting) = self.answered(response.id) else {
             if self.number(response.id).is_some_and(|number| number & UNANSWERED != 0) {
                 // Seneca 0.9 also answers requests that expect no answer.
@@ -234,7 +247,12 @@ impl Connection {
         };
         let reply = match response.outcome {
             Ok(result) => Reply::Result(result.to_owned()),
-            Err(error) if error.says_reconnect() => {
+            Err(error) if error.is_refusal(seneca::LATE_REQUEST) => Reply::Late,
+            Err(error) if error.is_refusal(seneca::WRONG_RECEIVER) => {
+                self.drain(Draining::Failed(OTHER_MEMBER.to_owned()));
+                Reply::Unreachable(OTHER_MEMBER.to_owned())
+            }
+            Err(error) if error.is_refusal(code::RECONNECT) => {
                 self.drain(Draining::Replaced);
                 Reply::Reconnect
             }
@@ -308,6 +326,11 @@ impl Connection {
         for waiting in waiting.into_values() {
             waiting.reply.give(Reply::Lost(problem.clone()));
         }
+    }
+
+    /// Translates a deadline to the provider's clock.
+    pub(crate) fn translate(&self, deadline: Instant) -> Duration {
+        self.clock.lock().translate(deadline, sync::now())
     }
 
     /// Sends a request, and waits for the answer until `deadline`.

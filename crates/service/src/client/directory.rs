@@ -304,7 +304,7 @@ impl Directory {
         };
         let name = entry.name;
         let value = entry.value;
-        let member = Location { peer, name: name.clone(), is_near };
+        let member = Location { cluster: node.cluster(), peer, name: name.clone(), is_near };
         if let Some(known) = state.known.get(&source)
             && known.value.as_ref() == Some(&value)
             && known.provider.runs_on(&member)
@@ -368,7 +368,7 @@ impl Directory {
 
     /// Chooses a provider for a message, by picking two at random and taking the less busy one.
     ///
-    /// Skips the addresses in `excluded` and the patterns in `passed`. Providers that are ejected
+    /// Skips the providers in `excluded` and the patterns in `passed`. Providers that are ejected
     /// or in backoff are a last resort, and other zones are used only if this one is doing badly.
     ///
     /// If the same action exists locally, `own` is its health. The local action is preferred, and
@@ -377,14 +377,14 @@ impl Directory {
         &self,
         message: &impl Compared,
         passed: &[Pattern],
-        excluded: &[String],
+        excluded: &[Arc<Provider>],
         own: Option<&Health>,
     ) -> Option<Offer> {
         let mut state = self.state.lock();
         let now = sync::now();
         let State { matcher, rng, .. } = &mut *state;
         let (_, offers) = matcher.find(message, passed)?;
-        let untried = || offers.iter().filter(|offer| !excluded.contains(&offer.provider.addr));
+        let untried = || offers.iter().filter(|offer| !offer.provider.is_among(excluded));
         let ready = untried().filter(|offer| offer.provider.backoff(now).is_zero());
         let mut candidates: Vec<_> = ready.map(Candidate::Remote).collect();
         candidates.extend(own.map(Candidate::Own));
@@ -431,8 +431,11 @@ impl Directory {
                 providers.extend(offers.iter().map(|offer| offer.provider.clone()));
             }
         }
-        providers.sort_by(|a, b| a.addr.cmp(&b.addr));
-        providers.dedup_by(|a, b| a.addr == b.addr);
+        providers.sort_by(|a, b| a.addr.cmp(&b.addr).then(b.peer.cmp(&a.peer)));
+        // Two members may claim one address, whereas a client route is just another way to it.
+        providers.dedup_by(|next, kept| {
+            next.addr == kept.addr && (next.peer == kept.peer || next.peer.is_none())
+        });
         providers
     }
 

@@ -1,5 +1,6 @@
 //! The providers of actions: where they are, and the connections to them.
 
+mod clock;
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod provider;

@@ -9,6 +9,7 @@ use grapevine::{Name, PeerAddr};
 
 use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
 use crate::lock::{Condvar, Mutex};
+use crate::seneca;
 use crate::stats::{ProviderStats, count, read};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
 use crate::threads;
@@ -20,6 +21,9 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_secs(1);
 /// How many connection attempts a call waits for, in case each connection closes immediately or the
 /// keyring keeps changing.
 const ATTEMPTS: u64 = 8;
+/// How many times a request is sent if the provider finds it late although time is left. Each
+/// refusal tells us the provider's clock, so the second try usually succeeds.
+const SENDS: usize = 4;
 /// The backoff after each consecutive failure, in seconds. Seneca clients use the same Fibonacci
 /// sequence.
 const BACKOFFS: [u64; 8] = [1, 1, 2, 3, 5, 8, 13, 21];
@@ -36,6 +40,8 @@ pub(crate) struct Provider {
     pub(crate) peer: Option<PeerAddr>,
     /// Whether the provider is in this node's zone.
     pub(crate) is_near: bool,
+    /// The `receiver` field of requests to a member, as JSON.
+    receiver: Option<String>,
     is_withdrawn: AtomicBool,
     common: Arc<Common>,
     connections: Mutex<Connections>,
@@ -49,6 +55,7 @@ pub(crate) struct Provider {
 
 /// The member that a provider runs on.
 pub(crate) struct Location {
+    pub(crate) cluster: String,
     pub(crate) peer: PeerAddr,
     pub(crate) name: Name,
     pub(crate) is_near: bool,
@@ -96,6 +103,7 @@ impl Provider {
             addr: addr.to_owned(),
             name: member.map_or_else(|| addr.into(), |member| member.name.clone()),
             peer: member.map(|member| member.peer),
+            receiver: member.map(|it| seneca::receiver(&it.cluster, &it.name, it.peer).to_string()),
             is_withdrawn: AtomicBool::new(false),
             is_near: member.is_some_and(|member| member.is_near),
             common: common.clone(),
@@ -114,6 +122,12 @@ impl Provider {
         }
     }
 
+    /// Whether the list contains this provider. Addresses alone don't tell, because a member may
+    /// have taken over the port of one that is still listed.
+    pub(crate) fn is_among(&self, others: &[Arc<Provider>]) -> bool {
+        others.iter().any(|other| self.addr == other.addr && self.receiver == other.receiver)
+    }
+
     /// Whether the member still has the name and the zone that this provider was created for.
     pub(crate) fn runs_on(&self, member: &Location) -> bool {
         self.name == member.name && self.is_near == member.is_near
@@ -125,11 +139,11 @@ impl Provider {
         self: &Arc<Self>,
         deadline: Instant,
         awaited: Awaited,
-        write: impl FnOnce() -> String,
+        write: impl Fn() -> String,
     ) -> Reply {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         let reply = match self.connection(deadline) {
-            Ok(connection) => self.send(&connection, deadline, awaited, &write()),
+            Ok(connection) => self.send(&connection, deadline, awaited, write),
             Err(reply) => {
                 if let Reply::Unreachable(_) = reply {
                     count(&self.unanswered);
@@ -146,20 +160,35 @@ impl Provider {
         connection: &Connection,
         deadline: Instant,
         awaited: Awaited,
-        request: &str,
+        write: impl Fn() -> String,
     ) -> Reply {
-        // The newline doesn't count.
-        let len = request.len() + ID_BYTES - 1;
-        if len > self.common.config.line_bytes {
-            return Reply::TooLong(len);
+        for sends in 0..SENDS {
+            let mut request = write();
+            if awaited != Awaited::Nothing {
+                let deadline = connection.translate(deadline);
+                seneca::restrict(&mut request, deadline, self.receiver.as_deref());
+            }
+            // The newline doesn't count.
+            let len = request.len() + ID_BYTES - 1;
+            if len > self.common.config.line_bytes {
+                return Reply::TooLong(len);
+            }
+            if sync::now() >= deadline {
+                break;
+            }
+            if sends == 0 {
+                count(&self.calls);
+            }
+            if awaited == Awaited::Nothing {
+                return connection.tell(&request);
+            }
+            let reply = connection.call(deadline, awaited == Awaited::IdempotentAnswer, &request);
+            if !matches!(reply, Reply::Late) {
+                self.record(&reply);
+                return reply;
+            }
         }
-        count(&self.calls);
-        if awaited == Awaited::Nothing {
-            return connection.tell(request);
-        }
-        let reply = connection.call(deadline, awaited == Awaited::IdempotentAnswer, request);
-        self.record(&reply);
-        reply
+        Reply::Late
     }
 
     /// Updates the counters and the backoff with the outcome of a call. The backoff is about the
@@ -168,11 +197,11 @@ impl Provider {
         match reply {
             Reply::Result(_) | Reply::Error(_) | Reply::Dropped(_) => self.reset_backoff(),
             Reply::TimedOut => count(&self.unanswered),
-            Reply::Silence | Reply::Lost(_) => {
+            Reply::Silence | Reply::Lost(_) | Reply::Unreachable(_) => {
                 count(&self.unanswered);
                 self.backoff.lock().fail();
             }
-            Reply::NotSent(_) | Reply::Unreachable(_) | Reply::Reconnect | Reply::TooLong(_) => {}
+            Reply::NotSent(_) | Reply::Late | Reply::Reconnect | Reply::TooLong(_) => {}
         }
     }
 

@@ -57,6 +57,10 @@ impl Incoming {
         Incoming { stream: stream.clone(), form: Form::Sealed(opener) }
     }
 
+    pub(crate) fn stream(&self) -> &Arc<Stream> {
+        &self.stream
+    }
+
     /// Reads the available data, subject to the stream's timeout. Fails with `InvalidData` if
     /// authentication fails, and with `Interrupted` if only part of a frame has arrived.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {

@@ -1,7 +1,7 @@
 //! Connection setup, with or without encryption.
 
 use std::io;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,9 @@ pub(crate) struct Handshake {
     pub(crate) protection: Protection,
     /// The keyring version that `protection` was checked against.
     pub(crate) version: u64,
+    /// When the connection's clock started. A provider takes this before it answers the handshake
+    /// and a caller afterward, so the caller never overestimates the provider's clock.
+    pub(crate) started: Instant,
 }
 
 /// When a connection was accepted, and the state of the keyring at that time.
@@ -44,7 +47,13 @@ impl Handshake {
     /// `ahead` holds the bytes that have already been read.
     pub(crate) fn plain(stream: &Arc<Stream>, version: u64, ahead: &[u8]) -> Handshake {
         let incoming = Incoming::plain(stream, ahead);
-        Handshake { incoming, session: None, protection: Protection::Plain, version }
+        Handshake {
+            incoming,
+            session: None,
+            protection: Protection::Plain,
+            version,
+            started: sync::now(),
+        }
     }
 
     fn sealed(
@@ -54,7 +63,7 @@ impl Handshake {
         protection: Protection,
     ) -> Handshake {
         let incoming = Incoming::sealed(stream, session.clone());
-        Handshake { incoming, session: Some(session), protection, version }
+        Handshake { incoming, session: Some(session), protection, version, started: sync::now() }
     }
 }
 
@@ -66,19 +75,23 @@ impl Accepted {
     }
 }
 
-/// Sets up a connection to a provider, encrypted if `keys` requires it. For a provider outside the
+/// Opens a connection to a provider, encrypted if `keys` requires it. For a provider outside the
 /// cluster, `keys` is `None` and the connection is plain.
 pub(crate) fn initiate(
-    stream: &Arc<Stream>,
+    addr: SocketAddr,
     keys: Option<&Keys>,
     time: Duration,
 ) -> io::Result<Handshake> {
-    let Some(keys) = keys else { return Ok(Handshake::plain(stream, 0, &[])) };
+    let connect = || sockets::connect(addr, time).map(Arc::new);
+    let Some(keys) = keys else { return Ok(Handshake::plain(&connect()?, 0, &[])) };
     let version = keys.version();
+    // Do this first, because a provider that is being flooded soon closes a silent connection.
+    let opening = keys.initiate()?;
+    let stream = &connect()?;
     let deadline = sync::now() + time;
-    let Some((initiator, hello)) = keys.initiate()? else {
+    let Some((initiator, hello)) = opening else {
         // Wait for an answer before sending the first request. The OS accepts connections even for
-        // a hung provider, which could then run the request long after its caller gave up.
+        // a hung provider, and a call that hasn't been sent can still fail over.
         sockets::write_by(stream, &EMPTY_LINE, deadline)?;
         let refused =
             "it refused a connection without encryption; give both nodes the same keys, or none";
@@ -113,14 +126,16 @@ fn explain(error: io::Error, refused: &'static str) -> io::Error {
 }
 
 /// Detects how an incoming connection starts, and answers a handshake. Errors are not answered.
+/// `on_hello` gets the first message of an encrypted handshake, before it is verified.
 pub(crate) fn answer(
     stream: &Arc<Stream>,
     keys: &Keys,
     accepted: Accepted,
+    on_hello: impl FnOnce(&[u8]),
 ) -> Result<Handshake, NoHandshake> {
     let FirstBytes { bytes, deadline } = first_bytes(stream, keys, accepted)?;
     if bytes == MAGIC {
-        answer_encrypted(stream, keys, deadline)
+        answer_encrypted(stream, keys, deadline, on_hello)
     } else {
         answer_plain(stream, keys, accepted, &bytes, deadline)
     }
@@ -146,10 +161,11 @@ fn answer_plain(
                        or set `listen_plain`";
         return Err(Some(Refused { reason: "plain_connection", problem }));
     };
+    let handshake = Handshake::plain(stream, version, ahead);
     if ahead.starts_with(&EMPTY_LINE) {
         write(stream, &EMPTY_LINE, deadline)?;
     }
-    Ok(Handshake::plain(stream, version, ahead))
+    Ok(handshake)
 }
 
 /// Completes a handshake whose [`MAGIC`] has already been read.
@@ -157,16 +173,18 @@ fn answer_encrypted(
     stream: &Arc<Stream>,
     keys: &Keys,
     deadline: Instant,
+    on_hello: impl FnOnce(&[u8]),
 ) -> Result<Handshake, NoHandshake> {
     let mut preamble = [MAGIC[0], MAGIC[1], 0, 0];
     read(stream, &mut preamble[MAGIC.len()..], deadline)?;
     keys.check(preamble)?;
     let mut message = [0; MESSAGE_BYTES];
     read(stream, &mut message, deadline)?;
+    on_hello(&message);
     let version = keys.version();
     let (answer, session, protection) = keys.respond(preamble, &message)?;
-    write(stream, &answer, deadline)?;
     let mut handshake = Handshake::sealed(stream, version, session, protection);
+    write(stream, &answer, deadline)?;
     wait_for_a_frame(&mut handshake.incoming, deadline)?;
     Ok(handshake)
 }

@@ -56,7 +56,9 @@ struct State {
     taken: usize,
     /// The number of senders waiting for space.
     senders: usize,
-    /// The memory for what exceeds `OWN_BYTES`.
+    /// How many bytes can be buffered without a reservation.
+    own_bytes: usize,
+    /// The memory for what exceeds `own_bytes`.
     reservation: Reservation,
     /// Whether the connection was closed because its reader is too slow.
     was_too_slow: bool,
@@ -66,7 +68,7 @@ impl State {
     /// Reserves memory for buffering a line. Returns `false` if there isn't enough.
     fn reserve(&mut self, len: usize) -> bool {
         let bytes = self.taken + self.waiting.len() + len;
-        self.reservation.resize_to_half(bytes.saturating_sub(OWN_BYTES))
+        self.reservation.resize_to_half(bytes.saturating_sub(self.own_bytes))
     }
 }
 
@@ -105,6 +107,7 @@ impl Outbox {
             writing: false,
             taken: 0,
             senders: 0,
+            own_bytes: OWN_BYTES,
             reservation: Reservation::none(budget),
             was_too_slow: false,
         };
@@ -116,6 +119,12 @@ impl Outbox {
             written: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         })
+    }
+
+    /// Makes nearly all buffered data count toward the budget. This is for connections that anyone
+    /// can open, whose allowances would otherwise add up to gigabytes.
+    pub(crate) fn reduce_allowance(&self) {
+        self.state.lock().own_bytes = SMALL / 4;
     }
 
     /// Enables encryption. This must be called before anything is sent.

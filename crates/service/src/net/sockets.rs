@@ -43,6 +43,15 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<Unshared<TcpListener>> {
     Ok(Unshared::new(socket.into()))
 }
 
+/// Returns how many file descriptors the process may have open.
+pub(crate) fn descriptor_limit() -> usize {
+    #[cfg(unix)]
+    if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        return usize::try_from(limit).unwrap_or(usize::MAX);
+    }
+    usize::MAX
+}
+
 /// Interrupts a blocked `accept`. On some systems, only connecting to the socket does that.
 pub(crate) fn end_listening(listener: &TcpListener) {
     let _ = SockRef::from(listener).shutdown(Shutdown::Both);

@@ -128,9 +128,9 @@ impl WireError {
         text_at(self.error.get("orig")?, "code")
     }
 
-    /// Returns whether no action was run because the connection must not be used anymore.
-    pub(crate) fn says_reconnect(&self) -> bool {
-        self.is_not_run && self.code() == Some(code::RECONNECT)
+    /// Returns whether the provider refused the request with this code.
+    pub(crate) fn is_refusal(&self, code: &str) -> bool {
+        self.is_not_run && self.code() == Some(code)
     }
 
     /// Returns whether no action was run for this message. Seneca names the message in its error.

@@ -6,6 +6,7 @@ mod errors;
 use std::fmt::Write;
 use std::time::Duration;
 
+use grapevine::{Name, PeerAddr};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -33,6 +34,10 @@ const MAX_TRANSACTION_BYTES: usize = 64;
 
 /// The error code for a line that is not a JSON object.
 pub(crate) const INVALID_JSON: &str = "invalid_json";
+/// The error code for a request that arrived after its `deadline`.
+pub(crate) const LATE_REQUEST: &str = "late_request";
+/// The error code for a request whose `receiver` is another member.
+pub(crate) const WRONG_RECEIVER: &str = "wrong_receiver";
 
 /// Returns twelve random characters, in the format of Seneca's IDs.
 pub(crate) fn random_name() -> String {
@@ -92,8 +97,10 @@ pub(crate) struct Request<'a> {
     pub(crate) mode: Mode,
     /// The caller's timeout, if it sent one.
     pub(crate) timeout: Option<Duration>,
-    /// The caller's clock when it sent the request, in milliseconds.
-    pub(crate) sent: Option<f64>,
+    /// When the caller gives up, in milliseconds on our clock for the connection.
+    pub(crate) deadline: Option<u64>,
+    /// The member that the request is meant for, as JSON.
+    pub(crate) receiver: Option<&'a str>,
     /// The message as JSON.
     act: &'a str,
     passed: Option<&'a str>,
@@ -250,7 +257,9 @@ impl<'a> Request<'a> {
             sync: envelope.sync != Some("false"),
             mode,
             timeout,
-            sent: number(envelope.client_sent),
+            // A deadline that can't be read must not count as no deadline.
+            deadline: line.get("deadline").map(|deadline| deadline.parse().unwrap_or(0)),
+            receiver: line.get("receiver"),
             act,
             passed: line.get("passed"),
             pattern_keys: line.get("pattern_keys"),
@@ -325,6 +334,39 @@ pub(crate) fn request(
         _ => push(&mut line, &[act, "}\n"]),
     }
     line
+}
+
+/// Returns the `receiver` field that identifies a member.
+pub(crate) fn receiver(cluster: &str, name: &Name, peer: PeerAddr) -> Value {
+    Value::from([cluster.to_owned(), name.to_string(), peer.to_string()])
+}
+
+/// Adds the fields that say by when and where a [`request`] may run. `receiver` is JSON.
+pub(crate) fn restrict(request: &mut String, deadline: Duration, receiver: Option<&str>) {
+    request.truncate(request.len() - "}\n".len());
+    // Writing to a string does not fail.
+    let _ = write!(request, r#","deadline":{}"#, deadline.as_millis());
+    if let Some(receiver) = receiver {
+        push(request, &[r#","receiver":"#, receiver]);
+    }
+    request.push_str("}\n");
+}
+
+/// Adds to the [head](Envelope::head) of a response when the connection's clock started.
+pub(crate) fn add_clock_start(head: &mut String, started: u64) {
+    // Writing to a string does not fail.
+    let _ = write!(head, r#""listen_start":{started},"#);
+}
+
+/// Returns what the connection's clock showed when a response was sent.
+fn clock_in(response: &Fields<'_>) -> Option<Duration> {
+    #[derive(serde::Deserialize)]
+    struct Time {
+        listen_start: u64,
+        listen_sent: u64,
+    }
+    let time: Time = serde_json::from_str(response.get("time")?).ok()?;
+    time.listen_sent.checked_sub(time.listen_start).map(Duration::from_millis)
 }
 
 /// Completes a request line. `id` is the first half of the request's ID.
@@ -434,6 +476,8 @@ pub(crate) struct Response<'a> {
     /// The ID without its quotes. Our IDs never contain escapes.
     pub(crate) id: &'a str,
     pub(crate) outcome: Result<&'a str, WireError>,
+    /// The provider's clock for the connection. Seneca doesn't send it.
+    pub(crate) clock: Option<Duration>,
 }
 
 /// Why a line isn't a response to a call.
@@ -453,7 +497,7 @@ impl<'a> Response<'a> {
         let outcome = outcome_in(&line);
         let Some(id) = line.get("id").and_then(unquoted) else {
             let error = outcome.err();
-            if error.as_ref().is_some_and(WireError::says_reconnect) {
+            if error.as_ref().is_some_and(|error| error.is_refusal(code::RECONNECT)) {
                 return Err(NoResponse::Reconnect);
             }
             return match error.as_ref().and_then(WireError::message) {
@@ -464,7 +508,7 @@ impl<'a> Response<'a> {
         if line.get("kind") != Some("\"res\"") {
             return Err(NoResponse::Junk("`kind` is not \"res\"".to_owned()));
         }
-        Ok(Response { id, outcome })
+        Ok(Response { id, outcome, clock: clock_in(&line) })
     }
 
     /// Returns the ID of a truncated response.

@@ -45,7 +45,7 @@ fn written_requests_are_read_back() {
         (&read.transaction, &read.custom, &read.passed),
         (&metadata.transaction, &metadata.custom, &metadata.passed)
     );
-    assert_eq!(request.sent, Some(7.0));
+    assert_eq!(request.deadline, None);
     let empty = write(timeout, "{}");
     assert_eq!(parsed(&empty)["act"], json!({"custom$": {"user": "anna"}}));
 

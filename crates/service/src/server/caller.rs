@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::net::outbox::Outbox;
-use crate::sync::{AtomicBool, AtomicU64, Ordering};
+use crate::server::ServerKind;
+use crate::sync::{AtomicBool, Ordering};
 
 /// A connection's reader pauses while this many requests are in progress.
 const MAX_IN_FLIGHT: usize = 1_024;
@@ -20,12 +21,32 @@ pub(crate) struct Caller {
     pub(crate) outbox: Arc<Outbox>,
     in_flight: Mutex<InFlight>,
     finished: Condvar,
-    /// When the last line arrived or the connection was opened, in milliseconds since 1970.
-    used: AtomicU64,
-    /// Whether the caller has completed the handshake, or needs none.
-    has_handshake: AtomicBool,
+    pub(crate) kind: ServerKind,
+    progress: Mutex<Progress>,
     /// Whether we have started reading requests. Until then, only the handshake may be sent.
     is_served: AtomicBool,
+}
+
+/// How far a connection has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// It needs a handshake, but its thread hasn't run yet.
+    Accepted,
+    /// We are waiting for the first message of the handshake, or that message was a replay.
+    Silent,
+    /// The first message of the handshake has arrived.
+    Greeted,
+    /// It needs no handshake, and hasn't sent a line yet.
+    Unused,
+    /// It has completed an encrypted handshake or sent a line.
+    Established,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Progress {
+    pub(crate) stage: Stage,
+    /// When the stage was reached or the last line arrived, in milliseconds since 1970.
+    pub(crate) at: u64,
 }
 
 #[derive(Default)]
@@ -36,13 +57,12 @@ struct InFlight {
 }
 
 impl Caller {
-    /// Creates the caller. `now` is in milliseconds since 1970.
     pub(crate) fn new(
         id: u64,
         addr: SocketAddr,
         outbox: Arc<Outbox>,
-        now: u64,
-        has_handshake: bool,
+        kind: ServerKind,
+        progress: Progress,
     ) -> Caller {
         Caller {
             id,
@@ -50,20 +70,19 @@ impl Caller {
             outbox,
             in_flight: Mutex::default(),
             finished: Condvar::new(),
-            used: AtomicU64::new(now),
-            has_handshake: AtomicBool::new(has_handshake),
+            kind,
+            progress: Mutex::new(progress),
             is_served: AtomicBool::new(false),
         }
     }
 
-    /// Records that the handshake is complete.
-    pub(crate) fn complete_handshake(&self, now: u64) {
-        self.use_at(now);
-        self.has_handshake.store(true, Ordering::Relaxed);
+    /// Records that the connection has made progress.
+    pub(crate) fn reach(&self, stage: Stage, now: u64) {
+        *self.progress.lock() = Progress { stage, at: now };
     }
 
-    pub(crate) fn has_handshake(&self) -> bool {
-        self.has_handshake.load(Ordering::Relaxed)
+    pub(crate) fn progress(&self) -> Progress {
+        *self.progress.lock()
     }
 
     /// Records that we have started reading requests.
@@ -75,15 +94,9 @@ impl Caller {
         self.is_served.load(Ordering::SeqCst)
     }
 
-    /// Records when a line arrived.
-    pub(crate) fn use_at(&self, now: u64) {
-        self.used.store(now, Ordering::Relaxed);
-    }
-
-    /// Returns when the last line arrived, or `None` if requests or answers are still in progress.
-    pub(crate) fn idle_since(&self) -> Option<u64> {
-        let is_idle = self.in_flight.lock().requests == 0 && !self.outbox.is_sending();
-        if is_idle { Some(self.used.load(Ordering::Relaxed)) } else { None }
+    /// Returns whether no requests or answers are in progress.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight.lock().requests == 0 && !self.outbox.is_sending()
     }
 
     /// Counts a request as in progress. Waits while there are too many.

@@ -3,7 +3,7 @@
 pub(crate) mod caller;
 pub(crate) mod requests;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::lock::Mutex;
 use crate::net::handshake::{self, Accepted, Handshake};
 use crate::net::outbox::Outbox;
 use crate::net::sockets::{self, Stream};
-use crate::server::caller::Caller;
+use crate::server::caller::{Caller, Progress, Stage};
 use crate::server::requests::Requests;
 use crate::shared::Shared;
 use crate::sync::{self, AtomicU64, Ordering, Receiver, Sender, bounded};
@@ -28,6 +28,16 @@ const REUSE_TIME: Duration = Duration::from_millis(1);
 /// How long a handshake may take when we are at the connection limit, in milliseconds. This is
 /// about as long as a caller waits for it.
 const HANDSHAKE_MS: u64 = 1_000;
+/// The maximum number of unfinished handshakes. Further connections wait in the listen queue, where
+/// they cost the process nothing.
+const HANDSHAKES: usize = 128;
+/// How long a connection may stay silent during a flood, in milliseconds. This is short enough to
+/// work through a full listen queue before the members in it give up.
+const SILENCE_MS: u64 = 20;
+/// How many handshakes are remembered in order to recognize replays.
+const HELLOS: usize = 4_096;
+/// How many closed connections may still hold a thread and a descriptor before we stop accepting.
+const CLOSING: u64 = 32;
 /// How long a closing service gives callers to switch to other providers.
 const MOVING_TIME: Duration = Duration::from_millis(300);
 
@@ -58,6 +68,10 @@ pub(crate) struct Server {
 pub(crate) struct Connections {
     open: Mutex<HashMap<u64, Arc<Caller>>>,
     last_id: AtomicU64,
+    /// The number of connections that were removed from `open`, but whose threads still run.
+    closing: AtomicU64,
+    /// The first bytes of the latest handshakes, which are random.
+    hellos: Mutex<VecDeque<u64>>,
 }
 
 impl Server {
@@ -143,8 +157,20 @@ fn start_connection(
         // The peer has closed it already.
         return Ok(());
     }
-    if !connections.make_room(shared) {
-        let problem = "all connections are in use; raise `service.connections`";
+    let accepted = match kind {
+        ServerKind::Cluster => Some(Accepted::now(&shared.keys)),
+        ServerKind::Plain => None,
+    };
+    let needs_handshake = accepted.is_some_and(|accepted| !accepted.accepts_plain);
+    let must_wait = || {
+        connections.closing.load(Ordering::SeqCst) >= CLOSING
+            || (needs_handshake && !connections.make_room_for_handshake(shared))
+    };
+    while must_wait() && !shared.is_closed() {
+        let _ = shared.ended.recv_timeout(REUSE_TIME);
+    }
+    if !connections.make_room(kind, shared) {
+        let problem = "all connections are in use; raise `service.connections` or `ulimit -n`";
         shared.counters.refuse("too_many_connections", Some(addr), &problem);
         return Ok(());
     }
@@ -152,12 +178,8 @@ fn start_connection(
     let outbox = Outbox::new(&stream, &shared.unsent);
     let now = shared.milliseconds(sync::now());
     let id = connections.last_id.fetch_add(1, Ordering::Relaxed);
-    let accepted = match kind {
-        ServerKind::Cluster => Some(Accepted::now(&shared.keys)),
-        ServerKind::Plain => None,
-    };
-    let has_handshake = accepted.is_none_or(|accepted| accepted.accepts_plain);
-    let caller = Arc::new(Caller::new(id, addr, outbox, now, has_handshake));
+    let stage = if needs_handshake { Stage::Accepted } else { Stage::Unused };
+    let caller = Arc::new(Caller::new(id, addr, outbox, kind, Progress { stage, at: now }));
     connections.open.lock().insert(id, caller.clone());
     if shared.is_closed() {
         caller.outbox.close();
@@ -165,7 +187,7 @@ fn start_connection(
     let shared = shared.clone();
     let all = connections.clone();
     let started = threads::spawn("connection", move || {
-        if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &shared) {
+        if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &all, &shared) {
             caller.serve();
             Requests::serve(handshake, &caller, &shared, kind);
         }
@@ -174,10 +196,12 @@ fn start_connection(
             let problem = "it reads its answers too slowly";
             shared.counters.refuse("answers_not_read", Some(addr), &problem);
         }
-        all.open.lock().remove(&id);
+        drop(stream);
+        drop(caller);
+        all.forget(id);
     });
     if started.is_err() {
-        connections.open.lock().remove(&id);
+        connections.forget(id);
     }
     started
 }
@@ -187,13 +211,23 @@ fn answer_handshake(
     stream: &Arc<Stream>,
     accepted: Option<Accepted>,
     caller: &Caller,
+    connections: &Connections,
     shared: &Shared,
 ) -> Option<Handshake> {
     let Some(accepted) = accepted else { return Some(Handshake::plain(stream, 0, &[])) };
-    match handshake::answer(stream, &shared.keys, accepted) {
+    let reach = |stage| caller.reach(stage, shared.milliseconds(sync::now()));
+    if !accepted.accepts_plain {
+        reach(Stage::Silent);
+    }
+    let on_hello = |hello: &[u8]| {
+        if connections.is_new(hello) {
+            reach(Stage::Greeted);
+        }
+    };
+    match handshake::answer(stream, &shared.keys, accepted, on_hello) {
         Ok(mut handshake) => {
-            caller.complete_handshake(shared.milliseconds(sync::now()));
             if let Some(session) = handshake.session.take() {
+                reach(Stage::Established);
                 caller.outbox.seal(session);
             }
             Some(handshake)
@@ -237,46 +271,124 @@ impl Connections {
         }
     }
 
-    /// Closes an idle connection if the limit is reached. Returns `false` if none is idle.
-    fn make_room(&self, shared: &Shared) -> bool {
-        let mut open = self.open.lock();
-        open.len() < shared.config.connections || Connections::close_one(&mut open, shared)
+    /// Remembers the first message of a handshake. Returns `false` if it is a replay.
+    fn is_new(&self, hello: &[u8]) -> bool {
+        let start = hello.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        let mut hellos = self.hellos.lock();
+        if hellos.contains(&start) {
+            return false;
+        }
+        hellos.truncate(HELLOS - 1);
+        hellos.push_front(start);
+        true
+    }
+
+    /// Closes a stalled handshake if there are too many. Returns `false` if they all deserve more
+    /// time, as when many members connect at once.
+    fn make_room_for_handshake(&self, shared: &Shared) -> bool {
+        let limit = HANDSHAKES.min(sockets::descriptor_limit().div_ceil(4));
+        let unfinished =
+            self.select(|_, stage| !matches!(stage, Stage::Unused | Stage::Established));
+        if unfinished.len() < limit {
+            return true;
+        }
+        let silent = || unfinished.iter().filter(|it| it.stage == Stage::Silent);
+        let is_flood = silent().count() > limit / 2;
+        let stalled = if is_flood {
+            oldest(silent()).filter(|it| it.age(shared) > SILENCE_MS)
+        } else {
+            oldest(&unfinished).filter(|it| it.age(shared) > HANDSHAKE_MS)
+        };
+        if let Some(stalled) = stalled {
+            let problem = "it stalled while other connections were waiting";
+            shared.counters.refuse("handshake_too_slow", Some(stalled.addr), &problem);
+        }
+        self.evict(stalled)
+    }
+
+    /// Closes a connection if the limit is reached. Returns `false` if none can be spared.
+    fn make_room(&self, kind: ServerKind, shared: &Shared) -> bool {
+        // The other half of the descriptors is left to the application.
+        let limit = shared.config.connections.min(sockets::descriptor_limit() / 2);
+        if self.number() < limit {
+            return true;
+        }
+        // Callers from outside the cluster can't take more than half away from the members.
+        let is_outside = |caller: &Caller| caller.kind == ServerKind::Plain;
+        let outside = self.select(|caller, _| is_outside(caller));
+        if outside.len() <= limit / 2 {
+            return self.close_idle(shared);
+        }
+        self.close_idle_among(is_outside, shared)
+            || (kind == ServerKind::Cluster && self.evict(oldest(&outside)))
     }
 
     /// Closes an idle connection. Returns `false` if there is none.
     fn close_idle(&self, shared: &Shared) -> bool {
-        Connections::close_one(&mut self.open.lock(), shared)
+        self.close_idle_among(|_| true, shared)
     }
 
     /// Closes the connection that has been idle the longest. Returns `false` if none is idle.
     ///
-    /// Connections without a finished handshake are closed first if they are older than a second,
-    /// or if there are many of them. Otherwise they are closed last, so that new connections do not
+    /// Connections that aren't established are closed first if they are older than a second, or if
+    /// there are many of them. Otherwise they are closed last, so that new connections do not
     /// displace each other.
-    fn close_one(open: &mut HashMap<u64, Arc<Caller>>, shared: &Shared) -> bool {
-        let proven = longest_idle(open.values().filter(|caller| caller.has_handshake()));
-        let unproven = longest_idle(open.values().filter(|caller| !caller.has_handshake()));
-        let overdue_before = shared.milliseconds(sync::now()).saturating_sub(HANDSHAKE_MS);
-        let is_overdue = unproven.is_some_and(|idle| idle.since < overdue_before);
-        let handshakes = open.values().filter(|caller| !caller.has_handshake()).count();
-        let are_many = handshakes > shared.config.connections / 8;
-        let chosen = if is_overdue || are_many { unproven.or(proven) } else { proven.or(unproven) };
-        let Some(Idle { id, .. }) = chosen else { return false };
-        if let Some(caller) = open.remove(&id) {
+    fn close_idle_among(&self, is_eligible: impl Fn(&Caller) -> bool, shared: &Shared) -> bool {
+        let idle = self.select(|caller, _| is_eligible(caller) && caller.is_idle());
+        let established = oldest(idle.iter().filter(|it| it.stage == Stage::Established));
+        let new = || idle.iter().filter(|it| it.stage != Stage::Established);
+        let overdue = oldest(new()).filter(|it| it.age(shared) > HANDSHAKE_MS);
+        let quiet = || new().filter(|it| it.stage != Stage::Greeted);
+        let surplus = if quiet().count() > self.number() / 8 { oldest(quiet()) } else { None };
+        self.evict(overdue.or(surplus).or(established).or_else(|| oldest(new())))
+    }
+
+    fn select(&self, is_wanted: impl Fn(&Caller, Stage) -> bool) -> Vec<Candidate> {
+        let mut selected = Vec::new();
+        for caller in self.open.lock().values() {
+            let Progress { stage, at } = caller.progress();
+            if is_wanted(caller, stage) {
+                selected.push(Candidate { id: caller.id, addr: caller.addr, stage, since: at });
+            }
+        }
+        selected
+    }
+
+    /// Closes a connection. Returns `false` if there is no candidate.
+    fn evict(&self, candidate: Option<&Candidate>) -> bool {
+        let Some(candidate) = candidate else { return false };
+        let mut open = self.open.lock();
+        if let Some(caller) = open.remove(&candidate.id) {
+            self.closing.fetch_add(1, Ordering::SeqCst);
             caller.outbox.close();
         }
         true
     }
+
+    /// Records that a connection no longer has a thread.
+    fn forget(&self, id: u64) {
+        if self.open.lock().remove(&id).is_none() {
+            self.closing.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
 }
 
-/// An idle connection. The smallest one has been idle the longest.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Idle {
-    /// In milliseconds since 1970.
-    since: u64,
+/// A connection that may be closed to make room.
+struct Candidate {
     id: u64,
+    addr: SocketAddr,
+    stage: Stage,
+    /// When it last made progress, in milliseconds since 1970.
+    since: u64,
 }
 
-fn longest_idle<'a>(callers: impl Iterator<Item = &'a Arc<Caller>>) -> Option<Idle> {
-    callers.filter_map(|caller| Some(Idle { since: caller.idle_since()?, id: caller.id })).min()
+impl Candidate {
+    /// Returns the milliseconds since its last progress.
+    fn age(&self, shared: &Shared) -> u64 {
+        shared.milliseconds(sync::now()).saturating_sub(self.since)
+    }
+}
+
+fn oldest<'a>(candidates: impl IntoIterator<Item = &'a Candidate>) -> Option<&'a Candidate> {
+    candidates.into_iter().min_by_key(|it| (it.since, it.id))
 }

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
 use crate::config::LONGEST;
@@ -17,7 +19,7 @@ use crate::net::outbox::Unsent;
 use crate::pool::{Admission, Task};
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
-use crate::server::caller::Caller;
+use crate::server::caller::{Caller, Stage};
 use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
@@ -34,27 +36,27 @@ const NO_MEMORY: &str = "waiting messages use the whole memory budget (`service.
 /// required.
 const KEYS_CHANGED: Refused =
     Refused { reason: "keys_changed", problem: "the keys have changed; open another connection" };
-const LATE: Refused = Refused {
-    reason: "late_request",
-    problem: "a request arrived after its caller had given up; open another connection",
+const LATE: Refused =
+    Refused { reason: seneca::LATE_REQUEST, problem: "the request arrived after its deadline" };
+const WRONG_RECEIVER: Refused = Refused {
+    reason: seneca::WRONG_RECEIVER,
+    problem: "the request is meant for another member; if this persists, check that no two \
+              members advertise the same address (`service.advertise`)",
 };
 
 /// Reads the requests of a connection, and queues them for handlers.
 pub(crate) struct Requests<'a> {
     caller: &'a Arc<Caller>,
     shared: &'a Arc<Shared>,
-    clock: ClockOffset,
+    /// When the connection's clock started, in milliseconds since 1970.
+    started: u64,
+    /// This member's `receiver` as JSON, cached so that we needn't ask the node every time.
+    known_receiver: String,
     protection: Protection,
     /// The keyring version that `protection` was checked against.
     version: u64,
-    outdated: Option<Outdated>,
-}
-
-/// When and why a connection became unusable.
-#[derive(Clone, Copy)]
-struct Outdated {
-    since: Instant,
-    why: Refused,
+    /// When the keyring stopped accepting `protection`.
+    outdated_since: Option<Instant>,
 }
 
 impl<'a> Requests<'a> {
@@ -65,11 +67,24 @@ impl<'a> Requests<'a> {
         shared: &'a Arc<Shared>,
         kind: ServerKind,
     ) {
-        let Handshake { incoming, protection, version, .. } = handshake;
-        let clock = ClockOffset::default();
-        let mut requests = Requests { caller, shared, clock, protection, version, outdated: None };
+        let Handshake { incoming, protection, version, started, .. } = handshake;
+        let mut requests = Requests {
+            caller,
+            shared,
+            started: shared.milliseconds(started),
+            known_receiver: String::new(),
+            protection,
+            version,
+            outdated_since: None,
+        };
+        let budget = if protection == Protection::Plain {
+            caller.outbox.reduce_allowance();
+            &shared.plain_lines
+        } else {
+            &shared.budget
+        };
         let config = &shared.config;
-        let mut lines = Lines::new(incoming, config.line_bytes, config.line_time, &shared.budget);
+        let mut lines = Lines::new(incoming, config.line_bytes, config.line_time, budget);
         match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}
@@ -104,11 +119,11 @@ impl<'a> Requests<'a> {
             if kind == ServerKind::Cluster {
                 self.check_keys(now);
             }
-            if self.outdated.is_some_and(|outdated| now - outdated.since > LEAVING_TIME) {
+            if self.outdated_since.is_some_and(|since| now - since > LEAVING_TIME) {
                 return Ending::Closed;
             }
-            if line != Line::None {
-                self.caller.use_at(self.shared.milliseconds(now));
+            if let Line::Whole(_) = line {
+                self.caller.reach(Stage::Established, self.shared.milliseconds(now));
             }
             match line {
                 Line::None => {}
@@ -131,19 +146,11 @@ impl<'a> Requests<'a> {
         let version = self.shared.keys.version();
         if version != self.version {
             self.version = version;
-            if !self.shared.keys.accepts(self.protection) {
-                self.ask_to_reconnect(now, KEYS_CHANGED);
+            if self.outdated_since.is_none() && !self.shared.keys.accepts(self.protection) {
+                self.outdated_since = Some(now);
+                let line = please_reconnect(self.shared, KEYS_CHANGED.problem);
+                self.caller.outbox.send_or_close(&line);
             }
-        }
-    }
-
-    /// Asks the caller to open another connection before it sends the next request.
-    fn ask_to_reconnect(&mut self, now: Instant, why: Refused) {
-        // A late request is the weaker reason, so any other reason replaces it.
-        let is_news = self.outdated.is_none_or(|before| before.why == LATE && why != LATE);
-        if is_news {
-            self.outdated = Some(Outdated { since: now, why });
-            self.caller.outbox.send_or_close(&please_reconnect(self.shared, why.problem));
         }
     }
 
@@ -151,28 +158,25 @@ impl<'a> Requests<'a> {
     fn handle(&mut self, request: &Request<'_>, now: Instant) {
         let shared = self.shared;
         let received = shared.milliseconds(now);
-        let time_left = self.time_left(request, now, received);
-        if time_left.is_none() {
-            // Usually the caller has given up. But if its clock merely paused, it is still waiting
-            // and will retry over a new connection.
-            count(&shared.counters.requests_expired);
-            self.ask_to_reconnect(now, LATE);
-        }
-        if let Some(Outdated { why, .. }) = self.outdated {
-            // After a late request, one-way messages that arrive on time still run, because their
-            // senders wouldn't retry them.
-            let runs_anyway = why == LATE && !request.sync && time_left.is_some();
-            if !runs_anyway {
-                shared.counters.refuse(why.reason, Some(self.caller.addr), &why.problem);
+        let started = self.started;
+        let head = || {
+            let mut head = request.envelope.head(&shared.instance, received);
+            if request.deadline.is_some() {
+                seneca::add_clock_start(&mut head, started);
+            }
+            head
+        };
+        let deadline = match self.admit(request, received) {
+            Ok(time_left) => now + time_left,
+            Err(Refused { reason, problem }) => {
                 if request.sync {
-                    self.answer_refused(&request.envelope, code::RECONNECT, why.problem);
+                    let line = seneca::refusal(&head(), received, reason, problem);
+                    self.caller.outbox.send_or_close(&line);
                 }
                 return;
             }
-        }
+        };
         count(&shared.counters.requests);
-        let head = || request.envelope.head(&shared.instance, received);
-        let deadline = now + time_left.unwrap_or_default();
         if let Err(error) = self.queue(request, head(), now, deadline) {
             count(&shared.counters.request_errors);
             if request.sync {
@@ -182,22 +186,43 @@ impl<'a> Requests<'a> {
         }
     }
 
-    /// Returns what is left of the request's timeout, or `None` if the request is late.
-    fn time_left(
-        &mut self,
-        request: &Request<'_>,
-        now: Instant,
-        received: u64,
-    ) -> Option<Duration> {
-        let timeout = request.timeout.unwrap_or(self.shared.config.timeout).min(LONGEST);
-        // A late request is refused and must be retried. Seneca clients can't do that, but they
-        // send no timeout, so their requests never count as late.
-        if request.timeout.is_some()
-            && let Some(sent) = request.sent
-        {
-            return timeout.checked_sub(self.clock.delay(now, sent, received as f64));
+    /// Checks that a request may run here and now, and returns how much time it has left.
+    fn admit(&mut self, request: &Request<'_>, received: u64) -> Result<Duration, Refused> {
+        let counters = &self.shared.counters;
+        let addr = self.caller.addr;
+        let report = |why: Refused| counters.refuse(why.reason, Some(addr), &why.problem);
+        if self.outdated_since.is_some() {
+            report(KEYS_CHANGED);
+            return Err(Refused { reason: code::RECONNECT, ..KEYS_CHANGED });
         }
-        Some(timeout)
+        if request.receiver.is_some_and(|receiver| !self.is_this_member(receiver)) {
+            report(WRONG_RECEIVER);
+            return Err(WRONG_RECEIVER);
+        }
+        let timeout = request.timeout.unwrap_or(self.shared.config.timeout).min(LONGEST);
+        let Some(deadline) = request.deadline else { return Ok(timeout) };
+        // Round up, because `received` was rounded down.
+        let clock = received.saturating_sub(self.started) + 1;
+        if deadline > clock {
+            return Ok(timeout.min(Duration::from_millis(deadline - clock)));
+        }
+        // With a deadline of zero, the caller is merely asking for our clock.
+        if deadline > 0 {
+            count(&counters.requests_expired);
+            report(LATE);
+        }
+        Err(LATE)
+    }
+
+    fn is_this_member(&mut self, receiver: &str) -> bool {
+        if receiver == self.known_receiver {
+            return true;
+        }
+        let node = &self.shared.node;
+        let own = seneca::receiver(&node.cluster(), &node.name(), node.addr());
+        let named = serde_json::from_str::<[String; 3]>(receiver).map(Value::from);
+        self.known_receiver = own.to_string();
+        named.is_ok_and(|named| named == own)
     }
 
     /// Queues a request for a handler, unless it was answered before.
@@ -259,10 +284,6 @@ impl<'a> Requests<'a> {
     /// Refuses a line, echoing its ID if it is known.
     fn refuse(&self, envelope: &Envelope<'_>, code: &'static str, problem: &str) {
         self.shared.counters.refuse(code, Some(self.caller.addr), &problem);
-        self.answer_refused(envelope, code, problem);
-    }
-
-    fn answer_refused(&self, envelope: &Envelope<'_>, code: &str, problem: &str) {
         let now = self.shared.milliseconds(sync::now());
         let head = envelope.head(&self.shared.instance, now);
         self.caller.outbox.send_or_close(&seneca::refusal(&head, now, code, problem));
@@ -433,86 +454,6 @@ impl Job {
             pool.wait(|| caller.outbox.send_or_close(answer));
         } else {
             caller.outbox.send_or_close(answer);
-        }
-    }
-}
-
-/// Estimates how long a connection's requests spent in transit.
-///
-/// For each request, we subtract the send time on the caller's clock from the arrival time on ours.
-/// Two hosts' clocks can differ by any amount, but they run at nearly the same speed, so the
-/// fastest request has the smallest difference and anything above that is delay.
-///
-/// Only the last couple of minutes count, because clock drift would otherwise make requests look
-/// late after a few days.
-#[derive(Debug, Default)]
-pub(crate) struct ClockOffset {
-    period: Option<Period>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Period {
-    start: Instant,
-    /// The smallest difference in this period, in milliseconds.
-    smallest: f64,
-    /// The smallest difference in the previous period.
-    smallest_before: f64,
-}
-
-impl ClockOffset {
-    const PERIOD: Duration = Duration::from_secs(60);
-
-    /// Returns how much longer a request took than the fastest one. `sent` is on the caller's clock
-    /// and `received` is on ours, both in milliseconds.
-    fn delay(&mut self, now: Instant, sent: f64, received: f64) -> Duration {
-        let offset = received - sent;
-        let first = Period { start: now, smallest: offset, smallest_before: offset };
-        let period = self.period.get_or_insert(first);
-        let fastest = period.smallest.min(period.smallest_before);
-        if now.saturating_duration_since(period.start) < Self::PERIOD {
-            period.smallest = period.smallest.min(offset);
-        } else {
-            *period = Period { start: now, smallest: offset, smallest_before: period.smallest };
-        }
-        let delay_ms = (offset - fastest).max(0.0);
-        Duration::try_from_secs_f64(delay_ms / 1_000.0).unwrap_or(Duration::ZERO)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    #[test]
-    fn delayed_requests_are_noticed_despite_clock_differences() {
-        let start = sync::now();
-        for difference in [0.0, 1e12, -1e12] {
-            let mut clock = ClockOffset::default();
-            let mut delay = |seconds: u32, sent: f64| {
-                let received = f64::from(seconds) * 1_000.0;
-                clock
-                    .delay(start + seconds * SECOND, sent * 1_000.0 + difference, received)
-                    .as_secs_f64()
-                    .round()
-            };
-            assert_eq!(delay(1, 1.0), 0.0);
-            assert_eq!(delay(7, 2.0), 5.0);
-            assert_eq!(delay(7, 7.0), 0.0);
-            // The first request after a long pause is compared as well.
-            assert_eq!(delay(1_000, 960.0), 40.0);
-        }
-    }
-
-    #[test]
-    fn slow_clocks_do_not_make_requests_late() {
-        let (start, mut clock) = (sync::now(), ClockOffset::default());
-        for n in 0..100_000 {
-            let now = f64::from(n) * 10_000.0;
-            // The clocks differ by 500 ms per 1,000 s, which is more than real ones do.
-            let delay = clock.delay(start + n * 10 * SECOND, now * 0.9995, now);
-            assert!(delay < SECOND, "{delay:?} after {n} requests");
         }
     }
 }

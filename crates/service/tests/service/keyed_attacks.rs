@@ -3,8 +3,8 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::Instant;
 
 use grapevine::Builder;
@@ -12,9 +12,9 @@ use grapevine::keyring::Keyring;
 use grapevine_service::{ActError, Service, ServiceBuilder};
 use serde_json::{Value, json};
 
-use crate::common::{ms, secs};
+use crate::common::{ms, secs, skip};
 use crate::harness::{
-    LONG, Relay, Way, by, echo, finds, key, refused, until, with_others, without_keys,
+    LONG, Relay, Way, alone, by, echo, finds, key, refused, until, with_others, without_keys,
 };
 
 /// The length of the preamble and the first message of a handshake.
@@ -161,11 +161,12 @@ fn bad_frames_end_their_connection() {
         ("half a length", &[0], false),
     ];
     for (name, frame, goes_on) in cases {
-        let once = AtomicUsize::new(0);
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let once = is_armed.clone();
         let relay = Relay::changing(move |way, before, bytes| {
             let is_first = way == Way::There
                 && before + bytes.len() > BEGINNING
-                && once.fetch_add(1, Ordering::SeqCst) == 0;
+                && once.swap(false, Ordering::SeqCst);
             if is_first {
                 bytes.extend_from_slice(frame);
             }
@@ -174,16 +175,12 @@ fn bad_frames_end_their_connection() {
         let (caller, provider) = by_way_of(&relay, Service::builder());
         let runs = counting(&provider, "a:1");
         finds(&caller, "a:1");
-        // Another caller reaches the same provider directly.
-        let other = Service::builder().gossip(keyed()).start().unwrap();
-        let seed = other.node().addr().to_string();
-        let same =
-            Service::builder().listen("127.0.0.1:0").advertise(provider.local_addr().unwrap());
-        let same = same.gossip(keyed().seed(seed)).start().unwrap();
+        // Another caller has a connection of its own.
+        let other = Service::builder().node(caller.node()).start().unwrap();
         echo(&provider, "b:1", "it");
-        echo(&same, "b:1", "nobody");
         finds(&other, "b:1");
         assert_eq!(by(&other.act::<Value>("b:1").unwrap()), "it");
+        is_armed.store(true, Ordering::SeqCst);
         // The call before the invalid frame is run. Its answer may come too late.
         let _ = caller.call("a:1").timeout(secs(20)).send::<Value>();
         until(name, || refused(&provider.stats(), "unauthentic_frame") == 1);
@@ -307,6 +304,22 @@ fn incomplete_handshakes_do_not_block_members() {
     assert_eq!(by(&newcomer.act::<Value>("a:1").unwrap()), "it");
 }
 
+#[test]
+fn silent_strangers_get_few_connections_and_members_still_get_in() {
+    let _others = with_others();
+    if skip::unless(skip::has_descriptors(), "many file descriptors") {
+        return;
+    }
+    let relay = Relay::start();
+    let (caller, provider) = by_way_of(&relay, Service::builder());
+    echo(&provider, "a:1", "it");
+    finds(&caller, "a:1");
+    let addr = provider.local_addr().unwrap();
+    let _strangers: Vec<TcpStream> = (0..200).map(|_| connect(addr)).collect();
+    until("a member gets in", || caller.act::<Value>("a:1").is_ok());
+    assert!(provider.stats().connections <= 129);
+}
+
 /// New connections replace idle ones, but not each other, because a handshake takes a moment.
 #[test]
 fn new_connections_have_time_for_a_handshake() {
@@ -350,4 +363,28 @@ fn new_connections_have_time_for_a_handshake() {
     drop((more, newcomers));
     until("only members are left", || provider.stats().connections <= CONNECTIONS - 2);
     members.iter().for_each(|caller| assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn hundreds_of_members_can_connect_at_once() {
+    const MEMBERS: usize = 300;
+    let _alone = alone();
+    if skip::unless(skip::has_descriptors(), "many file descriptors") {
+        return;
+    }
+    let provider = Service::builder().listen("127.0.0.1:0").gossip(keyed()).start().unwrap();
+    echo(&provider, "a:1", "it");
+    let node = keyed().seed(provider.node().addr()).start().unwrap();
+    let ready = Barrier::new(MEMBERS);
+    std::thread::scope(|scope| {
+        for _ in 0..MEMBERS {
+            scope.spawn(|| {
+                let caller = Service::builder().node(&node).connect_timeout(LONG).start().unwrap();
+                finds(&caller, "a:1");
+                ready.wait();
+                caller.act::<Value>("a:1").unwrap();
+            });
+        }
+    });
 }

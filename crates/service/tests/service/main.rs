@@ -22,6 +22,7 @@ mod key_changes;
 mod keyed;
 mod keyed_attacks;
 mod limits;
+mod misdelivery;
 mod moving;
 mod outliers;
 mod repeats;

@@ -64,11 +64,12 @@ fn a_call_takes_no_longer_than_its_timeout() {
     let silent_requests = || -> Vec<Value> {
         silent.requests().into_iter().filter(|request| request["act"]["ping"].is_null()).collect()
     };
-    until("all have come", || silent_requests().len() == 6);
+    // The call without any time isn't sent, because Seneca would run it.
+    until("all have come", || silent_requests().len() == 5);
     let times =
         silent_requests().into_iter().skip(1).map(|request| request["timeout"].as_u64().unwrap());
     let times: Vec<u64> = times.collect();
-    assert!(times[0] <= 150 && times[1] <= 50 && times[3] == 0, "{times:?}");
+    assert!(times[0] <= 150 && times[1] <= 50, "{times:?}");
     assert!(
         silent_requests().iter().all(|request| request["act"] == json!({"a": 1})),
         "without `timeout$`"
@@ -260,38 +261,26 @@ fn a_call_is_not_sent_to_a_program_that_does_not_answer() {
     assert!(matches!(result, Err(ActError::Unreachable { .. })), "{result:?}");
 }
 
-/// Only the time in transit counts, not what the caller's clock says.
+/// Only the provider's clock counts, not what the caller's clock says.
 #[test]
-fn a_request_that_arrives_after_its_timeout_is_not_run() {
+fn a_request_that_arrives_after_its_deadline_is_not_run() {
     let _others = with_others();
     let service = first(server());
     echo(&service, "a:1", "it");
-    for clock in [0, 1 << 40, 1 << 41] {
-        let mut client = Client::of(&service);
-        let mut send = |id: &str, sent: u64, timeout: u64| {
-            let mut line = request(id, &json!({"a": 1}));
-            line["time"]["client_sent"] = json!(clock + sent);
-            line["timeout"] = json!(timeout);
+    let mut client = Client::of(&service);
+    for sent in [0_u64, 1 << 41] {
+        let mut send = |deadline: u64| {
+            let mut line = request(&format!("{sent}/{deadline}"), &json!({"a": 1}));
+            line["time"]["client_sent"] = json!(sent);
+            line["deadline"] = json!(deadline);
             client.ask(&line)
         };
-        let expired = service.stats().requests_expired;
-        assert_eq!(send(&format!("{clock}/1"), 100_000, 1_000)["res"]["by"], "it");
-        assert_eq!(send(&format!("{clock}/2"), 70_000, 60_000)["res"]["by"], "it");
-        let refused = send(&format!("{clock}/3"), 70_000, 10_000);
-        assert_eq!(
-            (&refused["error"]["code"], &refused["not_run"]),
-            (&json!("reconnect"), &json!(true))
-        );
-        assert_eq!(service.stats().requests_expired, expired + 1);
-        // The caller is asked to open another connection, in case its clock stood still.
-        assert_eq!(client.line().unwrap()["error"]["code"], "reconnect");
-        // One-way messages aren't resent, so they still run.
-        let requests = service.stats().requests;
-        let mut message = request(&format!("{clock}/4"), &json!({"a": 1}));
-        message["sync"] = json!(false);
-        client.send(&message);
-        until("it is accepted", || service.stats().requests == requests + 1);
+        let refused = send(1);
+        assert_eq!(refused["error"]["code"], "late_request");
+        assert_eq!(refused["not_run"], true);
+        assert_eq!(send(u64::MAX)["res"]["by"], "it");
     }
+    assert_eq!(service.stats().requests_expired, 2);
 }
 
 /// A provider is retired after three timeouts in a row. Messages that are queued for it are still
