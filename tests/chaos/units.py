@@ -54,8 +54,10 @@ class Unit:
     def start(self):
         self.starts += 1
         self.baseline = None
-        # Each start is a new member, which takes over its predecessor's port for calls.
-        settings = {"name": f"{self.name}-{self.starts}", "listen": self.listen, **self.settings}
+        # Each start is a new member, which takes over its predecessor's port for calls. Its gossip
+        # port is new, so the predecessor stays listed until its failure is detected.
+        ports = {"listen": self.listen, "bind": "127.0.0.1:0"}
+        settings = {"name": f"{self.name}-{self.starts}", **ports, **self.settings}
         worker = WORKERS.get(self.name)
         environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith("GRAPEVINE_")},

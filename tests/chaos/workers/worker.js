@@ -178,7 +178,7 @@ async function startSeneca(settings) {
   await new Promise((resolve) => seneca.ready(resolve))
   const option = ([name, value]) => `--${name.replace(/[._]/g, '-')}=${value}`
   const args = Object.entries(settings)
-    .filter(([name]) => name !== 'listen')
+    .filter(([name]) => name !== 'listen' && name !== 'bind')
     .map(option)
     .concat('--leave-time=15s')
   const member = await grapevine(seneca).start({ pin: patterns, args })
