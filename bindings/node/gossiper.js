@@ -14,6 +14,17 @@ const RESERVED_PREFIX = 'grapevine/'
 const MAX_TIMER_MS = 2 ** 31 - 1
 const ADAPTER_OPTIONS = ['newServerAdapter', 'newSocketAdapter']
 const TLS_OPTIONS = ['key', 'cert', 'ca', 'pfx']
+const OPTIONS = [
+  'address',
+  'emitUpdateOnHeartBeat',
+  'port',
+  'presharedKey',
+  'program',
+  'secure',
+  'seeds',
+  'settings',
+  'type',
+]
 const PROTOCOL_METHODS = [
   'gossip',
   'gossipToPeer',
@@ -173,6 +184,12 @@ function checkOptions(options) {
       'TLS',
       'remove type, key, cert, ca and pfx, and give every member the same presharedKey',
     )
+  }
+  const known = [...OPTIONS, ...ADAPTER_OPTIONS, ...TLS_OPTIONS]
+  const unknown = Object.keys(options).find((name) => !known.includes(name))
+  if (unknown !== undefined) {
+    const advice = `there are: ${OPTIONS.join(', ')}; a key file goes in settings.key_file`
+    throw new TypeError(`unknown option ${unknown}; ${advice}`)
   }
   for (const name of ['bind', 'seed', 'set']) {
     if (settings?.[name] === undefined) continue

@@ -562,7 +562,7 @@ declare namespace Gossip {
     host?: string
     seeds?: List<string>
     cluster?: string
-    keyFile?: string
+    key_file?: string
     model?: 'consume' | 'observe'
     wait?: number
     program?: string

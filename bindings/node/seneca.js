@@ -5,10 +5,14 @@ const { setImmediate: nextTurn } = require('node:timers/promises')
 const { Agent, connectAgent, spawnAgent } = require('./agent')
 const { Calls, OutgoingCall, TOO_LATE, attempt, describe } = require('./calls')
 const { currentCall, runFor } = require('./context')
+const { checkOptions, refused } = require('./errors')
 const { findProgram, runningControl } = require('./locate')
+const { checkKeyOption } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
 const { MAX_WAITING } = require('./waiting')
 
+const OPTIONS = setOf(`
+  args cluster control host key_file model pin pins port program seeds type wait`)
 const WAIT_MS = 5000
 const MIN_BACK_OFF_MS = 1000
 const MAX_BACK_OFF_MS = 30_000
@@ -75,6 +79,8 @@ class Member {
    * `pin`. Rejects if the agent cannot be started. `done`, if given, is called in both cases.
    */
   start(options = {}, done) {
+    checkOptions(options, [...OPTIONS])
+    checkKeyOption(options, 'key_file')
     const { type = 'tcp', model = 'consume' } = options
     if (this.#options)
       throw new Error('start() was already called; use another Seneca instance for another member')
@@ -135,6 +141,11 @@ class Member {
     if (!this.#control && Number(port) && model !== 'observe')
       this.#control = await runningControl(Number(port) + 1)
     if (this.#closing) throw coded('agent_ended', 'this Seneca instance was closed')
+    if (this.#control && this.#options.key_file) {
+      this.#endJoining()
+      const advice = 'give the key file to that agent, and remove the option'
+      throw refused('config', `key_file has no effect on the agent at ${this.#control}; ${advice}`)
+    }
     const agent = new Agent(
       this.#control
         ? connectAgent(this.#control)
@@ -156,7 +167,8 @@ class Member {
   }
 
   #arguments() {
-    const { host = '127.0.0.1', port = 0, seeds = [], cluster, keyFile, args = [] } = this.#options
+    const { host = '127.0.0.1', port = 0, seeds = [], args = [] } = this.#options
+    const { cluster, key_file } = this.#options
     const address = (port) => `${host.includes(':') ? `[${host}]` : host}:${port}`
     const gossip = Number(port) && Number(port) + 1
     return [
@@ -164,13 +176,13 @@ class Member {
       ...(this.#pins.length ? ['--listen', address(port)] : ['--bind', address(gossip)]),
       ...[].concat(seeds).flatMap((seed) => ['--seed', seed]),
       ...(cluster === undefined ? [] : ['--cluster', cluster]),
-      ...(keyFile === undefined ? [] : ['--key-file', keyFile]),
+      ...(key_file === undefined ? [] : ['--key-file', key_file]),
       ...args,
     ].map(String)
   }
 
   #warnOfOptions() {
-    const ignored = ['seeds', 'cluster', 'keyFile', 'args'].filter(
+    const ignored = ['seeds', 'cluster', 'args'].filter(
       (name) => this.#options[name] !== undefined,
     )
     if (ignored.length === 0) return

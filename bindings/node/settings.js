@@ -22,7 +22,14 @@ const FLAGS = new Set(['help', 'version', 'json', 'stdio', 'follow_parent'])
 const GROUP = /^(service|limits|detector)_/
 const HELP_MS = 10_000
 
+/** Refuses a key option that is present but empty, which usually comes from an unset variable. */
+function checkKeyOption(options, name) {
+  if (name in options && String(options[name] ?? '').trim() === '')
+    throw refused('config', `${name} is empty; set it, or leave it out to run without encryption`)
+}
+
 function argumentsOf(settings) {
+  checkKeyOption(settings, 'key_file')
   const given = Object.entries(settings).filter(([, value]) => value !== undefined)
   // The agent would default to a fixed port.
   if (settings.bind === undefined && settings.listen === undefined)
@@ -82,7 +89,7 @@ function textsOf(name, value) {
   if (typeof value === 'number')
     return [DURATIONS.has(name) ? `${milliseconds(name, value)}ms` : String(value)]
   if (name !== 'set' || value === null || typeof value !== 'object') {
-    throw refused('config', `there is no setting ${name} that accepts ${JSON.stringify(value)}`)
+    throw refused('config', `there is no setting ${name} that accepts this type of value`)
   }
   return Object.entries(value).map(([key, item]) => {
     const json = JSON.stringify(item)
@@ -102,4 +109,4 @@ function environment() {
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }
 }
 
-module.exports = { argumentsOf, environment, findUnknown }
+module.exports = { argumentsOf, checkKeyOption, environment, findUnknown }

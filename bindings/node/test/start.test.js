@@ -86,3 +86,14 @@ test('attach finds the agent as the program does', async (t) => {
   assert.equal((await node.watch('k').next()).value.peer, usual.peer)
   await assert.rejects(attach(t, { socket: 'x' }), /unknown option socket/)
 })
+
+test('a misnamed or empty key option is refused', async () => {
+  const grapevine = require('..')
+  const member = grapevine.Gossip({ private$: { actrouter: {} } })
+  assert.throws(() => member.start({ keyFile: 'keys' }), /unknown option keyFile/)
+  assert.throws(() => new grapevine.Gossiper({ port: 0, keyFile: 'keys' }), /settings.key_file/)
+  for (const key_file of [undefined, null, '', ' ']) {
+    assert.throws(() => member.start({ key_file }), /key_file is empty/)
+    await assert.rejects(grapevine.start({ key_file }), /key_file is empty/)
+  }
+})
