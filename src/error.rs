@@ -261,6 +261,27 @@ impl Error {
     }
 }
 
+/// Replaces anything that looks like an encryption key, in case one was given in place of a path
+/// or another setting.
+pub fn hide_keys(text: &str) -> String {
+    /// A key is this many Base64 digits, followed by `=`.
+    const DIGITS: usize = 43;
+    let mut shown = String::new();
+    let mut digits = 0;
+    for c in text.chars() {
+        let follows_directory = digits > DIGITS && shown[..shown.len() - DIGITS].ends_with('/');
+        if c == '=' && (digits == DIGITS || follows_directory) {
+            shown.truncate(shown.len() - DIGITS);
+            shown.push_str("<an encryption key, which belongs in a key file>");
+        } else {
+            shown.push(c);
+        }
+        let is_digit = c.is_ascii_alphanumeric() || c == '+' || c == '/';
+        digits = if is_digit { digits + 1 } else { 0 };
+    }
+    shown
+}
+
 fn name_advice(name: &Name) -> &'static str {
     name.as_addr().map_or("; use a member's name or its ADDRESS:PORT", |_| "")
 }

@@ -6,6 +6,7 @@
 // Parsing and checking settings.
 pub use crate::config::{at_most, resolve, with_port};
 // Wiping keys.
+pub use crate::error::hide_keys;
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
 // Durations in JSON.

@@ -1,7 +1,7 @@
 """A FastAPI application whose workers share one member and keep their caches consistent.
 
-    grapevine agent --listen 127.0.0.1:10201 --control /tmp/control &
-    GRAPEVINE_CONTROL=/tmp/control uvicorn --workers 4 api:app
+    grapevine agent --listen 127.0.0.1:10201 --control ./control &
+    GRAPEVINE_CONTROL=./control uvicorn --workers 4 api:app
     curl localhost:8000/prices/tea
     curl localhost:8000/caches
     curl -X DELETE localhost:8000/prices/tea

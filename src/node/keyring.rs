@@ -198,6 +198,7 @@ impl Security<'_> {
     /// # Errors
     /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set_keyring(&self, keyring: Option<Keyring>) -> Result<(), Error> {
+        let was_open = self.node.is_open();
         self.node.write(|core, now, out| {
             if core.keyring() != keyring.as_ref() {
                 core.change_keyring(keyring.clone(), out);
@@ -205,7 +206,11 @@ impl Security<'_> {
                 self.node.inner.keys.set(keyring);
             }
             Ok(())
-        })
+        })?;
+        if !was_open {
+            self.node.warn_if_open();
+        }
+        Ok(())
     }
 
     /// Checks that this node could still talk to every live peer after switching to `keyring`.

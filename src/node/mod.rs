@@ -162,7 +162,29 @@ impl Node {
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
         log::info!("node {} started, bound to {bound}", node.name().at(node.addr()));
+        node.warn_if_open();
         Ok((node, prepared))
+    }
+
+    /// Whether other hosts can gossip with this node without an encryption key.
+    fn is_open(&self) -> bool {
+        #[cfg(feature = "encryption")]
+        if let Some(keyring) = self.inner.keys.keyring()
+            && keyring.encryption() == crate::keyring::Encryption::Require
+        {
+            return false;
+        }
+        !self.inner.bound.ip().to_canonical().is_loopback()
+    }
+
+    fn warn_if_open(&self) {
+        if self.is_open() {
+            log::warn!(
+                "accepting unencrypted gossip on {}, so anyone who can reach it can join the \
+                 cluster; give every member a key file that requires encryption",
+                self.inner.bound
+            );
+        }
     }
 
     pub(crate) fn new(backend: Backend, bound: SocketAddr, has_fixed_port: bool) -> Node {

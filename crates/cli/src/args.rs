@@ -54,8 +54,18 @@ impl Args {
         let mut command = Args::definition();
         let matches = command.try_get_matches_from_mut(Args::words());
         let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
-        args.unwrap_or_else(|error| error.format(&mut command).exit())
+        args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
     }
+}
+
+/// Prints a usage error without any encryption key that it quotes, and exits.
+fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let hidden = grapevine::support::hide_keys(&text);
+    if hidden == text {
+        error.exit();
+    }
+    clap::Error::raw(error.kind(), hidden.trim_start_matches("error: ")).exit()
 }
 
 /// Applies [`without_empty_variable`] to a command and its subcommands.

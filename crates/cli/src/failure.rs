@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use grapevine::Error;
+use grapevine::support::hide_keys;
 
 use crate::plain::printable;
 
@@ -32,7 +33,7 @@ impl Failure {
             Failure::NobodyReads => return 0,
         };
         // If standard error is closed, only the exit status is left.
-        let _ = writeln!(io::stderr(), "grapevine: {}", printable(&text));
+        let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(&text)));
         status
     }
 }

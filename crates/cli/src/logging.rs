@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use env_logger::{Builder, Env, Target};
+use grapevine::support::hide_keys;
 use log::{LevelFilter, Metadata, Record};
 
 use crate::plain::printable;
@@ -119,7 +120,7 @@ impl Lines {
 impl Write for Lines {
     /// Each call is one whole line. It may contain text from other members.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let text = printable(String::from_utf8_lossy(line).trim_end()) + "\n";
+        let text = printable(&hide_keys(String::from_utf8_lossy(line).trim_end())) + "\n";
         if self.waiting.try_send(Message::Line(text.into())).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use grapevine::keyring::KeyFile;
-use grapevine::support::{Json, JsonSeed, resolve, with_port};
+use grapevine::support::{Json, JsonSeed, hide_keys, resolve, with_port};
 use grapevine::{Builder, Config, DEFAULT_PORT, Error, KeyFileWatch, Value};
 use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
 use serde::de::{self, DeserializeSeed};
@@ -192,7 +192,7 @@ impl Setting {
     pub fn named(name: &str) -> Result<&'static Setting, Error> {
         let plain = |name: &str| name.replace(['.', '-'], "_");
         let found = Setting::ALL.iter().find(|setting| plain(setting.name) == plain(name));
-        found.ok_or_else(|| Error::UnknownSetting(name.to_owned()))
+        found.ok_or_else(|| Error::UnknownSetting(hide_keys(name)))
     }
 
     /// Returns this setting's value in `settings`, or `None` if it is unset or a list.
@@ -209,7 +209,8 @@ impl fmt::Debug for Setting {
 
 impl Settings {
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
-    /// environment variables are often set without a value.
+    /// environment variables are often set without a value. An empty `key_file` is an error,
+    /// because it would turn encryption off.
     ///
     /// # Errors
     /// Returns [`Error::UnknownSetting`] if there is no such setting, or [`Error::Config`] if
@@ -217,6 +218,10 @@ impl Settings {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), Error> {
         let setting = Setting::named(name)?;
         if text.trim().is_empty() {
+            if setting.name == "key_file" {
+                let problem = "it is empty; give a path, or leave it out to run without encryption";
+                return Err(Error::Config { setting: setting.name, problem: problem.to_owned() });
+            }
             return Ok(());
         }
         let text = match setting.name {
@@ -224,8 +229,10 @@ impl Settings {
             "advertise" => &with_port(text.trim(), 0),
             _ => text,
         };
-        (setting.set)(self, text)
-            .map_err(|problem| Error::Config { setting: setting.name, problem })?;
+        (setting.set)(self, text).map_err(|problem| Error::Config {
+            setting: setting.name,
+            problem: hide_keys(&problem),
+        })?;
         if setting.name == "bind" {
             self.has_bind = true;
         }
@@ -282,10 +289,7 @@ impl Settings {
                 }
             }
             Json::Text(text) => self.set(name, &text)?,
-            // Null changes nothing, but the name must be valid.
-            Json::Null => {
-                Setting::named(name)?;
-            }
+            Json::Null => self.set(name, "")?,
             other => self.set(name, &other.to_string())?,
         }
         Ok(())

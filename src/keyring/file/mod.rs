@@ -181,7 +181,8 @@ impl KeyFile {
     }
 
     pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
-        Error::KeyFile { path: self.path.clone(), problem: problem.into() }
+        let path = crate::error::hide_keys(&self.path.to_string_lossy()).into();
+        Error::KeyFile { path, problem: problem.into() }
     }
 }
 

@@ -25,7 +25,7 @@ mod system;
 mod waits;
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -356,7 +356,14 @@ fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()
 fn print(event: &EventLine, json: bool) -> io::Result<()> {
     let mut text = line(event);
     if !json {
-        text = plain::event(&json::parse(text.as_bytes()).unwrap_or_default()) + "\n";
+        let mut fields = json::parse(text.as_bytes()).unwrap_or_default();
+        // An unattended agent's output ends up in a log, and members' values may be secret.
+        if !io::stdout().is_terminal()
+            && let Some(fields) = fields.as_object_mut()
+        {
+            fields.remove("value");
+        }
+        text = plain::event(&fields) + "\n";
     }
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush())

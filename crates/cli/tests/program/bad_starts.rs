@@ -346,3 +346,18 @@ fn commands_do_not_trust_a_shared_folder() {
     assert!(error.contains("is not private"), "{error}");
     assert!(listener.accept().is_err(), "the other socket receives nothing");
 }
+
+#[test]
+fn misplaced_encryption_key_is_not_printed() {
+    let key = String::from_utf8(run(&["keygen"]).out).unwrap();
+    let key = key.trim();
+    for args in [&["--key-file", key][..], &["--config", key], &["--fanout", key], &[key]] {
+        let ended = format!("{:?}", start(args));
+        assert!(ended.contains("belongs in a key file") && !ended.contains(key), "{ended}");
+    }
+}
+
+#[test]
+fn blank_key_file_is_refused() {
+    assert!(start(&["--key-file", " "]).misused().contains("it is empty"));
+}

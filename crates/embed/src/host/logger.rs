@@ -3,7 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use grapevine::Subscription;
-use grapevine::support::{Published, Subscribers};
+use grapevine::support::{Published, Subscribers, hide_keys};
 use log::{Level, LevelFilter, Metadata, Record};
 use parking_lot::Mutex;
 
@@ -60,7 +60,7 @@ impl log::Log for Logger {
 
     fn log(&self, record: &Record<'_>) {
         // Messages may contain text from other members.
-        let text = record.args().to_string().replace(char::is_control, " ");
+        let text = hide_keys(&record.args().to_string()).replace(char::is_control, " ");
         READERS.lock().publish(&LogLine { level: record.level(), text });
     }
 
