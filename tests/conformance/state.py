@@ -7,6 +7,7 @@ import wire
 from wire import hash32, hash64, pack, unpack
 
 LARGE_VALUE = 800  # bytes; above this, we send the value ID and let the receiver fetch it
+MAX_SKEW = 600_000_000  # microseconds
 YEAR = 365 * 24 * 3600
 
 
@@ -201,13 +202,18 @@ class Table:
     def write(self, key, value, writer):
         """Store an encoded value, or a tombstone for None, and return the new entry."""
         clock = time.time_ns() // 1000
-        timestamp = clock
+        timestamp = written = clock
         if key in self.entries:
-            timestamp = max(clock, self.entries[key].record.timestamp + 1)
+            old = self.entries[key].record
+            written = max(clock, old.timestamp - old.lead + 1)
+            timestamp = max(written, old.timestamp)
+            if written - clock > MAX_SKEW:
+                written = clock
+                timestamp = old.timestamp + 1
         if value is None:
-            record = [wire.TOMBSTONE, timestamp, timestamp - clock, writer, YEAR]
+            record = [wire.TOMBSTONE, timestamp, timestamp - written, writer, YEAR]
         else:
-            record = [wire.VALUE, timestamp, timestamp - clock, writer, 0, value]
+            record = [wire.VALUE, timestamp, timestamp - written, writer, 0, value]
         self.store(SharedEntry(key, pack(record), ttl=None))
         return self.entries[key]
 
