@@ -103,7 +103,6 @@ impl Map {
     }
 
     /// All entries, tombstones included, in key order.
-    #[cfg(feature = "sim")]
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Entry)> {
         self.entries.iter()
     }
