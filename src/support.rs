@@ -9,6 +9,7 @@ pub use crate::config::{at_most, resolve, with_port};
 pub use crate::error::hide_keys;
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
+pub use crate::node::plaintext::Listener;
 // Durations in JSON.
 pub use crate::member::{milliseconds, whole_milliseconds};
 // The Prometheus text format.

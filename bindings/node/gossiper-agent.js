@@ -132,12 +132,13 @@ class GossiperAgent {
   async #open() {
     const gossiper = this.#gossiper
     const { address } = await lookup(gossiper.address)
-    const args = argumentsOf({
+    const settings = {
       ...DEFAULTS,
       ...this.#options.settings,
       bind: peerName(address, gossiper.port),
       seed: [...new Set([...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)])],
-    })
+    }
+    const args = argumentsOf(settings, gossiper)
     const keyDirectory = await writeKey(gossiper.presharedKey)
     if (keyDirectory) args.push(`--key-file=${join(keyDirectory, 'key')}`)
     const transport = spawnAgent(findProgram(this.#options.program), args, environment())

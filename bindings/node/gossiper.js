@@ -6,6 +6,7 @@ const { inherits } = require('node:util')
 const { refused } = require('./errors')
 const { GossiperAgent, peerName } = require('./gossiper-agent')
 const { Peer } = require('./mirror')
+const { checkNoMore } = require('./settings')
 
 const MAX_KEY_BYTES = 256
 const MAX_VALUE_BYTES = 1_000_000
@@ -14,6 +15,8 @@ const RESERVED_PREFIX = 'grapevine/'
 const MAX_TIMER_MS = 2 ** 31 - 1
 const ADAPTER_OPTIONS = ['newServerAdapter', 'newSocketAdapter']
 const TLS_OPTIONS = ['key', 'cert', 'ca', 'pfx']
+// The original package accepts these, but they only matter with TLS.
+const IGNORED_OPTIONS = ['rejectUnauthorized', 'secureProtocol']
 const OPTIONS = [
   'address',
   'emitUpdateOnHeartBeat',
@@ -41,7 +44,8 @@ const agents = new WeakMap()
 const presharedKeys = new WeakMap()
 
 // This isn't a `class`, because older applications inherit with `Gossiper.call(this, options)`.
-function Gossiper(portOrOptions) {
+function Gossiper(portOrOptions, ...extra) {
+  checkNoMore(extra)
   EventEmitter.call(this)
   const options =
     typeof portOrOptions === 'number' ? { port: portOrOptions } : (portOrOptions ?? {})
@@ -59,12 +63,14 @@ function Gossiper(portOrOptions) {
   this.my_state.updateLocal = (key, value, expires) => setLocal(this, String(key), value, expires)
   this.peers = { [this.peer_name]: this.my_state }
   agents.set(this, new GossiperAgent(this, options))
-  this.presharedKey = options.presharedKey
+  if ('presharedKey' in options) this.presharedKey = options.presharedKey
 }
 inherits(Gossiper, EventEmitter)
 
 Object.assign(Gossiper.prototype, {
-  start(callback) {
+  start(callback, ...extra) {
+    if ([callback, ...extra].some((argument) => argument && typeof argument !== 'function'))
+      throw new TypeError('start() takes only a callback; pass the options to the constructor')
     const succeed = () => {
       callback?.(undefined, this)
       this.emit('started', this)
@@ -137,8 +143,7 @@ Object.defineProperties(Gossiper.prototype, {
     set(key) {
       if (agents.get(this).isWanted)
         throw refused('config', 'set presharedKey before start(), or stop() first')
-      const isValid =
-        key === undefined || ((typeof key === 'string' || Buffer.isBuffer(key)) && key.length > 0)
+      const isValid = (typeof key === 'string' || Buffer.isBuffer(key)) && key.length > 0
       if (!isValid) throw new TypeError('presharedKey must be a string or a Buffer, and not empty')
       presharedKeys.set(this, key)
     },
@@ -185,7 +190,7 @@ function checkOptions(options) {
       'remove type, key, cert, ca and pfx, and give every member the same presharedKey',
     )
   }
-  const known = [...OPTIONS, ...ADAPTER_OPTIONS, ...TLS_OPTIONS]
+  const known = [...OPTIONS, ...ADAPTER_OPTIONS, ...TLS_OPTIONS, ...IGNORED_OPTIONS]
   const unknown = Object.keys(options).find((name) => !known.includes(name))
   if (unknown !== undefined) {
     const advice = `there are: ${OPTIONS.join(', ')}; a key file goes in settings.key_file`

@@ -6,7 +6,8 @@ const { Node, attach, start } = require('./node')
 const { Member } = require('./seneca')
 
 /** Creates the member for a Seneca instance. It joins the cluster with `start`. */
-function Gossip(seneca) {
+function Gossip(seneca, options) {
+  if (options !== undefined) throw new TypeError('pass the options to start(), not to Gossip()')
   return new Member(seneca)
 }
 

@@ -24,7 +24,7 @@ const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram } = require('./locate')
 const { parsePattern } = require('./pattern')
-const { argumentsOf, environment, findUnknown } = require('./settings')
+const { argumentsOf, checkNoMore, environment, findUnknown } = require('./settings')
 const { SharedKeys, Topic } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
@@ -464,7 +464,8 @@ class Node extends EventEmitter {
 }
 
 /** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
-async function start({ program, signal, control, ...settings } = {}) {
+async function start({ program, signal, control, ...settings } = {}, ...extra) {
+  checkNoMore(extra)
   signalOf({ signal })
   return traced(async () => {
     try {
@@ -494,7 +495,8 @@ function spawnNode(program, args, { control, signal }) {
 }
 
 /** Attaches to the agent running on this host, waiting up to `timeout` for it. */
-async function attach(options = {}) {
+async function attach(options = {}, ...extra) {
+  checkNoMore(extra)
   checkOptions(options, ['control', 'timeout', 'signal'])
   const { control = process.env.GRAPEVINE_CONTROL, signal } = options
   const timeout = milliseconds('timeout', options.timeout) ?? ATTACH_MS

@@ -7,12 +7,14 @@ const { Calls, OutgoingCall, TOO_LATE, attempt, describe } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { findProgram, runningControl } = require('./locate')
-const { checkKeyOption } = require('./settings')
+const { checkKeyOption, checkNoMore } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
 const { MAX_WAITING } = require('./waiting')
 
 const OPTIONS = setOf(`
   args cluster control host key_file model pin pins port program seeds type wait`)
+// An agent option that may be meant to turn encryption on, even if it is misspelled.
+const KEY_ARGUMENT = /(?<!\S)--(?!limits)[\w-]*(key|crypt|config)[\w-]*/i
 const WAIT_MS = 5000
 const MIN_BACK_OFF_MS = 1000
 const MAX_BACK_OFF_MS = 30_000
@@ -78,7 +80,8 @@ class Member {
    * Joins the cluster. Resolves to this object when other members can call the actions that match
    * `pin`. Rejects if the agent cannot be started. `done`, if given, is called in both cases.
    */
-  start(options = {}, done) {
+  start(options = {}, done, ...extra) {
+    checkNoMore(done && typeof done !== 'function' ? [done] : extra)
     checkOptions(options, [...OPTIONS])
     checkKeyOption(options, 'key_file')
     const { type = 'tcp', model = 'consume' } = options
@@ -141,10 +144,12 @@ class Member {
     if (!this.#control && Number(port) && model !== 'observe')
       this.#control = await runningControl(Number(port) + 1)
     if (this.#closing) throw coded('agent_ended', 'this Seneca instance was closed')
-    if (this.#control && this.#options.key_file) {
+    const { key_file, args = [] } = this.#options
+    const unused = key_file ? 'key_file' : [args].flat().join(' ').match(KEY_ARGUMENT)?.[0]
+    if (this.#control && unused) {
       this.#endJoining()
-      const advice = 'give the key file to that agent, and remove the option'
-      throw refused('config', `key_file has no effect on the agent at ${this.#control}; ${advice}`)
+      const advice = 'configure that agent instead, and remove the option'
+      throw refused('config', `${unused} has no effect on the agent at ${this.#control}; ${advice}`)
     }
     const agent = new Agent(
       this.#control
@@ -182,9 +187,7 @@ class Member {
   }
 
   #warnOfOptions() {
-    const ignored = ['seeds', 'cluster', 'args'].filter(
-      (name) => this.#options[name] !== undefined,
-    )
+    const ignored = ['seeds', 'cluster', 'args'].filter((name) => this.#options[name] !== undefined)
     if (ignored.length === 0) return
     this.#seneca.log.warn(
       `ignoring ${ignored.join(', ')}: the running agent at ${this.#control} has its own`,

@@ -20,6 +20,7 @@ const LISTS = new Set(['seed', 'set', 'pin', 'client'])
 const FLAGS = new Set(['help', 'version', 'json', 'stdio', 'follow_parent'])
 // The settings in these groups have a dot in their names, like `service.workers`.
 const GROUP = /^(service|limits|detector)_/
+const NAME = /^((service|limits|detector)\.)?[a-z]+(_[a-z]+)*$/
 const HELP_MS = 10_000
 
 /** Refuses a key option that is present but empty, which usually comes from an unset variable. */
@@ -28,14 +29,24 @@ function checkKeyOption(options, name) {
     throw refused('config', `${name} is empty; set it, or leave it out to run without encryption`)
 }
 
-function argumentsOf(settings) {
+/** Refuses extra arguments, which may be options that were meant to turn encryption on. */
+function checkNoMore(extra) {
+  if (extra.some((argument) => argument !== undefined))
+    throw new TypeError('unexpected argument; pass all options in one object, as the first argument')
+}
+
+function argumentsOf(settings, { presharedKey } = {}) {
   checkKeyOption(settings, 'key_file')
+  if (!settings.key_file && !presharedKey && process.env.GRAPEVINE_KEY_FILE) {
+    const advice = 'pass its value as key_file, or unset it to run without encryption'
+    throw refused('config', `GRAPEVINE_KEY_FILE is set, but this node doesn't read it; ${advice}`)
+  }
   const given = Object.entries(settings).filter(([, value]) => value !== undefined)
   // The agent would default to a fixed port.
   if (settings.bind === undefined && settings.listen === undefined)
     given.push(['bind', '127.0.0.1:0'])
   return given.flatMap(([name, value]) => {
-    if (FLAGS.has(name) || !/^[a-z]+([._][a-z]+)*$/.test(name)) throw unknown(name)
+    if (FLAGS.has(name) || !NAME.test(name)) throw unknown(name)
     return textsOf(name, value).map((text) => `${optionOf(name)}=${text}`)
   })
 }
@@ -48,7 +59,7 @@ async function findUnknown(settings, program) {
     .map(([, option]) => option.replaceAll('-', '_').replace(GROUP, '$1.'))
     .filter((name) => !FLAGS.has(name))
   const isKnown = (name) => known.some((other) => optionOf(other) === optionOf(name))
-  const isMisspelled = (name) => !isKnown(name) || /[A-Z-]/.test(name)
+  const isMisspelled = (name) => !isKnown(name) || !NAME.test(name)
   const name = Object.keys(settings).find(
     (name) => settings[name] !== undefined && isMisspelled(name),
   )
@@ -109,4 +120,4 @@ function environment() {
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }
 }
 
-module.exports = { argumentsOf, checkKeyOption, environment, findUnknown }
+module.exports = { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown }

@@ -198,7 +198,7 @@ impl Security<'_> {
     /// # Errors
     /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set_keyring(&self, keyring: Option<Keyring>) -> Result<(), Error> {
-        let was_open = self.node.is_open();
+        let already_open = self.node.open_listeners();
         self.node.write(|core, now, out| {
             if core.keyring() != keyring.as_ref() {
                 core.change_keyring(keyring.clone(), out);
@@ -207,8 +207,10 @@ impl Security<'_> {
             }
             Ok(())
         })?;
-        if !was_open {
-            self.node.warn_if_open();
+        for listener in self.node.open_listeners() {
+            if !already_open.contains(&listener) {
+                listener.warn_if_open(self.node);
+            }
         }
         Ok(())
     }

@@ -35,8 +35,8 @@ fn write(node: &Node) -> String {
     text.family("info", "gauge", "The Grapevine version.", [(label("version", version), 1)]);
     let uptime = me.map_or(0.0, |me| me.since.as_secs_f64());
     text.single("uptime_seconds", "gauge", "Seconds since the node started.", uptime);
-    let help = "1 if this node accepts unencrypted gossip from other hosts.";
-    text.single("accepts_plaintext", "gauge", help, usize::from(node.is_open()));
+    let help = "1 if this node accepts unencrypted gossip or calls from other hosts.";
+    text.single("accepts_plaintext", "gauge", help, usize::from(!node.open_listeners().is_empty()));
     let states = [MemberState::Joining, MemberState::Alive, MemberState::Failed, MemberState::Left];
     let counts = states.map(|state| {
         // This node counts as alive even while it is leaving.

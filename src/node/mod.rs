@@ -13,6 +13,7 @@ mod health;
 mod joining;
 pub(crate) mod layers;
 pub(crate) mod metrics;
+pub(crate) mod plaintext;
 mod owners;
 mod ping;
 mod reading;
@@ -117,6 +118,8 @@ struct Inner {
     #[cfg(feature = "encryption")]
     keys: KeyringReader,
     claims: extension::Claims,
+    /// The sockets of the services on this node.
+    listeners: Mutex<Vec<std::sync::Weak<plaintext::Listener>>>,
 }
 
 impl Node {
@@ -162,29 +165,8 @@ impl Node {
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
         log::info!("node {} started, bound to {bound}", node.name().at(node.addr()));
-        node.warn_if_open();
+        plaintext::Listener::Gossip(bound).warn_if_open(&node);
         Ok((node, prepared))
-    }
-
-    /// Whether other hosts can gossip with this node without an encryption key.
-    fn is_open(&self) -> bool {
-        #[cfg(feature = "encryption")]
-        if let Some(keyring) = self.inner.keys.keyring()
-            && keyring.encryption() == crate::keyring::Encryption::Require
-        {
-            return false;
-        }
-        !self.inner.bound.ip().to_canonical().is_loopback()
-    }
-
-    fn warn_if_open(&self) {
-        if self.is_open() {
-            log::warn!(
-                "accepting unencrypted gossip on {}, so anyone who can reach it can join the \
-                 cluster; give every member a key file that requires encryption",
-                self.inner.bound
-            );
-        }
     }
 
     pub(crate) fn new(backend: Backend, bound: SocketAddr, has_fixed_port: bool) -> Node {
@@ -200,6 +182,7 @@ impl Node {
             #[cfg(feature = "encryption")]
             keys: KeyringReader::new(backend.read(|core, _| core.keyring().cloned())),
             claims: extension::Claims::default(),
+            listeners: Mutex::default(),
             backend: Arc::new(backend),
         };
         Node { inner: Arc::new(inner) }

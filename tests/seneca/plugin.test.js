@@ -425,6 +425,8 @@ test('a missing program and wrong options are reported', async () => {
     assert.match((await fails(started, code)).message, text)
     await fails(act(instance, 'role:api'), code)
   }
+  for (const key of [{ key_file: 'keys' }, { args: ['--key-file', 'keys'] }])
+    await assert.rejects(start({ control: '/nowhere', ...key })[1], /has no effect on the agent/)
   assert.throws(() => start({ type: 'http' }), /type is http; .*'tcp'/)
   assert.throws(() => start({ model: 'actor' }), /'observe'/)
   assert.throws(() => Gossip({}), /Seneca/)

@@ -281,7 +281,9 @@ test('a pre-shared key encrypts, and is not visible to other users', async (t) =
   const options = { port: 0, seeds: [owner.peer_name], presharedKey, settings: FAST }
   const reader = await promisify(simpleSecureGossiper)(options)
   defer(t, () => stop(reader))
-  const strangers = [undefined, 'wrong'].map((key) => create(t, { ...options, presharedKey: key }))
+  const strangers = [{}, { presharedKey: 'wrong' }].map((key) =>
+    create(t, { seeds: options.seeds, ...key }),
+  )
   await Promise.all(strangers.map(start))
   await start(reader)
   owner.setLocalState('a', 'b')

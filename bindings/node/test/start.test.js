@@ -97,3 +97,16 @@ test('a misnamed or empty key option is refused', async () => {
     await assert.rejects(grapevine.start({ key_file }), /key_file is empty/)
   }
 })
+
+test('a key that would have no effect is refused', async (t) => {
+  const grapevine = require('..')
+  const key = { key_file: 'keys' }
+  await assert.rejects(grapevine.start({}, key), /unexpected argument/)
+  await assert.rejects(grapevine.attach(key), /unknown option key_file/)
+  await assert.rejects(start(t, { 'key.file': 'keys' }), /did you mean `key_file`/)
+  assert.throws(() => grapevine.Gossip({}, key), /pass the options to start/)
+  assert.throws(() => new grapevine.Gossiper(0, key), /unexpected argument/)
+  assert.throws(() => new grapevine.Gossiper({ port: 0, presharedKey: undefined }), /not empty/)
+  setVariables(t, { GRAPEVINE_KEY_FILE: 'keys' })
+  await assert.rejects(start(t), /GRAPEVINE_KEY_FILE is set/)
+})

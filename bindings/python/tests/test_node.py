@@ -272,3 +272,9 @@ def test_library_uses_logging(caplog):
     with caplog.at_level(logging.WARNING), Node(seed="127.0.0.1:1", interval="50ms") as node:
         until(lambda: any(it.name == "grapevine" and "seed" in it.message for it in caplog.records))
         assert not node.wait_joined(0.05) and "does not answer" in caplog.text
+
+
+@pytest.mark.parametrize("empty", [None, [], {}, ""])
+def test_empty_key_file_is_refused(empty):
+    with pytest.raises(Error, match="without encryption"):
+        Node(key_file=empty)

@@ -1,16 +1,18 @@
-//! Warns about environment variables that were probably meant to be settings.
+//! Finds environment variables that were probably meant to be settings.
 
 use clap::CommandFactory;
 
 use crate::args::Args;
+use crate::failure::Failure;
 
 const PREFIX: &str = "GRAPEVINE_";
 
-/// Logs a warning for each unknown variable whose name resembles a setting.
+/// Refuses unknown variables that seem to ask for encryption, and warns about those that resemble
+/// another setting.
 ///
 /// Other unknown variables are fine. Kubernetes, for example, sets `GRAPEVINE_PORT` and
 /// `GRAPEVINE_SERVICE_HOST` if there is a service named `grapevine`.
-pub fn warn_about_misspellings() {
+pub fn check() -> Result<(), Failure> {
     let known = known_names();
     for (variable, value) in std::env::vars_os() {
         let Some(name) = variable.to_str().and_then(|name| name.strip_prefix(PREFIX)) else {
@@ -21,6 +23,11 @@ pub fn warn_about_misspellings() {
         if is_known || value.is_empty() {
             continue;
         }
+        if suggests_encryption(name) {
+            return Err(Failure::Usage(format!(
+                "unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption"
+            )));
+        }
         let similar = known.iter().filter(|known| resembles(name, known));
         let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
         if !suggestions.is_empty() {
@@ -30,6 +37,17 @@ pub fn warn_about_misspellings() {
             );
         }
     }
+    Ok(())
+}
+
+fn suggests_encryption(name: &str) -> bool {
+    const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
+    let name = name.to_uppercase();
+    // Kubernetes derives variables from the names of services and ports, such as `grapevine-tls`.
+    let is_foreign = name.starts_with("TEST_")
+        || name.ends_with("SERVICE_HOST")
+        || name.split('_').any(|word| word == "PORT");
+    !is_foreign && (HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE"))
 }
 
 /// The names of the agent's variables, without the prefix.

@@ -52,7 +52,7 @@ pub struct Settings {
 /// The definition of one setting.
 #[non_exhaustive]
 pub struct Setting {
-    /// The name, such as `limits.peers`. Lookups treat `.`, `-` and `_` as interchangeable.
+    /// The name, such as `limits.peers`. Lookups also accept `_` in place of the dot.
     pub name: &'static str,
     /// A placeholder for the value, such as `DURATION`.
     pub form: &'static str,
@@ -190,8 +190,8 @@ impl Setting {
     /// # Errors
     /// Returns [`Error::UnknownSetting`] if there is no such setting.
     pub fn named(name: &str) -> Result<&'static Setting, Error> {
-        let plain = |name: &str| name.replace(['.', '-'], "_");
-        let found = Setting::ALL.iter().find(|setting| plain(setting.name) == plain(name));
+        let matches = |known: &str| known == name || known.replace('.', "_") == name;
+        let found = Setting::ALL.iter().find(|setting| matches(setting.name));
         found.ok_or_else(|| Error::UnknownSetting(hide_keys(name)))
     }
 
@@ -259,9 +259,16 @@ impl Settings {
     ///
     /// # Errors
     /// Returns any error from [`Settings::complete`], [`KeyFile::load`] or
-    /// [`ServiceBuilder::start`].
+    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if the environment has
+    /// `GRAPEVINE_KEY_FILE`, but these settings have no encryption keys.
     pub fn start(self) -> Result<(Service, Option<KeyFileWatch>), Error> {
         let Settings { mut node, service, key_file, .. } = self.complete()?;
+        let is_expected = std::env::var_os("GRAPEVINE_KEY_FILE").is_some_and(|it| !it.is_empty());
+        if is_expected && key_file.is_none() && node.keyring.is_none() {
+            let problem = "GRAPEVINE_KEY_FILE is set, but only the agent reads it; pass its value \
+                           as this setting, or unset it to run without encryption";
+            return Err(Error::Config { setting: "key_file", problem: problem.to_owned() });
+        }
         if let Some(file) = &key_file {
             node.keyring = Some(file.load()?);
         }
@@ -274,6 +281,7 @@ impl Settings {
     /// level.
     fn set_json(&mut self, name: &str, value: Json) -> Result<(), Error> {
         match value {
+            Json::Map(pairs) if pairs.is_empty() && name == "key_file" => self.set(name, "")?,
             Json::Map(pairs) => {
                 for (key, value) in pairs {
                     match name {
@@ -424,7 +432,7 @@ mod tests {
                 _ => "77",
             };
             let mut settings = Settings::default();
-            settings.set(&setting.name.replace(['.', '_'], "-"), text).unwrap();
+            settings.set(&setting.name.replace('.', "_"), text).unwrap();
             let has_it = |other: &&Setting| other.value(&settings).as_deref() == Some(text);
             let changed: Vec<_> = Setting::ALL.iter().filter(has_it).map(|its| its.name).collect();
             assert_eq!(changed, [setting.name]);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grapevine::support::Listener;
 use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -66,6 +67,7 @@ struct Inner {
     connections: Arc<Connections>,
     /// Disconnects once the directory's thread has released the node.
     directory_ended: Receiver<()>,
+    _listeners: [Option<Arc<Listener>>; 2],
 }
 
 impl Service {
@@ -124,7 +126,11 @@ impl Service {
             }
         }
         log_address(&shared);
-        Ok(Service { inner: Arc::new(Inner { shared, servers, connections, directory_ended }) })
+        let calls = bound_addr(&servers, ServerKind::Cluster).map(Listener::Calls);
+        let plain = bound_addr(&servers, ServerKind::Plain).map(Listener::PlainCalls);
+        let _listeners = [calls, plain].map(|listener| Some(listener?.register(node)));
+        let inner = Inner { shared, servers, connections, directory_ended, _listeners };
+        Ok(Service { inner: Arc::new(inner) })
     }
 
     /// Returns the node that this service runs on.

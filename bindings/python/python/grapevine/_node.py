@@ -536,11 +536,13 @@ def attach(
 def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator[tuple[str, str]]:
     forms = _native.settings()
     for name, value in settings.items():
-        form = forms.get(name.replace(".", "_").replace("-", "_"))
+        form = forms.get(name.replace(".", "_"))
         if form is None:
             similar = difflib.get_close_matches(name, forms, 1)
             advice = f"did you mean `{similar[0]}`?" if similar else "see help(grapevine.Settings)"
             raise Error("config", f"unknown setting `{name}`; {advice}")
+        if form == "FILE" and not isinstance(value, (str, os.PathLike)):
+            raise Error("config", f"{name}: give a path, or leave it out to run without encryption")
         if isinstance(value, Mapping):
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the node starts")

@@ -16,7 +16,10 @@ Texts = Union[str, Sequence[str], None]
 
 
 class Settings(TypedDict, total=False):
-    """The settings for `Node`; see `grapevine agent --help`. None selects a setting's default."""
+    """The settings for `Node`; see `grapevine agent --help`.
+
+    None selects a setting's default, except for `key_file`, where it is an error.
+    """
 
     name: str | None
     zone: str | None
@@ -26,7 +29,7 @@ class Settings(TypedDict, total=False):
     seed: Texts
     data_dir: File
     cluster: str | None
-    key_file: File
+    key_file: str | os.PathLike[str]
     set: Mapping[str, Any] | Texts
     interval: Duration
     batch_period: Duration

@@ -190,6 +190,11 @@ impl File {
                 value if prefix == "set." => {
                     push("set", format!("{}:={}", key.get_ref(), initial_value(value)))
                 }
+                value
+                    if id == "key_file" && (name != id || !matches!(value, DeValue::String(_))) =>
+                {
+                    return Err(self.at(line, "write this setting as `key_file = \"PATH\"`"));
+                }
                 DeValue::Table(table) => self.add(&format!("{name}."), table, line_of, known)?,
                 _ if !known.contains(&id) => {
                     let text =

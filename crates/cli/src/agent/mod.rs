@@ -142,7 +142,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let Settings { node: mut config, service: service_config, key_file, .. } =
         configuration.settings.clone();
     logging::set_level(args.log);
-    variables::warn_about_misspellings();
+    variables::check()?;
     system::allow_open_files();
     let (end, ends) = bounded(8);
     let (reload, reloads) = bounded(1);

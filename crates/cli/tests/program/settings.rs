@@ -67,7 +67,6 @@ fn misspelled_variables_are_reported() {
         ("GRAPEVINE_TIMEOUT", "GRAPEVINE_SERVICE_TIMEOUT"),
         ("GRAPEVINE_PREFER_ZONE", "GRAPEVINE_SERVICE_PREFER_ZONE"),
         ("GRAPEVINE_SEEDS", "GRAPEVINE_SEED"),
-        ("GRAPEVINE_KEYFILE", "GRAPEVINE_KEY_FILE"),
     ];
     let harmless = [
         "GRAPEVINE_ZONE",
@@ -83,6 +82,7 @@ fn misspelled_variables_are_reported() {
         "GRAPEVINE_SERVICE_HOST",
         "GRAPEVINE_SERVICE_PORT",
         "GRAPEVINE_SERVICE_PORT_HTTP",
+        "GRAPEVINE_SERVICE_PORT_TLS",
         "GRAPEVINE_SEED_PORT",
     ];
     let names = mistakes.iter().map(|(name, _)| *name).chain(harmless);
@@ -285,4 +285,19 @@ fn agent_does_not_use_a_shared_folder() {
         process.errors().contains("there is no control socket: the directory")
     });
     assert_eq!(own.read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn misnamed_key_settings_are_refused() {
+    for name in ["KEYFILE", "KEY", "KYE_FILE", "key_file", "ENCRYPT", "PRESHARED_KEY"] {
+        let error = refused_in(&[(&format!("GRAPEVINE_{name}"), "keys")], &[]).misused();
+        assert!(error.contains("use GRAPEVINE_KEY_FILE"), "{error}");
+    }
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("agent.toml");
+    for text in ["key-file = 'a'", "key.file = 'a'", "key_file = []", "key_file = {}"] {
+        fs::write(&path, text).unwrap();
+        let error = refused_in(&[], &["--config", path.to_str().unwrap()]).misused();
+        assert!(error.contains("write this setting as"), "{error}");
+    }
 }

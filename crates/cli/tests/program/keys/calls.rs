@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use grapevine::keyring::{Keyring, SecretKey};
+use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::key_file;
+use super::{key_file, new_key, ring};
 use crate::harness::{Agent, LONG, until};
 
 const REQUEST: &[u8] = b"{\"id\":\"a/1\",\"kind\":\"act\",\"origin\":\"x\",\
@@ -44,4 +44,26 @@ fn plain_calls_need_a_separate_address() {
     assert!(plain_answer(&at("listen_plain")).contains("{\"b\":1}"));
     let stats = server.connect().done(json!({"do": "stats"}));
     assert_eq!(stats["stats"]["service"]["refused"]["plain_connection"], 1, "{stats}");
+}
+
+#[test]
+fn plaintext_from_the_network_is_reported() {
+    let is_open = |agent: &Agent| {
+        let metrics = agent.connect().done(json!({"do": "metrics"})).to_string();
+        metrics.contains("\\ngrapevine_accepts_plaintext 1")
+    };
+    for (option, traffic) in
+        [("--bind", "gossip"), ("--listen", "calls"), ("--listen-plain", "calls")]
+    {
+        let (folder, key) = (TempDir::new().unwrap(), new_key());
+        let file = key_file(&folder, "keys", &ring(&[&key], Encryption::Require));
+        let path = file.path().to_str().unwrap();
+        let agent =
+            Agent::start(&["--key-file", path, option, "0.0.0.0:0", "--advertise", "127.0.0.1"]);
+        assert_eq!(is_open(&agent), option == "--listen-plain");
+        let next = key_file(&folder, "next", &ring(&[&key], Encryption::Send));
+        std::fs::rename(next.path(), path).unwrap();
+        agent.logs(&format!("accepting unencrypted {traffic} on 0.0.0.0"));
+        assert!(is_open(&agent));
+    }
 }
