@@ -9,6 +9,7 @@ use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::member::Name;
+use crate::redact::hide_keys;
 use crate::value::{RESERVED_PREFIX, Value};
 use crate::zone::Zone;
 
@@ -316,6 +317,12 @@ impl Config {
     /// # Errors
     /// Returns [`Error::Config`] for the first invalid setting.
     pub(crate) fn validate(&self) -> Result<(), Error> {
+        let name = self.name.as_deref().unwrap_or_default();
+        let data_dir = self.data_dir.as_ref().and_then(|path| path.to_str()).unwrap_or_default();
+        for (setting, text) in [("cluster", &*self.cluster), ("name", name), ("data_dir", data_dir)]
+        {
+            check_not_a_key(text).map_err(|problem| invalid(setting, problem))?;
+        }
         if !(1..=64).contains(&self.cluster.len()) {
             let problem =
                 format!("the name is {} bytes long; use 1 to 64 bytes", self.cluster.len());
@@ -400,6 +407,7 @@ pub fn with_port(host: &str, port: u16) -> String {
 
 /// Checks a seed, and returns it as `HOST:PORT`.
 pub(crate) fn seed_with_port(seed: &str) -> Result<String, Error> {
+    check_not_a_key(seed).map_err(|problem| invalid("seed", problem))?;
     let whole = with_port(seed, DEFAULT_PORT);
     let (host, port) = whole.rsplit_once(':').unwrap_or_default();
     let is_name = |c: char| c.is_alphanumeric() || "-_.".contains(c);
@@ -437,7 +445,16 @@ pub fn at_most(limit: u64) -> usize {
 }
 
 fn invalid(setting: &'static str, problem: String) -> Error {
-    Error::Config { setting, problem }
+    Error::Config { setting, problem: hide_keys(&problem) }
+}
+
+/// Refuses an encryption key as the value of a setting that others get to see.
+fn check_not_a_key(text: &str) -> Result<(), String> {
+    if hide_keys(text) == text {
+        return Ok(());
+    }
+    Err("it looks like an encryption key, which belongs in a key file; use another value"
+        .to_owned())
 }
 
 #[cfg(test)]

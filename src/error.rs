@@ -95,7 +95,7 @@ pub enum Error {
         requested: &'static str,
         /// The value's actual type, such as `a string`.
         found: &'static str,
-        /// The first mismatch that the decoder found.
+        /// The first mismatch that the decoder found. It never quotes the value.
         problem: String,
     },
     /// A key is longer than [`Limits::key_bytes`](crate::config::Limits::key_bytes). The map is
@@ -259,27 +259,6 @@ impl Error {
         }
         self
     }
-}
-
-/// Replaces anything that looks like an encryption key, in case one was given in place of a path
-/// or another setting.
-pub fn hide_keys(text: &str) -> String {
-    /// A key is this many Base64 digits, followed by `=`.
-    const DIGITS: usize = 43;
-    let mut shown = String::new();
-    let mut digits = 0;
-    for c in text.chars() {
-        let follows_directory = digits > DIGITS && shown[..shown.len() - DIGITS].ends_with('/');
-        if c == '=' && (digits == DIGITS || follows_directory) {
-            shown.truncate(shown.len() - DIGITS);
-            shown.push_str("<an encryption key, which belongs in a key file>");
-        } else {
-            shown.push(c);
-        }
-        let is_digit = c.is_ascii_alphanumeric() || c == '+' || c == '/';
-        digits = if is_digit { digits + 1 } else { 0 };
-    }
-    shown
 }
 
 fn name_advice(name: &Name) -> &'static str {

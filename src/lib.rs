@@ -154,6 +154,7 @@
 mod sync;
 mod process;
 mod instant;
+mod redact;
 mod msgpack;
 mod member;
 mod zone;

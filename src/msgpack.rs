@@ -10,6 +10,8 @@ use std::ops::RangeInclusive;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 
+use crate::redact::hide_value;
+
 /// The maximum nesting depth of a value. `rmp_serde`'s default of 1,024 needs a megabyte of stack.
 const MAX_DEPTH: usize = 64;
 
@@ -41,7 +43,10 @@ pub(crate) fn read_all_seed<'de, S: DeserializeSeed<'de>>(
     let mut rest = bytes;
     let mut decoder = rmp_serde::Deserializer::new(&mut rest).with_human_readable();
     decoder.set_max_depth(MAX_DEPTH);
-    let value = seed.deserialize(&mut decoder).map_err(|error| error.to_string())?;
+    let value = seed.deserialize(&mut decoder).map_err(|error| match error {
+        rmp_serde::decode::Error::Syntax(text) => hide_value(&text),
+        other => other.to_string(),
+    })?;
     if rest.is_empty() { Ok(value) } else { Err(format!("{} bytes follow the value", rest.len())) }
 }
 

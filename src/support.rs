@@ -5,8 +5,9 @@
 
 // Parsing and checking settings.
 pub use crate::config::{at_most, resolve, with_port};
+// Keeping secrets out of errors and logs.
+pub use crate::redact::{hide_keys, hide_value};
 // Wiping keys.
-pub use crate::error::hide_keys;
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
 pub use crate::node::plaintext::Listener;

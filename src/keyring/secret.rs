@@ -133,7 +133,7 @@ pub fn overwrite_the_stack() {
 impl FromStr for SecretKey {
     type Err = Error;
 
-    /// Parses base64 with padding.
+    /// Parses base64 with padding. A key of all zeros is refused, because it is a placeholder.
     fn from_str(text: &str) -> Result<SecretKey, Error> {
         // The error must not contain the text, which may be most of a key.
         let problem = || {
@@ -147,7 +147,14 @@ impl FromStr for SecretKey {
         };
         SecretKey::from_fill(|key| {
             let decoded = Base64::decode(text, key).map_err(|_| problem())?;
-            if decoded.len() == KEY_BYTES { Ok(()) } else { Err(problem()) }
+            if decoded.len() != KEY_BYTES {
+                return Err(problem());
+            }
+            if decoded.ct_eq(&[0; KEY_BYTES]).into() {
+                let problem = "the key is all zeros; create one with `grapevine keygen`";
+                return Err(Error::Keyring(problem.to_owned()));
+            }
+            Ok(())
         })
     }
 }

@@ -149,6 +149,7 @@ impl Node {
         config.bind = bound;
         let mut core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
+        core.set_token_secret([sync::unpredictable(), sync::unpredictable()]);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
         let shared = Shared::new(core, transport, chooser);
         if data_dir.is_some() {

@@ -127,7 +127,7 @@ impl Context {
             stats: Stats::default(),
             incidents: Incidents::default(),
             round_trip: RoundTrip::UNKNOWN,
-            tokens: Tokens::new(&mut rng),
+            tokens: Tokens::new([rng.u64(..), rng.u64(..)]),
             reply_budget: None,
             seal: Arc::default(),
             key_cache: KeyCache::default(),

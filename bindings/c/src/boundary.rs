@@ -5,6 +5,7 @@ use std::ffi::{CStr, CString, c_char, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
+use grapevine::support::hide_keys;
 use grapevine::{Error, RecvTimeoutError};
 use grapevine_service::ActError;
 
@@ -29,7 +30,11 @@ fn c_text(text: &str) -> CString {
 
 impl Problem {
     pub(crate) fn new(code: &str, text: impl AsRef<str>) -> Problem {
-        Problem { code: c_text(code), text: c_text(text.as_ref()), ..Problem::default() }
+        Problem {
+            code: c_text(code),
+            text: c_text(&hide_keys(text.as_ref())),
+            ..Problem::default()
+        }
     }
 }
 

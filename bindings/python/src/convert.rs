@@ -1,5 +1,6 @@
 //! Errors and data between Rust and Python.
 
+use grapevine::support::hide_keys;
 use grapevine::{Entry, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
@@ -21,7 +22,12 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(crate) fn new(code: &str, text: impl ToString) -> Problem {
-        Problem { code: code.to_owned(), text: text.to_string(), details: None, not_run: false }
+        Problem {
+            code: code.to_owned(),
+            text: hide_keys(&text.to_string()),
+            details: None,
+            not_run: false,
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 //! `$serde_json::private::RawValue` with no depth limit, so a few hundred kB of input can overflow
 //! the stack.
 
-use grapevine::support::JsonSeed;
+use grapevine::support::{JsonSeed, hide_value};
 use serde::Deserialize;
 use serde::de::DeserializeSeed;
 
@@ -78,24 +78,9 @@ pub fn repair(text: &mut [u8]) -> &[u8] {
 /// Formats an error without the value that caused it, which may be secret, and without its
 /// position, because the user never sees the JSON.
 pub(crate) fn problem(error: &serde_json::Error) -> String {
-    const WITHOUT_VALUE: [&str; 4] =
-        ["missing field", "duplicate field", "invalid length", "it has more than"];
-    const WITH_VALUE: [&str; 4] =
-        ["invalid type", "invalid value", "unknown variant", "unknown field"];
     let text = error.to_string();
     let text = text.rsplit_once(" at line ").map_or(&*text, |(problem, _)| problem);
-    let starts_with_any = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
-    if !error.is_data() || starts_with_any(&WITHOUT_VALUE) {
-        return text.to_owned();
-    }
-    if starts_with_any(&WITH_VALUE)
-        && let Some((found, expected)) = text.rsplit_once(", expected ")
-    {
-        let kind = found.split(['"', '`']).next().unwrap_or_default().trim_end();
-        return format!("{kind}, expected {expected}");
-    }
-    // A type's own error can quote anything.
-    "a value doesn't fit the type that it is decoded as".to_owned()
+    if error.is_data() { hide_value(text) } else { text.to_owned() }
 }
 
 /// Returns the UTF-16 code unit of an escape like `\ud83d` at the start of `text`.

@@ -63,7 +63,7 @@ impl Parser {
         let Some(key) = parse_bytes::<SecretKey>(text) else {
             return Err(format!(
                 "line {line} is not a key; expected 32 bytes in base64 (44 characters), \
-                 as printed by `grapevine keygen`; comments start with #"
+                 as printed by `grapevine keygen` and not all zeros; comments start with #"
             ));
         };
         if let Some((before, _)) = self.keys.iter().find(|(_, other)| *other == key) {
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn written_keyring_can_be_read() {
         for encryption in Encryption::ALL {
-            let mut keyring = Keyring::new(key(0)).with_encryption(encryption);
+            let mut keyring = Keyring::new(key(99)).with_encryption(encryption);
             assert_eq!(read(write(&keyring).as_bytes()).unwrap(), keyring);
             for byte in 1..MAX_KEYS as u8 {
                 keyring.add(key(byte)).unwrap();
@@ -217,7 +217,7 @@ mod tests {
             let error = problem(format!("{one}\nencryption{mode}\n"));
             assert_eq!(error, "line 2: `encryption` must be followed by accept, send or require");
         }
-        let many: String = (0..=MAX_KEYS as u8).map(|byte| text(byte) + "\n").collect();
+        let many: String = (0..=MAX_KEYS as u8).map(|byte| text(byte + 1) + "\n").collect();
         assert!(problem(many).starts_with("line 9 is one key too many; the maximum is 8"));
     }
 }

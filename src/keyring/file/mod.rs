@@ -181,7 +181,7 @@ impl KeyFile {
     }
 
     pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
-        let path = crate::error::hide_keys(&self.path.to_string_lossy()).into();
+        let path = crate::redact::hide_keys(&self.path.to_string_lossy()).into();
         Error::KeyFile { path, problem: problem.into() }
     }
 }

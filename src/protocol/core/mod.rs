@@ -37,7 +37,7 @@ use crate::protocol::layer::Layers;
 use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::output::Output;
-use crate::protocol::path::{ReplyBudget, Sender};
+use crate::protocol::path::{ReplyBudget, Sender, Tokens};
 use crate::protocol::ping::Pings;
 use crate::protocol::saving::Saver;
 use crate::protocol::shared::{self, Receipts, Repair};
@@ -138,6 +138,12 @@ impl Core {
             core.set(now, &key, value, None, &mut Output::new())?;
         }
         Ok(core)
+    }
+
+    /// Keys the address tokens. By default the secret comes from the RNG, whose other output is
+    /// visible on the wire, so call this before using a real network.
+    pub(crate) fn set_token_secret(&mut self, secret: [u64; 2]) {
+        self.cx.tokens = Tokens::new(secret);
     }
 
     /// When [`Core::gossip`] next has work to do.

@@ -13,7 +13,6 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use fastrand::Rng;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
@@ -35,8 +34,8 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub(crate) fn new(rng: &mut Rng) -> Self {
-        Tokens { secret: [rng.u64(..), rng.u64(..)] }
+    pub(crate) fn new(secret: [u64; 2]) -> Self {
+        Tokens { secret }
     }
 
     /// The token for a receiver at this address.

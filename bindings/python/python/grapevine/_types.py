@@ -179,7 +179,7 @@ def event_of(form: Any) -> Event:
 def milliseconds(seconds: float) -> int:
     """Rounds up, so that a short time does not become zero."""
     if seconds is None or isinstance(seconds, str):
-        raise TypeError(f"a duration must be a number of seconds, not {seconds!r}")
+        raise TypeError(f"a duration must be a number of seconds, not {type(seconds).__name__}")
     if not seconds >= 0:
         raise ValueError(f"a duration must be 0 or more seconds, not {seconds}")
     return math.ceil(round(min(seconds, 1e15) * 1000, 6))

@@ -187,7 +187,7 @@ pub enum Asked {
     },
     Known(Known),
     Resume,
-    Act(Act),
+    Act(Box<Act>),
     Wait(Wait),
     Withdraw(Withdraw),
     Serve(Serve),
@@ -203,7 +203,7 @@ pub fn carry_out(
     fields: Fields<'_>,
 ) -> Result<Asked, Problem> {
     if let Some(kind) = CallKind::of(name) {
-        return Act::new(kind, name, fields).map(Asked::Act);
+        return Act::new(kind, name, fields).map(Box::new).map(Asked::Act);
     }
     let node = &agent.node;
     let reply = match name {

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::net::{TcpListener, ToSocketAddrs};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use grapevine::{Error, Node};
 use grapevine_service::{Service, ServiceConfig};
@@ -44,15 +46,27 @@ pub fn start_http(args: &AgentArgs, service: &Service) -> Result<Option<HttpServ
     let listen = listen.ok_or_else(|| {
         Failure::Usage(format!("--http {addr}: expected ADDRESS:PORT, like 127.0.0.1:9100"))
     })?;
-    let token = args.http_token_file.as_ref().map(|path| match fs::read_to_string(path) {
-        Ok(text) if text.trim().len() >= 16 => Ok(text.trim().to_owned()),
-        Ok(_) => Err(Failure::Usage("--http-token-file: the token is under 16 bytes".to_owned())),
-        Err(error) => Err(Failure::Usage(format!("--http-token-file {}: {error}", path.display()))),
-    });
+    let token = args.http_token_file.as_deref().map(read_token);
     if token.is_none() && !listen.ip().is_loopback() {
         return Err(Failure::Usage(format!(
             "--http {listen}: other hosts can reach this address; set --http-token-file as well"
         )));
     }
     Ok(Some(HttpServer::start(listen, token.transpose()?, service)?))
+}
+
+fn read_token(path: &Path) -> Result<String, Failure> {
+    // Errors leave out the path, in case the token itself was given.
+    let refused = |problem: &str| Failure::Usage(format!("--http-token-file: {problem}"));
+    let unreadable = |error| refused(&format!("cannot read the file: {error}"));
+    let text = fs::read_to_string(path).map_err(unreadable)?;
+    if fs::metadata(path).map_err(unreadable)?.permissions().mode() & 0o006 != 0 {
+        return Err(refused(
+            "every user on this host has access to the file; run `chmod o=` on it",
+        ));
+    }
+    if text.trim().len() < 16 {
+        return Err(refused("the token is under 16 bytes"));
+    }
+    Ok(text.trim().to_owned())
 }

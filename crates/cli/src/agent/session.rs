@@ -235,7 +235,7 @@ impl Session {
                 self.is_resumed = true;
                 Ok(Some(Reply::Done {}))
             }
-            Ok(Asked::Act(act)) => self.call(&id, act).map(|()| None),
+            Ok(Asked::Act(act)) => self.call(&id, *act).map(|()| None),
             Ok(Asked::Wait(wait)) => self.wait(&id, wait).map(|()| None),
             Ok(Asked::Withdraw(withdraw)) => match self.offers.withdraw(withdraw) {
                 Withdrawn::Done(reply) => Ok(Some(reply)),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::plain::printable_json;
+use crate::protocol::describe;
 use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
 
 /// Unknown fields are errors, so that neither a misspelled `ttl_ms` nor the `joining` of a partial
@@ -72,7 +73,7 @@ pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
         if error.is_eof() {
             format!("it is incomplete ({error}); use another backup")
         } else {
-            error.to_string()
+            describe(&error)
         }
     })?;
     if backup.error.is_some() {

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use grapevine::support::{hide_keys, hide_value};
 use grapevine::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
@@ -31,7 +32,14 @@ pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 /// Reads the fields of the request with this name.
 pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, Problem> {
     let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
-    parsed.map_err(|error| Problem::new("bad_request", format!("{name}: {error}")))
+    parsed.map_err(|error| Problem::new("bad_request", format!("{name}: {}", describe(&error))))
+}
+
+/// Describes an error in a request or a backup. It may name a field, but doesn't quote a string
+/// that is in the wrong place.
+pub fn describe(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    if text.starts_with("invalid type: string") { hide_value(&text) } else { text }
 }
 
 /// The error in a reply.
@@ -50,7 +58,12 @@ pub struct Problem {
 
 impl Problem {
     pub fn new(code: &'static str, message: impl Into<String>) -> Problem {
-        Problem { code: code.into(), message: message.into(), details: None, not_run: false }
+        Problem {
+            code: code.into(),
+            message: hide_keys(&message.into()),
+            details: None,
+            not_run: false,
+        }
     }
 
     /// The error for a request that the agent has no capacity for.

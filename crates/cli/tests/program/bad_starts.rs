@@ -348,16 +348,6 @@ fn commands_do_not_trust_a_shared_folder() {
 }
 
 #[test]
-fn misplaced_encryption_key_is_not_printed() {
-    let key = String::from_utf8(run(&["keygen"]).out).unwrap();
-    let key = key.trim();
-    for args in [&["--key-file", key][..], &["--config", key], &["--fanout", key], &[key]] {
-        let ended = format!("{:?}", start(args));
-        assert!(ended.contains("belongs in a key file") && !ended.contains(key), "{ended}");
-    }
-}
-
-#[test]
 fn blank_key_file_is_refused() {
     assert!(start(&["--key-file", " "]).misused().contains("it is empty"));
 }

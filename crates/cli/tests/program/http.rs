@@ -130,6 +130,9 @@ fn only_this_host_can_read_without_a_token() {
         assert!(error.contains("--http-token-file"), "{error}");
     }
     std::fs::write(&file, "a token of some length\n").unwrap();
+    crate::keys::set_mode(file.path(), 0o644);
+    assert!(Process::start(&mut agent_command(&with_file)).end().misused().contains("chmod"));
+    crate::keys::set_mode(file.path(), 0o440);
     let agent = Agent::start(&with_file);
     let mut addr: SocketAddr = agent.ready["http"].as_str().unwrap().parse().unwrap();
     addr.set_ip([127, 0, 0, 1].into());

@@ -142,6 +142,7 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let mut monitor = Host::new("monitor", None);
     let token = monitor.file("grapevine.token");
     fs::write(&token, "0123456789abcdef").unwrap();
+    crate::keys::set_mode(&token, 0o600);
     let start = |host: &mut Host| {
         let options = ["--http", "127.0.0.1:0", "--http-token-file", token.to_str().unwrap()];
         host.options.extend(options.map(str::to_owned));

@@ -8,6 +8,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{expected_keys, key_file, keys_of, new_key, ring, set_mode};
+use crate::harness::agent::agent_command;
 use crate::harness::{Agent, Ended, Process, all_alive, program, skip, until};
 
 /// A secret in every form in which it could be printed, as a whole or in parts.
@@ -131,6 +132,62 @@ fn library_prints_no_keys() {
     for shown in shown {
         assert!(!secret.is_in(&shown), "{shown}");
     }
+}
+
+const MISPLACED: &str = "q2Zk+V7cXw9RtB1mYh/4LpAs8EdGj0NuKf3oIi6TyCw=";
+
+#[test]
+fn key_in_the_wrong_place_is_refused_but_not_printed() {
+    let secret = Secret::of_text(MISPLACED);
+    let whole_file = format!("# keys\n{MISPLACED}\n");
+    let options = "--key-file --config --fanout --cluster --name --zone --seed --data-dir --pin --";
+    for text in [MISPLACED, MISPLACED.trim_end_matches('='), &whole_file] {
+        for option in options.split(' ') {
+            let error = Process::start(&mut agent_command(&[option, text])).end().err;
+            assert!(!error.is_empty() && !secret.is_in(&error), "{option}: {error}");
+        }
+        let builder = grapevine::Node::builder;
+        for builder in [builder().seed(text), builder().cluster(text), builder().zone(text)] {
+            let error = format!("{:?}", builder.start().unwrap_err());
+            assert!(!secret.is_in(&error), "{error}");
+        }
+    }
+}
+
+#[test]
+fn key_of_all_zeros_is_refused() {
+    let text = SecretKey::from_bytes(&[0; 32]).to_base64();
+    assert!(text.parse::<SecretKey>().unwrap_err().to_string().contains("all zeros"));
+}
+
+#[test]
+fn errors_do_not_quote_values() {
+    let value = grapevine::Value::encode("hunter2").unwrap();
+    let mut errors = vec![value.decode::<Vec<u32>>().unwrap_err().to_string()];
+    let agent = Agent::start(&[]);
+    for request in [
+        json!({"do": "update", "set": "hunter2"}),
+        json!({"do": "act", "message": "cmd:login", "data": "hunter2"}),
+        json!({"do": "act", "message": "cmd:login", "custom": "hunter2"}),
+        json!({"do": "act", "message": "cmd:login,password:hunter2"}),
+        json!({"do": "ping", "peer": MISPLACED}),
+    ] {
+        errors.push(agent.connect().ask(request)["error"]["message"].as_str().unwrap().to_owned());
+    }
+    for error in errors {
+        assert!(!error.contains("hunter2") && !error.contains(MISPLACED), "{error}");
+    }
+}
+
+#[test]
+fn unattended_agent_prints_no_values() {
+    let owner = Agent::start(&["--set", "db/password=hunter2"]);
+    let folder = TempDir::new().unwrap();
+    let mut command = program(&["agent", "--bind", "127.0.0.1:0", "--seed", &owner.peer]);
+    let agent = Process::start(command.arg("--control").arg(folder.path().join("control")));
+    let mut lines = std::iter::repeat_with(|| agent.next_line());
+    let line = lines.find(|line| line.contains("db/password")).unwrap();
+    assert!(!line.contains("hunter2"), "{line}");
 }
 
 #[test]

@@ -66,7 +66,7 @@ fn file_of(folder: &TempDir, text: &str, mode: u32) -> PathBuf {
     path
 }
 
-fn set_mode(path: &Path, mode: u32) {
+pub fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 

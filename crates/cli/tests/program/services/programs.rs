@@ -125,7 +125,7 @@ fn invalid_replies_are_refused() {
     let error = program.refused("bad_request", json!({"do": "reply"}));
     assert!(error.starts_with("reply: missing field `call`"), "{error}");
     let error = program.refused("bad_request", json!({"do": "reply", "call": "1"}));
-    assert!(error.starts_with("reply: invalid type: string \"1\", expected u64"), "{error}");
+    assert!(error.starts_with("reply: invalid type: string, expected u64"), "{error}");
     // Other clients cannot reply, and other numbers are unknown.
     for (other, number) in [(&mut agent.connect(), number), (&mut program, number + 1)] {
         let error =
