@@ -184,7 +184,7 @@ function checkOptions(options) {
     throw new TypeError("seeds must be an array, such as ['127.0.0.1:9000']")
   const adapter = ADAPTER_OPTIONS.find((name) => options[name])
   if (adapter) throw unsupported(`the option ${adapter}`, NO_ADAPTERS)
-  if (type === 'tls' || TLS_OPTIONS.some((name) => options[name])) {
+  if (/tls|ssl/i.test(type) || TLS_OPTIONS.some((name) => name in options)) {
     throw unsupported(
       'TLS',
       'remove type, key, cert, ca and pfx, and give every member the same presharedKey',

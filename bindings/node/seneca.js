@@ -13,6 +13,8 @@ const { MAX_WAITING } = require('./waiting')
 
 const OPTIONS = setOf(`
   args cluster control host key_file model pin pins port program seeds type wait`)
+// The original package passed these on to Seneca's transport, which the agent replaces.
+const IGNORED_OPTIONS = ['id', 'name', 'path', 'timeout']
 // An agent option that may be meant to turn encryption on, even if it is misspelled.
 const KEY_ARGUMENT = /(?<!\S)--(?!limits)[\w-]*(key|crypt|config)[\w-]*/i
 const WAIT_MS = 5000
@@ -82,7 +84,7 @@ class Member {
    */
   start(options = {}, done, ...extra) {
     checkNoMore(done && typeof done !== 'function' ? [done] : extra)
-    checkOptions(options, [...OPTIONS])
+    checkOptions(options, [...OPTIONS, ...IGNORED_OPTIONS])
     checkKeyOption(options, 'key_file')
     const { type = 'tcp', model = 'consume' } = options
     if (this.#options)

@@ -107,6 +107,7 @@ test('a key that would have no effect is refused', async (t) => {
   assert.throws(() => grapevine.Gossip({}, key), /pass the options to start/)
   assert.throws(() => new grapevine.Gossiper(0, key), /unexpected argument/)
   assert.throws(() => new grapevine.Gossiper({ port: 0, presharedKey: undefined }), /not empty/)
+  assert.throws(() => new grapevine.Gossiper({ port: 0, key: undefined }), /TLS/)
   setVariables(t, { GRAPEVINE_KEY_FILE: 'keys' })
   await assert.rejects(start(t), /GRAPEVINE_KEY_FILE is set/)
 })

@@ -278,3 +278,22 @@ def test_library_uses_logging(caplog):
 def test_empty_key_file_is_refused(empty):
     with pytest.raises(Error, match="without encryption"):
         Node(key_file=empty)
+
+
+def test_key_file_in_the_environment_is_not_ignored(monkeypatch):
+    monkeypatch.setenv("GRAPEVINE_KEY_FILE", "keys")
+    with pytest.raises(Error, match="GRAPEVINE_KEY_FILE is set"):
+        Node()
+
+
+def test_open_node_warns(caplog):
+    with caplog.at_level(logging.WARNING), Node(bind="0.0.0.0:0", advertise="127.0.0.1"):
+        until(lambda: "accepting unencrypted gossip" in caplog.text)
+
+
+@pytest.mark.parametrize("setting", ["key_file", "cluster", "seed", "fanout"])
+def test_misplaced_key_is_not_quoted(setting):
+    key = "q2Zk+V7cXw9RtB1mYh/4LpAs8EdGj0NuKf3oIi6TyCw="
+    with pytest.raises(Error) as raised:
+        Node(**{setting: key})
+    assert key[:12] not in str(raised.value)
