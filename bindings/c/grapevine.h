@@ -16,7 +16,9 @@
  * Free handles with gv_close, gv_unwatch, gv_unsubscribe, gv_unsubscribe_topic, gv_withdraw,
  * gv_abandon or gv_end_log. All of these functions accept NULL.
  *
- * Strings are NUL-terminated UTF-8.
+ * Strings are NUL-terminated UTF-8. Other languages allow a NUL character inside a key, a topic or
+ * a value. In both results and arguments, it is written as the two bytes "\xC0\x80", as in JNI, so
+ * you can pass any string back unchanged. JSON uses its own escape instead.
  *
  * Times are in milliseconds. Unless noted otherwise, a negative timeout waits indefinitely, and 0
  * doesn't wait.

@@ -1,5 +1,6 @@
 //! The common parts of all functions: arguments, errors, panics and waiting.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::ffi::{CStr, CString, c_char, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,6 +10,7 @@ use grapevine::support::hide_keys;
 use grapevine::{Error, RecvTimeoutError};
 use grapevine_service::ActError;
 
+use crate::nul;
 use crate::system::{cancellation_point, without_cancellation};
 
 /// How often a waiting thread checks whether it was canceled or its handle was freed.
@@ -23,9 +25,8 @@ pub(crate) struct Problem {
     not_run: bool,
 }
 
-/// Converts an error message, which may quote an argument but can't contain a NUL byte.
 fn c_text(text: &str) -> CString {
-    CString::new(text.replace('\0', " ")).unwrap_or_default()
+    CString::new(nul::encode(text)).unwrap_or_default()
 }
 
 impl Problem {
@@ -168,7 +169,7 @@ pub(crate) fn received<T, R>(
 
 /// # Safety
 /// `text` is NULL or a NUL-terminated string.
-pub(crate) unsafe fn text<'a>(name: &str, text: *const c_char) -> Result<&'a str, Problem> {
+pub(crate) unsafe fn text<'a>(name: &str, text: *const c_char) -> Result<Cow<'a, str>, Problem> {
     // SAFETY: see above.
     unsafe { optional(name, text) }?
         .ok_or_else(|| Problem::new("config", format!("`{name}` is NULL")))
@@ -179,15 +180,15 @@ pub(crate) unsafe fn text<'a>(name: &str, text: *const c_char) -> Result<&'a str
 pub(crate) unsafe fn optional<'a>(
     name: &str,
     text: *const c_char,
-) -> Result<Option<&'a str>, Problem> {
+) -> Result<Option<Cow<'a, str>>, Problem> {
     if text.is_null() {
         return Ok(None);
     }
     // SAFETY: see above.
     let text = unsafe { CStr::from_ptr(text) };
-    text.to_str()
+    nul::decode(text.to_bytes())
         .map(Some)
-        .map_err(|_| Problem::new("config", format!("`{name}` is not valid UTF-8")))
+        .ok_or_else(|| Problem::new("config", format!("`{name}` is not valid UTF-8")))
 }
 
 /// # Safety
@@ -195,7 +196,7 @@ pub(crate) unsafe fn optional<'a>(
 pub(crate) unsafe fn texts<'a>(
     name: &str,
     list: *const *const c_char,
-) -> Result<Vec<&'a str>, Problem> {
+) -> Result<Vec<Cow<'a, str>>, Problem> {
     let mut texts = Vec::new();
     // SAFETY: see above.
     while !list.is_null()

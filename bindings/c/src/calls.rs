@@ -50,8 +50,8 @@ unsafe fn check(
     let (pattern, data, options) = unsafe {
         (text("message", pattern)?, optional("data", data)?, optional("options", options)?)
     };
-    let message = service::message(pattern, data)?;
-    let options = options.map(|options| json::from_slice(&mut Vec::from(options))).transpose();
+    let message = service::message(&pattern, data.as_deref())?;
+    let options = options.map(|options| json::from_slice(&mut Vec::from(&*options))).transpose();
     let mut options: CallOptions = options
         .map_err(|error| Problem::new("bad_request", format!("the options: {error}")))?
         .unwrap_or_default();
@@ -157,7 +157,7 @@ pub unsafe extern "C-unwind" fn gv_wait_for(
     wait(timeout, ("offer", 0), |step| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, message) = (borrow(node)?, unsafe { text("message", message) }?);
-        match node.service.wait_for(service::message(message, None)?, step) {
+        match node.service.wait_for(service::message(&message, None)?, step) {
             Err(ActError::NotFound { .. }) => Ok(None),
             found => Ok(found.map(|()| Some(1))?),
         }

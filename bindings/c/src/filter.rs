@@ -28,17 +28,17 @@ pub(crate) unsafe fn read_filter(given: *const gv_filter) -> Result<Filter, Prob
     // SAFETY: see above, for all blocks in this function.
     let Some(given) = (unsafe { given.as_ref() }) else { return Ok(filter) };
     for name in unsafe { texts("states", given.states) }? {
-        filter.states.push(state_named(name)?);
+        filter.states.push(state_named(&name)?);
     }
     filter.zone = unsafe { optional("zone", given.zone) }?.map(String::from);
     for key in unsafe { texts("with_keys", given.with_keys) }? {
-        filter.with_keys.push(key.to_owned());
+        filter.with_keys.push(key.into_owned());
     }
     for (key, json) in unsafe { pairs("with_values", given.with_values) }? {
-        filter.with_values.insert(key.to_owned(), value_from_json(json)?);
+        filter.with_values.insert(key, value_from_json(&json)?);
     }
     for (key, text) in unsafe { pairs("with_text", given.with_text) }? {
-        filter.with_text.insert(key.to_owned(), text.to_owned());
+        filter.with_text.insert(key, text);
     }
     filter.without_self = given.without_self != 0;
     Ok(filter)
@@ -55,12 +55,9 @@ fn state_named(name: &str) -> Result<MemberState, Problem> {
 ///
 /// # Safety
 /// `list` is NULL, or a NULL-terminated array of strings.
-unsafe fn pairs<'a>(
-    name: &str,
-    list: *const *const c_char,
-) -> Result<Vec<(&'a str, &'a str)>, Problem> {
+unsafe fn pairs(name: &str, list: *const *const c_char) -> Result<Vec<(String, String)>, Problem> {
     // SAFETY: see above.
-    let mut items = unsafe { texts(name, list) }?.into_iter();
+    let mut items = unsafe { texts(name, list) }?.into_iter().map(String::from);
     let mut pairs = Vec::new();
     while let Some(key) = items.next() {
         let Some(value) = items.next() else {

@@ -17,6 +17,7 @@ mod handles;
 mod logging;
 mod maps;
 mod node;
+mod nul;
 mod offers;
 mod reports;
 mod results;

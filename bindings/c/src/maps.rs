@@ -60,7 +60,7 @@ pub unsafe extern "C" fn gv_set(
     ttl: u64,
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
-    run(|| unsafe { set(node, key, Value::encode(text("value", value)?)?, ttl) })
+    run(|| unsafe { set(node, key, Value::encode(&text("value", value)?)?, ttl) })
 }
 
 #[unsafe(no_mangle)]
@@ -71,7 +71,7 @@ pub unsafe extern "C" fn gv_set_json(
     ttl: u64,
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
-    run(|| unsafe { set(node, key, value_from_json(text("json", json)?)?, ttl) })
+    run(|| unsafe { set(node, key, value_from_json(&text("json", json)?)?, ttl) })
 }
 
 unsafe fn set(
@@ -82,7 +82,7 @@ unsafe fn set(
 ) -> Result<c_int, Problem> {
     // SAFETY: the caller follows the contract in grapevine.h.
     let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
-    node.node().set_with(key, value, set_options(ttl))?;
+    node.node().set_with(&key, value, set_options(ttl))?;
     Ok(0)
 }
 
@@ -100,7 +100,10 @@ pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_
         while !changes.is_null()
             && let Some(key) = item(2 * list.len())?
         {
-            list.push((key, item(2 * list.len() + 1)?.map(value_from_json).transpose()?));
+            list.push((
+                key,
+                item(2 * list.len() + 1)?.as_deref().map(value_from_json).transpose()?,
+            ));
         }
         node.node().update(Update::from_iter(list))?;
         Ok(0)
@@ -112,7 +115,7 @@ pub unsafe extern "C" fn gv_delete(node: *mut gv_node, key: *const c_char) -> c_
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
-        Ok(c_int::from(node.node().delete(key)?.is_some()))
+        Ok(c_int::from(node.node().delete(&key)?.is_some()))
     })
 }
 
@@ -128,8 +131,8 @@ pub unsafe extern "C" fn gv_get(
         let member = unsafe { optional("member", member) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        let member = member.map_or(node.node().addr().into(), Name::from);
-        let entry = node.node().entry(&member, key);
+        let member = member.as_deref().map_or(node.node().addr().into(), Name::from);
+        let entry = node.node().entry(&member, &key);
         let entry = entry
             .ok_or_else(|| Problem::new("not_found", format!("{member} has no key {key:?}")))?;
         one(&entry, entry_of)
@@ -141,7 +144,7 @@ pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, prefix) = unsafe { (borrow(node)?, text("prefix", prefix)?) };
-        list(&node.node().find(prefix), entry_of)
+        list(&node.node().find(&prefix), entry_of)
     })
 }
 
@@ -151,7 +154,7 @@ pub unsafe extern "C" fn gv_find_key(node: *mut gv_node, key: *const c_char) -> 
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        list(&node.node().find_key(key), entry_of)
+        list(&node.node().find_key(&key), entry_of)
     })
 }
 
@@ -226,12 +229,12 @@ pub unsafe extern "C" fn gv_spread_owners(
     unsafe { owners(node, key, count, filter, Node::spread_owners) }
 }
 
-unsafe fn owners<'a>(
+unsafe fn owners(
     node: *mut gv_node,
     key: *const c_char,
     count: c_int,
     filter: *const gv_filter,
-    select: fn(&Node, &'a str, usize, &MemberFilter) -> Vec<PeerAddr>,
+    select: fn(&Node, String, usize, &MemberFilter) -> Vec<PeerAddr>,
 ) -> *mut gv_member {
     run(|| {
         let node = borrow(node)?;
@@ -240,7 +243,7 @@ unsafe fn owners<'a>(
         // SAFETY: the caller follows the contract in grapevine.h.
         let filter = unsafe { read_filter(filter) }?;
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
-        let owners = select(node.node(), key, count, &filter.to_member_filter()).into_iter();
+        let owners = select(node.node(), key.into(), count, &filter.to_member_filter()).into_iter();
         list(&owners.filter_map(|peer| node.node().member(peer)).collect::<Vec<_>>(), member_of)
     })
 }
@@ -251,7 +254,7 @@ pub unsafe extern "C" fn gv_ping(node: *mut gv_node, member: *const c_char, time
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let member = unsafe { text("member", member) }?;
-        Ok(node.node().ping(member, duration(timeout))?.as_secs_f64() * 1e3)
+        Ok(node.node().ping(&*member, duration(timeout))?.as_secs_f64() * 1e3)
     })
 }
 

@@ -32,7 +32,7 @@ pub unsafe extern "C" fn gv_offer(node: *mut gv_node, pattern: *const c_char) ->
         // The service limits the calls of all inboxes.
         let inbox = borrow(node)?.service.inbox(usize::MAX).pollable()?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        inbox.add(unsafe { text("pattern", pattern) }?, None)?;
+        inbox.add(&*unsafe { text("pattern", pattern) }?, None)?;
         Ok(give(inbox))
     })
 }
@@ -62,7 +62,7 @@ pub extern "C-unwind" fn gv_next_call(calls: *mut gv_calls, timeout: c_int) -> *
 pub unsafe extern "C" fn gv_answer(calls: *mut gv_calls, id: u64, result: *const c_char) -> c_int {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
-        let result = json::from_slice(&mut Vec::from(unsafe { text("result", result) }?));
+        let result = json::from_slice(&mut Vec::from(&*unsafe { text("result", result) }?));
         answer(calls, id, Ok(result.map_err(|error| not_json("result", &error))?))
     })
 }
@@ -92,7 +92,7 @@ pub unsafe extern "C" fn gv_refuse_with(
         let (code, reason, details) =
             unsafe { (text("code", code)?, text("text", reason)?, optional("details", details)?) };
         let mut failure = Failure::new(code, reason);
-        if let Some(details) = details.map(json::parse) {
+        if let Some(details) = details.as_deref().map(json::parse) {
             failure = failure.with_details(details.map_err(|error| not_json("details", &error))?);
         }
         answer(calls, id, Err(if not_run == 0 { failure } else { failure.not_run() }))

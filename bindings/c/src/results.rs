@@ -6,6 +6,7 @@ use std::mem::size_of;
 use grapevine::Value;
 
 use crate::boundary::Problem;
+use crate::nul;
 
 /// Copies strings into the block after the items. While the size of the block is measured, `next`
 /// is NULL and nothing is written.
@@ -16,6 +17,7 @@ pub(crate) struct Texts {
 
 impl Texts {
     pub(crate) fn put(&mut self, text: &str) -> *const c_char {
+        let text = nul::encode(text);
         let start = self.next;
         self.bytes += text.len() + 1;
         if !start.is_null() {
@@ -64,7 +66,7 @@ pub(crate) fn list<I, T: Copy>(
 
 /// Returns a NUL-terminated string.
 pub(crate) fn string(text: &str) -> Result<*mut c_char, Problem> {
-    list(text.as_bytes(), |byte, _| *byte).map(<*mut u8>::cast)
+    list(&nul::encode(text), |byte, _| *byte).map(<*mut u8>::cast)
 }
 
 /// Returns a single item.

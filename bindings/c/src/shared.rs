@@ -34,8 +34,8 @@ pub unsafe extern "C" fn gv_shared_set(
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        let value = Value::encode(unsafe { text("value", value) }?)?;
-        write(node, timeout, |shared| shared.set_with(key, value, set_options(ttl)))
+        let value = Value::encode(&unsafe { text("value", value) }?)?;
+        write(node, timeout, |shared| shared.set_with(&key, value, set_options(ttl)))
     })
 }
 
@@ -51,8 +51,8 @@ pub unsafe extern "C" fn gv_shared_set_json(
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        let value = value_from_json(unsafe { text("json", json) }?)?;
-        write(node, timeout, |shared| shared.set_with(key, value, set_options(ttl)))
+        let value = value_from_json(&unsafe { text("json", json) }?)?;
+        write(node, timeout, |shared| shared.set_with(&key, value, set_options(ttl)))
     })
 }
 
@@ -65,7 +65,7 @@ pub unsafe extern "C" fn gv_shared_delete(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        write(node, timeout, |shared| shared.delete(key))
+        write(node, timeout, |shared| shared.delete(&key))
     })
 }
 
@@ -74,7 +74,7 @@ pub unsafe extern "C" fn gv_shared_get(node: *mut gv_node, key: *const c_char) -
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        let Some(entry) = shared_keys(node)?.entry(key) else {
+        let Some(entry) = shared_keys(node)?.entry(&key) else {
             return Err(Problem::new("not_found", format!("there is no shared key {key:?}")));
         };
         one(&entry, shared_entry_of)
@@ -89,7 +89,7 @@ pub unsafe extern "C" fn gv_shared_list(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
-        list(&shared_keys(node)?.list(prefix), shared_entry_of)
+        list(&shared_keys(node)?.list(&prefix), shared_entry_of)
     })
 }
 
@@ -102,7 +102,7 @@ pub unsafe extern "C" fn gv_shared_watch(
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
         borrow(node)?.node().ensure_running()?;
-        Ok(give(Changes::Shared(shared_keys(node)?.watch(prefix).pollable()?)))
+        Ok(give(Changes::Shared(shared_keys(node)?.watch(&prefix).pollable()?)))
     })
 }
 

@@ -34,7 +34,7 @@ pub unsafe extern "C" fn gv_publish(
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
     run(|| unsafe {
-        publish(node, text("topic", topic)?, Value::encode(text("value", value)?)?, timeout)
+        publish(node, &text("topic", topic)?, Value::encode(&text("value", value)?)?, timeout)
     })
 }
 
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn gv_publish_json(
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
     run(|| unsafe {
-        publish(node, text("topic", topic)?, value_from_json(text("json", json)?)?, timeout)
+        publish(node, &text("topic", topic)?, value_from_json(&text("json", json)?)?, timeout)
     })
 }
 
@@ -61,7 +61,7 @@ pub unsafe extern "C" fn gv_subscribe_topic(
         // SAFETY: the caller follows the contract in grapevine.h.
         let name = unsafe { text("topic", topic) }?;
         started.node().ensure_running()?;
-        Ok(give(Topic::new(started.node(), name)?.subscribe().pollable()?))
+        Ok(give(Topic::new(started.node(), &name)?.subscribe().pollable()?))
     })
 }
 

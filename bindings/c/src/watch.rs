@@ -40,7 +40,7 @@ pub unsafe extern "C" fn gv_watch(node: *mut gv_node, prefix: *const c_char) -> 
         // SAFETY: the caller follows the contract in grapevine.h.
         let (started, prefix) = (borrow(node)?, unsafe { text("prefix", prefix) }?);
         started.node().ensure_running()?;
-        Ok(give(Changes::Members(started.node().watch(prefix).pollable()?)))
+        Ok(give(Changes::Members(started.node().watch(&prefix).pollable()?)))
     })
 }
 

@@ -208,6 +208,39 @@ static void messages_reach_the_other_node(gv_node *first, gv_node *second) {
     gv_unsubscribe_topic(messages);
 }
 
+static void strings_do_not_end_at_a_nul_character(gv_node *node) {
+    const char *odd = "nul\xC0\x80z", *json = "\"nul\\u0000z\"";
+    CHECK(gv_set_json(node, odd, json, 0) == 0 && !gv_get(node, NULL, "nul"));
+    gv_entry *entry = gv_find(node, "nul");
+    CHECK(entry && strcmp(entry->key, odd) == 0 && strcmp(entry->value, odd) == 0);
+    CHECK(strcmp(entry->json, json) == 0 && gv_delete(node, entry->key) == 1);
+    gv_free(entry);
+
+    CHECK(gv_shared_set(node, odd, odd, 0, LONG) == 1 && !gv_shared_get(node, "nul"));
+    entry = gv_shared_list(node, "nul");
+    CHECK(entry && strcmp(entry->key, odd) == 0 && strcmp(entry->json, json) == 0);
+    gv_free(entry);
+
+    gv_messages *messages = gv_subscribe_topic(node, odd);
+    CHECK(gv_publish(node, "nul", "other", LONG) == 0 && gv_publish(node, odd, odd, LONG) == 0);
+    gv_message *message = gv_next_message(messages, LONG);
+    CHECK(message && strcmp(message->topic, odd) == 0 && strcmp(message->value, odd) == 0);
+    gv_free(message);
+    gv_unsubscribe_topic(messages);
+    CHECK(gv_set(node, "\xC0\x80\xC0", "", 0) == -1 && fails_with("config"));
+}
+
+static void extreme_values_are_read_unchanged(gv_node *node) {
+    const char *values[] = {"18446744073709551615", "-9223372036854775808", "5e-324", "\"\"",
+                            "\"\\u001b[2J%n\"", "{\"__proto__\":{\"\\u0000\":[]}}", NULL};
+    for (const char **json = values; *json; json++) {
+        CHECK(gv_set_json(node, "extreme", *json, UINT64_MAX) == 0);
+        gv_entry *entry = gv_get(node, NULL, "extreme");
+        CHECK(entry && strcmp(entry->json, *json) == 0);
+        gv_free(entry);
+    }
+}
+
 static void a_slow_subscriber_is_told_how_many_it_missed(void) {
     const char *settings[] = {"limits.value_bytes", "8000000", "limits.map_bytes", "200000000", NULL};
     const size_t size = 6000000; /* two fit in the queue of a subscriber */
@@ -592,6 +625,8 @@ int main(int argc, char **argv) {
     nothing_is_written_before_the_join();
     node_without_seeds_waits_for_its_cluster();
     messages_reach_the_other_node(first, second);
+    strings_do_not_end_at_a_nul_character(first);
+    extreme_values_are_read_unchanged(first);
     if (!is_in_valgrind) /* in which it takes too long */
         a_slow_subscriber_is_told_how_many_it_missed();
     members_are_selected_by_name_and_as_owners(first);
