@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
@@ -20,9 +20,9 @@ use grapevine_service::json;
 /// joining, it holds a request for up to 10 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The maximum reply size. The keys of a full map take 17 MB. A `find` in a large cluster can
-/// exceed the limit.
-const MAX_REPLY_BYTES: usize = 64 << 20;
+/// The maximum reply size. Any single value fits, even at 16 MiB and eight times that as JSON, so
+/// no value can end a stream. A `find` in a large cluster can exceed the limit.
+const MAX_REPLY_BYTES: usize = 256 << 20;
 
 /// A connection to an agent.
 pub struct Client {
@@ -157,13 +157,20 @@ impl Client {
             ))
         };
         match self.lines.next() {
-            Ok(Some(Line::Bytes(bytes))) => match json::parse(bytes) {
+            Ok(Some(Line::Bytes(bytes))) => match json::parse(&*bytes) {
                 Ok(Value::Object(line)) => Ok(Some(line)),
                 Ok(_) => Err(foreign("a line is not an object".to_owned())),
+                // The agent passes the result of a call on as it is.
+                Err(error) if serde_json::from_slice::<IgnoredAny>(bytes).is_ok() => {
+                    Err(Failure::Failed(format!(
+                        "the result cannot be printed ({error}); have the action return very large \
+                         numbers and deeply nested data as strings"
+                    )))
+                }
                 Err(error) => Err(foreign(error.to_string())),
             },
             Ok(Some(Line::TooLong { .. })) => Err(Failure::Failed(format!(
-                "the reply from the agent at {path} is larger than 64 MiB; select fewer keys with \
+                "the reply from the agent at {path} is larger than 256 MiB; select fewer keys with \
                  a longer prefix"
             ))),
             Ok(None) => Ok(None),

@@ -6,8 +6,11 @@
 //! the stack.
 
 use grapevine::support::{JsonSeed, hide_value};
-use serde::Deserialize;
 use serde::de::DeserializeSeed;
+use serde::{Deserialize, Serialize};
+
+/// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
+pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
 
 /// Parses any JSON value. Lone surrogates become U+FFFD, and no key has a special meaning.
 ///
@@ -83,6 +86,37 @@ pub(crate) fn problem(error: &serde_json::Error) -> String {
     if error.is_data() { hide_value(text) } else { text.to_owned() }
 }
 
+/// Returns whether the nesting and the numbers of a value are within the limits of common parsers.
+/// It scans the text, because a parsed value can take 60 times as much memory.
+pub(crate) fn is_portable(value: &impl Serialize) -> bool {
+    // A value that has no JSON form is being written in another format.
+    let Ok(text) = serde_json::to_string(value) else { return true };
+    let mut bytes = text.bytes().enumerate().peekable();
+    let mut depth = 0;
+    let mut in_string = false;
+    while let Some((start, byte)) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            _ if in_string => {}
+            b'[' | b'{' if depth == MAX_PORTABLE_DEPTH => return false,
+            b'[' | b'{' => depth += 1,
+            b']' | b'}' => depth -= 1,
+            b'0'..=b'9' => {
+                let mut end = start;
+                while let Some((at, _)) = bytes.next_if(|(_, b)| b"0123456789.eE+-".contains(b)) {
+                    end = at;
+                }
+                if serde_json::from_str::<f64>(&text[start..=end]).is_err() {
+                    return false;
+                }
+            }
+            _ => {}
+        }
+    }
+    true
+}
+
 /// Returns the UTF-16 code unit of an escape like `\ud83d` at the start of `text`.
 pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"\\u")?.get(..4)?;
@@ -110,5 +144,21 @@ pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
             // Another escape, such as `\\`.
             (None, _) => at += 2,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::value::RawValue;
+
+    use super::*;
+
+    #[test]
+    fn only_deep_nesting_and_huge_numbers_are_not_portable() {
+        let check = |text: &str| is_portable(&RawValue::from_string(text.to_owned()).unwrap());
+        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+        assert!(check(&nested(100)) && !check(&nested(101)));
+        assert!(check(r#"["\"]]1e999", 1e-999, -1.5E+308, 123456789012345678901234567890]"#));
+        assert!(!check(r#"["\\", -1e999]"#) && !check(&"9".repeat(400)));
     }
 }

@@ -15,6 +15,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::http::history::{History, Recorded};
+use crate::plain::printable_json;
 use crate::protocol::MemberLine;
 
 const JSON: &str = "application/json";
@@ -48,7 +49,7 @@ impl Response {
 
     fn json<T: Serialize>(value: &T) -> Response {
         match serde_json::to_string(value) {
-            Ok(text) => Response::new(JSON, text),
+            Ok(text) => Response::new(JSON, printable_json(text)),
             Err(error) => Response::error("500 Internal Server Error", &error.to_string()),
         }
     }
@@ -237,7 +238,8 @@ impl Pages {
                 entry.value = as_text(&entry.value.to_string(), LISTED_CHARS);
             }
             let now_ms = unix_milliseconds(SystemTime::now());
-            serde_json::to_string(&SharedList { first, count, now_ms }).unwrap_or_default()
+            let list = SharedList { first, count, now_ms };
+            printable_json(serde_json::to_string(&list).unwrap_or_default())
         });
         Response::new(JSON, text.to_string())
     }

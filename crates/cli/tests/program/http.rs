@@ -16,7 +16,7 @@ fn start(args: &[&str]) -> (Agent, SocketAddr) {
 }
 
 /// Sends a `GET` request with these additional headers. Returns the status and the body.
-fn get(addr: SocketAddr, path: &str, headers: &str) -> (u16, String) {
+pub fn get(addr: SocketAddr, path: &str, headers: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(addr).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {addr}\r\n{headers}\r\n").unwrap();
     let mut answer = String::new();

@@ -10,6 +10,7 @@ mod deployment;
 mod discovery;
 mod ending;
 mod events;
+mod extremes;
 mod filters;
 mod front_ends;
 mod harness;

@@ -179,7 +179,7 @@ fn watch_ends_with_its_reader() {
 }
 
 /// Runs a command in a terminal that supports colors, and returns its output.
-fn in_terminal(command: &mut Command) -> String {
+pub fn in_terminal(command: &mut Command) -> String {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();

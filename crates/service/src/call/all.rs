@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::call::attempt::{Attempt, Tried};
 use crate::client::provider::Provider;
 use crate::error::{ActError, Failure};
+use crate::json::{MAX_PORTABLE_DEPTH, is_portable};
 use crate::local::{self, Started};
 use crate::lock::Oneshot;
 use crate::seneca::json::Fields;
@@ -18,7 +19,9 @@ use crate::threads;
 
 /// One handler's answer to a [call to all](crate::Call::send_all).
 ///
-/// It serializes to the fields `peer`, `name`, and either `result` or `error`.
+/// It serializes to the fields `peer`, `name`, and either `result` or `error`. An answer that is
+/// nested more than 100 levels deep, or that contains a number beyond the range of `f64`, is
+/// serialized as an error, because many JSON parsers would reject the other answers along with it.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Answer<R> {
@@ -38,8 +41,15 @@ impl<R: Serialize> Serialize for Answer<R> {
         }
         map.serialize_entry("name", &self.name)?;
         match &self.result {
-            Ok(result) => map.serialize_entry("result", result)?,
-            Err(error) => map.serialize_entry("error", error)?,
+            Ok(result) if is_portable(result) => map.serialize_entry("result", result)?,
+            Err(error) if is_portable(error) => map.serialize_entry("error", error)?,
+            _ => {
+                let problem = format!(
+                    "the answer is nested more than {MAX_PORTABLE_DEPTH} levels deep, or contains a \
+                     number that is too large for a 64-bit float; return such data as a string"
+                );
+                map.serialize_entry("error", &ActError::InvalidResult(problem))?;
+            }
         }
         map.end()
     }

@@ -41,7 +41,7 @@ pub fn program_within(outer: &[&str], args: &[&str]) -> Command {
 }
 
 /// The key file for agents that aren't given their own.
-fn key_file() -> &'static Path {
+pub fn key_file() -> &'static Path {
     static FILE: LazyLock<PathBuf> = LazyLock::new(|| {
         let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("key");
         fs::write(&file, "Q".repeat(43) + "=\n").unwrap();
