@@ -13,8 +13,10 @@ const { onAbort, startTimer } = require('./waiting')
 
 /** The requests that run an action. */
 const CALL_REQUESTS = new Set(['act', 'act_all', 'tell_all'])
-// Limits the memory for one line, in both directions. The agent has its own limit for messages.
+// Limits the memory for one request. The agent has its own limit for messages.
 const MAX_LINE_BYTES = 64 << 20
+// Any single value fits in a reply or an event, even at 16 MiB and eight times that as JSON.
+const MAX_REPLY_BYTES = 256 << 20
 // Long lists of entries are sent in parts. A character takes up to three bytes.
 const PART_CHARS = 300_000
 // The agent reports a timeout with more detail than we can, so it gets this long to do so.
@@ -272,7 +274,7 @@ class Agent {
 
   #skip(start) {
     const id = Number(/^\{"id":(\d+)/.exec(start)?.[1])
-    const text = `the reply is over ${MAX_LINE_BYTES} bytes long; ask for less at a time`
+    const text = `the reply is over ${MAX_REPLY_BYTES} bytes long; ask for less at a time`
     this.#remove(id)?.reject(new GrapevineError('message_too_large', text))
   }
 }
@@ -362,9 +364,9 @@ function splitLines(onLine, onTooLong) {
       const end = chunk.indexOf(10, start)
       const part = chunk.subarray(start, end < 0 ? chunk.length : end)
       length += part.length
-      if (length <= MAX_LINE_BYTES) parts.push(part)
+      if (length <= MAX_REPLY_BYTES) parts.push(part)
       if (end < 0) return
-      if (length > MAX_LINE_BYTES) onTooLong(Buffer.concat(parts, 32).toString())
+      if (length > MAX_REPLY_BYTES) onTooLong(Buffer.concat(parts, 32).toString())
       else onLine((parts.length === 1 ? part : Buffer.concat(parts)).toString())
       parts = []
       length = 0

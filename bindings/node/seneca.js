@@ -634,7 +634,8 @@ function coded(code, message, details) {
   const error = new Error(message)
   const isObject = details !== null && typeof details === 'object' && !Array.isArray(details)
   for (const [key, value] of Object.entries(isObject ? details : {})) {
-    if (!(key in Object.prototype) && !(key in error)) error[key] = value
+    // Seneca trusts fields such as `meta$`, and throws an uncaught exception if they are malformed.
+    if (!key.endsWith('$') && !(key in error)) error[key] = value
   }
   error.code = code
   return error

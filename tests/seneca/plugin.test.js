@@ -701,3 +701,17 @@ test('a running agent that is missing or cannot be called is reported', async ()
   await assert.rejects(member({ control, pin: 'role:api' }, actions), /--listen/)
   assert.throws(() => Gossip(seneca()).start({ control, model: 'observe' }), /of its own/)
 })
+
+test('odd fields in a result or an error do not crash the caller', async (t) => {
+  const server = await Gossip.start({ listen: '127.0.0.1:0' })
+  t.after(() => server.close())
+  const details = JSON.parse('{"meta$": true, "__proto__": {"polluted": 1}, "toString": null}')
+  await server.serve('cmd:odd', (message) => {
+    if (!message.fail) return details
+    throw Object.assign(new Error('odd\0'), { code: 'odd', details })
+  })
+  const client = await member({ seeds: [server.addr] })
+  assert.equal((await client.act('cmd:odd')).toString, null)
+  await assert.rejects(client.act('cmd:odd,fail:true'), /odd\0/)
+  assert.equal({}.polluted, undefined)
+})

@@ -6,6 +6,7 @@ use std::time::Duration;
 use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
 use grapevine_embed::host::{LogLine, Task};
 use grapevine_service::{Failure, Inbox, IncomingCall, json};
+use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::prelude::*;
 
 use crate::convert::{Problem, Result, loads, plain};
@@ -72,7 +73,7 @@ impl Source {
             Kind::Log(source) => {
                 source.recv_timeout(now).map(|it| plain(py, &(it.level.as_str(), it.text)))
             }
-            Kind::Reply(source) => source.recv_timeout(now).map(|it| loads(py, &it?)),
+            Kind::Reply(source) => source.recv_timeout(now).map(|it| read_reply(py, &it?)),
         };
         match item {
             Ok(item) => item.map(Some),
@@ -115,6 +116,18 @@ impl Source {
     fn close(&self) {
         self.0.close();
     }
+}
+
+/// Fails like an attached node if Python can't parse the result of a call.
+fn read_reply(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
+    loads(py, json).map_err(|error| {
+        if !error.is_instance_of::<PyValueError>(py)
+            && !error.is_instance_of::<PyRecursionError>(py)
+        {
+            return error;
+        }
+        Problem::new("result_not_objarr", format!("Python cannot read this JSON: {error}")).into()
+    })
 }
 
 /// A message that Python can't parse must not end the thread that reads the calls.
