@@ -70,7 +70,7 @@ pub struct ServiceConfig {
     /// `overloaded`.
     ///
     /// There are three more budgets of the same size: for call results, for plaintext requests that
-    /// are still arriving, and for data buffered for slow readers.
+    /// are still arriving or came through `listen_plain`, and for data buffered for slow readers.
     pub buffered_bytes: usize,
     /// How long a message may take to arrive after its first byte, from 10 ms to 1 h. Default: 30
     /// s.

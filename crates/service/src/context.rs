@@ -66,6 +66,8 @@ pub struct Context {
 }
 
 struct Inner {
+    /// The message, as JSON.
+    message: Arc<str>,
     metadata: Metadata,
     deadline: Instant,
     /// The pattern of the action that answers.
@@ -102,12 +104,14 @@ impl Context {
     }
 
     pub(super) fn new(
+        message: Arc<str>,
         metadata: Metadata,
         deadline: Instant,
         own: Pattern,
         pool: &Arc<Pool>,
     ) -> Context {
         let inner = Inner {
+            message,
             metadata,
             deadline,
             own,
@@ -127,6 +131,14 @@ impl Context {
             CURRENT.set(outer);
         }
         result
+    }
+
+    pub(super) fn pattern_keys(&self) -> Option<Arc<[String]>> {
+        self.inner.metadata.pattern_keys.clone()
+    }
+
+    pub(super) fn message(&self) -> &str {
+        &self.inner.message
     }
 
     /// The metadata of a call that the handler makes.

@@ -56,7 +56,13 @@ impl LocalCall<'_> {
         let outcome = Oneshot::new();
         let ends_at = if self.mode.is_tell() { sync::now() + MESSAGE_TIME } else { self.deadline };
         let job = Job {
-            context: Context::new(self.metadata.clone(), ends_at, target.pattern.clone(), &pool),
+            context: Context::new(
+                self.message.clone(),
+                self.metadata.clone(),
+                ends_at,
+                target.pattern.clone(),
+                &pool,
+            ),
             target,
             message: self.message.clone(),
             mode: self.mode,

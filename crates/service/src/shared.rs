@@ -44,9 +44,9 @@ pub(crate) struct Shared {
     pub(super) answers: Answers,
     /// The memory budget for received messages.
     pub(super) budget: Arc<MemoryBudget>,
-    /// The memory budget for incomplete lines on plaintext connections. It is separate so that a
-    /// stranger who never finishes a line can't take the memory for other callers' messages.
-    pub(super) plain_lines: Arc<MemoryBudget>,
+    /// The memory budget for incomplete lines on plaintext connections, and for the messages of
+    /// `listen_plain`. It is separate so that a stranger can't take the members' memory.
+    pub(super) plain_budget: Arc<MemoryBudget>,
     /// The memory budget for data buffered for slow readers.
     pub(super) unsent: Arc<MemoryBudget>,
     pub(super) directory: Directory,
@@ -111,7 +111,7 @@ impl Shared {
             pools: Pools::default(),
             answers: Answers::new(),
             budget: MemoryBudget::new(config.buffered_bytes),
-            plain_lines: MemoryBudget::new(config.buffered_bytes),
+            plain_budget: MemoryBudget::new(config.buffered_bytes),
             directory: Directory::new(&config, keys.clone(), &counters, &unsent),
             unsent,
             keys,

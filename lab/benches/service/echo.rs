@@ -44,6 +44,9 @@ pub fn record() -> Outcome<Recording> {
     });
     let mut from_caller = BufReader::new(listener.accept()?.0);
     let mut from_provider = BufReader::new(TcpStream::connect(addr)?);
+    // The first exchange on this route only tells the caller the provider's clock.
+    pass_on(&mut from_caller, from_provider.get_mut())?;
+    pass_on(&mut from_provider, from_caller.get_mut())?;
     let recording = Recording {
         request: pass_on(&mut from_caller, from_provider.get_mut())?,
         answer: pass_on(&mut from_provider, from_caller.get_mut())?,

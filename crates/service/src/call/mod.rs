@@ -2,6 +2,7 @@
 
 mod all;
 mod attempt;
+mod forwarding;
 
 use std::fmt;
 use std::sync::Arc;
@@ -359,7 +360,7 @@ impl<'a> Call<'a> {
         message.retain(|key, _| !key.ends_with('$'));
         let message = serde_json::to_string(&message)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
-        Ok(Attempt {
+        let attempt = Attempt {
             shared: shared.clone(),
             message: message.into(),
             metadata,
@@ -372,7 +373,11 @@ impl<'a> Call<'a> {
             shard: options.shard,
             to: options.to,
             default,
-        })
+        };
+        if let Some(context) = &attempt.context {
+            forwarding::check(&attempt, context)?;
+        }
+        Ok(attempt)
     }
 }
 

@@ -79,7 +79,7 @@ impl<'a> Requests<'a> {
         };
         let budget = if protection == Protection::Plain {
             caller.outbox.reduce_allowance();
-            &shared.plain_lines
+            &shared.plain_budget
         } else {
             &shared.budget
         };
@@ -240,7 +240,13 @@ impl<'a> Requests<'a> {
             ActError::InvalidMessage(format!("`act` cannot be read: {problem}"))
         };
         let fields = request.message().map_err(unreadable)?;
-        let metadata = request.metadata(&fields).map_err(unreadable)?;
+        let mut metadata = request.metadata(&fields).map_err(unreadable)?;
+        let mut budget = &shared.budget;
+        if caller.kind == ServerKind::Plain {
+            // Outsiders can neither skip middleware nor use up the members' memory.
+            metadata.passed.clear();
+            budget = &shared.plain_budget;
+        }
         let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
         let not_found = || ActError::NotFound { message: fields.shown() };
         let is_open = |pattern: &_| shared.is_open_to_others(pattern, &fields);
@@ -251,7 +257,7 @@ impl<'a> Requests<'a> {
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let message = fields.without_directives();
-        let Some(reservation) = Reservation::take(&shared.budget, message.len()) else {
+        let Some(reservation) = Reservation::take(budget, message.len()) else {
             shared.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
             return Err(shared.overloaded());
         };
@@ -368,7 +374,13 @@ impl Job {
             return target.run(Delivery {
                 caller: None,
                 message: &self.message,
-                context: &Context::new(metadata, self.deadline, pattern, &self.action.pool),
+                context: &Context::new(
+                    self.message.clone(),
+                    metadata,
+                    self.deadline,
+                    pattern,
+                    &self.action.pool,
+                ),
                 accept_by: self.deadline,
                 on_accepted: &mut || {},
             });

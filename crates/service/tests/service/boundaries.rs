@@ -100,9 +100,51 @@ fn no_request_reaches_an_action_outside_the_pins() {
             let mut line = request("skipping", &message);
             line["passed"] = json!([pin]);
             line["mode"] = mode;
-            assert_eq!(client.ask(&line)["error"]["code"], "act_not_found", "{line}");
+            let answer = client.ask(&line);
+            // With encryption, this client uses `listen_plain`, where `passed` is ignored.
+            if provider.local_plain_addr().is_none() {
+                assert_eq!(answer["error"]["code"], "act_not_found", "{line}");
+            }
         }
     }
+}
+
+#[test]
+fn a_handler_that_passes_its_message_on_opens_no_other_action() {
+    let _others = with_others();
+    for is_pinned in [false, true] {
+        let provider = first(if is_pinned { server().pin("role:shop") } else { server() });
+        let express = "cmd:store,express:true,role:shop";
+        serve(&provider, &["admin:reset", "role:shop", express]);
+        let inner = provider.clone();
+        let forward = move |mut message: Value| {
+            if message["prior"] == true {
+                return Ok(inner.call(message).prior().send::<Value>()?);
+            }
+            message["cmd"] = json!("store");
+            Ok(inner.act::<Value>(message)?)
+        };
+        provider.add(ORDER, forward).unwrap();
+        assert_eq!(by(&provider.act((ORDER, json!({"express": true}))).unwrap()), express);
+        let error = provider.act::<Value>((ORDER, json!({"admin": "reset"}))).unwrap_err();
+        assert!(error.to_string().contains("unrelated action"), "{error}");
+        for prior in [false, true] {
+            let message = json!({"role": "shop", "cmd": "order", "admin": "reset", "prior": prior});
+            let answer = Client::of(&provider).act(&prior.to_string(), &message);
+            assert_eq!(answer["res"]["by"] == "admin:reset", !is_pinned, "{answer}");
+        }
+        provider.close();
+    }
+}
+
+#[test]
+fn an_outsider_cannot_skip_middleware() {
+    let _others = with_others();
+    let provider = first(server().listen_plain("127.0.0.1:0"));
+    serve(&provider, &["role:shop", ORDER]);
+    let mut line = request("1", &json!({"role": "shop", "cmd": "order"}));
+    line["passed"] = json!([ORDER]);
+    assert_eq!(Client::of(&provider).ask(&line)["res"]["by"], ORDER);
 }
 
 #[test]

@@ -1,0 +1,53 @@
+//! Keeps a caller from steering the calls in which a handler passes its message on.
+//!
+//! A message that is sent in one piece is all pattern. If a handler copies the message that it has
+//! received, its caller's data would become part of that pattern, and the pins wouldn't apply.
+
+use crate::call::attempt::Attempt;
+use crate::context::Context;
+use crate::error::ActError;
+use crate::pattern::Pattern;
+use crate::pattern::compare::Compared;
+use crate::seneca::json::Fields;
+
+/// Refuses a nested call if keys that were copied from the handler's caller select an unrelated
+/// action, which that caller couldn't have selected directly.
+pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError> {
+    let shared = &attempt.shared;
+    let own = context.pattern();
+    let is_pinned = !shared.config.pins.is_empty() && !shared.offered_as(own).is_empty();
+    if !is_pinned && context.pattern_keys().is_none() {
+        return Ok(());
+    }
+    let sent = attempt.fields()?;
+    let may_be_a_copy = has_keys_of(&sent, own);
+    if !may_be_a_copy {
+        return Ok(());
+    }
+    let received = Fields::read(context.message()).map_err(ActError::InvalidMessage)?;
+    let received = received.with_pattern_keys(context.pattern_keys());
+    let here = shared.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
+    let elsewhere = shared.directory.offers(&sent, &attempt.metadata.passed).map(|(it, _)| it);
+    for action in here.iter().chain(&elsewhere).filter(|action| !has_keys_of(*action, own)) {
+        let is_private =
+            is_pinned && here.as_ref() == Some(action) && shared.offered_as(action).is_empty();
+        for (key, _) in action.pairs() {
+            let is_copied =
+                own.compared(key).is_none() && received.compared(key) == sent.compared(key);
+            // The handler has named this action itself, and has passed the key as data.
+            let is_chosen = sent.is_data(key) && attempt.metadata.passed_here.is_empty();
+            let has_become_pattern = received.is_data(key) && !sent.is_data(key);
+            if is_copied && !is_chosen && (is_private || has_become_pattern) {
+                return Err(ActError::InvalidMessage(format!(
+                    "the handler of {own} has passed on its caller's key `{key}`, which selects an \
+                     unrelated action; write a new pattern, and pass the message as its data"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn has_keys_of(message: &impl Compared, pattern: &Pattern) -> bool {
+    pattern.pairs().all(|(key, _)| message.compared(key).is_some())
+}
