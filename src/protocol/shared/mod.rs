@@ -139,14 +139,17 @@ fn keep_for(old: &SharedRecord, written: u64) -> u64 {
 
 /// Merges an item that a peer encoded `age` ago. Returns its key if that has changed the table.
 fn merge(cx: &mut Context, item: &SharedItem<'_>, age: Duration) -> Result<Option<Key>, Refusal> {
-    if item.timestamp.saturating_sub(cx.wall_clock_micros()) >= MAX_MICROS_AHEAD {
+    if is_too_far_ahead(item, cx.wall_clock_micros()) {
         return Err(Refusal::FarFuture);
     }
     restore(cx, item, age)
 }
 
-/// Like [`merge`], for an item that this node has accepted before. It doesn't check the timestamp,
-/// because a host has to start even if its clock hasn't been set yet.
+fn is_too_far_ahead(item: &SharedItem<'_>, wall_clock: u64) -> bool {
+    item.timestamp.saturating_sub(wall_clock) >= MAX_MICROS_AHEAD
+}
+
+/// Like [`merge`], for an item that this node has accepted before, perhaps with another clock.
 pub(super) fn restore(
     cx: &mut Context,
     item: &SharedItem<'_>,
@@ -160,6 +163,10 @@ pub(super) fn restore(
     let key = Key::from(item.key);
     let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
     let mut record = SharedRecord::new(&key, encoded, deadline);
+    if is_too_far_ahead(item, cx.wall_clock_micros()) {
+        // Peers would refuse it, along with every write that this node based on it.
+        record = record.backdated(&key);
+    }
     if record.is_tombstone() {
         record.set_deadline(deadline.min(spreading_deadline(cx)));
     } else if record.has_expired(cx.now) {

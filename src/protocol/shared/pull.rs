@@ -9,7 +9,7 @@ use crate::instant::Instant;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::shared::merge;
-use crate::protocol::state::{BUCKETS, SortedMap, Table, ValueId, bucket_of};
+use crate::protocol::state::{BUCKETS, SharedRecord, SortedMap, Table, ValueId, bucket_of};
 use crate::protocol::transfer::{
     Assembly, FIRST_WINDOW, Window, begin_request, measure_round_trip,
 };
@@ -22,8 +22,6 @@ use crate::value::Key;
 
 /// The maximum number of concurrent pulls. They share `limits.transfer_datagrams`.
 pub(super) const MAX_PULLS: usize = 4;
-/// The size of the largest value that any member can write.
-const LARGEST_VALUE: usize = 16 << 20;
 /// A pull ends after this many pages, in case its peer makes them up.
 const MAX_PAGES: usize = 1 << 16;
 /// A query names only a few dozen keys, so asking for this many takes too many round trips.
@@ -192,7 +190,7 @@ impl Pull {
             self.is_broken = true;
             return Ok(());
         }
-        if id.size > 2 * PAGE_BYTES + LARGEST_VALUE.min(cx.config.limits.total_bytes) {
+        if id.size > 2 * PAGE_BYTES + SharedRecord::MAX_BYTES.min(cx.config.limits.total_bytes) {
             self.findings.is_over_limit = true;
             self.is_broken = true;
             return Err(Refusal::MemoryFull);

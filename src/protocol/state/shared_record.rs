@@ -89,8 +89,8 @@ impl<'a> SharedFields<'a> {
     /// Like [`SharedFields::read`], for a record that comes from outside.
     pub(crate) fn checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let fields = SharedFields::read(bytes)?;
-        let is_oversized = fields.value.is_none() && bytes.len() > HEAD_BYTES;
-        if is_oversized || !Name::is_printable(fields.stamp.writer) {
+        let limit = if fields.value.is_some() { SharedRecord::MAX_BYTES } else { HEAD_BYTES };
+        if bytes.len() > limit || !Name::is_printable(fields.stamp.writer) {
             return Err(Malformed);
         }
         Ok(fields)
@@ -111,6 +111,9 @@ pub struct SharedRecord {
 }
 
 impl SharedRecord {
+    /// The size of the largest record that any member can write. A page always has room for one.
+    pub(crate) const MAX_BYTES: usize = (16 << 20) + HEAD_BYTES;
+
     /// Wraps a well-formed record.
     pub fn new(key: &str, encoded: &[u8], deadline: Option<Instant>) -> SharedRecord {
         let mut hasher = SipHasher13::new();
@@ -169,6 +172,13 @@ impl SharedRecord {
         SharedRecord::new(key, &self.stamp().encode(None), spread_by)
     }
 
+    /// The same write at the earliest possible time, so that any other one replaces it.
+    pub(crate) fn backdated(&self, key: &str) -> SharedRecord {
+        let SharedFields { stamp, value } = self.fields();
+        let stamp = Stamp { timestamp: 0, lead: 0, ..stamp };
+        SharedRecord::new(key, &stamp.encode(value), self.deadline)
+    }
+
     /// Whether this record wins over another one for the same key.
     pub(crate) fn supersedes(&self, other: &SharedRecord) -> bool {
         self.rank() > other.rank()
@@ -190,5 +200,18 @@ impl SharedRecord {
 
     fn fields(&self) -> SharedFields<'_> {
         SharedFields::read(&self.encoded).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_fields_cannot_make_a_record_too_large_to_pass_on() {
+        let mut record = Stamp::default().encode(Some(&[1]));
+        assert!(SharedFields::checked(&record).is_ok());
+        record.put_bin(&vec![0; SharedRecord::MAX_BYTES]);
+        assert!(SharedFields::checked(&record).is_err());
     }
 }

@@ -155,10 +155,14 @@ fn reached(datagram: &[u8], owner: PeerAddr, generation: u64, held: u64) -> u64 
     })
 }
 
-/// Whether a datagram answers another.
+/// Whether a datagram answers another. A node sends the other kinds to any member that it lists,
+/// such as the digests with which it completes a join.
 fn is_an_answer(datagram: &[u8]) -> bool {
     let message = Message::decode(datagram).map(|(_, message)| message);
-    !matches!(message, Ok(Message::Rumor(_) | Message::Heartbeat(_) | Message::Probe(_)))
+    !matches!(
+        message,
+        Ok(Message::Rumor(_) | Message::Heartbeat(_) | Message::Probe(_) | Message::Digest(_))
+    )
 }
 
 pub fn of_generations(node: &Core, before: u64) {

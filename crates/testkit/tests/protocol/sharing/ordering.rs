@@ -112,6 +112,21 @@ fn later_write_wins_again_once_a_member_with_a_fast_clock_is_gone() {
     }
 }
 
+#[test]
+fn key_that_was_saved_centuries_ahead_works_once_the_clock_is_right() {
+    let sim = &checked_sim(1);
+    let mut members = cluster(sim, 2);
+    let with_disk = || builder(2).data_dir("data");
+    let wrong = Member::new(sim.start_with_clock(with_disk(), 300 * 365 * DAY_MS).unwrap());
+    wrong.shared.set("key", "saved").unwrap();
+    sim.run_for(secs(5));
+    wrong.node.stop();
+    members.push(Member::join(sim, with_disk()));
+    converge(sim, &members, "key", Some("saved"));
+    members[2].shared.set("key", "later").unwrap();
+    converge(sim, &members, "key", Some("later"));
+}
+
 /// alertmanager#1209 and #1456: a node acted before it had the state.
 #[test]
 fn write_before_the_join_waits_and_wins_over_a_fast_clock() {
