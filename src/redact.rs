@@ -1,5 +1,7 @@
 //! Keeps secrets out of error messages and logs.
 
+/// What is shown in place of a key.
+pub(crate) const HIDDEN_KEY: &str = "<an encryption key, which belongs in a key file>";
 /// A key is this many Base64 digits, followed by `=`.
 const KEY_DIGITS: usize = 43;
 
@@ -15,7 +17,7 @@ pub fn hide_keys(text: &str) -> String {
         let is_delimited = before.is_empty() || separator == "=";
         if is_delimited && looks_like_key(last) {
             shown.push_str(before);
-            shown.push_str("<an encryption key, which belongs in a key file>");
+            shown.push_str(HIDDEN_KEY);
             shown.push_str(separator.trim_start_matches('='));
         } else {
             shown.push_str(part);

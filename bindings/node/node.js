@@ -24,7 +24,7 @@ const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram } = require('./locate')
 const { parsePattern } = require('./pattern')
-const { argumentsOf, checkNoMore, environment, findUnknown } = require('./settings')
+const { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown } = require('./settings')
 const { SharedKeys, Topic } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
@@ -464,8 +464,10 @@ class Node extends EventEmitter {
 }
 
 /** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
-async function start({ program, signal, control, ...settings } = {}, ...extra) {
+async function start(options = {}, ...extra) {
   checkNoMore(extra)
+  checkKeyOption(options, 'key_file')
+  const { program, signal, control, ...settings } = options
   signalOf({ signal })
   return traced(async () => {
     try {

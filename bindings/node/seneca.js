@@ -44,6 +44,7 @@ class Member {
   addr
   #seneca
   #options
+  #environment
   #pins
   #agent
   // The control socket of an agent that was not started here.
@@ -100,6 +101,8 @@ class Member {
       )
     }
     this.#options = options
+    // A respawned agent must get the same key, even if the application has changed its variables.
+    this.#environment = environment()
     this.#pins = this.#pinsOf(options.pin ?? options.pins)
     this.#addActions()
     this.#watchSeneca()
@@ -147,7 +150,7 @@ class Member {
       this.#control = await runningControl(Number(port) + 1)
     if (this.#closing) throw coded('agent_ended', 'this Seneca instance was closed')
     const { key_file, args = [] } = this.#options
-    const unused = key_file ? 'key_file' : [args].flat().join(' ').match(KEY_ARGUMENT)?.[0]
+    const unused = [args].flat().join(' ').match(KEY_ARGUMENT)?.[0]
     if (this.#control && unused) {
       this.#endJoining()
       const advice = 'configure that agent instead, and remove the option'
@@ -156,10 +159,12 @@ class Member {
     const agent = new Agent(
       this.#control
         ? connectAgent(this.#control)
-        : spawnAgent(findProgram(program), this.#arguments(), environment()),
+        : spawnAgent(findProgram(program), this.#arguments(), this.#environment),
       (event) => this.#onEvent(event),
       (problem) => this.#onEnd(problem),
     )
+    if (this.#control && (key_file || this.#environment.GRAPEVINE_KEY_FILE))
+      await this.#checkEncryption(agent)
     this.#agent = agent
     // An agent answers immediately, possibly before it has joined. Calls therefore wait for offers.
     await agent.request('subscribe', { prefix: OFFERED })
@@ -171,6 +176,21 @@ class Member {
     agent.followIdentity((current) => (this.addr = current.addr))
     if (this.#control) this.#warnOfOptions()
     return this
+  }
+
+  /** Refuses to offer actions through a running agent that has no encryption keys. */
+  async #checkEncryption(agent) {
+    const { encryption } = await agent.request('keyring')
+    if (this.#closing) {
+      await agent.close()
+      throw coded('agent_ended', 'this Seneca instance was closed')
+    }
+    if (encryption) return
+    const text = `the agent at ${this.#control} has no encryption keys; restart it with --key-file`
+    this.#seneca.log.error(text)
+    await this.close()
+    await agent.close()
+    throw refused('config', text)
   }
 
   #arguments() {

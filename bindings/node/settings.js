@@ -23,8 +23,14 @@ const GROUP = /^(service|limits|detector)_/
 const NAME = /^((service|limits|detector)\.)?[a-z]+(_[a-z]+)*$/
 const HELP_MS = 10_000
 
-/** Refuses a key option that is present but empty, which usually comes from an unset variable. */
+/**
+ * Refuses options whose key would get lost, and a key option that is present but empty, which
+ * usually comes from an unset variable.
+ */
 function checkKeyOption(options, name) {
+  const isInherited = name in options && !Object.keys(options).includes(name)
+  if (typeof options.then === 'function' || options instanceof Map || isInherited)
+    throw new TypeError('the options must be a plain object; if they are a promise, await it')
   if (name in options && String(options[name] ?? '').trim() === '')
     throw refused('config', `${name} is empty; set it, or leave it out to run without encryption`)
 }

@@ -32,7 +32,10 @@ impl Listener {
     fn is_open(self, node: &Node) -> bool {
         let (Self::Gossip(addr) | Self::Calls(addr) | Self::PlainCalls(addr)) = self;
         let is_plain = matches!(self, Self::PlainCalls(_)) || !node.requires_encryption();
-        is_plain && !addr.ip().to_canonical().is_loopback()
+        let is_local = |addr: SocketAddr| addr.ip().to_canonical().is_loopback();
+        let is_behind_proxy =
+            matches!(self, Self::Gossip(_)) && !is_local(node.addr().socket_addr());
+        is_plain && (!is_local(addr) || is_behind_proxy)
     }
 
     pub(super) fn warn_if_open(self, node: &Node) {

@@ -425,8 +425,8 @@ test('a missing program and wrong options are reported', async () => {
     assert.match((await fails(started, code)).message, text)
     await fails(act(instance, 'role:api'), code)
   }
-  for (const key of [{ key_file: 'keys' }, { args: ['--key-file', 'keys'] }])
-    await assert.rejects(start({ control: '/nowhere', ...key })[1], /has no effect on the agent/)
+  const keyed = { control: '/nowhere', args: ['--key-file', 'keys'] }
+  await assert.rejects(start(keyed)[1], /has no effect on the agent/)
   assert.throws(() => start({ type: 'http' }), /type is http; .*'tcp'/)
   assert.throws(() => start({ model: 'actor' }), /'observe'/)
   assert.throws(() => Gossip({}), /Seneca/)
@@ -642,6 +642,16 @@ test('programs share a running agent', async () => {
     )
   }
   assert.equal(agent.child.exitCode, null)
+})
+
+test('a program with a key file attaches only to an agent that has keys', async () => {
+  const key_file = join(folder, 'attach.keys')
+  writeFileSync(key_file, `${'Q'.repeat(43)}=`, { mode: 0o600 })
+  const [open, keyed] = ['open', 'keyed'].map((name) => join(folder, name))
+  await startAgent('--listen', '127.0.0.1:0', '--control', open)
+  await assert.rejects(member({ control: open, key_file }), /has no encryption keys/)
+  const agent = await startAgent('--listen', '127.0.0.1:0', '--control', keyed, '--key-file', key_file)
+  assert.equal((await member({ control: keyed, key_file })).addr, agent.peer)
 })
 
 test('processes share a pattern of a running agent, and answer their calls when they leave', async () => {

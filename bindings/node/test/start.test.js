@@ -108,6 +108,10 @@ test('a key that would have no effect is refused', async (t) => {
   assert.throws(() => new grapevine.Gossiper(0, key), /unexpected argument/)
   assert.throws(() => new grapevine.Gossiper({ port: 0, presharedKey: undefined }), /not empty/)
   assert.throws(() => new grapevine.Gossiper({ port: 0, key: undefined }), /TLS/)
+  for (const options of [Promise.resolve(key), new Map(Object.entries(key)), Object.create(key)]) {
+    await assert.rejects(grapevine.start(options), /plain object/)
+    assert.throws(() => new grapevine.Gossiper({ port: 0, settings: options }), /plain object/)
+  }
   setVariables(t, { GRAPEVINE_KEY_FILE: 'keys' })
   await assert.rejects(start(t), /GRAPEVINE_KEY_FILE is set/)
 })

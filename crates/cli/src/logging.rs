@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use env_logger::{Builder, Env, Target};
+use env_logger::{Builder, Target};
 use grapevine::support::hide_keys;
 use log::{LevelFilter, Metadata, Record};
 
@@ -43,7 +43,12 @@ pub struct Log(Sender<Message>);
 
 /// Creates a logger configured by `RUST_LOG`.
 pub fn of_environment(default_level: &str) -> Builder {
-    Builder::from_env(Env::default().default_filter_or(default_level))
+    let filters = std::env::var("RUST_LOG").ok().filter(|filters| !filters.trim().is_empty());
+    let mut builder = Builder::new();
+    // Filters that were meant for another program, such as `myapp=debug`, must not hide warnings.
+    builder.filter_level(LevelFilter::Warn);
+    builder.parse_filters(filters.as_deref().unwrap_or(default_level));
+    builder
 }
 
 /// Sends the log to standard error through a thread.

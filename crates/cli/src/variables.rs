@@ -58,8 +58,10 @@ fn known_names() -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Returns whether `name` is `known` with a typo, or without its first words.
+/// Returns whether `name` is `known` with a typo, without its first words, or with `_FILE` added.
 fn resembles(name: &str, known: &str) -> bool {
     let typos = if known.len() < 8 { 1 } else { 2 };
-    strsim::osa_distance(name, known) <= typos || known.ends_with(&format!("_{name}"))
+    strsim::osa_distance(name, known) <= typos
+        || known.ends_with(&format!("_{name}"))
+        || name.strip_suffix("_FILE") == Some(known)
 }

@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use grapevine::support::hide_keys;
 use grapevine::{Error, Stats, Value};
 use grapevine_service::json::{parse, parse_typed};
 use grapevine_service::{Service, ServiceStats};
@@ -31,8 +32,11 @@ pub fn value_from_text(text: &str) -> Result<Value, Error> {
 /// Returns a message that explains what is wrong with the text.
 pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     let Some((key, value)) = text.split_once('=') else {
-        return Err(format!("{text}: missing `=`; write KEY=VALUE, like color=red"));
+        return Err("missing `=`; write KEY=VALUE, like color=red".to_owned());
     };
+    if value.trim().is_empty() && hide_keys(text) != text {
+        return Err("it looks like an encryption key, which belongs in a key file".to_owned());
+    }
     let (key, value) = match key.strip_suffix(':') {
         Some(key) => (key, value_from_json(value)),
         None => (key, value_from_text(value)),

@@ -371,7 +371,7 @@ macro_rules! list {
 
 single!(usize, "N", |text| parsed(text, "a whole number"), shown);
 single!(f64, "X", |text| parsed(text, "a number"), shown);
-single!(bool, "BOOL", |text| parsed(&text.to_lowercase(), "true or false"), shown);
+single!(bool, "BOOL", |text| parsed(&hide_keys(text).to_lowercase(), "true or false"), shown);
 single!(String, "NAME", |text| Ok(text.to_owned()), shown);
 single!(Option<String>, "NAME", |text| Ok(Some(text.to_owned())), Clone::clone);
 single!(SocketAddr, "ADDR", |text| resolve(text), shown);

@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::error::Error;
 use crate::keyring::Keyring;
+use crate::redact::{HIDDEN_KEY, hide_keys};
 use crate::sync;
 
 /// The maximum size of a key file.
@@ -181,7 +182,10 @@ impl KeyFile {
     }
 
     pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
-        let path = crate::redact::hide_keys(&self.path.to_string_lossy()).into();
+        let path = self.path.to_string_lossy();
+        // Even a damaged key, or one for another program, ends with padding.
+        let is_key = path.trim_end().ends_with('=');
+        let path = if is_key { HIDDEN_KEY.into() } else { hide_keys(&path).into() };
         Error::KeyFile { path, problem: problem.into() }
     }
 }

@@ -187,6 +187,9 @@ impl File {
                         self.at(line, "an initial key cannot contain `=`; use another name")
                     );
                 }
+                _ if id == "set_key_file" => {
+                    return Err(self.at(line, "move `key_file` above the line `[set]`"));
+                }
                 value if prefix == "set." => {
                     push("set", format!("{}:={}", key.get_ref(), initial_value(value)))
                 }

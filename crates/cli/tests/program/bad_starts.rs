@@ -92,7 +92,7 @@ fn settings_out_of_range_are_refused() {
             "--detector-isolation: 1001 is not in the range 0 to 1000",
         ),
         (&["--grace", "1ms"], "--grace: "),
-        (&["--set", "colour"], "--set: colour: missing `=`; write KEY=VALUE, like color=red"),
+        (&["--set", "colour"], "--set: missing `=`; write KEY=VALUE, like color=red"),
         (&[hook[0], hook[1], "--on-event-jobs", "0"], "--on-event-jobs 0: the range is 1 to 64"),
         (
             &[hook[0], hook[1], "--on-event-limit", "0s"],

@@ -140,7 +140,7 @@ const MISPLACED: &str = "q2Zk+V7cXw9RtB1mYh/4LpAs8EdGj0NuKf3oIi6TyCw=";
 fn key_in_the_wrong_place_is_refused_but_not_printed() {
     let secret = Secret::of_text(MISPLACED);
     let whole_file = format!("# keys\n{MISPLACED}\n");
-    let options = "--key-file --config --fanout --cluster --name --zone --seed --data-dir --pin --";
+    let options = "--key-file --config --fanout --cluster --name --zone --seed --data-dir --set --";
     for text in [MISPLACED, MISPLACED.trim_end_matches('='), &whole_file] {
         for option in options.split(' ') {
             let error = Process::start(&mut agent_command(&[option, text])).end().err;
@@ -152,6 +152,24 @@ fn key_in_the_wrong_place_is_refused_but_not_printed() {
             assert!(!secret.is_in(&error), "{error}");
         }
     }
+}
+
+#[test]
+fn log_filter_for_another_program_does_not_hide_that_an_agent_is_open() {
+    for filter in ["", "myapp=debug"] {
+        let agent = Agent::start_after(&["--advertise", "192.0.2.1:9000"], |command| {
+            command.env("RUST_LOG", filter).env_remove("GRAPEVINE_KEY_FILE");
+        });
+        agent.logs("accepting unencrypted gossip");
+    }
+}
+
+#[test]
+fn key_file_among_the_initial_keys_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "[set]\nrole = 'web'\nkey_file = 'keys'\n").unwrap();
+    let mut command = agent_command(&["--config", file.path().to_str().unwrap()]);
+    assert!(Process::start(&mut command).end().misused().contains("move `key_file`"));
 }
 
 #[test]
