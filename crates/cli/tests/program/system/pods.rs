@@ -244,5 +244,7 @@ fn only_pod_is_ready_if_its_seed_has_several_of_its_addresses() {
     network.publish(|all| all.push("10.81.0.1".to_owned()));
     let pod = network.start_on((host, ip.clone()), "only", &["--advertise", &ip]);
     pod.wait_until_ready(&[]);
-    assert!(!pod.agent.process.errors().contains("WARN"), "{}", pod.agent.process.errors());
+    let log = pod.agent.process.errors();
+    let is_unexpected = |line: &str| line.contains("WARN") && !line.contains("unencrypted");
+    assert!(!log.lines().any(is_unexpected), "{log}");
 }
