@@ -153,7 +153,7 @@ pub struct Config {
     /// skipped, and the node counts as [overloaded](crate::stats::Stats::overloaded). Membership
     /// changes and joins are never throttled. Neither is a one-off bulk write, because a node may
     /// always send a few copies of its maps in a burst.
-    pub rumor_bytes: usize,
+    pub send_budget: usize,
     /// Size limits for maps and queues.
     pub limits: Limits,
     /// Keys to set before the node joins. Empty by default.
@@ -181,7 +181,7 @@ impl Default for Config {
             detector: DetectorConfig::default(),
             grace: Duration::from_secs(3600),
             max_datagram: 1_400,
-            rumor_bytes: 1 << 20,
+            send_budget: 1 << 20,
             limits: Limits::default(),
             initial: Vec::new(),
         }
@@ -307,7 +307,7 @@ impl Limits {
 }
 
 impl Config {
-    /// The period that the `rumor_bytes` budget applies to.
+    /// The period that the `send_budget` budget applies to.
     pub(crate) fn budget_period(&self) -> Duration {
         self.interval.min(Duration::from_secs(1))
     }
@@ -341,7 +341,7 @@ impl Config {
         }
         in_range("fanout", self.fanout, 1, 16)?;
         in_range("max_datagram", self.max_datagram, 576, 65_507)?;
-        in_range("rumor_bytes", self.rumor_bytes, self.max_datagram, 1 << 30)?;
+        in_range("send_budget", self.send_budget, self.max_datagram, 1 << 30)?;
         let limits = &self.limits;
         in_range("limits.peers", limits.peers, 1, 65_536)?;
         in_range("limits.keys", limits.keys, 1, 1 << 20)?;

@@ -136,7 +136,7 @@ typedef struct gv_event {
 
 /* An incoming call to an action that you offer. */
 typedef struct gv_call {
-    uint64_t id;         /* for gv_answer and gv_refuse */
+    uint64_t id;         /* for gv_reply and gv_reply_error */
     const char *message; /* a JSON object */
     uint64_t timeout;    /* the time left until the caller's deadline */
     const char *custom;  /* the data that callers have attached, a JSON object */
@@ -522,16 +522,16 @@ gv_fd gv_calls_fd(const gv_calls *calls);
 gv_call *gv_next_call(gv_calls *calls, int timeout);
 
 /* Answers a call with a JSON object or array. Fails with "unknown_call" if nobody is waiting. */
-int gv_answer(gv_calls *calls, uint64_t id, const char *result);
+int gv_reply(gv_calls *calls, uint64_t id, const char *result);
 
 /* Answers a call with an error. The caller receives both `code` and `text`. */
-int gv_refuse(gv_calls *calls, uint64_t id, const char *code, const char *text);
+int gv_reply_error(gv_calls *calls, uint64_t id, const char *code, const char *text);
 
 /*
- * Like gv_refuse, but adds `details`, which is JSON or NULL. If `not_run` is 1, the call fails over
+ * Like gv_reply_error, but adds `details`, which is JSON or NULL. If `not_run` is 1, the call fails over
  * to another member.
  */
-int gv_refuse_with(gv_calls *calls, uint64_t id, const char *code, const char *text,
+int gv_reply_error_with(gv_calls *calls, uint64_t id, const char *code, const char *text,
                    const char *details, int not_run);
 
 /*

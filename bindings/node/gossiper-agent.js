@@ -17,7 +17,7 @@ const { argumentsOf, environment } = require('./settings')
 
 // The original package stops immediately, and has no limit for values. The encoded form of a value
 // can be more than twice as long as its JSON.
-const DEFAULTS = { leave_time: 1000, 'limits.value_bytes': 4 << 20 }
+const DEFAULTS = { leave_timeout: 1000, 'limits.value_bytes': 4 << 20 }
 // The number of keys that are sent to the agent before waiting for its replies.
 const WINDOW = 64
 // A restarted agent also contacts this many of the peers that were alive, as it may have no seeds.
@@ -160,7 +160,7 @@ class GossiperAgent {
     gossiper.started = true
     for (const key of gossiper.my_state.getKeys()) this.publish(key)
     // An agent that is still joining doesn't know the peers yet, which doesn't mean they are gone.
-    const subscribed = agent.request('subscribe')
+    const subscribed = agent.request('events')
     const joined = agent.request('wait_joined').catch(() => {})
     this.#repair(agent, Promise.all([subscribed, joined]))
     agent.followIdentity((identity) => this.#setIdentity(identity))

@@ -397,7 +397,7 @@ declare namespace Gossip {
     /** A control socket, for `attach` and the CLI. Default: a private one. */
     control?: string
     log?: 'off' | 'error' | 'warn' | 'info' | 'debug' | 'trace'
-    leave_time?: Duration
+    leave_timeout?: Duration
     name?: string
     zone?: string
     bind?: string
@@ -413,7 +413,7 @@ declare namespace Gossip {
     fanout?: number
     grace?: Duration
     max_datagram?: number
-    rumor_bytes?: number
+    send_budget?: number
     'detector.threshold'?: number
     'detector.tolerance'?: number
     'detector.isolation'?: number
@@ -434,7 +434,7 @@ declare namespace Gossip {
     'service.prefer_zone'?: boolean
     'service.workers'?: number
     'service.queue'?: number
-    'service.line_bytes'?: number
+    'service.message_bytes'?: number
     'service.buffered_bytes'?: number
     'service.line_time'?: Duration
     'service.connections'?: number

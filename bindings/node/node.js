@@ -423,7 +423,7 @@ class Node extends EventEmitter {
     this.#agent = agent
     // A spawned agent writes all events to its output. A prefix without keys leaves out most of
     // them.
-    if (!this.#isAttached) await agent.request('subscribe', { prefix: 'grapevine/none' })
+    if (!this.#isAttached) await agent.request('events', { prefix: 'grapevine/none' })
     const identity = await agent.identity()
     if (this.addr !== undefined) await this.#restore(agent)
     Object.assign(this, identity)

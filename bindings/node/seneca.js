@@ -167,7 +167,7 @@ class Member {
       await this.#checkEncryption(agent)
     this.#agent = agent
     // An agent answers immediately, possibly before it has joined. Calls therefore wait for offers.
-    await agent.request('subscribe', { prefix: OFFERED })
+    await agent.request('events', { prefix: OFFERED })
     this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
     // Offer any actions added in the meantime again, so that `start` rejects if that fails.
     this.#offered.clear()

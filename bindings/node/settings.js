@@ -12,7 +12,7 @@ const DURATIONS = new Set([
   'service.timeout',
   'service.line_time',
   'service.connect_timeout',
-  'leave_time',
+  'leave_timeout',
 ])
 const BOOLEANS = new Set(['service.prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])

@@ -164,7 +164,7 @@ class EventQueue extends Queue {
   async follow(agent) {
     const resume = this.#hasFollowed
     this.#hasFollowed = true
-    await agent.request('subscribe', { prefix: this.#prefix, resume })
+    await agent.request('events', { prefix: this.#prefix, resume })
   }
 }
 
@@ -180,7 +180,7 @@ class MessageQueue extends Queue {
   }
 
   async follow(agent) {
-    await agent.request('subscribe_topic', { topic: this.#topic, resume: this.#wasConfirmed })
+    await agent.request('subscribe', { topic: this.#topic, resume: this.#wasConfirmed })
     this.#wasConfirmed = true
   }
 

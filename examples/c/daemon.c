@@ -47,7 +47,7 @@ int main(int argc, char **argv) {
         while ((call = gv_next_call(calls, 0))) {
             char result[50];
             snprintf(result, sizeof result, "{\"seconds\": %ld}", (long)time(NULL));
-            gv_answer(calls, call->id, result);
+            gv_reply(calls, call->id, result);
             gv_free(call);
         }
     }

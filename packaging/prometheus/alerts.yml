@@ -72,7 +72,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot keep up with the cluster's write rate"
-          description: "Changes are arriving late, and keys with a TTL may expire. Write less often, or raise `rumor_bytes`."
+          description: "Changes are arriving late, and keys with a TTL may expire. Write less often, or raise `send_budget`."
       - alert: GrapevineCallsFail
         expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
         for: 5m

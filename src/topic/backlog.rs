@@ -76,5 +76,5 @@ impl Backlog {
 
 fn sending_time(config: &Config, peers: usize, bytes: usize) -> Duration {
     let sent = bytes as f64 * peers.min(RECEIVERS) as f64;
-    config.budget_period().mul_f64(sent / config.rumor_bytes as f64)
+    config.budget_period().mul_f64(sent / config.send_budget as f64)
 }

@@ -9,7 +9,7 @@ import time
 def deaf(control, service, random):
     """Asks for a lot, and never reads."""
     client = connect(control)
-    send(client, line(do="subscribe") + line(do="serve", pattern="chaos:deaf"))
+    send(client, line(do="events") + line(do="serve", pattern="chaos:deaf"))
     send(client, line(do="members") * 3000)
     caller = connect(control)
     call = line(do="act", message={"chaos": "deaf", "padding": "x" * 2000}, timeout_ms=2000)

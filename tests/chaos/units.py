@@ -94,7 +94,7 @@ class Unit:
         os.set_blocking(self.process.stdin.fileno(), False)
 
     def agent_command(self, settings):
-        command = [GRAPEVINE, "agent", f"--control={self.control()}", "--leave-time=15s"]
+        command = [GRAPEVINE, "agent", f"--control={self.control()}", "--leave-timeout=15s"]
         command += [f"--{re.sub('[._]', '-', key)}={value}" for key, value in settings.items()]
         if self.name == "agent-shell":
             handler = f"exec '{SOURCES}/worker.sh' handle"

@@ -31,8 +31,8 @@ impl Checked {
         self.node.service.call(self.message).options(self.options).send()
     }
 
-    fn send_all(self) -> Result<Vec<Answer<Box<RawValue>>>, ActError> {
-        self.node.service.call(self.message).options(self.options).send_all()
+    fn act_all(self) -> Result<Vec<Answer<Box<RawValue>>>, ActError> {
+        self.node.service.call(self.message).options(self.options).act_all()
     }
 
     fn tell_all(self) -> Result<usize, ActError> {
@@ -107,7 +107,7 @@ pub unsafe extern "C" fn gv_act_all(
 ) -> *mut c_char {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
-        let answers = unsafe { check(node, [pattern, data, options], timeout) }?.send_all()?;
+        let answers = unsafe { check(node, [pattern, data, options], timeout) }?.act_all()?;
         let json = serde_json::to_string(&answers);
         string(&json.map_err(|error| Problem::new("encode", error.to_string()))?)
     })

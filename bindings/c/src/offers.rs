@@ -59,7 +59,7 @@ pub extern "C-unwind" fn gv_next_call(calls: *mut gv_calls, timeout: c_int) -> *
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_answer(calls: *mut gv_calls, id: u64, result: *const c_char) -> c_int {
+pub unsafe extern "C" fn gv_reply(calls: *mut gv_calls, id: u64, result: *const c_char) -> c_int {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let result = json::from_slice(&mut Vec::from(&*unsafe { text("result", result) }?));
@@ -68,18 +68,18 @@ pub unsafe extern "C" fn gv_answer(calls: *mut gv_calls, id: u64, result: *const
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_refuse(
+pub unsafe extern "C" fn gv_reply_error(
     calls: *mut gv_calls,
     id: u64,
     code: *const c_char,
     reason: *const c_char,
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
-    unsafe { gv_refuse_with(calls, id, code, reason, null(), 0) }
+    unsafe { gv_reply_error_with(calls, id, code, reason, null(), 0) }
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_refuse_with(
+pub unsafe extern "C" fn gv_reply_error_with(
     calls: *mut gv_calls,
     id: u64,
     code: *const c_char,

@@ -193,13 +193,13 @@ static void leaving_answers_a_slow_call(void) {
     gv_call *call = gv_next_call(calls, LONG);
     CHECK(call && gv_leave_soon(node, LONG) == 0);
     poll(NULL, 0, 1500);
-    CHECK(gv_answer(calls, call->id, "{}") == 0 && gv_result(pending, LONG));
+    CHECK(gv_reply(calls, call->id, "{}") == 0 && gv_result(pending, LONG));
 }
 
 static void *relays(void *unused) {
     for (gv_call *call; (call = gv_next_call(calls, -1)); gv_free(call))
         if (strstr(call->message, "inner") || gv_act(node, "role:relay,cmd:inner", LONG))
-            gv_answer(calls, call->id, "{}");
+            gv_reply(calls, call->id, "{}");
     return unused;
 }
 

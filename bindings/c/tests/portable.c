@@ -35,7 +35,7 @@ int main(void) {
     gv_pending *pending = gv_act_soon(second, "cmd:echo", NULL, NULL, LONG);
     CHECK(is_readable(gv_calls_fd(calls), LONG) && !is_readable(gv_pending_fd(pending), 0));
     gv_call *call = gv_next_call(calls, 0);
-    CHECK(call && gv_answer(calls, call->id, "[1]") == 0 && is_readable(gv_pending_fd(pending), LONG));
+    CHECK(call && gv_reply(calls, call->id, "[1]") == 0 && is_readable(gv_pending_fd(pending), LONG));
     CHECK(strcmp(gv_result(pending, 0), "[1]") == 0 && gv_leave(second, LONG) == 0);
     puts("the C library works in an event loop");
 }

@@ -103,8 +103,8 @@ describe('an attached node', { concurrency: 4 }, () => {
   })
 
   test('repeats only idempotent calls after a restart', async (t) => {
-    const other = await start(t, { listen: '127.0.0.1:0', leave_time: 100 })
-    const args = [`--seed=${other.addr}`, '--leave-time=100ms']
+    const other = await start(t, { listen: '127.0.0.1:0', leave_timeout: 100 })
+    const args = [`--seed=${other.addr}`, '--leave-timeout=100ms']
     const { control, stop } = await startAgent(t, { args })
     const node = await attach(t, { control })
     const [runs, finish] = [[], gate(t)]
@@ -122,8 +122,8 @@ describe('an attached node', { concurrency: 4 }, () => {
   })
 
   test('reports the true differences after a restart', async (t) => {
-    const other = await start(t, { set: { 'k/same': 1, 'k/changed': 1, 'k/deleted': 1 }, leave_time: 100 })
-    const args = [`--seed=${other.addr}`, '--leave-time=100ms']
+    const other = await start(t, { set: { 'k/same': 1, 'k/changed': 1, 'k/deleted': 1 }, leave_timeout: 100 })
+    const args = [`--seed=${other.addr}`, '--leave-timeout=100ms']
     const { control, stop } = await startAgent(t, { args })
     const node = await attach(t, { control })
     const [changes, events] = [collect(node.watch('k/')), collect(node.subscribe('k/'))]
@@ -140,7 +140,7 @@ describe('an attached node', { concurrency: 4 }, () => {
   })
 
   test('takes no snapshot of a restarted agent until it has joined', async (t) => {
-    const other = await start(t, { set: { 'k/same': 1 }, leave_time: 100 })
+    const other = await start(t, { set: { 'k/same': 1 }, leave_timeout: 100 })
     const { control, stop } = await startAgent(t, { args: [`--seed=${other.addr}`] })
     const node = await attach(t, { control, timeout: 1000 })
     const changes = collect(node.watch('k/'))
@@ -148,7 +148,7 @@ describe('an attached node', { concurrency: 4 }, () => {
     await until('the view is complete', () => changes.length === 1 && events.some(({ key }) => key === 'k/same'))
     // After a crash, the next join would wait for the detection, which is slow in these tests.
     await stop('SIGTERM')
-    await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-time=100ms'] })
+    await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-timeout=100ms'] })
     await until('the node has reconnected', () => node.health().catch(() => false))
     // The agent holds this request for longer than the node's own timeout.
     await assert.rejects(node.waitJoined({ timeout: 20 }), { code: 'not_joined' })

@@ -11,14 +11,14 @@ const { describe, test } = require('node:test')
 const { TIMEOUT_MS, attach, collect, defer, folder, start, startAgent, until } = require('./support')
 
 const CONFIRMED = { wait: true, timeout: TIMEOUT_MS }
-const LEAVE_FAST = '--leave-time=100ms'
+const LEAVE_FAST = '--leave-timeout=100ms'
 
 const summary = ({ change, key, value }) => `${change} ${key} ${value}`
 const valueOrGap = ({ event, value, count }) => (event === 'message' ? value : { missed: count })
 
 /** A started node, and a node that is attached to another member of its cluster. */
 async function pair(t) {
-  const started = await start(t, { name: 'started', leave_time: 100 })
+  const started = await start(t, { name: 'started', leave_timeout: 100 })
   const args = [`--seed=${started.addr}`, '--name=attached', LEAVE_FAST]
   const agent = await startAgent(t, { args })
   const attached = await attach(t, { control: agent.control })

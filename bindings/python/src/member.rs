@@ -260,7 +260,7 @@ impl Member {
             Ok(match &*kind {
                 "tell_all" => format!("{{\"sent\":{}}}", call.tell_all()?),
                 "act_all" => {
-                    let answers = call.send_all::<Box<RawValue>>()?;
+                    let answers = call.act_all::<Box<RawValue>>()?;
                     format!("{{\"answers\":{}}}", serde_json::to_string(&answers)?)
                 }
                 _ => format!("{{\"result\":{}}}", call.send::<Box<RawValue>>()?),

@@ -266,7 +266,7 @@ def test_fast_publisher_waits_in_order_without_blocking_the_event_loop(other):
         assert code_of(topic.publish, "late", timeout=0.01) == "overloaded"
         await waiting
 
-    with Node(seed=other.addr, rumor_bytes=10_000) as node:
+    with Node(seed=other.addr, send_budget=10_000) as node:
         with other.topic("t").subscribe() as messages:
             asyncio.run(publish_all(node.topic("t")))
             assert [messages.next(LONG).value for _ in range(51)][1:] == list(range(50))

@@ -445,7 +445,7 @@ pub struct AnnounceArgs {
     /// How long a check may run before it is killed and counted as failed, 1ms to 1h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(default_value = "5s", requires = "check")]
-    pub check_limit: Duration,
+    pub check_timeout: Duration,
     #[command(flatten)]
     pub agent: ControlArgs,
 }
@@ -477,7 +477,7 @@ pub struct ExecLimit {
     /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(default_value = "30s", requires = "exec")]
-    pub exec_limit: Duration,
+    pub exec_timeout: Duration,
 }
 
 #[derive(Debug, Subcommand)]
@@ -696,11 +696,11 @@ pub struct AgentArgs {
     /// finish, or this long if you set a longer time.
     #[arg(
         long,
-        env = "GRAPEVINE_LEAVE_TIME",
+        env = "GRAPEVINE_LEAVE_TIMEOUT",
         value_name = "DURATION",
         value_parser = humantime::parse_duration
     )]
-    pub leave_time: Option<Duration>,
+    pub leave_timeout: Option<Duration>,
     /// Where to create the control socket [default: grapevine-PORT.sock in XDG_RUNTIME_DIR, or in a
     /// private directory under TMPDIR; none with --stdio or port 0].
     #[arg(long, env = "GRAPEVINE_CONTROL", value_name = "PATH", value_hint = ValueHint::FilePath)]
@@ -744,12 +744,12 @@ pub struct AgentArgs {
     /// How long a --serve command may run before it is killed, 1ms to 1h.
     #[arg(
         long,
-        env = "GRAPEVINE_SERVE_LIMIT",
+        env = "GRAPEVINE_SERVE_TIMEOUT",
         value_name = "DURATION",
         value_parser = humantime::parse_duration,
         default_value = "10s"
     )]
-    pub serve_limit: Duration,
+    pub serve_timeout: Duration,
     /// A shell command to run for each event. It reads the event as JSON from standard input.
     #[arg(long, env = "GRAPEVINE_ON_EVENT", value_name = "COMMAND")]
     pub on_event: Option<String>,

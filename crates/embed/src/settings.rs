@@ -124,7 +124,7 @@ impl Setting {
             "How long to remember peers that have failed or left, 10 intervals to 30 days.";
         "max_datagram", node.max_datagram: usize,
             "The maximum size of an outgoing datagram in bytes, 576 to 65507.";
-        "rumor_bytes", node.rumor_bytes: usize,
+        "send_budget", node.send_budget: usize,
             "How many bytes a node may send to spread changes each second (or each interval, if \
              that is shorter), `max_datagram` to 1 GiB.";
         "detector.threshold", node.detector.threshold: f64,
@@ -171,10 +171,10 @@ impl Setting {
             "The maximum number of concurrent calls per action, 1 to 1024.";
         "service.queue", service.queue: usize,
             "The maximum number of calls per action that can wait for a worker, 1 to 1048576.";
-        "service.line_bytes", service.line_bytes: usize,
+        "service.message_bytes", service.message_bytes: usize,
             "The maximum message size in bytes, 1 KiB to 1 GiB.";
         "service.buffered_bytes", service.buffered_bytes: usize,
-            "The memory budget for messages in bytes, four times `service.line_bytes` to 1 TiB.";
+            "The memory budget for messages in bytes, four times `service.message_bytes` to 1 TiB.";
         "service.line_time", service.line_time: Duration,
             "How long a message may take to arrive after its first byte, 10ms to 1h.";
         "service.connections", service.connections: usize,

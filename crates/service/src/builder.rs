@@ -139,10 +139,10 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets the maximum message size. See [`ServiceConfig::line_bytes`].
+    /// Sets the maximum message size. See [`ServiceConfig::message_bytes`].
     #[must_use]
-    pub fn line_bytes(mut self, bytes: usize) -> Self {
-        self.config.line_bytes = bytes;
+    pub fn message_bytes(mut self, bytes: usize) -> Self {
+        self.config.message_bytes = bytes;
         self
     }
 

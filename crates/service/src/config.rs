@@ -61,9 +61,9 @@ pub struct ServiceConfig {
     pub queue: usize,
     /// The maximum size of a message in bytes, including its envelope, from 1 KiB to 1 GiB.
     /// Default: 8 MiB.
-    pub line_bytes: usize,
+    pub message_bytes: usize,
     /// The memory budget, in bytes, for messages that are being received, queued or handled, from
-    /// `line_bytes` × 4 to 1 TiB. Default: 64 MiB.
+    /// `message_bytes` × 4 to 1 TiB. Default: 64 MiB.
     ///
     /// What counts is a message's size after parsing, which can be many times its length. If the
     /// budget is used up, a message waits for up to one second before it is refused as
@@ -102,7 +102,7 @@ impl Default for ServiceConfig {
             prefer_zone: true,
             workers: 16,
             queue: 4_096,
-            line_bytes: 8 << 20,
+            message_bytes: 8 << 20,
             buffered_bytes: 64 << 20,
             line_time: Duration::from_secs(30),
             connections: 2_048,
@@ -123,8 +123,8 @@ impl ServiceConfig {
         within("service.timeout", self.timeout, milliseconds(1)..=LONGEST)?;
         within("service.workers", self.workers, 1..=1_024)?;
         within("service.queue", self.queue, 1..=1 << 20)?;
-        within("service.line_bytes", self.line_bytes, 1 << 10..=1 << 30)?;
-        let least = self.line_bytes.saturating_mul(4);
+        within("service.message_bytes", self.message_bytes, 1 << 10..=1 << 30)?;
+        let least = self.message_bytes.saturating_mul(4);
         within("service.buffered_bytes", self.buffered_bytes, least..=at_most(1 << 40))?;
         within("service.line_time", self.line_time, milliseconds(10)..=Duration::from_secs(3_600))?;
         within("service.connections", self.connections, 1..=65_536)?;
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(refused(|_| ()), Ok(()));
         assert!(refused(|config| config.workers = 0).unwrap_err().contains("workers"));
         assert!(refused(|config| config.timeout = Duration::ZERO).unwrap_err().contains("timeout"));
-        assert!(refused(|config| config.line_bytes = 10).unwrap_err().contains("line_bytes"));
+        assert!(refused(|config| config.message_bytes = 10).unwrap_err().contains("message_bytes"));
         assert!(
             refused(|config| config.advertise = "10.0.0.1:1".parse().ok())
                 .unwrap_err()

@@ -50,7 +50,7 @@ pub enum ActError {
     /// sent with invalid options. Nothing was run.
     InvalidMessage(String),
     /// The message is longer than
-    /// [`ServiceConfig::line_bytes`](crate::ServiceConfig::line_bytes). Nothing was run.
+    /// [`ServiceConfig::message_bytes`](crate::ServiceConfig::message_bytes). Nothing was run.
     MessageTooLarge {
         /// The length of the message in bytes.
         len: usize,
@@ -164,7 +164,7 @@ impl fmt::Display for ActError {
             ActError::MessageTooLarge { len, limit } => write!(
                 f,
                 "the message is {len} bytes long (the limit is {limit}); split it, or raise \
-                 `service.line_bytes` on both nodes"
+                 `service.message_bytes` on both nodes"
             ),
             ActError::InvalidResult(problem) => write!(f, "invalid result: {problem}"),
             ActError::Stopped => f.write_str("the service is closed"),

@@ -295,7 +295,7 @@ impl Service {
     ///
     /// # Errors
     /// Returns the same errors as [`Node::wait_joined`].
-    pub fn join(&self, timeout: Duration) -> Result<(), Error> {
+    pub fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
         let shared = &self.inner.shared;
         shared.node.wait_joined(timeout)?;
         shared.directory.refresh_all(&shared.node);

@@ -23,7 +23,7 @@
 //! | `delay`, `loss`, `wan` | 0, 0 | ms one way, percent; `wan` is 50 ms and 2% |
 //! | `regions`, `zones` | | members take turns among this many regions, or zones of one region |
 //! | `unaware` | | they are not told their `zone` |
-//! | `budget`, `fanout` | as in `Config` | `rumor_bytes` and `fanout` |
+//! | `budget`, `fanout` | as in `Config` | `send_budget` and `fanout` |
 //! | `batch` | as in `Config` | `batch_period` in ms |
 //! | `warm`, `for` | 2, 5 | seconds of warm-up, and of measurement |
 //! | `seed` | 1 | the seed of the RNG |

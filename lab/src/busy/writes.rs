@@ -56,7 +56,7 @@ impl<'a> Run<'a> {
     fn new(settings: Settings<'a>) -> Self {
         let n = settings.number("n", 50) as usize;
         let mut config = Config::default();
-        config.rumor_bytes = settings.number("budget", config.rumor_bytes as u64) as usize;
+        config.send_budget = settings.number("budget", config.send_budget as u64) as usize;
         config.fanout = settings.number("fanout", config.fanout as u64) as usize;
         let batch_period = Duration::from_millis(settings.number("batch", 0));
         config.batch_period = Some(batch_period).filter(|period| !period.is_zero());

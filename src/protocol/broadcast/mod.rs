@@ -327,7 +327,7 @@ impl Broadcast {
     /// Charges `size` bytes to the send budget. Both credit and debt are limited to one period.
     fn charge_budget(&mut self, now: Instant, config: &Config, size: usize) {
         let period = config.budget_period();
-        let cost = period.mul_f64(size as f64 / config.rumor_bytes as f64);
+        let cost = period.mul_f64(size as f64 / config.send_budget as f64);
         let start = self.budget_at.max(now - period);
         self.budget_at = (start + cost).min(now + period);
     }
@@ -344,7 +344,7 @@ impl Broadcast {
         if self.warnings.allows_once_a_minute(now) {
             let text = "overloaded: keys are changing faster than this node can pass the changes \
                         on, so updates arrive late and intermediate values are skipped; write \
-                        less, or raise `rumor_bytes` and `limits.transfer_datagrams`";
+                        less, or raise `send_budget` and `limits.transfer_datagrams`";
             out.log(Level::Warn, text.to_owned());
         }
     }

@@ -111,7 +111,7 @@ impl Shortcuts {
 
     /// Charges bytes sent to other zones, and pauses these shortcuts if they are over budget.
     fn charge(&mut self, now: Instant, config: &Config, bytes: usize) {
-        let periods = bytes as f64 / (config.rumor_bytes as f64 * BUDGET_SHARE);
+        let periods = bytes as f64 / (config.send_budget as f64 * BUDGET_SHARE);
         self.paid_at = self.paid_at.max(now) + config.budget_period().mul_f64(periods);
         if self.paid_at - now > BURST {
             self.paid_at = now;
@@ -145,7 +145,7 @@ fn only_batch(cx: &Context, queue: &mut Queue) -> Batch {
 fn changed_bytes(cx: &Context, batch: &Batch) -> usize {
     let size = |item: &Item| match item {
         Item::Record(_) => 0,
-        Item::Map(_, from) => own_bytes_after(&cx.members, *from, cx.config.rumor_bytes),
+        Item::Map(_, from) => own_bytes_after(&cx.members, *from, cx.config.send_budget),
         Item::Shared(key) => key.len() + cx.table.get(key).map_or(0, |it| it.encoded().len()),
     };
     batch.items.iter().map(size).fold(RUMOR_OVERHEAD, usize::saturating_add)

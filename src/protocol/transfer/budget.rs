@@ -31,7 +31,7 @@ impl Budget {
     /// Brings the budget up to date. Call it before the other methods.
     pub(super) fn refill(&mut self, cx: &Context) {
         let Context { now, ref config, ref members, .. } = *cx;
-        self.bytes_per_second = config.rumor_bytes as f64 / config.budget_period().as_secs_f64();
+        self.bytes_per_second = config.send_budget as f64 / config.budget_period().as_secs_f64();
         let repaid = self.bytes_per_second * (now - self.updated).as_secs_f64();
         self.debt = (self.debt - repaid).max(0.0);
         let zones = if config.zone.is_some() { OTHER_ZONES } else { 0 };
@@ -59,7 +59,7 @@ impl Budget {
     }
 
     /// Rumors don't wait for this budget, but they do draw on it. They count at three quarters of
-    /// their size, so that answers keep flowing even if rumors use all of `rumor_bytes`.
+    /// their size, so that answers keep flowing even if rumors use all of `send_budget`.
     pub(super) fn spend_on_rumors(&mut self, bytes: u64) {
         let most = self.debt.max(self.allowance + self.bytes_per_second);
         self.debt = (self.debt + bytes as f64 * 0.75).min(most);

@@ -104,8 +104,8 @@ static void answer(gv_calls *offer, const gv_call *incoming, const char *id, lon
         *end++ = '"';
     }
     strcpy(end, "}");
-    if (gv_answer(offer, incoming->id, result) < 0) {
-        gv_refuse(offer, incoming->id, "chaos", "the result was not accepted");
+    if (gv_reply(offer, incoming->id, result) < 0) {
+        gv_reply_error(offer, incoming->id, "chaos", "the result was not accepted");
     }
     free(result);
 }
@@ -117,7 +117,7 @@ static void handle(gv_calls *offer, const gv_call *incoming) {
            behavior, &number, rest);
     if (is(behavior, "refuse")) {
         record("refused", id, "{}");
-        gv_refuse_with(offer, incoming->id, "chaos", "refused", NULL, 1);
+        gv_reply_error_with(offer, incoming->id, "chaos", "refused", NULL, 1);
         return;
     }
     snprintf(data, sizeof data, "{\"left\":%" PRIu64 "}", incoming->timeout);
@@ -136,10 +136,10 @@ static void handle(gv_calls *offer, const gv_call *incoming) {
     record("finished", id, "{}");
 
     if (is(behavior, "unencodable")) {
-        fails = gv_answer(offer, incoming->id, number % 2 ? "{\"cut\":" : "\xff") < 0;
+        fails = gv_reply(offer, incoming->id, number % 2 ? "{\"cut\":" : "\xff") < 0;
     }
     int is_padded = is(behavior, "large") || is(behavior, "oversized");
-    if (fails) gv_refuse(offer, incoming->id, "chaos", "failed");
+    if (fails) gv_reply_error(offer, incoming->id, "chaos", "failed");
     else answer(offer, incoming, id, is_padded ? number : 0);
 }
 

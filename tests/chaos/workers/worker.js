@@ -180,7 +180,7 @@ async function startSeneca(settings) {
   const args = Object.entries(settings)
     .filter(([name]) => name !== 'listen' && name !== 'bind')
     .map(option)
-    .concat('--leave-time=15s')
+    .concat('--leave-timeout=15s')
   const member = await grapevine(seneca).start({ pin: patterns, args })
   return { send: sendWith(seneca), leave: () => member.close() }
 }

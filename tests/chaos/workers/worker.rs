@@ -123,7 +123,7 @@ fn call(command: &str) -> Result<(), ActError> {
     record("issued", id, json!({}));
     let outcome = match verb {
         "tell-all" => call.tell_all().map(|sent| json!({ "sent": sent })),
-        "act-all" => call.send_all::<Value>().map(|answers| json!({ "answers": answers })),
+        "act-all" => call.act_all::<Value>().map(|answers| json!({ "answers": answers })),
         _ => call.send::<Value>().map(|mut result| {
             if let Some(fields) = result.as_object_mut() {
                 fields.remove("padding");

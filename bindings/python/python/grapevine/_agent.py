@@ -380,7 +380,7 @@ class Agent:
         return self._follow(ChangeFeed, fields("watch", prefix=prefix))
 
     def subscribe(self, prefix: str) -> Feed:
-        return self._follow(EventFeed, fields("subscribe", prefix=prefix))
+        return self._follow(EventFeed, fields("events", prefix=prefix))
 
     def wait_shared_keys(self, timeout: int) -> Reply:
         # Every read waits for them, and this one has next to nothing to return.
@@ -408,7 +408,7 @@ class Agent:
     def subscribe_topic(self, topic: str) -> Feed:
         # The agent confirms only once it has joined, which would look as if it didn't reply.
         self._query("wait_joined")
-        return self._follow(EventFeed, fields("subscribe_topic", topic=topic))
+        return self._follow(EventFeed, fields("subscribe", topic=topic))
 
     def offer(self, pattern: str) -> Feed:
         return self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))

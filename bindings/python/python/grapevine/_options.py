@@ -36,7 +36,7 @@ class Settings(TypedDict, total=False):
     fanout: int | None
     grace: Duration
     max_datagram: int | None
-    rumor_bytes: int | None
+    send_budget: int | None
     detector_threshold: float | None
     detector_tolerance: float | None
     detector_isolation: float | None
@@ -57,7 +57,7 @@ class Settings(TypedDict, total=False):
     service_prefer_zone: bool | None
     service_workers: int | None
     service_queue: int | None
-    service_line_bytes: int | None
+    service_message_bytes: int | None
     service_buffered_bytes: int | None
     service_line_time: Duration
     service_connections: int | None

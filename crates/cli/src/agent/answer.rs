@@ -244,7 +244,7 @@ pub fn carry_out(
             node.ensure_running()?;
             return Ok(Asked::Watch(watch));
         }
-        "subscribe" => {
+        "events" => {
             let subscribe = fields_of(name, fields)?;
             node.ensure_running()?;
             return Ok(Asked::Events(subscribe));
@@ -262,7 +262,7 @@ pub fn carry_out(
             node.ensure_running()?;
             return Ok(Asked::SharedWatch(watch));
         }
-        "subscribe_topic" => {
+        "subscribe" => {
             let SubscribeTopic { topic, resume } = fields_of(name, fields)?;
             node.ensure_running()?;
             return Ok(Asked::Messages { topic: Topic::new(node, &topic)?, resume });

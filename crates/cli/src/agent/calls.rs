@@ -162,7 +162,7 @@ impl Act {
         }
         match self.kind {
             CallKind::Act => Ok(Reply::Result { result: call.send()? }),
-            CallKind::ActAll => Ok(Reply::Answers { answers: call.send_all()? }),
+            CallKind::ActAll => Ok(Reply::Answers { answers: call.act_all()? }),
             CallKind::TellAll => Ok(Reply::Sent { sent: call.tell_all()? }),
         }
     }

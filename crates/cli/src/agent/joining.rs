@@ -51,7 +51,7 @@ impl Agent {
     /// Waits until the agent has received the cluster state, including the members' actions.
     pub fn wait_for_join(&self, timeout: Duration) -> Result<(), Error> {
         if !self.joined.load(Ordering::Acquire) {
-            self.service.join(timeout)?;
+            self.service.wait_joined(timeout)?;
             self.joined.store(true, Ordering::Release);
         }
         Ok(())

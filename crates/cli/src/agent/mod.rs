@@ -59,9 +59,9 @@ use crate::variables;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
 /// a process after 30 s.
-const LEAVE_TIME: std::ops::RangeInclusive<Duration> =
+const LEAVE_TIMEOUT: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=Duration::from_secs(30);
-const MAX_LEAVE_TIME: Duration = Duration::from_secs(3_600);
+const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// How long to wait at shutdown for output that is still being written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
 
@@ -80,7 +80,7 @@ pub struct Agent {
     shared: SharedKeys,
     http: Option<HttpServer>,
     pub control: Option<PathBuf>,
-    leave_time: Duration,
+    leave_timeout: Duration,
     /// How long calls in progress get to finish at shutdown.
     finish_time: Duration,
     /// The timeout of calls that don't specify one.
@@ -157,12 +157,12 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     watch_signals(on_signal, reload, all_commands)
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
     let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, args)).transpose()?;
-    let leave_time = leave_time(args, config.interval)?;
+    let leave_timeout = leave_timeout(args, config.interval)?;
     services::check_addresses(&service_config)?;
     let call_timeout = service_config.timeout;
     // An import must be able to carry the largest value in Base64.
     let min_line_bytes = config.limits.value_bytes.saturating_mul(2).max(MIN_LINE_BYTES);
-    let max_line_bytes = service_config.line_bytes.max(min_line_bytes) + LINE_SLACK;
+    let max_line_bytes = service_config.message_bytes.max(min_line_bytes) + LINE_SLACK;
     config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
@@ -202,8 +202,8 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         shared,
         http,
         control: path,
-        leave_time,
-        finish_time: args.leave_time.unwrap_or_default().max(FINISH_TIME),
+        leave_timeout,
+        finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
         call_timeout,
         joined: AtomicBool::new(false),
         got_shared_keys: AtomicBool::new(false),
@@ -260,13 +260,13 @@ fn thread_failed(error: io::Error) -> Failure {
     Failure::Failed(format!("cannot start a thread: {error}"))
 }
 
-fn leave_time(args: &AgentArgs, interval: Duration) -> Result<Duration, Failure> {
-    match args.leave_time {
-        Some(time) if time > MAX_LEAVE_TIME => {
-            Err(Failure::Usage(format!("--leave-time {time:?}: the maximum is 1 h")))
+fn leave_timeout(args: &AgentArgs, interval: Duration) -> Result<Duration, Failure> {
+    match args.leave_timeout {
+        Some(time) if time > MAX_LEAVE_TIMEOUT => {
+            Err(Failure::Usage(format!("--leave-timeout {time:?}: the maximum is 1 h")))
         }
         Some(time) => Ok(time),
-        None => Ok(interval.clamp(*LEAVE_TIME.start(), *LEAVE_TIME.end())),
+        None => Ok(interval.clamp(*LEAVE_TIMEOUT.start(), *LEAVE_TIMEOUT.end())),
     }
 }
 
@@ -402,7 +402,7 @@ impl Agent {
     /// Lets calls in progress finish, and then leaves the cluster.
     pub fn leave(&self) -> Result<(), Error> {
         self.finish_calls();
-        let left = self.node.leave(self.leave_time);
+        let left = self.node.leave(self.leave_timeout);
         if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = &left {
             log::warn!("while leaving: {error}");
         }
@@ -417,7 +417,7 @@ impl Agent {
             if needs_drain && !self.service.drain(self.finish_time) {
                 log::warn!(
                     "calls or messages were still in progress after {:?}, and were dropped; raise \
-                     --leave-time to give them longer",
+                     --leave-timeout to give them longer",
                     self.finish_time
                 );
                 self.kill_commands();
@@ -479,7 +479,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
             Ok(())
         }
         Err(error @ Error::LeaveUnconfirmed(_)) => {
-            log::warn!("{error}: --leave-time");
+            log::warn!("{error}: --leave-timeout");
             Ok(())
         }
         Err(error) => Err(Failure::failed(error)),

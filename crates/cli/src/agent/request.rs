@@ -11,11 +11,11 @@ use crate::protocol::{Fields, Problem};
 
 /// The names of all requests.
 pub const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
-                         wait_joined, services, stats, health, metrics, subscribe, watch, act, \
+                         wait_joined, services, stats, health, metrics, events, watch, act, \
                          act_all, tell_all, wait_for, serve, withdraw, reply, \
                          announce, resume, restore, known, \
                          shared_set, shared_delete, shared_get, shared_list, shared_watch, \
-                         shared_export, shared_import, publish, subscribe_topic, \
+                         shared_export, shared_import, publish, subscribe, \
                          forget, keyring, keyring_add, keyring_use, keyring_remove, \
                          keyring_encryption, keyring_off and leave";
 

@@ -50,7 +50,7 @@ impl Commands {
         control: Option<PathBuf>,
         groups: Groups,
     ) -> Result<Commands, Failure> {
-        shell::check("--serve-jobs", args.serve_jobs, "--serve-limit", args.serve_limit)?;
+        shell::check("--serve-jobs", args.serve_jobs, "--serve-timeout", args.serve_timeout)?;
         let mut commands: Vec<(Pattern, String)> = Vec::new();
         for text in args.serve.iter().filter(|text| !text.trim().is_empty()) {
             let (pattern, command) = split(text)?;
@@ -61,7 +61,8 @@ impl Commands {
             }
             commands.push((pattern, command.to_owned()));
         }
-        let runner = Runner { control, limit: args.serve_limit, running: Mutex::default(), groups };
+        let runner =
+            Runner { control, limit: args.serve_timeout, running: Mutex::default(), groups };
         Ok(Commands { commands, jobs: args.serve_jobs, runner: Arc::new(runner) })
     }
 

@@ -111,7 +111,7 @@ pub struct SharedWatch {
     pub resume: bool,
 }
 
-/// The fields of `subscribe_topic`.
+/// The fields of `subscribe`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubscribeTopic {

@@ -72,7 +72,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
                 discovery::exec::run(view, prefix, command, &args.limit, &args.client.agent)
             }
             (Some(prefix), None) => print_stream("watch", Some(prefix), &args.client),
-            (None, _) => print_stream("subscribe", None, &args.client),
+            (None, _) => print_stream("events", None, &args.client),
         },
         Command::Shared(command) => shared::run(command),
         Command::Publish { topic, value, client } => topics::publish(&topic, value, &client),

@@ -28,10 +28,10 @@ pub fn subscribe(topic: &str, args: &ClientArgs) -> Result<(), Failure> {
         note("waiting for the agent to join; `grapevine wait-joined` shows the cause");
     }
     client.be_patient()?;
-    client.request("subscribe_topic", &[("topic", topic.into())])?;
+    client.request("subscribe", &[("topic", topic.into())])?;
     let resume = || -> Result<Client, Failure> {
         let mut client = Client::connect(Some(&control))?;
-        client.request("subscribe_topic", &[("topic", topic.into()), ("resume", true.into())])?;
+        client.request("subscribe", &[("topic", topic.into()), ("resume", true.into())])?;
         client.be_patient()?;
         Ok(client)
     };

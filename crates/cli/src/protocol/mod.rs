@@ -79,7 +79,7 @@ impl Problem {
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let option = match error {
-            Error::LeaveUnconfirmed(_) => ": --leave-time",
+            Error::LeaveUnconfirmed(_) => ": --leave-timeout",
             Error::CutOff(_) => ", or use --force",
             _ => "",
         };

@@ -149,7 +149,7 @@ fn full_table_is_listed_and_restored() {
     let old = Agent::start(&[]);
     import(&old, &file_with(16_384, &value), &[]).done();
     let backup = old.run(&["shared", "list", "--json"]).done();
-    let new = Agent::start(&["--service-line-bytes", "1024"]);
+    let new = Agent::start(&["--service-message-bytes", "1024"]);
     for agent in [&old, &new] {
         assert_eq!(import(agent, &backup, &[]).done(), "imported 16384 keys\n");
     }

@@ -107,7 +107,7 @@ fn leave_request_ends_the_agent() {
     for over_stdio in [true, false] {
         let (mut watching, mut ending) = pair(&["--stdio"]);
         let (mut asking, mut following) = (ending.connect(), ending.connect());
-        following.done(json!({"do": "subscribe"}));
+        following.done(json!({"do": "events"}));
         if over_stdio {
             assert_eq!(
                 ending.stdio.ask(json!({"id": 7, "do": "leave"})),
@@ -312,13 +312,13 @@ fn address_is_free_after_leave() {
 fn leave_time_can_be_set() {
     // A paused peer confirms nothing.
     let paused = Agent::start(&[]);
-    let agent = Agent::join(&paused, &["--leave-time", "100ms"]);
+    let agent = Agent::join(&paused, &["--leave-timeout", "100ms"]);
     agent.sees(&paused.peer, json!({"state": "alive"}));
     paused.process.pause();
     let error = agent.run(&["leave"]).failed();
     assert!(
         error.contains("too few peers confirmed the leave within 100ms")
-            && error.ends_with("--leave-time"),
+            && error.ends_with("--leave-timeout"),
         "{error}"
     );
 }

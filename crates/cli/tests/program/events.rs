@@ -14,7 +14,7 @@ fn fields(line: &Value) -> Vec<&str> {
 /// A client that has subscribed to all events.
 fn followed(agent: &Agent) -> Conversation {
     let mut talk = agent.connect();
-    assert_eq!(talk.done(json!({"do": "subscribe"})), json!({}));
+    assert_eq!(talk.done(json!({"do": "events"})), json!({}));
     talk
 }
 

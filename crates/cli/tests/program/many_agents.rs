@@ -89,7 +89,7 @@ fn twenty_subscribers_receive_the_same_events() {
     let agent = Agent::start(&[]);
     let mut subscribers: Vec<_> = (0..CLIENTS).map(|_| agent.connect()).collect();
     for subscriber in &mut subscribers {
-        subscriber.done(json!({"do": "subscribe"}));
+        subscriber.done(json!({"do": "events"}));
     }
     let mut talk = agent.connect();
     for n in 0..300 {

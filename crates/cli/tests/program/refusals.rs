@@ -24,7 +24,7 @@ fn bad_request_names_the_problem() {
              announce, resume, restore, \
              known, shared_set, shared_delete, shared_get, shared_list, shared_watch, \
              shared_export, shared_import, publish, \
-             subscribe_topic, forget, keyring, keyring_add, keyring_use, keyring_remove, \
+             subscribe, forget, keyring, keyring_add, keyring_use, keyring_remove, \
              keyring_encryption, keyring_off and leave",
         ),
         (json!({"do": null}), "`do` is not a string"),
@@ -56,8 +56,8 @@ fn bad_request_names_the_problem() {
         (json!({"do": "members", "peer": "127.0.0.1:1"}), "members: unknown field `peer`"),
         (json!({"do": "stats", "x": 1}), "stats: unknown field `x`"),
         (json!({"do": "services", "x": 1}), "services: unknown field `x`"),
-        (json!({"do": "subscribe", "prefix": 1}), "subscribe: invalid type"),
-        (json!({"do": "subscribe", "key": "a"}), "subscribe: unknown field `key`"),
+        (json!({"do": "events", "prefix": 1}), "events: invalid type"),
+        (json!({"do": "events", "key": "a"}), "events: unknown field `key`"),
         (json!({"do": "forget"}), "forget: missing field `peer`"),
         (json!({"do": "leave", "now": true}), "leave: unknown field `now`"),
     ];

@@ -86,7 +86,7 @@ fn resumed_subscription_starts_with_missed_once_the_agent_has_joined() {
     let seed = free_address();
     let agent = Agent::start(&["--seed", &seed]);
     let mut talk = agent.connect();
-    talk.done(json!({"do": "subscribe", "resume": true}));
+    talk.done(json!({"do": "events", "resume": true}));
     let seed = Agent::start(&["--bind", &seed, "--set", "a=1"]);
     all_alive(&[&agent, &seed]);
     assert_eq!(talk.next_event().unwrap(), json!({"event": "missed", "count": 0}));

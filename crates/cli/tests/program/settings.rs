@@ -109,7 +109,7 @@ fn empty_variables_count_as_not_set() {
         "DETECTOR_THRESHOLD",
         "DETECTOR_TOLERANCE",
         "GRACE",
-        "LEAVE_TIME",
+        "LEAVE_TIMEOUT",
         "JSON",
         "DATA_DIR",
         "ON_EVENT",
@@ -151,7 +151,7 @@ fn options_override_variables() {
         ("GRAPEVINE_SEED", "no:body", "--seed", "127.0.0.1:1", "--seed"),
         ("GRAPEVINE_ADVERTISE", "nobody", "--advertise", "127.0.0.1:0", "--advertise"),
         ("GRAPEVINE_CLUSTER", LONG_NAME, "--cluster", "blue", "--cluster"),
-        ("GRAPEVINE_LEAVE_TIME", "2h", "--leave-time", "1s", "--leave-time"),
+        ("GRAPEVINE_LEAVE_TIMEOUT", "2h", "--leave-timeout", "1s", "--leave-timeout"),
     ] {
         let error = refused_in(&[(variable, bad)], &[]).misused();
         assert!(error.contains(named), "{variable}: {error}");

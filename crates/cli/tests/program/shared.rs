@@ -173,7 +173,7 @@ fn agent_without_seeds_waits_for_its_cluster_to_find_it() {
 #[test]
 fn leaving_reports_a_write_that_reached_nobody() {
     let peer = Agent::start(&[]);
-    let [asked, signaled] = [(); 2].map(|()| Agent::join(&peer, &["--leave-time", "100ms"]));
+    let [asked, signaled] = [(); 2].map(|()| Agent::join(&peer, &["--leave-timeout", "100ms"]));
     all_alive(&[&peer, &asked, &signaled]);
     peer.process.pause();
     signaled.process.pause();

@@ -32,7 +32,7 @@ fn events_start_with_a_subscription() {
     let mut agent = Agent::start(&["--stdio"]);
     let mut talk = agent.connect();
     set(&mut talk, "a", 1);
-    talk.done(json!({"do": "subscribe"}));
+    talk.done(json!({"do": "events"}));
     set(&mut talk, "b", 2);
     let mut keys = keys_until(&mut talk, "b");
     keys.dedup();
@@ -47,7 +47,7 @@ fn no_event_is_lost_after_the_reply() {
     let mut other = agent.connect();
     for n in 0..200 {
         let mut talk = agent.connect();
-        talk.done(json!({"do": "subscribe"}));
+        talk.done(json!({"do": "events"}));
         set(&mut other, "k", n);
         talk.event(json!({"key": "k", "value": n}));
     }
@@ -57,7 +57,7 @@ fn no_event_is_lost_after_the_reply() {
 fn prefix_selects_events_about_keys() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    talk.done(json!({"do": "subscribe", "prefix": "a/"}));
+    talk.done(json!({"do": "events", "prefix": "a/"}));
     for key in ["b", "a", "a/1", "", "ba/", "a/", "a/2"] {
         set(&mut talk, key, 1);
     }
@@ -85,7 +85,7 @@ fn second_subscription_replaces_the_first() {
     let mut talk = agent.connect();
     for round in 0..50 {
         let (old, new) = [("a/", "b/"), ("b/", "a/")][round % 2];
-        talk.done(json!({"do": "subscribe", "prefix": old}));
+        talk.done(json!({"do": "events", "prefix": old}));
         // Pipelined, so that many events are in flight when the next request is read.
         let requests: Vec<String> = (0..40)
             .map(|n| {
@@ -95,7 +95,7 @@ fn second_subscription_replaces_the_first() {
             })
             .collect();
         other.send(requests.concat());
-        talk.done(json!({"do": "subscribe", "prefix": new}));
+        talk.done(json!({"do": "events", "prefix": new}));
         talk.forget_waiting();
         for _ in 0..40 {
             other.reply();
@@ -112,7 +112,7 @@ fn second_subscription_replaces_the_first() {
 fn subscription_limits_events_on_standard_output() {
     let mut agent = Agent::start(&["--stdio"]);
     set(&mut agent.stdio, "a", 1);
-    agent.stdio.done(json!({"do": "subscribe", "prefix": "b"}));
+    agent.stdio.done(json!({"do": "events", "prefix": "b"}));
     agent.stdio.forget_waiting();
     set(&mut agent.stdio, "a", 2);
     set(&mut agent.stdio, "b", 3);
@@ -144,7 +144,7 @@ fn slow_subscriber_receives_the_number_of_missed_events() {
     const CHANGES: u64 = 4_000;
     let agent = Agent::start(&[]);
     let mut subscriber = slow(&agent);
-    subscriber.get_mut().write_all(b"{\"do\":\"subscribe\"}\n").unwrap();
+    subscriber.get_mut().write_all(b"{\"do\":\"events\"}\n").unwrap();
     assert_eq!(line(&mut subscriber), json!({"id": null, "ok": true}));
     let mut talk = agent.connect();
     let filling = "x".repeat(2_000);
@@ -183,7 +183,7 @@ fn clients_that_never_read_do_not_delay_others() {
     let mut silent: Vec<UnixStream> = (0..5).map(|_| slow(&agent).into_inner()).collect();
     for stream in &mut silent {
         stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
-        stream.write_all(b"{\"do\":\"subscribe\"}\n").unwrap();
+        stream.write_all(b"{\"do\":\"events\"}\n").unwrap();
         let error = std::iter::repeat_with(|| stream.write_all(b"{\"do\":\"state\"}\n"))
             .find_map(Result::err)
             .unwrap();

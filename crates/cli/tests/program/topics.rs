@@ -22,7 +22,7 @@ fn publish(talk: &mut Conversation, value: impl Into<Value>) {
 
 fn subscribe(agent: &Agent) -> Conversation {
     let mut talk = agent.connect();
-    talk.done(json!({"do": "subscribe_topic", "topic": "t"}));
+    talk.done(json!({"do": "subscribe", "topic": "t"}));
     talk
 }
 
@@ -41,7 +41,7 @@ fn message_reaches_every_subscriber_even_if_the_publisher_leaves() {
         assert_eq!(subscriber.next_event().as_ref(), Some(&message));
     }
     let mut talk = second.connect();
-    talk.refused("invalid_topic", json!({"do": "subscribe_topic", "topic": ""}));
+    talk.refused("invalid_topic", json!({"do": "subscribe", "topic": ""}));
     talk.refused("invalid_topic", json!({"do": "publish", "topic": "", "value": 1}));
     assert!(second.run(&["subscribe", ""]).failed().contains("topic"));
 }
@@ -63,7 +63,7 @@ fn waiting_message_honors_its_timeout_and_blocks_no_other_request() {
 #[test]
 fn flood_of_messages_is_slowed_down_and_stays_in_order() {
     const COUNT: usize = 2_000;
-    let first = Agent::start(&["--rumor-bytes", "12000", "--interval", "1s"]);
+    let first = Agent::start(&["--send-budget", "12000", "--interval", "1s"]);
     let _second = Agent::join(&first, &[]);
     let mut subscriber = subscribe(&first);
     let mut talk = first.connect();
@@ -82,9 +82,9 @@ fn subscriptions_and_messages_wait_for_the_join() {
     let seed = free_address();
     let agent = Agent::start(&["--seed", &seed]);
     let mut resumed = agent.connect();
-    resumed.done(json!({"do": "subscribe_topic", "topic": "t", "resume": true}));
+    resumed.done(json!({"do": "subscribe", "topic": "t", "resume": true}));
     let mut talk = agent.connect();
-    talk.send("{\"id\":\"waits\",\"do\":\"subscribe_topic\",\"topic\":\"t\"}\n");
+    talk.send("{\"id\":\"waits\",\"do\":\"subscribe\",\"topic\":\"t\"}\n");
     talk.refused(
         "not_joined",
         json!({"do": "publish", "topic": "t", "value": -1, "timeout_ms": 1}),
@@ -130,7 +130,7 @@ fn slow_subscriber_is_told_exactly_how_many_messages_it_missed() {
     let agent = Agent::start(&["--limits-keys", "100000"]);
     let mut stream = UnixStream::connect(&agent.control).unwrap();
     stream.set_read_timeout(Some(LONG)).unwrap();
-    stream.write_all(b"{\"do\":\"subscribe_topic\",\"topic\":\"t\"}\n").unwrap();
+    stream.write_all(b"{\"do\":\"subscribe\",\"topic\":\"t\"}\n").unwrap();
     let lines = BufReader::new(stream).lines();
     let mut lines = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     assert_eq!(lines.next().unwrap()["ok"], true);

@@ -17,7 +17,7 @@ use crate::seneca::json::Fields;
 use crate::seneca::{self, Outcome};
 use crate::threads;
 
-/// One handler's answer to a [call to all](crate::Call::send_all).
+/// One handler's answer to a [call to all](crate::Call::act_all).
 ///
 /// It serializes to the fields `peer`, `name`, and either `result` or `error`. An answer that is
 /// nested more than 100 levels deep, or that contains a number beyond the range of `f64`, is

@@ -349,7 +349,7 @@ impl Attempt {
             }
             Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
             Reply::TooLong(len) => {
-                let limit = self.shared.config.line_bytes;
+                let limit = self.shared.config.message_bytes;
                 return Err(ActError::MessageTooLarge { len, limit });
             }
             Reply::TimedOut | Reply::Silence | Reply::Late => {

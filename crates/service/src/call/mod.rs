@@ -278,7 +278,7 @@ impl<'a> Call<'a> {
     /// use serde_json::{Value, json};
     ///
     /// service.add("cmd:version", |_: Value| Ok(json!({"version": "1.4"})))?;
-    /// for answer in service.call("cmd:version").send_all::<Value>()? {
+    /// for answer in service.call("cmd:version").act_all::<Value>()? {
     ///     match answer.result {
     ///         Ok(result) => println!("{} runs {}", answer.name, result["version"]),
     ///         Err(error) => println!("{} failed: {error}", answer.name),
@@ -291,7 +291,7 @@ impl<'a> Call<'a> {
     /// Returns [`ActError::NotFound`] if there is no handler, [`ActError::Stopped`] if the service
     /// is closed, and [`ActError::InvalidMessage`] if the message is invalid or the call uses
     /// [`Call::shard`] or [`Call::to`].
-    pub fn send_all<R: DeserializeOwned>(self) -> Result<Vec<Answer<R>>, ActError> {
+    pub fn act_all<R: DeserializeOwned>(self) -> Result<Vec<Answer<R>>, ActError> {
         let mut answers = Vec::new();
         for Answer { peer, name, result } in all::gather(self.prepare(Mode::ActAll, sync::now())?)?
         {
@@ -317,11 +317,11 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Like [`Call::tell`], but sends the message to every handler that [`Call::send_all`] would
+    /// Like [`Call::tell`], but sends the message to every handler that [`Call::act_all`] would
     /// call, and returns how many there were. Seneca calls this the `observe` model.
     ///
     /// # Errors
-    /// Fails like [`Call::send_all`]. In addition, if no handler accepts the message, this returns
+    /// Fails like [`Call::act_all`]. In addition, if no handler accepts the message, this returns
     /// one of their errors. If only some do, it returns [`ActError::Failed`] with the code
     /// `incomplete`. In its details, `sent` counts the handlers that accepted the message, and
     /// `failed` lists an [`Answer`] for each of the rest.

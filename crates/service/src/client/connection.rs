@@ -167,7 +167,7 @@ impl Connection {
             let _ = connection.outbox.send(b"\n", sync::now());
         }
         let mut lines =
-            Lines::new(handshake.incoming, config.line_bytes, config.line_time, &common.budget);
+            Lines::new(handshake.incoming, config.message_bytes, config.line_time, &common.budget);
         let reader = connection.clone();
         threads::spawn("provider", move || {
             let problem = reader.read(&mut lines, addr);
@@ -218,7 +218,7 @@ impl Connection {
     /// Fails the call whose answer was too long to keep. `beginning` is the start of that answer.
     fn drop_answer(&self, beginning: &[u8], refused: LineRefused, addr: SocketAddr) {
         let problem = match refused {
-            LineRefused::TooLong => "it is longer than `service.line_bytes`",
+            LineRefused::TooLong => "it is longer than `service.message_bytes`",
             LineRefused::NoMemory => {
                 "the memory for answers is used up; raise `service.buffered_bytes`"
             }

@@ -170,7 +170,7 @@ impl Provider {
             }
             // The newline doesn't count.
             let len = request.len() + ID_BYTES - 1;
-            if len > self.common.config.line_bytes {
+            if len > self.common.config.message_bytes {
                 return Reply::TooLong(len);
             }
             if sync::now() >= deadline {

@@ -408,7 +408,7 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
     };
     let mut items: Vec<String> = outcomes.iter().map(write).collect();
     let problem = "this member's combined handler results are too large; return less data, or \
-                   raise `service.line_bytes` on both nodes";
+                   raise `service.message_bytes` on both nodes";
     let too_long = write(&Err(ActError::InvalidResult(problem.to_owned())));
     while items.iter().map(|item| item.len() + 1).sum::<usize>() >= limit
         && let Some(longest) = items.iter_mut().max_by_key(|item| item.len())
@@ -449,7 +449,7 @@ pub(crate) fn refusal(head: &str, now: u64, code: &str, problem: &str) -> Vec<u8
 
 /// Returns a response to a request of more than `limit` bytes.
 pub(crate) fn too_long(head: &str, now: u64, limit: usize) -> Vec<u8> {
-    let problem = format!("the limit is {limit} bytes (`service.line_bytes`)");
+    let problem = format!("the limit is {limit} bytes (`service.message_bytes`)");
     let mut error = errors::standard(code::LINE_TOO_LONG, &problem);
     error.insert("limit".to_owned(), limit.into());
     finish_not_run(head, now, error)

@@ -84,7 +84,7 @@ impl<'a> Requests<'a> {
             &shared.budget
         };
         let config = &shared.config;
-        let mut lines = Lines::new(incoming, config.line_bytes, config.line_time, budget);
+        let mut lines = Lines::new(incoming, config.message_bytes, config.line_time, budget);
         match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}
@@ -302,8 +302,8 @@ impl<'a> Requests<'a> {
             self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
             return;
         }
-        let limit = self.shared.config.line_bytes;
-        let problem = format!("it is longer than {limit} bytes (`service.line_bytes`)");
+        let limit = self.shared.config.message_bytes;
+        let problem = format!("it is longer than {limit} bytes (`service.message_bytes`)");
         self.shared.counters.refuse(code::LINE_TOO_LONG, Some(self.caller.addr), &problem);
         let now = self.shared.milliseconds(sync::now());
         let head = envelope.head(&self.shared.instance, now);
@@ -403,7 +403,7 @@ impl Job {
             {
                 return only.wait();
             }
-            let room = shared.config.line_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
+            let room = shared.config.message_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
             Ok(seneca::write_outcomes(&local::wait_for_all(started), room))
         })
     }
@@ -434,13 +434,13 @@ impl Job {
         let answer = seneca::answer(&self.head, now, outcome);
         // The newline doesn't count.
         let len = answer.len() - 1;
-        let limit = shared.config.line_bytes;
+        let limit = shared.config.message_bytes;
         if len <= limit {
             return answer;
         }
         let problem = format!(
             "it is {len} bytes long (the limit is {limit}); split it, or raise \
-             `service.line_bytes` on both nodes"
+             `service.message_bytes` on both nodes"
         );
         seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
     }

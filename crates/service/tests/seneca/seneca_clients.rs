@@ -229,7 +229,7 @@ fn a_default_applies_only_outside_of_the_pin() {
 #[test]
 fn a_message_that_is_too_long_fails_alone() {
     for version in versions() {
-        let ours = TestService::start_as(settings().line_bytes(10_000));
+        let ours = TestService::start_as(settings().message_bytes(10_000));
         let mut client = ours.client(version);
         for bytes in [20_000, 1_000_000] {
             let answer = client.call("role:api,cmd:echo", json!({ "what": "x".repeat(bytes) }));

@@ -171,7 +171,8 @@ fn an_error_without_an_id_does_not_fail_earlier_calls() {
 #[test]
 fn an_answer_that_is_too_long_or_too_slow_is_not_waited_for() {
     let _others = with_others();
-    let caller = first(Service::builder().line_bytes(2_000).line_time(ms(200)).timeout(secs(50)));
+    let caller =
+        first(Service::builder().message_bytes(2_000).line_time(ms(200)).timeout(secs(50)));
     let long = Fake::start(|line| {
         line.answer(
             &json!({"by": "x".repeat(line.request["act"]["bytes"].as_u64().unwrap() as usize)}),
@@ -184,7 +185,7 @@ fn an_answer_that_is_too_long_or_too_slow_is_not_waited_for() {
             10 => assert_eq!(by(&result.unwrap()), "xxxxxxxxxx"),
             _ => assert!(
                 matches!(&result, Err(ActError::InvalidResult(problem))
-                    if problem.contains("line_bytes")),
+                    if problem.contains("message_bytes")),
                 "{result:?}"
             ),
         }
@@ -207,7 +208,7 @@ fn an_answer_that_is_too_long_or_too_slow_is_not_waited_for() {
 fn calls_pass_over_a_provider_that_does_not_read() {
     let _others = with_others();
     let settings = Service::builder().connections_per_provider(1);
-    let caller = first(settings.line_bytes(2 << 20).buffered_bytes(8 << 20));
+    let caller = first(settings.message_bytes(2 << 20).buffered_bytes(8 << 20));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     // Small system buffers fill sooner.
     SockRef::from(&listener).set_recv_buffer_size(4 << 10).unwrap();

@@ -63,7 +63,7 @@ fn data_selects_only_versions_of_the_named_action() {
                 for call in [call(), call().shard("k"), call().to(provider.node().name())] {
                     assert_eq!(by(&call.send().unwrap()), expected, "{data}");
                 }
-                let answers = call().send_all::<Value>().unwrap();
+                let answers = call().act_all::<Value>().unwrap();
                 assert_eq!(answers.len(), 1);
                 assert_eq!(by(answers[0].result.as_ref().unwrap()), expected);
                 let missing = service.act::<Value>(("role:shop,cmd:none", &data));

@@ -26,7 +26,7 @@ fn line_of(bytes: usize) -> Value {
 #[test]
 fn lines_over_the_limit_are_skipped() {
     let _others = with_others();
-    let service = first(server().line_bytes(2_000));
+    let service = first(server().message_bytes(2_000));
     service.add("a:1", |_: Value| Ok(json!({"by": "it"}))).unwrap();
     let mut client = Client::of(&service);
     assert_eq!(by(&client.ask(&line_of(2_000))["res"]), "it");
@@ -55,15 +55,15 @@ fn lines_over_the_limit_are_skipped() {
     service.add("large:1", |_: Value| Ok(json!({"text": "x".repeat(2_000)}))).unwrap();
     let answer = client.act("x/2", &json!({"large": 1}));
     assert_eq!(code(&answer), "result_not_objarr");
-    assert!(answer["error"]["message"].as_str().unwrap().contains("line_bytes"), "{answer}");
+    assert!(answer["error"]["message"].as_str().unwrap().contains("message_bytes"), "{answer}");
     assert_eq!(by(&client.act("x/3", &json!({"a": 1}))["res"]), "it");
 }
 
 #[test]
 fn errors_tell_which_limit_a_call_exceeds() {
     let _others = with_others();
-    let caller = first(Service::builder().line_bytes(10_000));
-    let small = join(&caller, server().line_bytes(2_000));
+    let caller = first(Service::builder().message_bytes(10_000));
+    let small = join(&caller, server().message_bytes(2_000));
     echo(&small, "a:1", "it");
     finds(&caller, "a:1");
     let message = |bytes: usize| json!({"a": 1, "text": "x".repeat(bytes)});
@@ -93,7 +93,7 @@ fn large_messages_and_results_arrive_whole() {
     let (caller, provider) = caller_and_provider(server());
     echo(&provider, "a:1", "it");
     finds(&caller, "a:1");
-    assert_eq!(ServiceConfig::default().line_bytes, 8 << 20);
+    assert_eq!(ServiceConfig::default().message_bytes, 8 << 20);
     for bytes in [350_000, 1_200_000] {
         let text: String = "abcdefghij".repeat(bytes / 10);
         // In an unoptimized build, encryption takes a second per megabyte, or more on a busy
@@ -152,7 +152,7 @@ fn offer_large(service: &Service, bytes: usize) {
 fn large_answers_wait_for_a_slow_client() {
     const CALLS: usize = 60;
     let _others = with_others();
-    let service = first(server().line_bytes(1 << 20).buffered_bytes(4 << 20));
+    let service = first(server().message_bytes(1 << 20).buffered_bytes(4 << 20));
     offer_large(&service, 900_000);
     let mut client = Client::of(&service);
     (0..CALLS).for_each(|n| client.send(&request(&format!("x/{n}"), &json!({"large": 1}))));
@@ -184,7 +184,7 @@ fn large_answers_arrive_although_the_memory_for_them_is_used_up() {
 #[ignore = "slow"]
 fn a_client_that_does_not_read_its_answers_is_disconnected() {
     let _others = with_others();
-    let service = first(server().workers(1).line_bytes(1 << 20).buffered_bytes(4 << 20));
+    let service = first(server().workers(1).message_bytes(1 << 20).buffered_bytes(4 << 20));
     service.add("large:1", |_: Value| Ok(json!({"text": "x".repeat(200_000)}))).unwrap();
     echo(&service, "a:1", "it");
     let mut fine = Client::of(&service);
@@ -323,7 +323,7 @@ fn one_connection_cannot_take_the_whole_queue() {
 #[ignore = "slow"]
 fn long_lines_stay_within_the_memory_budget() {
     let _others = with_others();
-    let service = first(server().line_bytes(256 << 10).buffered_bytes(1 << 20).workers(1));
+    let service = first(server().message_bytes(256 << 10).buffered_bytes(1 << 20).workers(1));
     let gate = Gate::new(&service, "slow:1");
     let large = |id: &str| request(id, &json!({"slow": 1, "text": "x".repeat(225_000)}));
     let mut clients: Vec<Client> = (0..8).map(|_| Client::of(&service)).collect();
@@ -356,7 +356,7 @@ fn long_lines_stay_within_the_memory_budget() {
 #[test]
 fn waiting_requests_use_no_more_memory_than_allowed() {
     let _others = with_others();
-    let service = first(server().workers(1).line_bytes(10_000).buffered_bytes(40_000));
+    let service = first(server().workers(1).message_bytes(10_000).buffered_bytes(40_000));
     let gate = Gate::new(&service, "a:1");
     let mut client = Client::of(&service);
     let mut send = |n: usize, value: Value| {
@@ -383,7 +383,7 @@ fn waiting_requests_use_no_more_memory_than_allowed() {
 #[test]
 fn largest_message_is_possible_beside_small_ones() {
     let _others = with_others();
-    let service = first(server().line_bytes(10_000).buffered_bytes(100_000));
+    let service = first(server().message_bytes(10_000).buffered_bytes(100_000));
     let gate = Gate::new(&service, "slow:1");
     echo(&service, "a:1", "it");
     let (mut slow, mut client) = (Client::of(&service), Client::of(&service));
@@ -399,7 +399,7 @@ fn largest_message_is_possible_beside_small_ones() {
 #[test]
 fn parsed_messages_count_with_their_size_in_memory() {
     let _others = with_others();
-    let service = first(server().workers(2).line_bytes(10_000).buffered_bytes(100_000));
+    let service = first(server().workers(2).message_bytes(10_000).buffered_bytes(100_000));
     let gate = Gate::new(&service, "a:1");
     let large = json!({"a": 1, "value": vec![json!({"b": 0}); 1_000]});
     let mut client = Client::of(&service);

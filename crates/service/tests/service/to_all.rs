@@ -57,7 +57,7 @@ fn answers_arrive_although_other_handlers_fail_or_hang() {
     finds_offers(&caller, "a:1", 2);
     let answers = thread::scope(|scope| {
         scope.spawn(|| answer_next(&working));
-        caller.call("a:1").timeout(ms(3_000)).send_all::<Value>().unwrap()
+        caller.call("a:1").timeout(ms(3_000)).act_all::<Value>().unwrap()
     });
     let outcomes_of = |service: &Service| -> Vec<Result<Value, String>> {
         let answers = answers.iter().filter(|it| it.peer == Some(service.node().addr()));
@@ -126,21 +126,21 @@ fn a_message_that_a_closed_inbox_never_read_is_counted() {
     caller.call("a:1").tell().unwrap();
     drop(inbox);
     until("it is counted", || refused(&provider.stats(), "message_dropped") == 1);
-    let sharded = caller.call("a:1").shard("key").send_all::<Value>();
+    let sharded = caller.call("a:1").shard("key").act_all::<Value>();
     assert!(matches!(sharded, Err(ActError::InvalidMessage(_))));
 }
 
 #[test]
 fn answers_that_are_too_long_together_fail_one_by_one() {
     let _others = with_others();
-    let (caller, provider) = caller_and_provider(server().line_bytes(10_000));
+    let (caller, provider) = caller_and_provider(server().message_bytes(10_000));
     let workers = [(); 3].map(|()| worker(&provider, 8, &["a:1"]));
     finds(&caller, "a:1");
     let answers = thread::scope(|scope| {
         for worker in &workers {
             scope.spawn(|| answer_next(worker));
         }
-        caller.call(json!({"a": 1, "text": "x".repeat(4_000)})).send_all::<Value>().unwrap()
+        caller.call(json!({"a": 1, "text": "x".repeat(4_000)})).act_all::<Value>().unwrap()
     });
     let errors: Vec<_> = answers.iter().filter_map(|it| it.result.as_ref().err()).collect();
     assert!(matches!(errors[..], [ActError::InvalidResult(_)]), "{errors:?}");

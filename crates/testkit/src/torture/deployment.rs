@@ -140,7 +140,7 @@ pub(super) fn with_random_settings(config: Config, rng: &mut Rng) -> Config {
     with!(Config {
         fanout: rng.usize(1..=3),
         max_datagram,
-        rumor_bytes: pick(rng, [3 * max_datagram, 262_144]),
+        send_budget: pick(rng, [3 * max_datagram, 262_144]),
         grace: Duration::from_secs(pick(rng, [30, 3_600])),
         detector: with!(DetectorConfig { tolerance, ..config.detector }),
         limits: with!(Limits {

@@ -94,7 +94,7 @@ impl Run<'_> {
             with_core(node, |core, _| {
                 let bytes = (core.members().bytes_on_the_wire() + core.stats().shared_bytes)
                     * self.members.len();
-                Duration::from_secs((bytes / core.config().rumor_bytes) as u64)
+                Duration::from_secs((bytes / core.config().send_budget) as u64)
             })
         });
         times.max().unwrap_or_default()

@@ -219,7 +219,7 @@ impl Process {
     pub(super) fn budget(&self) -> f64 {
         with_core(&self.node, |core, _| {
             let config = core.config();
-            config.rumor_bytes as f64 / config.interval.as_secs_f64().min(1.0)
+            config.send_budget as f64 / config.interval.as_secs_f64().min(1.0)
         })
     }
 }

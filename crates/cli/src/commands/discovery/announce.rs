@@ -25,7 +25,7 @@ const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// Runs until a signal arrives, or until the agent refuses the key for good.
 pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
     shell::check_time("--check-interval", args.check_interval)?;
-    shell::check_time("--check-limit", args.check_limit)?;
+    shell::check_time("--check-timeout", args.check_timeout)?;
     let mut check = args.check.as_ref().map(|command| Check::new(command, &args));
     let mut announcer = Announcer {
         value: typed_value(args.value)?,
@@ -147,7 +147,7 @@ impl Check {
         Check {
             command: command.to_owned(),
             interval: args.check_interval,
-            limit: args.check_limit,
+            limit: args.check_timeout,
             groups: Groups::default(),
             running: None,
             deadline: Instant::now(),

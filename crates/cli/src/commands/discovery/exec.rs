@@ -59,8 +59,8 @@ pub fn run(
     limit: &ExecLimit,
     agent: &ControlArgs,
 ) -> Result<(), Failure> {
-    let limit = limit.exec_limit;
-    shell::check_time("--exec-limit", limit)?;
+    let limit = limit.exec_timeout;
+    shell::check_time("--exec-timeout", limit)?;
     let stop = Stop::on_signal()?;
     let mut follower = Follower {
         prefix,

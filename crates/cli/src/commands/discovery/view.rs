@@ -57,7 +57,7 @@ impl Snapshot {
 
 impl View for MemberView {
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
-        events.request("subscribe", &[("prefix", prefix.into())]).map(drop)
+        events.request("events", &[("prefix", prefix.into())]).map(drop)
     }
 
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {

@@ -120,9 +120,9 @@ fn command_waits_for_the_agent_outlives_it_and_withdraws_before_it_ends() {
 fn key_follows_the_check() {
     let host = Host::running("web", None);
     let check = "echo $$ >> checks; [ ! -e hangs ] || exec sleep 60; [ -e healthy ]";
-    let times = ["--check-interval", "20ms", "--check-limit", "300ms"];
+    let times = ["--check-interval", "20ms", "--check-timeout", "300ms"];
     let mut events = host.connect();
-    events.done(json!({"do": "subscribe"}));
+    events.done(json!({"do": "events"}));
     let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
     says(&announcer, "the check failed");
     events.done(json!({"do": "health"}));
@@ -145,7 +145,7 @@ fn key_ends_with_a_killed_command_although_a_process_from_its_check_lives_on() {
     let host = Host::running("web", None);
     let check = "if [ -e check ]; then touch again
         elif [ -e spawns ]; then sleep 120 & echo $! > check; fi";
-    let times = ["--check-interval", "20ms", "--check-limit", "1h"];
+    let times = ["--check-interval", "20ms", "--check-timeout", "1h"];
     let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
     host.finds("k", &["v"]);
     switch(host.file("spawns"), true);

@@ -79,7 +79,7 @@ fn runs_that_fail_or_hang_are_retried() {
     let host = Host::running("balancer", None);
     switch(host.file("slow"), true);
     switch(host.file("broken"), true);
-    let watcher = Watcher::start(&host, &["--exec-limit", "300ms"]);
+    let watcher = Watcher::start(&host, &["--exec-timeout", "300ms"]);
     says(&watcher.process, "it took longer than 300ms and was killed; retrying in 250ms");
     switch(host.file("slow"), false);
     says(&watcher.process, "it ended with exit status: 1; retrying in ");
@@ -130,7 +130,7 @@ fn no_command_outlives_the_process_that_runs_it() {
     let hook =
         ["agent", "--bind", "127.0.0.1:0", "--on-event-names", "update", "--on-event", hangs];
     let cases = [
-        (&["announce", "k", "v", "--check-limit", "1h", "--check", hangs][..], Signal::HUP),
+        (&["announce", "k", "v", "--check-timeout", "1h", "--check", hangs][..], Signal::HUP),
         (&["watch", "k/", "--exec", hangs], Signal::KILL),
         (&hook, Signal::KILL),
     ];

@@ -32,7 +32,7 @@ impl Host {
         let peer = free_address();
         let mut options = vec!["--name", name, "--bind", &peer, "--control", &control];
         // Some tests stop an agent while nobody can confirm its leave.
-        options.extend(["--leave-time", "500ms"]);
+        options.extend(["--leave-timeout", "500ms"]);
         if let Some(seed) = seed {
             options.extend(["--seed", &seed.peer]);
         }

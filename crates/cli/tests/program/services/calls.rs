@@ -86,7 +86,7 @@ fn long_call_does_not_delay_other_requests() {
     let go = folder.path().join("go");
     let command =
         format!("cmd:wait=while [ ! -e {} ]; do sleep 0.02; done; echo '[\"done\"]'", go.display());
-    let server = serving(&[&command, "cmd:now=echo '[\"now\"]'"], &["--serve-limit", "1m"]);
+    let server = serving(&[&command, "cmd:now=echo '[\"now\"]'"], &["--serve-timeout", "1m"]);
     let caller = calling(&server, &["cmd:now", "cmd:wait"]);
     for mut talk in [server.connect(), caller.connect()] {
         send(&mut talk, json!({"slow": [1]}), act("cmd:wait"));
@@ -102,7 +102,7 @@ fn long_call_does_not_delay_other_requests() {
 
 #[test]
 fn calls_time_out() {
-    let server = serving(&["cmd:slow=sleep 20"], &["--serve-limit", "1m", "--serve-jobs", "10"]);
+    let server = serving(&["cmd:slow=sleep 20"], &["--serve-timeout", "1m", "--serve-jobs", "10"]);
     let caller = calling(&server, &["cmd:slow"]);
     for mut talk in [server.connect(), caller.connect()] {
         let error = talk.refused(
@@ -122,7 +122,7 @@ fn calls_time_out() {
 #[test]
 fn calls_beyond_the_jobs_are_refused_in_time() {
     const CALLS: usize = 64;
-    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-limit", "1m"]);
+    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "1m"]);
     let mut talk = agent.connect();
     for n in 0..CALLS {
         let mut request = act("cmd:slow");
@@ -160,7 +160,7 @@ fn clients_that_do_not_read_do_not_use_up_all_calls() {
 
 #[test]
 fn closed_connections_release_their_calls() {
-    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-limit", "1m"]);
+    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "1m"]);
     let mut talk = agent.connect();
     let before = threads(&agent.process);
     for _ in 0..3 {
@@ -195,7 +195,7 @@ fn idempotent_call_moves_when_its_provider_crashes() {
                  echo '[\"{name}\"]'"
             );
             let mut args =
-                vec!["--listen", "127.0.0.1:0", "--serve", &*command, "--serve-limit", "1m"];
+                vec!["--listen", "127.0.0.1:0", "--serve", &*command, "--serve-timeout", "1m"];
             args.extend(seed.into_iter().flat_map(|seed| ["--seed", &*seed.peer]));
             Agent::start(&args)
         };
@@ -233,7 +233,7 @@ fn idempotent_call_moves_when_its_provider_crashes() {
 
 #[test]
 fn pending_calls_are_answered_when_the_agent_ends() {
-    let server = serving(&["cmd:slow=sleep 60"], &["--serve-limit", "2m"]);
+    let server = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "2m"]);
     let caller = calling(&server, &["cmd:slow"]);
     let mut talk = caller.connect();
     send(&mut talk, 1, act("cmd:slow"));
@@ -366,7 +366,7 @@ fn special_names_of_serde_json_are_unchanged_or_refused() {
 #[test]
 #[ignore = "slow"]
 fn act_waits_for_a_slow_command() {
-    let server = serving(&["cmd:slow=sleep 17; echo '[1]'"], &["--serve-limit", "1m"]);
+    let server = serving(&["cmd:slow=sleep 17; echo '[1]'"], &["--serve-timeout", "1m"]);
     let begun = std::time::Instant::now();
     assert_eq!(server.run(&["act", "cmd:slow"]).done(), "[1]\n");
     assert!(begun.elapsed() >= Duration::from_secs(17));

@@ -72,7 +72,7 @@ fn failure_of_a_command_is_reported_to_the_caller() {
         "cmd:bytes=printf '{\"a\":\"\\377\"}'",
         "cmd:slow=echo so far >&2; sleep 1000",
     ];
-    both(&commands, &["--serve-limit", "2s"], |talk| {
+    both(&commands, &["--serve-timeout", "2s"], |talk| {
         let error = |talk: &mut _, message: &str| failure(talk, message);
         assert_eq!(
             error(talk, "cmd:fail"),
@@ -116,7 +116,7 @@ fn command_with_too_much_output_is_killed() {
     let endless = "cmd:endless=while :; do printf \
                    '[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20],'; done";
     let server =
-        serving(&[endless, "cmd:large=head -c 9000000 /dev/zero"], &["--serve-limit", "10m"]);
+        serving(&[endless, "cmd:large=head -c 9000000 /dev/zero"], &["--serve-timeout", "10m"]);
     for name in ["endless", "large"] {
         let (code, message) = failure(&mut server.connect(), format!("cmd:{name}"));
         assert_eq!(code, "result_too_large", "{message}");
@@ -144,7 +144,7 @@ fn background_process_is_killed_at_the_time_limit() {
         "cmd:leave={writer} & echo $! >> {ids}; echo $$ >> {ids}; {wait}",
         ids = ids.display()
     );
-    let server = serving(&[&command], &["--serve-limit", &format!("{LIMIT:?}")]);
+    let server = serving(&[&command], &["--serve-timeout", &format!("{LIMIT:?}")]);
     let mut talk = server.connect();
     talk.send(act("cmd:leave").to_string() + "\n");
     until("it runs", || lines(&ids).len() == 2);
@@ -172,7 +172,7 @@ fn command_with_unreadable_output_is_killed() {
     let ids = folder.path().join("ids");
     let command =
         format!("cmd:slow=echo so far >&2; sleep 1000 & echo $! $$ >> {}; wait", ids.display());
-    let server = serving(&[&command], &["--serve-limit", "1m"]);
+    let server = serving(&[&command], &["--serve-timeout", "1m"]);
     let mut talk = server.connect();
     talk.send(act("cmd:slow").to_string() + "\n");
     let ids = || fs::read_to_string(&ids).unwrap_or_default();
@@ -223,7 +223,7 @@ fn slow_command_is_killed_with_its_children() {
     let ids = folder.path().join("ids");
     let shown = ids.display();
     let command = format!("cmd:slow=sleep 1000 & echo $! >> {shown}; echo $$ >> {shown}; wait");
-    let server = serving(&[&command], &["--serve-limit", "300ms"]);
+    let server = serving(&[&command], &["--serve-timeout", "300ms"]);
     let (code, _) = failure(&mut server.connect(), "cmd:slow");
     assert_eq!(code, "command_timed_out");
     let ids = lines(&ids);
@@ -236,7 +236,7 @@ fn slow_command_is_killed_with_its_children() {
 fn background_process_does_not_delay_the_result() {
     let server = serving(
         &["cmd:leave=sleep 1000 & echo \"{\\\"id\\\":\\\"$!\\\"}\""],
-        &["--serve-limit", "30s"],
+        &["--serve-timeout", "30s"],
     );
     let mut talk = server.connect();
     let left: Vec<String> =
@@ -355,7 +355,7 @@ fn slow_commands_are_killed_at_the_end() {
         folder.path().display(),
         done.display()
     );
-    let server = serving(&[&command], &["--serve-limit", "1m"]);
+    let server = serving(&[&command], &["--serve-timeout", "1m"]);
     let caller = calling(&server, &["cmd:slow"]);
     let (mut talk, mut own) = (caller.connect(), server.connect());
     talk.send(act("cmd:slow").to_string() + "\n");

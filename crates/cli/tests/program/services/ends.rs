@@ -29,7 +29,7 @@ fn pending_call_fails_when_the_agent_ends() {
         program.event(json!({"event": "call"}));
         let ended = agent.terminate();
         assert_eq!(ended.status, Some(0));
-        assert!(ended.err.contains("were dropped; raise --leave-time"), "{ended:?}");
+        assert!(ended.err.contains("were dropped; raise --leave-timeout"), "{ended:?}");
         let error = refusal("connection_lost", &talk.reply());
         assert!(error.ends_with("has withdrawn it; the action may have run"), "{error}");
     }
@@ -38,10 +38,10 @@ fn pending_call_fails_when_the_agent_ends() {
 /// Neither agent has a pattern left to withdraw, and the caller's agent doesn't even listen.
 #[test]
 fn leaving_agents_finish_calls_under_way_and_refuse_new_ones() {
-    let server = serving(&[], &["--leave-time", "1m"]);
+    let server = serving(&[], &["--leave-timeout", "1m"]);
     let mut program = server.connect();
     serve(&mut program, "a:1");
-    let caller = Agent::join(&server, &["--leave-time", "1m"]);
+    let caller = Agent::join(&server, &["--leave-timeout", "1m"]);
     knows(&caller, &server.peer, &["a:1"]);
     let mut talk = caller.connect();
     send(&mut talk, 1, act("a:1"));
@@ -135,7 +135,7 @@ fn requests_are_answered_after_the_client_closes_its_side() {
 /// The agent does not wait for the calls of these clients.
 #[test]
 fn disconnected_clients_make_room_for_others() {
-    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-limit", "1m"]);
+    let agent = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "1m"]);
     for _ in 0..64 {
         let mut stream = UnixStream::connect(&agent.control).unwrap();
         stream.write_all((act("cmd:slow").to_string() + "\n").as_bytes()).unwrap();
@@ -176,7 +176,7 @@ fn second_signal_kills_all_commands() {
     let serve = format!("cmd:slow={command}");
     let server = serving(
         &[&serve],
-        &["--serve-limit", "1h", "--on-event", &command, "--on-event-names", "update"],
+        &["--serve-timeout", "1h", "--on-event", &command, "--on-event-names", "update"],
     );
     let caller = calling(&server, &["cmd:slow"]);
     caller.connect().send(act("cmd:slow").to_string() + "\n");

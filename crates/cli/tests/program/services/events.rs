@@ -13,7 +13,7 @@ fn changes_of_services_are_reported() {
     let mut over_stdio = Agent::join(&agent, &["--stdio"]);
     all_alive(&[&agent, &over_stdio]);
     let mut subscriber = agent.connect();
-    subscriber.done(json!({"do": "subscribe", "prefix": "no key begins so"}));
+    subscriber.done(json!({"do": "events", "prefix": "no key begins so"}));
     let watch = agent.start_command(&["watch"]);
     until("it watches", || {
         agent.run(&["set", "a", "1"]).done();

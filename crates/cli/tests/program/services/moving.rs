@@ -45,7 +45,7 @@ fn calls_move_from_a_busy_agent() {
     let folder = TempDir::new().unwrap();
     let busy = serving(
         &[&waiting(&folder, "cmd:who", "echo '[1]'")],
-        &["--serve-jobs", "1", "--serve-limit", "1m"],
+        &["--serve-jobs", "1", "--serve-timeout", "1m"],
     );
     let idle = Agent::join(&busy, &["--listen", "127.0.0.1:0", "--serve", "cmd:who=echo '[2]'"]);
     let caller = Agent::join(&busy, &[]);
@@ -84,7 +84,7 @@ fn calls_move_from_a_busy_agent() {
 fn command_that_hangs_does_not_block_other_patterns() {
     let folder = TempDir::new().unwrap();
     let commands = [&waiting(&folder, "cmd:hang", "true"), "cmd:quick=echo '[1]'"];
-    let agent = serving(&commands, &["--serve-jobs", "1", "--serve-limit", "1m"]);
+    let agent = serving(&commands, &["--serve-jobs", "1", "--serve-timeout", "1m"]);
     let _occupied = occupy(&agent, &folder, "cmd:hang");
     assert_eq!(result(&mut agent.connect(), "cmd:quick"), json!([1]));
 }
@@ -94,7 +94,7 @@ fn expired_calls_are_not_run() {
     let folder = TempDir::new().unwrap();
     let ran = folder.path().join("ran");
     let command = waiting(&folder, "cmd:note", &format!("echo \"$message\" >> {}", ran.display()));
-    let agent = serving(&[&command], &["--serve-jobs", "1", "--serve-limit", "1m"]);
+    let agent = serving(&[&command], &["--serve-jobs", "1", "--serve-timeout", "1m"]);
     let mut occupied = occupy(&agent, &folder, "cmd:note");
     let mut talk = agent.connect();
     for n in 0..3 {

@@ -55,8 +55,8 @@ fn invalid_settings_are_refused() {
         (&["--serve", "a:1=true", "--serve-jobs", "0"], "--serve-jobs 0: the range is 1 to 64"),
         (&["--serve", "a:1=true", "--serve-jobs", "65"], "--serve-jobs 65: the range is 1 to 64"),
         (
-            &["--serve", "a:1=true", "--serve-limit", "2h"],
-            "--serve-limit 7200s: the range is 1 ms to 1 h",
+            &["--serve", "a:1=true", "--serve-timeout", "2h"],
+            "--serve-timeout 7200s: the range is 1 ms to 1 h",
         ),
     ];
     for (args, wanted) in cases {
@@ -70,7 +70,7 @@ fn invalid_settings_are_refused() {
         "--listen: gossip needs the next port, but there is none above 65535; use a lower port, \
          or set --bind"
     );
-    for (option, value) in [("--serve-jobs", "many"), ("--serve-limit", "long")] {
+    for (option, value) in [("--serve-jobs", "many"), ("--serve-timeout", "long")] {
         assert!(start(&[option, value]).refused().contains(option));
     }
 }
@@ -177,7 +177,7 @@ fn service_is_configured_by_the_environment() {
         ),
         ("GRAPEVINE_SERVE", "role:api=X='a;b'; echo \"[\\\"$X\\\"]\"".to_owned()),
         ("GRAPEVINE_SERVE_JOBS", "2".to_owned()),
-        ("GRAPEVINE_SERVE_LIMIT", "5s".to_owned()),
+        ("GRAPEVINE_SERVE_TIMEOUT", "5s".to_owned()),
     ];
     let agent = Agent::start_after(&[], |command| {
         command.envs(environment);
@@ -207,7 +207,7 @@ fn options_override_variables() {
         ("GRAPEVINE_CLIENT", "a", "--client", "127.0.0.1:1=a:1"),
         ("GRAPEVINE_SERVE", "a", "--serve", "a:1=true"),
         ("GRAPEVINE_SERVE_JOBS", "0", "--serve-jobs", "1"),
-        ("GRAPEVINE_SERVE_LIMIT", "2h", "--serve-limit", "1s"),
+        ("GRAPEVINE_SERVE_TIMEOUT", "2h", "--serve-timeout", "1s"),
     ] {
         let listen: &[&str] = if option == "--listen" { &[] } else { &["--listen", "127.0.0.1:0"] };
         let folder = TempDir::new().unwrap();
@@ -233,7 +233,7 @@ fn command_waits_for_as_long_as_the_agents_timeout_allows() {
     let agent = Agent::start(&[
         "--listen=127.0.0.1:0",
         "--service-timeout=2min",
-        "--serve-limit=2min",
+        "--serve-timeout=2min",
         "--serve",
         action,
     ]);

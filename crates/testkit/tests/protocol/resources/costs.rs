@@ -39,7 +39,7 @@ impl Holder {
     fn of(keys: u64) -> Holder {
         // Large datagrams fill the copy quickly.
         let config =
-            with!(Config { max_datagram: 65_507, rumor_bytes: 1 << 20, ..Config::default() });
+            with!(Config { max_datagram: 65_507, send_budget: 1 << 20, ..Config::default() });
         let me = peer("10.0.0.2:9000");
         let node = Core::new(config, me, Instant::ZERO, START_MS, 1).unwrap();
         let forger = Forger { receiver: generation_hash(me, START_MS), ..Forger::new() };

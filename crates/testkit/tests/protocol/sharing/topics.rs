@@ -480,7 +480,7 @@ fn publisher_that_is_too_fast_is_slowed_down_and_loses_nothing() {
 fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
     for (size, busy) in [(4_000, 7), (4_000, 1), (800, 7)].into_iter().take(sized(1, 3)) {
         let sim = &Sim::new(1);
-        let config = with!(Config { rumor_bytes: 30_000, ..Config::default() });
+        let config = with!(Config { send_budget: 30_000, ..Config::default() });
         let slow = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
         let nodes = start_all(sim, 9, slow);
         let topics: Vec<Topic> = nodes.iter().map(topic).collect();
@@ -675,7 +675,7 @@ impl Reader {
 fn expired_message_no_longer_holds_its_publisher_back() {
     let sim = &checked_sim(1);
     let mut config = Config::default();
-    config.rumor_bytes = 1_400;
+    config.send_budget = 1_400;
     let nodes = start_all(sim, 4, |it| Builder::from(config.clone()).bind(addr(it)).seed(addr(0)));
     let topic = Topic::new(&nodes[0], "topic").unwrap();
     topic.publish(value_of_size(60_000)).unwrap();

@@ -171,7 +171,7 @@ fn newcomer_on_a_slow_link_gets_the_quiet_maps_first_and_then_all_keys_of_a_writ
 fn write_loop_is_held_to_the_send_budget_and_reported() {
     for size in [2, 6] {
         // The default budget is enough to keep a single reader up to date.
-        let config = with!(Config { rumor_bytes: 256 << 10, ..Config::default() });
+        let config = with!(Config { send_budget: 256 << 10, ..Config::default() });
         let (mut sim, nodes) = cluster(size, config);
         let writer = nodes[0];
         sim.record();
@@ -243,7 +243,7 @@ fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
 fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
     let limits = with!(Limits { keys: 500, ..Limits::default() });
     let (mut sim, nodes) =
-        cluster(3, with!(Config { rumor_bytes: 5_000, limits, ..Config::default() }));
+        cluster(3, with!(Config { send_budget: 5_000, limits, ..Config::default() }));
     let writer = nodes[0];
     for write in 0..30_000 {
         sim.set(writer, &format!("job/{}", write + 50), &"x".repeat(100)).unwrap();
@@ -260,7 +260,7 @@ fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
 
 #[test]
 fn last_changes_of_a_member_that_leaves_do_not_wait_for_the_send_budget() {
-    let (mut sim, nodes) = cluster(3, with!(Config { rumor_bytes: 5_000, ..Config::default() }));
+    let (mut sim, nodes) = cluster(3, with!(Config { send_budget: 5_000, ..Config::default() }));
     write_until(&mut sim, nodes[0], secs(2), |_| false);
     sim.set(nodes[0], "last", &1).unwrap();
     sim.leave(nodes[0]).unwrap();
@@ -292,7 +292,7 @@ fn member_can_rewrite_a_megabyte_every_ten_seconds_among_twenty() {
 
 #[test]
 fn large_values_pass_while_rumors_take_the_whole_budget() {
-    let (mut sim, nodes) = cluster(3, with!(Config { rumor_bytes: 4_000, ..Config::default() }));
+    let (mut sim, nodes) = cluster(3, with!(Config { send_budget: 4_000, ..Config::default() }));
     for step in 0..600 {
         for node in &nodes {
             sim.set(*node, "small", &format!("{step:0900}")).unwrap();
@@ -309,7 +309,7 @@ fn large_values_pass_while_rumors_take_the_whole_budget() {
 /// which are waiting too, and that must not make it give up the pieces that it has.
 #[test]
 fn large_value_arrives_although_its_only_holder_is_far_over_budget() {
-    let config = with!(Config { max_datagram: 576, rumor_bytes: 1_728, ..Config::default() });
+    let config = with!(Config { max_datagram: 576, send_budget: 1_728, ..Config::default() });
     let (mut sim, nodes) = cluster(16, config);
     for step in 0..20 {
         sim.set(nodes[0], "large", &format!("{step:020000}")).unwrap();

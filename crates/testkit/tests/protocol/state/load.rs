@@ -149,7 +149,7 @@ fn renewal_costs_as_little_as_a_small_key() {
 #[test]
 fn renewals_recover_from_an_overload() {
     let (mut sim, nodes) =
-        cluster(30, 0, with!(Config { rumor_bytes: 5_000, ..Config::default() }));
+        cluster(30, 0, with!(Config { send_budget: 5_000, ..Config::default() }));
     let mut expiries_in = |seconds: usize| {
         for node in nodes.iter().cycle().take(30 * seconds) {
             sim.set_with_ttl(*node, "service", &"x".repeat(800), secs(3)).unwrap();
@@ -166,7 +166,7 @@ fn renewals_recover_from_an_overload() {
 #[test]
 fn owners_take_turns_beyond_the_send_budget() {
     let (mut sim, nodes) =
-        cluster(20, 0, with!(Config { rumor_bytes: 8_000, ..Config::default() }));
+        cluster(20, 0, with!(Config { send_budget: 8_000, ..Config::default() }));
     sim.record();
     write(&mut sim, &nodes, 50, ms(100), 30);
     let (bytes, _) = traffic(&mut sim, |sim| {

@@ -217,7 +217,7 @@ fn members_with_different_datagram_sizes_exchange_everything() {
     let first = net.start(with!(Config { max_datagram: sizes[0], ..config() }));
     let others = sizes[1..].iter().map(|size| {
         let max_datagram = *size;
-        net.join(with!(Config { max_datagram, rumor_bytes: 1 << 20, ..config() }), &[first])
+        net.join(with!(Config { max_datagram, send_budget: 1 << 20, ..config() }), &[first])
     });
     let peers: Vec<PeerAddr> = [first].into_iter().chain(others.collect::<Vec<_>>()).collect();
     for (n, peer) in peers.iter().enumerate() {
