@@ -22,8 +22,8 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
-    let (node, events) =
-        configure(env::args().skip(1))?.start_with(|node| node.subscribe(EventFilter::all()))?;
+    let (node, events) = configure(env::args().skip(1))?
+        .start_with(|node| Ok(node.subscribe(EventFilter::all())))?;
     println!("{} is up; {HELP}", node.addr());
     let printer = thread::spawn(move || events.iter().for_each(print_event));
     print_entries(&node);

@@ -76,7 +76,7 @@ fn stop_and_continue(least: Duration) {
 /// Runs in the process to stop. It prints what its node sees before and after the pause.
 fn be_stopped(seed: &str) {
     let (node, events) =
-        node().seed(seed).start_with(|node| node.subscribe(EventFilter::all())).unwrap();
+        node().seed(seed).start_with(|node| Ok(node.subscribe(EventFilter::all()))).unwrap();
     assert!(
         node.wait_until(LONG, |node| node.members(&MemberFilter::alive().without_self()).len()
             == 3)

@@ -297,7 +297,7 @@ impl Builder {
     /// - [`Error::Forked`] if this process was forked while a node was running.
     /// - Any error that [`Node::set`] would return for an initial key.
     pub fn start(self) -> Result<Node, Error> {
-        self.start_with(|_| ()).map(|(node, ())| node)
+        self.start_with(|_| Ok(())).map(|(node, ())| node)
     }
 
     /// Starts the node, and calls `prepare` before the node sends or receives anything.
@@ -311,7 +311,7 @@ impl Builder {
     ///
     /// let seed = Node::builder().start()?;
     /// let builder = Node::builder().seed(seed.addr());
-    /// let (node, events) = builder.start_with(|node| node.subscribe(EventFilter::all()))?;
+    /// let (node, events) = builder.start_with(|node| Ok(node.subscribe(EventFilter::all())))?;
     /// let first = events.recv();
     /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.addr()));
     /// # drop(node);
@@ -320,8 +320,11 @@ impl Builder {
     ///
     /// # Errors
     /// Returns the same errors as [`Builder::start`], or [`Error::Stopped`] if `prepare` stopped
-    /// the node.
-    pub fn start_with<R>(self, prepare: impl FnOnce(&Node) -> R) -> Result<(Node, R), Error> {
+    /// the node. If `prepare` fails, its error is returned, and no other member hears of the node.
+    pub fn start_with<R>(
+        self,
+        prepare: impl FnOnce(&Node) -> Result<R, Error>,
+    ) -> Result<(Node, R), Error> {
         if let Some(error) = self.error {
             return Err(error);
         }

@@ -128,7 +128,7 @@ impl Node {
     pub(crate) fn start<R>(
         mut config: Config,
         transport: Arc<dyn Transport>,
-        prepare: impl FnOnce(&Node) -> R,
+        prepare: impl FnOnce(&Node) -> Result<R, Error>,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
         // The application may change its working directory later.
@@ -157,7 +157,8 @@ impl Node {
             shared.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
         }
         let node = Node::new(Backend::Threads(shared.clone()), bound, has_fixed_port);
-        let prepared = prepare(&node);
+        // Dropping the node isn't enough, because `prepare` may have kept a clone.
+        let prepared = prepare(&node).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
         shared.start_clock();
         let threads = runtime::start(&shared, data_dir)?;

@@ -122,7 +122,7 @@ fn start(setup: &Setup) -> Node {
         builder = builder.initial(key, value);
     }
     let (node, events) =
-        builder.start_with(|node| node.subscribe(EventFilter::all())).expect("the node starts");
+        builder.start_with(|node| Ok(node.subscribe(EventFilter::all()))).expect("the node starts");
     std::thread::spawn(move || forward_events(&events));
     node
 }

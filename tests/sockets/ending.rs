@@ -118,7 +118,7 @@ fn leave_reports_that_the_node_was_stopped_meanwhile() {
     assert!(matches!(waiting.join().unwrap(), Err(Error::Stopped)));
 }
 
-/// The closure of `start_with` may stop the node.
+/// The closure of `start_with` may stop the node, or fail.
 #[test]
 fn a_node_that_is_stopped_before_its_start_never_joins() {
     let _others = with_others();
@@ -127,9 +127,17 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
         let settings = quick().seed(seed.addr());
         let started = settings.start_with(|node| {
             node.stop();
-            node.subscribe(EventFilter::all())
+            Ok(node.subscribe(EventFilter::all()))
         });
         assert!(matches!(&started, Err(Error::Stopped)), "{started:?}");
+
+        let mut kept = None;
+        let failed = quick().seed(seed.addr()).start_with(|node| {
+            kept = Some(node.clone());
+            node.set(&"k".repeat(1_000), 1)
+        });
+        assert!(matches!(&failed, Err(Error::KeyTooLong { .. })), "{failed:?}");
+        assert!(matches!(kept.unwrap().ensure_running(), Err(Error::Stopped)));
     }
     let last = join(&seed);
     all_alive(&[&seed, &last]);

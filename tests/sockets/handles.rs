@@ -110,7 +110,7 @@ fn the_software_version_is_known_and_not_listed_as_a_key() {
     let peer = first.addr();
     let (second, events) = quick()
         .seed(peer.to_string())
-        .start_with(|node| node.subscribe(EventFilter::all()))
+        .start_with(|node| Ok(node.subscribe(EventFilter::all())))
         .unwrap();
     assert!(second.wait_until(LONG, |node| node.member(peer).is_some()));
     assert_eq!(second.member(peer).unwrap().software, env!("CARGO_PKG_VERSION"));

@@ -750,7 +750,8 @@ pub struct AgentArgs {
         default_value = "10s"
     )]
     pub serve_timeout: Duration,
-    /// A shell command to run for each event. It reads the event as JSON from standard input.
+    /// A shell command to run for each membership event. It reads the event as JSON from standard
+    /// input. To follow keys, use `grapevine watch --exec`.
     #[arg(long, env = "GRAPEVINE_ON_EVENT", value_name = "COMMAND")]
     pub on_event: Option<String>,
     /// The events that trigger the --on-event command, or `all`. A `missed` event means that other
@@ -773,5 +774,5 @@ pub struct AgentArgs {
         value_parser = humantime::parse_duration,
         default_value = "30s"
     )]
-    pub on_event_limit: Duration,
+    pub on_event_timeout: Duration,
 }

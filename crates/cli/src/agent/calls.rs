@@ -7,9 +7,9 @@ use grapevine_service::{self as service, CallMessage, CallOptions, Context};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::Agent;
 use crate::agent::joining::JOIN_WAIT;
 use crate::agent::resume::SETTLE_TIME;
+use crate::agent::running::Agent;
 use crate::protocol::{Fields, Problem, RESTORE_TIME, Reply, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.
@@ -47,20 +47,8 @@ struct Subject {
     deadline_ms: Option<u64>,
 }
 
-impl CallKind {
-    /// Returns the kind of the request with this name, if it makes a call.
-    pub fn of(request: &str) -> Option<CallKind> {
-        match request {
-            "act" => Some(CallKind::Act),
-            "act_all" => Some(CallKind::ActAll),
-            "tell_all" => Some(CallKind::TellAll),
-            _ => None,
-        }
-    }
-}
-
 impl Act {
-    pub fn new(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, Problem> {
+    pub fn parse(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, Problem> {
         let bytes = fields.values().map(|value| value.get().len()).sum();
         let is_subject =
             |(name, _): &(String, _)| ["message", "data", "deadline_ms"].contains(&&**name);

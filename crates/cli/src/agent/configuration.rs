@@ -28,7 +28,7 @@ const REQUIRES: [(&str, &str); 4] = [
     ("control_group", "control"),
     ("on_event_names", "on_event"),
     ("on_event_jobs", "on_event"),
-    ("on_event_limit", "on_event"),
+    ("on_event_timeout", "on_event"),
 ];
 
 /// The agent's settings, merged from all sources.

@@ -1,4 +1,4 @@
-//! `--on-event`: runs a user-supplied command for each event.
+//! `--on-event`: runs a user-supplied command for each event about members or services.
 
 use std::io;
 use std::process::ExitStatus;
@@ -11,8 +11,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, never};
 use grapevine::{EventFilter, EventKind, Node};
 use grapevine_service::Service;
 
-use crate::agent::Agent;
-use crate::agent::renewals::Renewals;
+use crate::agent::running::Agent;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
@@ -22,6 +21,8 @@ use crate::shell::{self, FINISH_TIME, Groups};
 
 /// The number of events that can wait for a command.
 const QUEUE_LENGTH: usize = 512;
+/// No command runs for these. They are too frequent, and they don't tell it which keys are live.
+const KEY_EVENTS: [EventKind; 3] = [EventKind::Update, EventKind::Delete, EventKind::Expire];
 
 /// A command, its events and its limits.
 #[derive(Clone)]
@@ -30,7 +31,7 @@ pub struct Hook {
     /// The names of the events for which the command runs.
     names: Vec<&'static str>,
     jobs: usize,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// The threads that run commands.
@@ -50,12 +51,19 @@ struct Queue {
 
 impl Hook {
     pub fn new(command: &str, args: &AgentArgs) -> Result<Hook, Failure> {
-        let (jobs, limit) = (args.on_event_jobs, args.on_event_limit);
-        shell::check("--on-event-jobs", jobs, "--on-event-limit", limit)?;
-        let known: Vec<&str> =
-            EventKind::ALL.iter().map(|kind| kind.as_str()).chain(SERVICE_EVENTS).collect();
+        let jobs = args.on_event_jobs;
+        let timeout = args.on_event_timeout;
+        shell::check("--on-event-jobs", jobs, "--on-event-timeout", timeout)?;
+        let kinds = EventKind::ALL.iter().filter(|kind| !KEY_EVENTS.contains(kind));
+        let known: Vec<&str> = kinds.map(|kind| kind.as_str()).chain(SERVICE_EVENTS).collect();
         let mut names = Vec::new();
         for name in &args.on_event_names {
+            if KEY_EVENTS.iter().any(|kind| kind.as_str() == name) {
+                return Err(Failure::Usage(format!(
+                    "--on-event-names {name}: --on-event doesn't run for changes to keys; use \
+                     `grapevine watch PREFIX --exec COMMAND` instead"
+                )));
+            }
             let before = names.len();
             names.extend(known.iter().filter(|known| *known == name || name == "all"));
             if names.len() == before {
@@ -66,22 +74,19 @@ impl Hook {
                 return Err(Failure::Usage(text));
             }
         }
-        Ok(Hook { command: command.to_owned(), names, jobs, limit })
+        Ok(Hook { command: command.to_owned(), names, jobs, timeout })
     }
 
     /// Subscribes to the events for which the command runs.
     pub fn subscribe(&self, node: &Node, service: &Service) -> Events {
-        let wants_updates = self.names.contains(&EventKind::Update.as_str());
-        let is_needed = |kind: &EventKind| {
-            self.names.contains(&kind.as_str()) || (wants_updates && Renewals::ENDS.contains(kind))
-        };
+        let is_needed = |kind: &EventKind| self.names.contains(&kind.as_str());
         let kinds = EventKind::ALL.iter().copied().filter(is_needed);
         let of_services = SERVICE_EVENTS.iter().any(|name| self.names.contains(name));
         Events::new(node.subscribe(EventFilter::all().kinds(kinds)), of_services.then_some(service))
     }
 
-    /// Runs the command for these events, on `jobs` threads. Another thread selects the events as
-    /// they happen, so that only events that need a command take up room in the queue.
+    /// Runs the command for these events, on `jobs` threads. Another thread queues the events as
+    /// they happen, so that node and service events stay in order behind a slow command.
     pub fn start(self, agent: &Arc<Agent>, events: Events, groups: Groups) -> io::Result<Running> {
         let (sender, waiting) = bounded(QUEUE_LENGTH);
         let queue = Queue { waiting, dropped: Arc::default() };
@@ -97,19 +102,16 @@ impl Hook {
                 hook.work(&queue, &agent, &groups);
             })?;
         }
-        let agent = agent.clone();
-        let select = move || self.select(&events, &agent.node, &queue, &sender);
+        let select = move || self.select(&events, &queue, &sender);
         thread::Builder::new().name("select-events".to_owned()).spawn(select)?;
         Ok(Running { ended, groups })
     }
 
-    fn select(&self, events: &Events, node: &Node, queue: &Queue, sender: &Sender<EventLine>) {
-        let mut renewals = Renewals::default();
+    fn select(&self, events: &Events, queue: &Queue, sender: &Sender<EventLine>) {
         while let Some(event) = events.next(&never()) {
-            let is_renewal = renewals.observe(&event, node);
-            // The subscription also delivers `stopped`, and the events that `Renewals` needs.
+            // The subscription also delivers `stopped`.
             let is_selected = self.names.contains(&event.name());
-            if (is_selected && !is_renewal) || matches!(event, EventLine::Missed { .. }) {
+            if is_selected || matches!(event, EventLine::Missed { .. }) {
                 queue.make_room();
                 let _ = sender.send(event);
             }
@@ -130,7 +132,7 @@ impl Hook {
             let problem = match self.run(&line, agent, groups) {
                 Ok(Some(status)) if status.success() => continue,
                 Ok(Some(status)) => format!("it ended with {status}"),
-                Ok(None) => format!("it took longer than {:?} and was killed", self.limit),
+                Ok(None) => format!("it took longer than {:?} and was killed", self.timeout),
                 Err(error) => format!("it could not be run: {error}"),
             };
             let event = line.name();
@@ -138,7 +140,7 @@ impl Hook {
         }
     }
 
-    /// Runs the command for one event. Returns `None` if it exceeded the time limit.
+    /// Runs the command for one event. Returns `None` if it exceeded the timeout.
     fn run(
         &self,
         event: &EventLine,
@@ -155,7 +157,7 @@ impl Hook {
         if let Some(name) = event.peer_name() {
             command.env("GRAPEVINE_EVENT_PEER_NAME", name.to_string());
         }
-        groups.start(command, &line(event))?.wait(self.limit)
+        groups.start(command, &line(event))?.wait(self.timeout)
     }
 }
 

@@ -4,13 +4,14 @@
 //! that view, its clients would conclude that every service is gone and that they own every key.
 
 use std::str::FromStr;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use grapevine::Error;
+use grapevine::Node;
+use serde::de::DeserializeOwned;
 
-use crate::agent::Agent;
-use crate::protocol::{Fields, Problem};
+use crate::agent::running::Agent;
+use crate::agent::waits::{MAX_WAIT, Outcome};
+use crate::protocol::{Fields, Problem, Reply, fields_of};
 
 /// How long a request waits for the join by default. The CLI waits longer than this for a reply.
 pub const JOIN_WAIT: Duration = Duration::from_secs(10);
@@ -26,51 +27,66 @@ pub enum WhileJoining {
     Wait,
 }
 
-/// The request fields that control the wait.
-pub struct WaitOptions {
+/// A request whose answer may depend on other members.
+pub trait Query: Send + 'static {
+    fn while_joining(&self, _node: &Node) -> WhileJoining {
+        WhileJoining::Wait
+    }
+
+    fn answer(self, agent: &Agent) -> Result<Reply, Problem>;
+}
+
+/// A request, along with the fields that control its wait for the join.
+pub struct WhenJoined<T> {
+    pub request: T,
     pub timeout_ms: Option<u64>,
     /// Whether the client prefers an incomplete answer to waiting.
     pub partial: bool,
 }
 
-impl WaitOptions {
-    /// Removes the options from the fields of the request with this name.
-    pub fn take(name: &str, fields: &mut Fields<'_>) -> Result<WaitOptions, Problem> {
-        let timeout_ms = take_field(name, fields, "timeout_ms", "a whole number")?;
-        let partial = take_field(name, fields, "partial", "true or false")?;
-        Ok(WaitOptions { timeout_ms, partial: partial.unwrap_or(false) })
+impl<T> WhenJoined<T> {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Self, Problem>
+    where
+        T: DeserializeOwned,
+    {
+        WhenJoined::parse_with(name, fields, fields_of)
+    }
+
+    /// Reads `timeout_ms` and `partial`, and leaves the other fields to `parse`.
+    pub fn parse_with(
+        name: &str,
+        mut fields: Fields<'_>,
+        parse: fn(&str, Fields<'_>) -> Result<T, Problem>,
+    ) -> Result<Self, Problem> {
+        let timeout_ms = take_field(name, &mut fields, "timeout_ms", "a whole number")?;
+        let partial = take_field(name, &mut fields, "partial", "true or false")?.unwrap_or(false);
+        Ok(WhenJoined { request: parse(name, fields)?, timeout_ms, partial })
     }
 }
 
-impl Agent {
-    /// Whether the agent has the cluster state. Once it does, this only reads a flag.
-    pub fn has_joined(&self) -> bool {
-        self.wait_for_join(Duration::ZERO).is_ok()
-    }
-
-    /// Waits until the agent has received the cluster state, including the members' actions.
-    pub fn wait_for_join(&self, timeout: Duration) -> Result<(), Error> {
-        if !self.joined.load(Ordering::Acquire) {
-            self.service.wait_joined(timeout)?;
-            self.joined.store(true, Ordering::Release);
+impl<Q: Query> WhenJoined<Q> {
+    /// Answers the query, or defers it if the agent is joining and the answer would be misleading.
+    pub fn answer(self, agent: &Agent) -> Result<Outcome, Problem> {
+        let WhenJoined { request, timeout_ms, partial } = self;
+        if agent.has_joined() {
+            return request.answer(agent).map(Outcome::Reply);
         }
-        Ok(())
-    }
-
-    /// Whether the agent has the shared keys of its cluster. Once it does, this only reads a flag.
-    pub fn has_shared_keys(&self) -> bool {
-        self.wait_for_shared_keys(Duration::ZERO).is_ok()
-    }
-
-    /// Waits until the agent has the shared keys of its cluster. That takes longer than the join if
-    /// the agent has no seeds, because its cluster then has to find it.
-    pub fn wait_for_shared_keys(&self, timeout: Duration) -> Result<(), Error> {
-        if !self.got_shared_keys.load(Ordering::Acquire) {
-            self.shared.wait_ready(timeout)?;
-            self.got_shared_keys.store(true, Ordering::Release);
+        match request.while_joining(&agent.node) {
+            WhileJoining::Answer => request.answer(agent).map(Outcome::Reply),
+            WhileJoining::Wait if !partial => Ok(Outcome::wait(move |agent, client| {
+                client.wait(wait_time(timeout_ms), |time| agent.wait_for_join(time))?;
+                request.answer(agent)
+            })),
+            WhileJoining::Wait | WhileJoining::AnswerInPart => {
+                request.answer(agent).map(Outcome::Partial)
+            }
         }
-        Ok(())
     }
+}
+
+/// How long a request with this `timeout_ms` field waits.
+pub fn wait_time(timeout_ms: Option<u64>) -> Duration {
+    timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT)
 }
 
 /// Reads a number or a boolean. Serde would repeat an invalid value in its error, and in a keyring

@@ -12,31 +12,25 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
-use crate::agent::Agent;
-use crate::agent::joining::WhileJoining;
+use crate::agent::joining::{Query, WhileJoining};
+use crate::agent::running::Agent;
 use crate::failure::Failure;
 use crate::protocol::Fields;
 use crate::protocol::{Problem, Reply};
 
-/// The names of the requests.
-pub const NAMES: [&str; 6] = [
-    "keyring",
-    "keyring_add",
-    "keyring_use",
-    "keyring_remove",
-    "keyring_encryption",
-    "keyring_off",
-];
 /// How often the key file is checked for changes.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// A change to a node's keyring, which may be absent.
-type Change = Box<dyn FnOnce(&mut Option<Keyring>) -> Result<(), Error> + Send>;
+type Edit = Box<dyn FnOnce(&mut Option<Keyring>) -> Result<(), Error> + Send>;
 
-/// A keyring request.
-pub enum Request {
-    List,
-    Change { change: Change, is_forced: bool },
+/// The `keyring` request.
+pub struct List;
+
+/// A request that changes the keyring.
+pub struct Change {
+    edit: Edit,
+    is_forced: bool,
 }
 
 /// The agent's key file, if it has one.
@@ -65,7 +59,7 @@ fn log_keys(file: &KeyFile, keyring: &Keyring) {
 
 impl Keys {
     /// Watches the key file from now on, if there is one.
-    pub fn start(file: Option<&KeyFile>, node: &Node) -> Result<Keys, Failure> {
+    pub fn start(file: Option<&KeyFile>, node: &Node) -> Result<Keys, Error> {
         let file = file.map(|file| file.watch(node, EVERY)).transpose()?;
         Ok(Keys { file, changing: Mutex::default() })
     }
@@ -93,9 +87,9 @@ impl Keys {
     }
 
     /// Changes the node's encryption keys, and saves them to the key file if there is one.
-    fn change(&self, node: &Node, change: Change, is_forced: bool) -> Result<Reply, Problem> {
+    fn change(&self, node: &Node, Change { edit, is_forced }: Change) -> Result<Reply, Problem> {
         let change = |keyring: &mut Option<Keyring>| {
-            change(keyring)?;
+            edit(keyring)?;
             if is_forced { Ok(()) } else { node.security().check_keyring(keyring.as_ref()) }
         };
         match &self.file {
@@ -113,65 +107,65 @@ impl Keys {
     }
 }
 
-impl Request {
-    pub fn parse(name: &str, mut fields: Fields<'_>) -> Result<Request, Problem> {
-        let force = fields.remove("force").map_or(Some(false), other_than_text);
-        let force = force.ok_or_else(|| bad(name, "`force` must be true or false"))?;
-        let mut field = |field: &str| {
-            let value = fields.remove(field);
-            value.ok_or_else(|| bad(name, &format!("missing field `{field}`")))
-        };
-        let change: Change = match name {
-            "keyring_add" => {
-                let added = secret_keys(name, field("secret_keys")?)?;
-                Box::new(|held| add(held, added))
-            }
-            "keyring_use" => {
-                let id = key_id(name, field("key_id")?)?;
-                Box::new(move |held| of_node(held)?.use_key(id).map(drop))
-            }
-            "keyring_remove" => {
-                let id = key_id(name, field("key_id")?)?;
-                Box::new(move |held| of_node(held)?.remove(id))
-            }
-            "keyring_encryption" => {
-                let step: Option<Encryption> =
-                    text(field("encryption")?).and_then(|step| step.parse().ok());
-                let step =
-                    step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
-                Box::new(move |held| {
-                    let keyring = of_node(held)?;
-                    *keyring = keyring.clone().with_encryption(step);
-                    Ok(())
-                })
-            }
-            "keyring_off" => Box::new(off),
-            _ => {
-                nothing_else(name, &fields)?;
-                return Ok(Request::List);
-            }
-        };
-        nothing_else(name, &fields)?;
+impl List {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<List, Problem> {
+        only_force(name, fields).map(|_| List)
+    }
+}
+
+impl Query for List {
+    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+        Ok(Reply::keyring(&agent.node, agent.keys.file(), None))
+    }
+}
+
+impl Change {
+    pub fn add_keys(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+        let added = secret_keys(name, take(name, &mut fields, "secret_keys")?)?;
+        let change = Change::new(name, fields, Box::new(|held| add(held, added)))?;
         // Adding a key can't cut anyone off.
-        Ok(Request::Change { change, is_forced: force || name == "keyring_add" })
+        Ok(Change { is_forced: true, ..change })
     }
 
-    /// Usage counts and safety checks need the full member list. Forced changes can't wait, because
-    /// the agent may need them in order to join.
-    pub fn while_joining(&self) -> WhileJoining {
-        match self {
-            Request::Change { is_forced: true, .. } => WhileJoining::AnswerInPart,
-            Request::Change { .. } | Request::List => WhileJoining::Wait,
-        }
+    pub fn use_key(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+        let id = key_id(name, take(name, &mut fields, "key_id")?)?;
+        Change::new(name, fields, Box::new(move |held| of_node(held)?.use_key(id).map(drop)))
     }
 
-    pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
-        match self {
-            Request::List => Ok(Reply::keyring(&agent.node, agent.keys.file(), None)),
-            Request::Change { change, is_forced } => {
-                agent.keys.change(&agent.node, change, is_forced)
-            }
-        }
+    pub fn remove_key(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+        let id = key_id(name, take(name, &mut fields, "key_id")?)?;
+        Change::new(name, fields, Box::new(move |held| of_node(held)?.remove(id)))
+    }
+
+    pub fn encryption(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+        let step = text(take(name, &mut fields, "encryption")?).and_then(|step| step.parse().ok());
+        let step = step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
+        let edit: Edit = Box::new(move |held| {
+            let keyring = of_node(held)?;
+            *keyring = keyring.clone().with_encryption(step);
+            Ok(())
+        });
+        Change::new(name, fields, edit)
+    }
+
+    pub fn off(name: &str, fields: Fields<'_>) -> Result<Change, Problem> {
+        Change::new(name, fields, Box::new(off))
+    }
+
+    fn new(name: &str, other_fields: Fields<'_>, edit: Edit) -> Result<Change, Problem> {
+        Ok(Change { edit, is_forced: only_force(name, other_fields)? })
+    }
+}
+
+impl Query for Change {
+    /// Safety checks need the full member list. Forced changes can't wait, because the agent may
+    /// need them in order to join.
+    fn while_joining(&self, _: &Node) -> WhileJoining {
+        if self.is_forced { WhileJoining::AnswerInPart } else { WhileJoining::Wait }
+    }
+
+    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+        agent.keys.change(&agent.node, self)
     }
 }
 
@@ -179,8 +173,17 @@ fn bad(name: &str, problem: &str) -> Problem {
     Problem::new("bad_request", format!("{name}: {problem}"))
 }
 
-fn nothing_else(name: &str, fields: &Fields<'_>) -> Result<(), Problem> {
-    if fields.is_empty() { Ok(()) } else { Err(bad(name, "the request contains an unknown field")) }
+fn take<'a>(name: &str, fields: &mut Fields<'a>, field: &str) -> Result<&'a RawValue, Problem> {
+    fields.remove(field).ok_or_else(|| bad(name, &format!("missing field `{field}`")))
+}
+
+/// Reads `force`, and rejects any other field.
+fn only_force(name: &str, mut fields: Fields<'_>) -> Result<bool, Problem> {
+    let force = fields.remove("force").map_or(Some(false), other_than_text);
+    if !fields.is_empty() {
+        return Err(bad(name, "the request contains an unknown field"));
+    }
+    force.ok_or_else(|| bad(name, "`force` must be true or false"))
 }
 
 /// Reads a string, which may contain a misplaced encryption key.

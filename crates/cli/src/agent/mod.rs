@@ -13,48 +13,44 @@ mod offers;
 mod order;
 mod output;
 mod quota;
-mod renewals;
 mod request;
 mod resume;
+mod running;
 mod serve;
 mod services;
 mod session;
 mod configuration;
 mod shared;
+mod streams;
 mod system;
 mod waits;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
-use grapevine::{Builder, Error, EventFilter, Node, SharedKeys};
-use grapevine_embed::settings::Settings;
+use grapevine::{Builder, Error, EventFilter, Node, Subscription};
 use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::agent::announcements::Announcements;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
-use crate::agent::keyring::Keys;
-use crate::agent::quota::Quotas;
+use crate::agent::hook::Hook;
+use crate::agent::running::{Agent, End, Parts, Setup};
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
-use crate::http::HttpServer;
 use crate::logging;
 use crate::place;
 use crate::plain;
-use crate::protocol::{EventLine, Ready, line};
-use crate::shell::{FINISH_TIME, Groups, is_ignored};
+use crate::protocol::{EventLine, line};
+use crate::shell::{Groups, is_ignored};
 use crate::variables;
 
 /// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
@@ -62,65 +58,27 @@ use crate::variables;
 const LEAVE_TIMEOUT: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=Duration::from_secs(30);
 const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// How long to wait at shutdown for output that is still being written.
-const FLUSH_TIME: Duration = Duration::from_secs(1);
-
-/// The allowance for everything in a request other than its message or result.
-const LINE_SLACK: usize = 64 << 10;
-/// Requests such as `restore` may be this long even if messages have a lower limit.
-const MIN_LINE_BYTES: usize = 1 << 20;
 
 /// Signals within this time count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
 
-/// The state that the parts of a running agent share.
-pub struct Agent {
-    pub node: Node,
-    pub service: Service,
-    shared: SharedKeys,
-    http: Option<HttpServer>,
-    pub control: Option<PathBuf>,
-    leave_timeout: Duration,
-    /// How long calls in progress get to finish at shutdown.
-    finish_time: Duration,
-    /// The timeout of calls that don't specify one.
-    call_timeout: Duration,
-    /// Set once a request has found that the node has joined.
-    joined: AtomicBool,
-    /// Set once a request has found that the node has the cluster's shared keys.
-    got_shared_keys: AtomicBool,
-    end: Sender<End>,
-    /// Threads with output to write hold a clone. At shutdown, `run` drops this one and waits for
-    /// them.
-    writing: Mutex<Option<Sender<()>>>,
-    started: Instant,
-    /// The maximum request length.
-    max_line_bytes: usize,
-    quotas: Quotas,
-    /// Also locked during every other write to the agent's map, so that neither an announced key
-    /// nor a value that is newer than a `restore` is overwritten.
-    announcements: parking_lot::Mutex<Announcements>,
-    /// Set once the agent stops accepting new calls from its clients.
-    is_leaving: AtomicBool,
-    finishing: Once,
-    /// With `--follow-parent`: whether a signal has arrived that will probably terminate the
-    /// parent.
-    parent_was_signaled: Arc<AtomicBool>,
-    commands: Commands,
-    keys: Keys,
+/// The agent subscribes before its node starts, because a seed on the same network answers within a
+/// millisecond.
+struct Subscriptions {
+    /// For standard output.
+    events: Events,
+    hook_events: Option<Events>,
+    stopped: Subscription,
 }
 
-/// Why the agent is stopping.
-#[derive(Debug)]
-enum End {
-    /// The process received the signal with this name.
-    Signal(&'static str),
-    /// The client on standard input and output has disconnected, for this reason.
-    Gone(&'static str),
-    /// The parent process that runs this agent over standard input and output has crashed.
-    Orphaned,
-    /// The node has stopped: a client requested it, or one of its threads panicked.
-    Stopped,
+impl Subscriptions {
+    fn new(node: &Node, service: &Service, hook: Option<&Hook>) -> Subscriptions {
+        Subscriptions {
+            events: Events::new(node.subscribe(EventFilter::all()), Some(service)),
+            hook_events: hook.map(|hook| hook.subscribe(node, service)),
+            stopped: node.subscribe(EventFilter::all().kinds([])),
+        }
+    }
 }
 
 /// How the agent responds to a termination signal.
@@ -139,14 +97,14 @@ pub fn run() -> Result<(), Failure> {
 
 fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let args = &configuration.args;
-    let Settings { node: mut config, service: service_config, key_file, .. } =
-        configuration.settings.clone();
+    let settings = &configuration.settings;
     logging::set_level(args.log);
     variables::check()?;
     system::allow_open_files();
     let (end, ends) = bounded(8);
     let (reload, reloads) = bounded(1);
-    let (for_calls, for_events) = (Groups::default(), Groups::default());
+    let for_calls = Groups::default();
+    let for_events = Groups::default();
     let all_commands = [for_calls.clone(), for_events.clone()];
     let parent_was_signaled = Arc::new(AtomicBool::new(false));
     let on_signal = if args.follow_parent {
@@ -156,69 +114,24 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     };
     watch_signals(on_signal, reload, all_commands)
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
-    let hook = args.on_event.as_ref().map(|command| hook::Hook::new(command, args)).transpose()?;
-    let leave_timeout = leave_timeout(args, config.interval)?;
-    services::check_addresses(&service_config)?;
-    let call_timeout = service_config.timeout;
-    // An import must be able to carry the largest value in Base64.
-    let min_line_bytes = config.limits.value_bytes.saturating_mul(2).max(MIN_LINE_BYTES);
-    let max_line_bytes = service_config.message_bytes.max(min_line_bytes) + LINE_SLACK;
-    config.keyring = key_file.as_ref().map(keyring::load).transpose()?;
+    let hook = args.on_event.as_ref().map(|command| Hook::new(command, args)).transpose()?;
+    let leave_timeout = leave_timeout(args, settings.node.interval)?;
+    services::check_addresses(&settings.service)?;
+    let http = services::http_settings(args)?;
+    let mut config = settings.node.clone();
+    config.keyring = settings.key_file.as_ref().map(keyring::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;
-    // Subscribe before the node starts: a seed on the same network answers within a millisecond.
-    let mut refused = None;
-    let prepare = |node: &Node| {
-        let start = || -> Result<_, Failure> {
-            let keys = Keys::start(key_file.as_ref(), node)?;
-            let shared = SharedKeys::new(node)?;
-            let service = services::start(service_config, &commands, node)?;
-            let http = services::start_http(args, &service)?;
-            Ok((http, service, shared, keys))
-        };
-        // If the service or the encryption keys can't be set up, stop the node before it contacts
-        // other members.
-        let (http, service, shared, keys) = start()
-            .map_err(|failure| refused = Some(failure))
-            .inspect_err(|()| node.stop())
-            .ok()?;
-        let hook_events = hook.as_ref().map(|hook| hook.subscribe(node, &service));
-        let events = Events::new(node.subscribe(EventFilter::all()), Some(&service));
-        let stopped = node.subscribe(EventFilter::all().kinds([]));
-        Some((http, service, shared, keys, events, hook_events, stopped))
-    };
-    let started = Builder::from(config).start_with(prepare);
-    if let Some(failure) = refused {
-        return Err(failure);
-    }
-    let (node, prepared) = started?;
-    let (http, service, shared, keys, events, hook_events, stopped) =
-        prepared.ok_or(Error::Stopped)?;
-    let (writing, written) = bounded(0);
-    let agent = Arc::new(Agent {
-        node,
-        service,
-        shared,
-        http,
-        control: path,
-        leave_timeout,
-        finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
-        call_timeout,
-        joined: AtomicBool::new(false),
-        got_shared_keys: AtomicBool::new(false),
-        end,
-        writing: Mutex::new(Some(writing)),
-        started: Instant::now(),
-        max_line_bytes,
-        quotas: Quotas::new(max_line_bytes),
-        announcements: parking_lot::Mutex::default(),
-        is_leaving: AtomicBool::new(false),
-        finishing: Once::new(),
-        parent_was_signaled,
-        commands,
-        keys,
-    });
+
+    let (node, (parts, subscriptions)) = Builder::from(config).start_with(|node| {
+        let parts = Parts::start(node, settings, commands, http)?;
+        let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref());
+        Ok((parts, subscriptions))
+    })?;
+    let Subscriptions { events, hook_events, stopped } = subscriptions;
+    let setup = Setup { control: path, leave_timeout, end, parent_was_signaled };
+    let agent = Arc::new(Agent::new(node, parts, configuration, setup));
     let running = match hook.zip(hook_events) {
         Some((hook, events)) => {
             Some(hook.start(&agent, events, for_events).map_err(thread_failed)?)
@@ -244,12 +157,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     };
     system::notify(system::STOPPING);
     let ended = leave(&agent, &end, control);
-    // Any calls still in progress now fail.
-    agent.service.close();
-    agent.kill_commands();
-    drop(agent.writing.lock().unwrap_or_else(PoisonError::into_inner).take());
-    // Wait until all output is written. A client that does not read may prevent that.
-    let _ = written.recv_timeout(FLUSH_TIME);
+    agent.close();
     if let Some(running) = running {
         running.finish();
     }
@@ -334,10 +242,12 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
 
 /// Prints events on a separate thread, because standard output may block.
 fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()> {
-    let (ready, writing) = (agent.ready(), agent.writing());
+    let ready = agent.ready();
+    let writing = agent.writing();
     thread::Builder::new().name("printer".to_owned()).spawn(move || {
         let _writing = writing;
-        let (mut is_open, mut has_warned) = (true, false);
+        let mut is_open = true;
+        let mut has_warned = false;
         let mut event = Some(ready);
         while let Some(next) = event {
             if is_open && let Err(error) = print(&next, json) {
@@ -367,92 +277,6 @@ fn print(event: &EventLine, json: bool) -> io::Result<()> {
     }
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
-}
-
-impl Agent {
-    /// Returns the `ready` event, which always comes first and means that the sockets are bound.
-    fn ready(&self) -> EventLine {
-        let [listen, plain] = self.listens();
-        let http = self.http.as_ref().map(HttpServer::local_addr);
-        let addrs = [("listen", listen), ("listen_plain", plain), ("http", http)].into_iter();
-        let addrs = addrs.filter_map(|(name, addr)| Some((name, addr?.to_string())));
-        let control = self.control.iter().map(|path| ("control", path.display().to_string()));
-        let (peer, generation, cluster) =
-            (self.node.addr(), self.node.generation(), self.node.cluster());
-        EventLine::Ready(Ready {
-            peer,
-            name: self.node.name(),
-            generation,
-            cluster,
-            sockets: addrs.chain(control).collect(),
-        })
-    }
-
-    /// The addresses of `--listen` and `--listen-plain`.
-    fn listens(&self) -> [Option<SocketAddr>; 2] {
-        [self.service.local_addr(), self.service.local_plain_addr()]
-    }
-
-    /// Returns a token for a thread that has output to write. At shutdown, the agent waits until
-    /// all tokens are dropped, for up to `FLUSH_TIME`.
-    pub fn writing(&self) -> Option<Sender<()>> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Lets calls in progress finish, and then leaves the cluster.
-    pub fn leave(&self) -> Result<(), Error> {
-        self.finish_calls();
-        let left = self.node.leave(self.leave_timeout);
-        if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = &left {
-            log::warn!("while leaving: {error}");
-        }
-        left
-    }
-
-    /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
-    fn finish_calls(&self) {
-        self.is_leaving.store(true, Ordering::SeqCst);
-        self.finishing.call_once(|| {
-            let needs_drain = self.node.ensure_running().is_ok() && self.may_have_calls();
-            if needs_drain && !self.service.drain(self.finish_time) {
-                log::warn!(
-                    "calls or messages were still in progress after {:?}, and were dropped; raise \
-                     --leave-timeout to give them longer",
-                    self.finish_time
-                );
-                self.kill_commands();
-            }
-        });
-    }
-
-    /// Whether calls are in progress, or may be on their way from other members.
-    fn may_have_calls(&self) -> bool {
-        let listens = self.listens().iter().any(Option::is_some);
-        let is_provider = listens && !self.service.patterns().is_empty();
-        let is_caller = self.quotas.calls.is_used() || self.quotas.nested_calls.is_used();
-        is_provider || is_caller || self.service.has_calls()
-    }
-
-    /// Reads the key file and the configuration file again.
-    fn reload(&self, configuration: &mut Configuration) {
-        self.keys.reload(&self.node);
-        if configuration.args.config.is_some() {
-            if let Err(Failure::Usage(problem) | Failure::Failed(problem)) =
-                configuration.reload(&self.node, &self.announcements.lock())
-            {
-                log::warn!("cannot reload the settings, keeping the current ones: {problem}");
-            }
-        } else if !self.keys.have_file() {
-            log::warn!("SIGHUP: nothing to reload, because there is no --key-file and no --config");
-        }
-    }
-
-    fn kill_commands(&self) {
-        let killed = self.commands.kill();
-        if killed > 0 {
-            log::warn!("killed {killed} --serve commands that did not finish in time");
-        }
-    }
 }
 
 fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failure> {

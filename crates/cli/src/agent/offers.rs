@@ -11,8 +11,8 @@ use grapevine_service::{Failure, Inbox, Pattern};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::Agent;
-use crate::agent::waits::{MAX_WAIT, Wait};
+use crate::agent::running::Agent;
+use crate::agent::waits::{MAX_WAIT, Outcome};
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Problem, Reply, line};
 
@@ -41,13 +41,6 @@ pub struct Withdraw {
     #[serde(default)]
     linger_ms: u64,
     timeout_ms: Option<u64>,
-}
-
-/// The outcome of `withdraw`.
-pub enum Withdrawn {
-    Done(Reply),
-    /// The reply is due when the client has answered its calls.
-    Draining(Wait),
 }
 
 #[derive(Deserialize)]
@@ -168,9 +161,9 @@ impl Offers {
 
     /// Stops sending calls to the client. It can still answer the calls it has received, and if it
     /// withdraws all of its patterns, it can still call them itself.
-    pub fn withdraw(&self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Withdrawn {
+    pub fn withdraw(&self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Outcome {
         let Some(inbox) = self.inbox.clone() else {
-            return Withdrawn::Done(Reply::Withdrawn { waiting: 0 });
+            return Outcome::Reply(Reply::Withdrawn { waiting: 0 });
         };
         inbox.withdraw(pattern.as_ref(), Duration::from_millis(linger_ms));
         let waiting = move || match &pattern {
@@ -179,16 +172,16 @@ impl Offers {
         };
         let timeout = Duration::from_millis(timeout_ms.unwrap_or(0)).min(MAX_WAIT);
         if timeout.is_zero() || waiting() == 0 {
-            return Withdrawn::Done(Reply::Withdrawn { waiting: waiting() });
+            return Outcome::Reply(Reply::Withdrawn { waiting: waiting() });
         }
         // A disconnect closes the inbox, which ends this wait too.
-        Withdrawn::Draining(Box::new(move |_, _| {
+        Outcome::wait(move |_, _| {
             let start = Instant::now();
             while waiting() > 0 && start.elapsed() < timeout {
                 thread::sleep(DRAIN_PERIOD);
             }
             Ok(Reply::Withdrawn { waiting: waiting() })
-        }))
+        })
     }
 
     /// The number of calls that the client still has to answer.

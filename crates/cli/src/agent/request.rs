@@ -1,78 +1,211 @@
-//! Splits a request line into its ID, name and fields.
+//! The requests of the line protocol, and how they are parsed.
 
 use std::fmt::{self, Display};
 
 use grapevine_service::json;
+use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
+use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
+use crate::agent::calls::{Act, CallKind};
+use crate::agent::import::Import;
+use crate::agent::joining::WhenJoined;
+use crate::agent::keyring::{self, Change};
+use crate::agent::{answer, offers, resume, shared, streams};
 use crate::lines::Line;
-use crate::protocol::{Fields, Problem};
+use crate::protocol::{Fields, Problem, fields_of};
 
-/// The names of all requests.
-pub const NAMES: &str = "set, update, delete, get, find, keys, state, members, owners, ping, join, \
-                         wait_joined, services, stats, health, metrics, events, watch, act, \
-                         act_all, tell_all, wait_for, serve, withdraw, reply, \
-                         announce, resume, restore, known, \
-                         shared_set, shared_delete, shared_get, shared_list, shared_watch, \
-                         shared_export, shared_import, publish, subscribe, \
-                         forget, keyring, keyring_add, keyring_use, keyring_remove, \
-                         keyring_encryption, keyring_off and leave";
-
-/// A request, or as much as is known about one that can't be read.
-pub struct Request<'a> {
-    pub id: Box<RawValue>,
-    /// Empty if it is unknown.
-    pub name: String,
-    /// The call that a `reply` is for.
-    pub replies_to: Option<u64>,
-    /// Borrowed rather than copied, because they may contain encryption keys.
-    pub fields: Result<Fields<'a>, Problem>,
+/// Everything that a client can ask for. The `do` field holds the variant's name in snake case.
+///
+/// This doesn't use `#[serde(tag = "do")]`, which buffers the fields. That would break `RawValue`,
+/// and leave copies of encryption keys in memory.
+#[derive(EnumDiscriminants)]
+#[strum_discriminants(
+    name(Kind),
+    derive(EnumString, IntoStaticStr, VariantNames),
+    strum(serialize_all = "snake_case")
+)]
+pub enum Request {
+    Set(answer::Set),
+    Update(answer::Update),
+    Delete(answer::Delete),
+    Get(WhenJoined<answer::Get>),
+    Find(WhenJoined<answer::Find>),
+    Keys(WhenJoined<answer::Keys>),
+    Members(WhenJoined<answer::Members>),
+    Owners(WhenJoined<answer::Owners>),
+    Ping(answer::Ping),
+    Join(answer::Join),
+    WaitJoined(answer::WaitJoined),
+    Services(WhenJoined<answer::Services>),
+    Stats,
+    Health,
+    Metrics,
+    Events(streams::Events),
+    Watch(streams::Watch),
+    Act(Box<Act>),
+    ActAll(Box<Act>),
+    TellAll(Box<Act>),
+    WaitFor(answer::WaitFor),
+    Serve(offers::Serve),
+    Withdraw(offers::Withdraw),
+    Reply(offers::CallReply),
+    Announce(answer::Announce),
+    Resume,
+    Restore(resume::Restore),
+    Known(resume::Known),
+    SharedSet(shared::Set),
+    SharedDelete(shared::Delete),
+    SharedGet(WhenJoined<shared::Get>),
+    SharedList(WhenJoined<shared::List>),
+    SharedWatch(streams::SharedWatch),
+    SharedExport(shared::Export),
+    SharedImport(Import),
+    Publish(shared::Publish),
+    Subscribe(streams::Subscribe),
+    Forget(WhenJoined<answer::Forget>),
+    Keyring(WhenJoined<keyring::List>),
+    KeyringAdd(WhenJoined<Change>),
+    KeyringUse(WhenJoined<Change>),
+    KeyringRemove(WhenJoined<Change>),
+    KeyringEncryption(WhenJoined<Change>),
+    KeyringOff(WhenJoined<Change>),
+    Leave,
 }
 
-impl<'a> Request<'a> {
-    /// Parses a line. If it was cut off, `too_long` gets the request's name and explains why.
-    pub fn parse(line: Line<'a>, too_long: impl FnOnce(&str) -> Problem) -> Request<'a> {
-        let bytes = match line {
-            Line::Bytes(bytes) => bytes,
-            Line::TooLong { start } => return Request::unreadable(start, too_long),
+/// A request, or as much as is known about one that can't be read.
+pub struct RequestLine {
+    pub id: Box<RawValue>,
+    /// Whether the line is meant to make a call.
+    pub is_call: bool,
+    /// The call that a `reply` is for.
+    pub replies_to: Option<u64>,
+    pub request: Result<Request, Problem>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NoFields {}
+
+impl Request {
+    fn parse(kind: Kind, fields: Fields<'_>) -> Result<Request, Problem> {
+        let name: &str = kind.into();
+        let call = |kind, fields| Act::parse(kind, name, fields).map(Box::new);
+        let change = |fields, parse| WhenJoined::parse_with(name, fields, parse);
+        Ok(match kind {
+            Kind::Set => Request::Set(fields_of(name, fields)?),
+            Kind::Update => Request::Update(fields_of(name, fields)?),
+            Kind::Delete => Request::Delete(fields_of(name, fields)?),
+            Kind::Get => Request::Get(WhenJoined::parse(name, fields)?),
+            Kind::Find => Request::Find(WhenJoined::parse_with(name, fields, answer::Find::parse)?),
+            Kind::Keys => Request::Keys(WhenJoined::parse(name, fields)?),
+            Kind::Members => Request::Members(WhenJoined::parse(name, fields)?),
+            Kind::Owners => Request::Owners(WhenJoined::parse(name, fields)?),
+            Kind::Ping => Request::Ping(fields_of(name, fields)?),
+            Kind::Join => Request::Join(fields_of(name, fields)?),
+            Kind::WaitJoined => Request::WaitJoined(fields_of(name, fields)?),
+            Kind::Services => Request::Services(WhenJoined::parse(name, fields)?),
+            Kind::Stats => fields_of(name, fields).map(|NoFields {}| Request::Stats)?,
+            Kind::Health => fields_of(name, fields).map(|NoFields {}| Request::Health)?,
+            Kind::Metrics => fields_of(name, fields).map(|NoFields {}| Request::Metrics)?,
+            Kind::Events => Request::Events(fields_of(name, fields)?),
+            Kind::Watch => Request::Watch(fields_of(name, fields)?),
+            Kind::Act => Request::Act(call(CallKind::Act, fields)?),
+            Kind::ActAll => Request::ActAll(call(CallKind::ActAll, fields)?),
+            Kind::TellAll => Request::TellAll(call(CallKind::TellAll, fields)?),
+            Kind::WaitFor => Request::WaitFor(fields_of(name, fields)?),
+            Kind::Serve => Request::Serve(fields_of(name, fields)?),
+            Kind::Withdraw => Request::Withdraw(fields_of(name, fields)?),
+            Kind::Reply => Request::Reply(fields_of(name, fields)?),
+            Kind::Announce => Request::Announce(fields_of(name, fields)?),
+            Kind::Resume => fields_of(name, fields).map(|NoFields {}| Request::Resume)?,
+            Kind::Restore => Request::Restore(fields_of(name, fields)?),
+            Kind::Known => Request::Known(fields_of(name, fields)?),
+            Kind::SharedSet => Request::SharedSet(fields_of(name, fields)?),
+            Kind::SharedDelete => Request::SharedDelete(fields_of(name, fields)?),
+            Kind::SharedGet => Request::SharedGet(WhenJoined::parse(name, fields)?),
+            Kind::SharedList => Request::SharedList(WhenJoined::parse(name, fields)?),
+            Kind::SharedWatch => Request::SharedWatch(fields_of(name, fields)?),
+            Kind::SharedExport => Request::SharedExport(fields_of(name, fields)?),
+            Kind::SharedImport => Request::SharedImport(fields_of(name, fields)?),
+            Kind::Publish => Request::Publish(fields_of(name, fields)?),
+            Kind::Subscribe => Request::Subscribe(fields_of(name, fields)?),
+            Kind::Forget => Request::Forget(WhenJoined::parse(name, fields)?),
+            Kind::Keyring => {
+                Request::Keyring(WhenJoined::parse_with(name, fields, keyring::List::parse)?)
+            }
+            Kind::KeyringAdd => Request::KeyringAdd(change(fields, Change::add_keys)?),
+            Kind::KeyringUse => Request::KeyringUse(change(fields, Change::use_key)?),
+            Kind::KeyringRemove => Request::KeyringRemove(change(fields, Change::remove_key)?),
+            Kind::KeyringEncryption => {
+                Request::KeyringEncryption(change(fields, Change::encryption)?)
+            }
+            Kind::KeyringOff => Request::KeyringOff(change(fields, Change::off)?),
+            Kind::Leave => fields_of(name, fields).map(|NoFields {}| Request::Leave)?,
+        })
+    }
+}
+
+impl RequestLine {
+    /// Parses a line. If it was cut off, `too_long` gets a suitable error code and explains why.
+    pub fn parse(line: Line<'_>, too_long: impl FnOnce(&'static str) -> Problem) -> RequestLine {
+        let bytes: &[u8] = match line {
+            Line::Bytes(bytes) => json::repair(bytes),
+            Line::TooLong { start } => {
+                let line = RequestLine::of(first_fields(start));
+                let code = if line.is_call { "message_too_large" } else { "bad_request" };
+                return RequestLine { request: Err(too_long(code)), ..line };
+            }
         };
-        let bytes: &[u8] = json::repair(bytes);
         match object(bytes) {
-            Ok(fields) => Request::of(fields),
-            Err(problem) => Request::unreadable(bytes, |_| problem),
+            Ok(fields) => RequestLine::of(fields),
+            Err(problem) => {
+                RequestLine { request: Err(problem), ..RequestLine::of(first_fields(bytes)) }
+            }
         }
     }
 
-    fn of(mut fields: Fields<'a>) -> Request<'a> {
+    fn of(mut fields: Fields<'_>) -> RequestLine {
         let id = fields.remove("id").map(RawValue::to_owned).unwrap_or_default();
         let name: Result<String, _> = match fields.remove("do") {
             Some(name) => serde_json::from_str(name.get()).map_err(|_| bad("`do` is not a string")),
-            None => Err(bad(format!("missing field `do`; the requests are {NAMES}"))),
+            None => Err(bad(format!("missing field `do`; {}", list_requests()))),
         };
-        let may_be_reply = name.as_ref().ok().is_none_or(|name| name == "reply");
+        let is_unnamed = name.is_err();
+        let kind = name.and_then(|name| name.parse().map_err(|_| unknown(&name)));
+        let may_be_reply = is_unnamed || matches!(kind, Ok(Kind::Reply));
         let call = fields.get("call").filter(|_| may_be_reply);
-        let replies_to = call.and_then(|call| call.get().parse().ok());
-        match name {
-            Ok(name) => Request { id, name, replies_to, fields: Ok(fields) },
-            Err(problem) => Request { id, name: String::new(), replies_to, fields: Err(problem) },
+        RequestLine {
+            id,
+            is_call: matches!(kind, Ok(Kind::Act | Kind::ActAll | Kind::TellAll)),
+            replies_to: call.and_then(|call| call.get().parse().ok()),
+            request: kind.and_then(|kind| Request::parse(kind, fields)),
         }
     }
+}
 
-    /// Salvages the first fields, so that neither the client nor the caller of the call that it
-    /// replies to is left waiting.
-    fn unreadable(start: &'a [u8], problem: impl FnOnce(&str) -> Problem) -> Request<'a> {
-        let mut fields = Fields::new();
-        // The error for any other value would contain a copy of it, and it may be an encryption
-        // key.
-        if start.trim_ascii_start().starts_with(b"{") {
-            let mut reader = serde_json::Deserializer::from_slice(start);
-            // This fails where the line is cut off or invalid.
-            let _ = reader.deserialize_map(FirstFields(&mut fields));
-        }
-        let request = Request::of(fields);
-        Request { fields: Err(problem(&request.name)), ..request }
+fn unknown(name: &str) -> Problem {
+    // A long name may be a misplaced encryption key.
+    let shown = if name.len() <= 32 { format!("`{name}`") } else { "name".to_owned() };
+    Problem::new("unknown_command", format!("unknown request {shown}; {}", list_requests()))
+}
+
+fn list_requests() -> String {
+    format!("the requests are {}", Kind::VARIANTS.join(", "))
+}
+
+/// Salvages the first fields of an unreadable line, so that neither the client nor the caller of
+/// the call that it replies to is left waiting.
+fn first_fields(start: &[u8]) -> Fields<'_> {
+    let mut fields = Fields::new();
+    // The error for any other value would contain a copy of it, and it may be an encryption key.
+    if start.trim_ascii_start().starts_with(b"{") {
+        let mut reader = serde_json::Deserializer::from_slice(start);
+        // This fails where the line is cut off or invalid.
+        let _ = reader.deserialize_map(FirstFields(&mut fields));
     }
+    fields
 }
 
 fn object(bytes: &[u8]) -> Result<Fields<'_>, Problem> {

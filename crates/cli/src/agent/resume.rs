@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::agent::Agent;
 use crate::agent::quota::Share;
+use crate::agent::running::Agent;
 use crate::protocol::{FailedKey, Problem, RESTORE_TIME, Reply, line};
 
 /// For this long after startup, calls on resumed connections wait for their action to be offered.

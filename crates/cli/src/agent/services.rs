@@ -1,7 +1,7 @@
 //! Starts the agent's service and HTTP server with the settings in its options.
 
 use std::fs;
-use std::net::{TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -11,8 +11,12 @@ use grapevine_service::{Service, ServiceConfig};
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
 use crate::failure::Failure;
-use crate::http::HttpServer;
 use crate::protocol::Problem;
+
+pub struct HttpSettings {
+    pub listen: SocketAddr,
+    pub token: Option<String>,
+}
 
 /// Reports an address that is in use, before other members learn of this node.
 pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
@@ -23,12 +27,15 @@ pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
 }
 
 /// Starts the service on a node, and offers the `--serve` commands.
-pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<Service, Failure> {
+pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<Service, Error> {
     let listens = config.listen.is_some() || config.listen_plain.is_some();
     let service = Service::start(config, node)?;
-    commands.offer(&service).map_err(|error| match error {
-        Error::Config { problem, .. } => Failure::Usage(format!("--serve: {problem}")),
-        error => Failure::Usage(format!("--serve: {}", Problem::of_serving(error).message)),
+    commands.offer(&service).map_err(|error| {
+        let problem = match error {
+            Error::Config { problem, .. } => problem,
+            error => Problem::of_serving(error).message,
+        };
+        Error::Config { setting: "serve", problem }
     })?;
     if !listens && !commands.is_empty() {
         log::warn!(
@@ -39,8 +46,8 @@ pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<
     Ok(service)
 }
 
-/// Starts the HTTP server if there is an address for it.
-pub fn start_http(args: &AgentArgs, service: &Service) -> Result<Option<HttpServer>, Failure> {
+/// Returns the settings of the HTTP server, if there is an address for it.
+pub fn http_settings(args: &AgentArgs) -> Result<Option<HttpSettings>, Failure> {
     let Some(addr) = args.http.as_deref().filter(|addr| !addr.is_empty()) else { return Ok(None) };
     let listen = addr.to_socket_addrs().ok().and_then(|mut addrs| addrs.next());
     let listen = listen.ok_or_else(|| {
@@ -52,7 +59,7 @@ pub fn start_http(args: &AgentArgs, service: &Service) -> Result<Option<HttpServ
             "--http {listen}: other hosts can reach this address; set --http-token-file as well"
         )));
     }
-    Ok(Some(HttpServer::start(listen, token.transpose()?, service)?))
+    Ok(Some(HttpSettings { listen, token: token.transpose()? }))
 }
 
 fn read_token(path: &Path) -> Result<String, Failure> {

@@ -1,6 +1,7 @@
 //! A conversation in the line protocol, over a connection or over standard input and output.
 
 use std::io::{self, Read, Write};
+use std::mem::take;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -8,30 +9,31 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
-use grapevine::{Topic, Watch};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use grapevine::Topic;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
-use crate::agent::answer::{self, Asked, Subscribe};
-use crate::agent::calls::{Act, CallKind};
+use crate::agent::answer;
+use crate::agent::calls::Act;
 use crate::agent::import::{Import, PendingImport};
-use crate::agent::offers::{Offers, Withdrawn};
+use crate::agent::offers::Offers;
 use crate::agent::order::Order;
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
-use crate::agent::request::Request;
-use crate::agent::resume::{self, KnownView, Watched, change_line};
-use crate::agent::shared;
-use crate::agent::waits::{Requester, Wait};
-use crate::agent::{Agent, End};
+use crate::agent::request::{Request, RequestLine};
+use crate::agent::resume::{self, Known, KnownView};
+use crate::agent::running::{Agent, End};
+use crate::agent::shared::{Attempt, Task};
+use crate::agent::streams::{Stream, Subscribe};
+use crate::agent::waits::{Outcome, Requester, Wait};
 use crate::events::Events;
 use crate::lines::{Lines, Writer, has_hung_up, wait_for_hang_up};
-use crate::protocol::{EventLine, Problem, Reply, line, partial_reply_line, reply_line};
+use crate::protocol::{Problem, Reply, line, partial_reply_line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
 /// How often to check whether a half-closed client is still waiting for replies.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The reason a `--stdio` agent gives for stopping when its output is closed.
 const NOBODY_READS: &str = "the output was closed";
 
@@ -106,9 +108,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
         let mut session = Session::new(&agent, Client::new(None), Writer::new(io::stdout()));
         let ready = session.write(&line(&agent.ready()));
         let talked = ready
-            .and_then(|()| {
-                session.follow(writing, move |stop, out| write_events(&events, stop, out))
-            })
+            .and_then(|()| session.follow(writing, Stream::of_events(events)))
             .and_then(|()| session.run(io::stdin()));
         if let Err(error) = talked {
             log::warn!("the session on standard input and output failed: {error}");
@@ -185,12 +185,9 @@ impl Session {
         };
         let Some(line) = lines.next_within(has_room)? else { return Ok(false) };
         let limit = self.agent.max_line_bytes;
-        let too_long = |name: &str| {
-            let code =
-                if CallKind::of(name).is_some() { "message_too_large" } else { "bad_request" };
-            Problem::new(code, format!("the line is longer than {limit} bytes"))
-        };
-        match self.answer(Request::parse(line, |name| refusal.unwrap_or_else(|| too_long(name)))) {
+        let too_long = |code| Problem::new(code, format!("the line is longer than {limit} bytes"));
+        let line = RequestLine::parse(line, |code| refusal.unwrap_or_else(|| too_long(code)));
+        match self.answer(line) {
             Err(error) if !has_disconnected(&error) => Err(error),
             // A client may disconnect without reading replies. Its requests still take effect.
             _ => Ok(true),
@@ -200,69 +197,110 @@ impl Session {
     /// Waits until all requests are answered, or until the client disconnects.
     fn wait_for_replies(self, has_gone: impl Fn() -> bool) {
         drop(self.replying);
-        while !has_gone() && self.replied.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {}
+        while !has_gone()
+            && self.replied.recv_timeout(CHECK_PERIOD) == Err(RecvTimeoutError::Timeout)
+        {}
     }
 
-    fn answer(&mut self, request: Request<'_>) -> io::Result<()> {
+    fn answer(&mut self, line: RequestLine) -> io::Result<()> {
         // Shutdown waits until this is dropped, after the reply or after the last event.
         let writing = self.agent.writing();
-        let Request { id, name, replies_to, fields } = request;
-        let asked =
-            fields.and_then(|fields| answer::carry_out(&self.agent, self.client, &name, fields));
-        // `None` if another thread will reply.
-        let outcome = match asked {
-            Ok(Asked::Partial(reply)) => return self.write(&partial_reply_line(&id, reply)),
-            Ok(Asked::Events(subscribe)) => return self.subscribe(&id, &subscribe, writing),
-            Ok(Asked::Watch(answer::Watch { prefix, resume })) => {
-                return self.watch(&id, resume, writing, move |agent| agent.node.watch(&prefix));
+        let RequestLine { id, is_call, replies_to, request } = line;
+        match request.and_then(|request| self.dispatch(&id, request)) {
+            Ok(Outcome::Reply(reply)) => self.write(&reply_line(&id, Ok(reply))),
+            Ok(Outcome::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
+            Ok(Outcome::Wait(wait)) => {
+                self.wait(&id, wait).or_else(|problem| self.write(&reply_line(&id, Err(problem))))
             }
-            Ok(Asked::SharedWatch(shared::SharedWatch { prefix, resume })) => {
-                let prefix = prefix.unwrap_or_default();
-                return self.watch(&id, resume, writing, move |agent| agent.shared.watch(&prefix));
+            Ok(Outcome::Started) => Ok(()),
+            Ok(Outcome::Stream(stream)) => {
+                self.stop_following();
+                if !stream.replies_later {
+                    self.write(&reply_line(&id, Ok(Reply::Done {})))?;
+                }
+                self.follow(writing, stream)
             }
-            Ok(Asked::Messages { topic, resume }) => {
-                return self.subscribe_topic(&id, &topic, resume, writing);
-            }
-            Ok(Asked::Shared(request)) => self.shared(&id, request),
-            Ok(Asked::Import(part)) => self.import(&id, part),
-            Ok(Asked::Done(reply)) => Ok(Some(reply)),
-            Ok(Asked::Known(known)) => {
-                let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes());
-                let added = memory.and_then(|memory| self.known.add(known, memory));
-                added.map(|()| Some(Reply::Done {}))
-            }
-            Ok(Asked::Resume) => {
-                self.is_resumed = true;
-                Ok(Some(Reply::Done {}))
-            }
-            Ok(Asked::Act(act)) => self.call(&id, *act).map(|()| None),
-            Ok(Asked::Wait(wait)) => self.wait(&id, wait).map(|()| None),
-            Ok(Asked::Withdraw(withdraw)) => match self.offers.withdraw(withdraw) {
-                Withdrawn::Done(reply) => Ok(Some(reply)),
-                Withdrawn::Draining(wait) => self.wait(&id, wait).map(|()| None),
-            },
-            Ok(Asked::Serve(serve)) => self.offers.serve(serve).map(Some),
-            Ok(Asked::Reply(reply)) => self.offers.reply(reply).map(Some),
-            Ok(Asked::Leave) => self.leave(&id).map(|()| None),
-            Err(problem) => Err(problem),
-        };
-        match outcome {
-            Ok(None) => Ok(()),
-            Ok(Some(reply)) => self.write(&reply_line(&id, Ok(reply))),
             Err(mut problem) => {
                 if let Some(call) = replies_to {
                     self.offers.reject_reply(call, &problem);
                 }
                 // A call that is refused here has never reached the service.
-                problem.not_run |= CallKind::of(&name).is_some();
+                problem.not_run |= is_call;
                 self.write(&reply_line(&id, Err(problem)))
             }
         }
     }
 
+    fn dispatch(&mut self, id: &RawValue, request: Request) -> Result<Outcome, Problem> {
+        let agent = &*self.agent;
+        let client = self.client;
+        Ok(match request {
+            Request::Set(set) => Outcome::Reply(answer::set(agent, client, set)?),
+            Request::Update(update) => Outcome::Reply(answer::update(agent, client, update)?),
+            Request::Delete(delete) => Outcome::Reply(answer::delete(agent, client, delete)?),
+            Request::Get(query) => query.answer(agent)?,
+            Request::Find(query) => query.answer(agent)?,
+            Request::Keys(query) => query.answer(agent)?,
+            Request::Members(query) => query.answer(agent)?,
+            Request::Owners(query) => query.answer(agent)?,
+            Request::Ping(ping) => answer::ping(ping),
+            Request::Join(join) => answer::join(join),
+            Request::WaitJoined(wait) => answer::wait_joined(wait),
+            Request::Services(query) => query.answer(agent)?,
+            Request::Stats => Outcome::Reply(answer::stats(agent)),
+            Request::Health => Outcome::Reply(answer::health(agent)),
+            Request::Metrics => Outcome::Reply(answer::metrics(agent)),
+            Request::Events(events) => Outcome::Stream(events.open(agent)?),
+            Request::Watch(watch) => Outcome::Stream(watch.open(agent, take(&mut self.known))?),
+            Request::Act(act) | Request::ActAll(act) | Request::TellAll(act) => {
+                self.call(id, *act)?
+            }
+            Request::WaitFor(wait) => answer::wait_for(wait),
+            Request::Serve(serve) => Outcome::Reply(self.offers.serve(serve)?),
+            Request::Withdraw(withdraw) => self.offers.withdraw(withdraw),
+            Request::Reply(reply) => Outcome::Reply(self.offers.reply(reply)?),
+            Request::Announce(announce) => {
+                Outcome::Reply(answer::announce(agent, client, announce)?)
+            }
+            Request::Resume => self.resume(),
+            Request::Restore(restore) => Outcome::Reply(resume::restore(agent, restore)?),
+            Request::Known(known) => self.add_known(known)?,
+            Request::SharedSet(set) => self.in_order(id, Task::set(set)?)?,
+            Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete))?,
+            Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
+            Request::SharedList(list) => self.in_order(id, Task::list(list))?,
+            Request::SharedWatch(watch) => {
+                Outcome::Stream(watch.open(agent, take(&mut self.known))?)
+            }
+            Request::SharedExport(export) => self.in_order(id, Task::export(export))?,
+            Request::SharedImport(part) => self.import(id, part)?,
+            Request::Publish(publish) => self.in_order(id, Task::publish(agent, publish)?)?,
+            Request::Subscribe(subscribe) => self.subscribe(id, &subscribe)?,
+            Request::Forget(query) => query.answer(agent)?,
+            Request::Keyring(query) => query.answer(agent)?,
+            Request::KeyringAdd(query)
+            | Request::KeyringUse(query)
+            | Request::KeyringRemove(query)
+            | Request::KeyringEncryption(query)
+            | Request::KeyringOff(query) => query.answer(agent)?,
+            Request::Leave => self.leave(id)?,
+        })
+    }
+
+    fn resume(&mut self) -> Outcome {
+        self.is_resumed = true;
+        Outcome::DONE
+    }
+
+    fn add_known(&mut self, known: Known) -> Result<Outcome, Problem> {
+        let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes())?;
+        self.known.add(known, memory)?;
+        Ok(Outcome::DONE)
+    }
+
     /// Starts a call. Calls beyond the limits are refused rather than left unread, because the
     /// client may answer calls over the same connection.
-    fn call(&self, id: &RawValue, mut act: Act) -> Result<(), Problem> {
+    fn call(&self, id: &RawValue, mut act: Act) -> Result<Outcome, Problem> {
         let quotas = &self.agent.quotas;
         let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
         // This comes before the check below, so that a leave either waits for the call or stops it.
@@ -284,44 +322,47 @@ impl Session {
     fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), Problem> {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
         let requester = Requester::new(&self.connection);
-        self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester))
+        self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
     }
 
-    /// Carries out a request about shared keys or topics. Returns `None` if it has to wait.
-    fn shared(&self, id: &RawValue, request: shared::Request) -> Result<Option<Reply>, Problem> {
-        let request = match request.attempt(&self.agent, &self.order)? {
-            shared::Attempt::Done(reply) => return Ok(Some(reply)),
-            shared::Attempt::HasToWait(request) => request,
+    /// Runs a task after all earlier ones on this connection.
+    fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, Problem> {
+        if task.is_partial && !task.is_ready(&self.agent) {
+            return task.answer(&self.agent).map(Outcome::Partial);
+        }
+        let task = match task.attempt(&self.agent, &self.order)? {
+            Attempt::Done(reply) => return Ok(Outcome::Reply(reply)),
+            Attempt::HasToWait(task) => task,
         };
         let requester = Requester::new(&self.connection);
         // This comes first, so that a write which is refused here has no effect.
         let share = match self.agent.quotas.waits.take(self.client, 1) {
             Ok(share) => share,
-            Err(_) if request.is_ready(&self.agent) && !request.awaits_copy() => {
+            Err(_) if task.is_ready(&self.agent) && !task.awaits_copy() => {
                 // A client that sends a flood of messages is slowed down by not reading from it.
-                let wait = request.start(&self.agent, &self.order)?;
-                return wait(&self.agent, &requester).map(Some);
+                let wait = task.start(&self.agent, &self.order)?;
+                return wait(&self.agent, &requester).map(Outcome::Reply);
             }
             Err(problem) => return Err(problem),
         };
-        let memory = self.agent.quotas.held_bytes.take_if_large(self.client, request.bytes)?;
-        let wait = request.start(&self.agent, &self.order)?;
+        let memory = self.agent.quotas.held_bytes.take_if_large(self.client, task.bytes())?;
+        let wait = task.start(&self.agent, &self.order)?;
         let waiting = self.reply_later("wait", id, Some(share), move |agent| {
             let _memory = memory;
             wait(agent, &requester)
         });
-        waiting.map(|()| None).map_err(|problem| Problem { not_run: false, ..problem })
+        waiting.map_err(|problem| Problem { not_run: false, ..problem })
     }
 
-    fn import(&mut self, id: &RawValue, part: Import) -> Result<Option<Reply>, Problem> {
+    fn import(&mut self, id: &RawValue, part: Import) -> Result<Outcome, Problem> {
         match self.import.add(part, &self.agent.quotas.held_bytes, self.client)? {
-            Some(import) => self.shared(id, shared::Request::import(import)),
-            None => Ok(Some(Reply::Done {})),
+            Some(import) => self.in_order(id, Task::import(import)),
+            None => Ok(Outcome::DONE),
         }
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
-    fn leave(&self, id: &RawValue) -> Result<(), Problem> {
+    fn leave(&self, id: &RawValue) -> Result<Outcome, Problem> {
         // The first request always gets through, however many others are waiting.
         let is_repeated = self.agent.is_leaving.swap(true, Ordering::SeqCst);
         let share = is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1));
@@ -340,7 +381,7 @@ impl Session {
         id: &RawValue,
         share: Option<Share>,
         work: impl FnOnce(&Agent) -> Result<Reply, Problem> + Send + 'static,
-    ) -> Result<(), Problem> {
+    ) -> Result<Outcome, Problem> {
         let agent = self.agent.clone();
         let client = self.client;
         let writer = self.writer.clone();
@@ -360,113 +401,22 @@ impl Session {
             let _ = writer.write_releasing(&text, share);
         };
         let started = thread::Builder::new().name(thread_name.to_owned()).spawn(reply);
-        started.map(drop).map_err(|error| Problem::no_thread(&error))
+        started.map(|_| Outcome::Started).map_err(|error| Problem::no_thread(&error))
     }
 
-    fn subscribe(
-        &mut self,
-        id: &RawValue,
-        request: &Subscribe,
-        writing: Option<Sender<()>>,
-    ) -> io::Result<()> {
-        let agent = self.agent.clone();
-        let filter = request.filter();
-        let subscribe =
-            move |agent: &Agent| Events::new(agent.node.subscribe(filter), Some(&agent.service));
-        if !request.resume {
-            // Subscribe before the earlier subscription ends. A few events may then be written
-            // twice, but none is lost.
-            let events = subscribe(&agent);
-            self.confirm_following(id)?;
-            return self.follow(writing, move |stop, out| write_events(&events, stop, out));
-        }
-        self.confirm_following(id)?;
-        self.follow(writing, move |stopped, writer| {
-            if !resume::wait_until_settled(&agent, Agent::wait_for_join, stopped) {
-                return Ok(());
-            }
-            let events = subscribe(&agent);
-            // This tells the reader to replace what it knows with the state that follows.
-            writer.write(&line(&EventLine::Missed { count: 0 }))?;
-            write_events(&events, stopped, writer)
-        })
-    }
-
-    fn watch<E: Watched + Send + 'static>(
-        &mut self,
-        id: &RawValue,
-        resume: bool,
-        writing: Option<Sender<()>>,
-        start: impl FnOnce(&Agent) -> Watch<E> + Send + 'static,
-    ) -> io::Result<()> {
-        let agent = self.agent.clone();
-        let known = std::mem::take(&mut self.known);
-        if !resume {
-            let watch = start(&agent);
-            self.confirm_following(id)?;
-            return self.follow(writing, move |stop, out| write_changes(&watch, stop, out));
-        }
-        self.confirm_following(id)?;
-        self.follow(writing, move |stopped, writer| {
-            if !resume::wait_until_settled(&agent, E::JOIN, stopped) {
-                return Ok(());
-            }
-            let watch = start(&agent);
-            // An agent that has left no longer knows who is alive.
-            if agent.node.ensure_running().is_err() {
-                return Ok(());
-            }
-            for text in known.catch_up(&watch) {
-                writer.write(&text)?;
-            }
-            write_changes(&watch, stopped, writer)
-        })
-    }
-
-    fn subscribe_topic(
-        &mut self,
-        id: &RawValue,
-        topic: &Topic,
-        resume: bool,
-        writing: Option<Sender<()>>,
-    ) -> io::Result<()> {
-        let agent = self.agent.clone();
+    fn subscribe(&mut self, id: &RawValue, request: &Subscribe) -> Result<Outcome, Problem> {
+        self.agent.node.ensure_running()?;
+        let topic = Topic::new(&self.agent.node, &request.topic)?;
+        // If the old and the new stream overlapped, a message could be written twice.
         self.stop_following();
-        let messages = topic.subscribe();
-        let mut unconfirmed = None;
-        if resume || agent.has_joined() {
-            self.confirm_following(id)?;
-        } else {
-            unconfirmed = Some(id.to_owned());
-        }
-        self.follow(writing, move |stopped, writer| {
-            let joined = resume::wait_until_joined(&agent, Agent::wait_for_join, stopped);
-            let has_joined = joined.is_ok();
-            if let Some(id) = unconfirmed {
-                let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);
-                writer.write(&reply_line(&id, reply))?;
-            }
-            if !has_joined {
-                return Ok(());
-            }
-            if resume {
-                // Nobody knows how many messages were published while the agent was down.
-                writer.write(&line(&EventLine::Missed { count: 0 }))?;
-            }
-            write_lines(stopped, writer, || messages.recv_timeout(LOOK).map(|next| line(&next)))
-        })
+        Ok(Outcome::Stream(request.open(&self.agent, &topic, id)))
     }
 
     fn write(&self, text: &str) -> io::Result<()> {
         self.writer.write(text)
     }
 
-    /// Ends an earlier subscription once its queued events are written, and confirms the new one.
-    fn confirm_following(&mut self, id: &RawValue) -> io::Result<()> {
-        self.stop_following();
-        self.write(&reply_line(id, Ok(Reply::Done {})))
-    }
-
+    /// Ends the current stream, and waits for its last line.
     fn stop_following(&mut self) {
         if let Some(Following { stop, thread }) = self.following.take() {
             drop(stop);
@@ -474,18 +424,15 @@ impl Session {
         }
     }
 
-    /// Writes events or changes from now on. `write` returns when its receiver is closed.
-    fn follow(
-        &mut self,
-        writing: Option<Sender<()>>,
-        write: impl FnOnce(&Receiver<()>, &Writer) -> io::Result<()> + Send + 'static,
-    ) -> io::Result<()> {
+    /// Starts a thread that writes the stream.
+    fn follow(&mut self, writing: Option<Sender<()>>, stream: Stream) -> io::Result<()> {
+        let agent = self.agent.clone();
         let writer = self.writer.clone();
         let (stop, stopped) = bounded(0);
         let thread = thread::Builder::new().name("events".to_owned()).spawn(move || {
             let _writing = writing;
             // An error means that the client has disconnected.
-            let _ = write(&stopped, &writer);
+            let _ = stream.write(&agent, &stopped, &writer);
         })?;
         self.following = Some(Following { stop, thread });
         Ok(())
@@ -494,37 +441,4 @@ impl Session {
 
 fn has_disconnected(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
-}
-
-/// Writes events until `stopped` is closed, and then those that are still queued.
-fn write_events(events: &Events, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
-    while let Some(event) = events.next(stopped) {
-        writer.write(&line(&event))?;
-    }
-    events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
-}
-
-/// Writes changes until `stopped` is closed or the node has stopped.
-fn write_changes<E: Watched>(
-    watch: &Watch<E>,
-    stopped: &Receiver<()>,
-    writer: &Writer,
-) -> io::Result<()> {
-    write_lines(stopped, writer, || watch.recv_timeout(LOOK).map(change_line))
-}
-
-/// Writes the lines from `next` until `stopped` is closed or there are no more.
-fn write_lines(
-    stopped: &Receiver<()>,
-    writer: &Writer,
-    next: impl Fn() -> Result<String, RecvTimeoutError>,
-) -> io::Result<()> {
-    while stopped.try_recv() == Err(TryRecvError::Empty) {
-        match next() {
-            Ok(text) => writer.write(&text)?,
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => break,
-        }
-    }
-    Ok(())
 }

@@ -11,19 +11,15 @@ use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::Agent;
 use crate::agent::import::Import;
-use crate::agent::joining::{JOIN_WAIT, WaitOptions};
+use crate::agent::joining::{WhenJoined, wait_time};
 use crate::agent::order::Order;
-use crate::agent::waits::{MAX_WAIT, Wait};
-use crate::protocol::{Fields, Problem, Reply, fields_of};
-
-/// The requests that [`Request::parse`] reads.
-pub const NAMES: [&str; 6] =
-    ["shared_set", "shared_delete", "shared_get", "shared_list", "shared_export", "publish"];
+use crate::agent::running::Agent;
+use crate::agent::waits::Wait;
+use crate::protocol::{Problem, Reply};
 
 /// A read or write of shared keys, or a message to publish.
-pub struct Request {
+pub struct Task {
     operation: Operation,
     /// Covers all waiting: for the join, earlier requests, the backlog and the replication.
     timeout: Duration,
@@ -31,14 +27,12 @@ pub struct Request {
     awaits_copy: bool,
     /// Whether a read is answered even if the agent is still joining.
     pub is_partial: bool,
-    /// The size of the request's fields.
-    pub bytes: usize,
 }
 
-/// The result of [`Request::attempt`].
+/// The result of [`Task::attempt`].
 pub enum Attempt {
     Done(Reply),
-    HasToWait(Request),
+    HasToWait(Task),
 }
 
 enum Operation {
@@ -52,14 +46,14 @@ enum Operation {
 }
 
 /// How far an operation has progressed.
-enum Outcome {
+enum Progress {
     Done(Reply),
     Written(SharedWrite),
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Set {
+pub struct Set {
     key: String,
     value: Box<RawValue>,
     ttl_ms: Option<u64>,
@@ -69,7 +63,7 @@ struct Set {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Delete {
+pub struct Delete {
     key: String,
     wait: Option<bool>,
     timeout_ms: Option<u64>,
@@ -77,106 +71,81 @@ struct Delete {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Get {
+pub struct Get {
     key: String,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct List {
+pub struct List {
     prefix: Option<String>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Export {
+pub struct Export {
     prefix: Option<String>,
     timeout_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Publish {
+pub struct Publish {
     topic: String,
     value: Box<RawValue>,
     timeout_ms: Option<u64>,
 }
 
-/// The fields of `shared_watch`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SharedWatch {
-    pub prefix: Option<String>,
-    #[serde(default)]
-    pub resume: bool,
-}
-
-/// The fields of `subscribe`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SubscribeTopic {
-    pub topic: String,
-    #[serde(default)]
-    pub resume: bool,
-}
-
-impl Request {
-    /// The request for an import whose parts have all arrived.
-    pub fn import(import: Import) -> Request {
-        Request {
-            timeout: import.timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT),
-            awaits_copy: import.wait == Some(true),
-            is_partial: false,
-            bytes: import.bytes(),
-            operation: Operation::Import(import),
-        }
+impl Task {
+    pub fn set(Set { key, value, ttl_ms, wait, timeout_ms }: Set) -> Result<Task, Problem> {
+        let value = value_from_json(value.get())?;
+        let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis) };
+        Ok(Task { awaits_copy: wait == Some(true), ..Task::new(operation, timeout_ms) })
     }
 
-    /// Reads a request with one of the [`NAMES`].
-    pub fn parse(agent: &Agent, name: &str, mut fields: Fields<'_>) -> Result<Request, Problem> {
-        let bytes = fields.values().map(|value| value.get().len()).sum();
-        let request = |operation, timeout_ms: Option<u64>| Request {
-            operation,
-            timeout: timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT),
-            awaits_copy: false,
-            is_partial: false,
-            bytes,
-        };
-        Ok(match name {
-            "shared_set" => {
-                let Set { key, value, ttl_ms, wait, timeout_ms } = fields_of(name, fields)?;
-                let value = value_from_json(value.get())?;
-                let operation =
-                    Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis) };
-                Request { awaits_copy: wait == Some(true), ..request(operation, timeout_ms) }
-            }
-            "shared_delete" => {
-                let Delete { key, wait, timeout_ms } = fields_of(name, fields)?;
-                let operation = Operation::Delete { key };
-                Request { awaits_copy: wait == Some(true), ..request(operation, timeout_ms) }
-            }
-            "shared_get" => {
-                let WaitOptions { timeout_ms, partial } = WaitOptions::take(name, &mut fields)?;
-                let Get { key } = fields_of(name, fields)?;
-                Request { is_partial: partial, ..request(Operation::Get { key }, timeout_ms) }
-            }
-            "shared_list" => {
-                let WaitOptions { timeout_ms, partial } = WaitOptions::take(name, &mut fields)?;
-                let List { prefix } = fields_of(name, fields)?;
-                let operation = Operation::List { prefix: prefix.unwrap_or_default() };
-                Request { is_partial: partial, ..request(operation, timeout_ms) }
-            }
-            "shared_export" => {
-                let Export { prefix, timeout_ms } = fields_of(name, fields)?;
-                request(Operation::Export { prefix: prefix.unwrap_or_default() }, timeout_ms)
-            }
-            _ => {
-                let Publish { topic, value, timeout_ms } = fields_of(name, fields)?;
-                let topic = Topic::new(&agent.node, &topic)?;
-                let value = value_from_json(value.get())?;
-                request(Operation::Publish { topic, value }, timeout_ms)
-            }
-        })
+    pub fn delete(Delete { key, wait, timeout_ms }: Delete) -> Task {
+        Task { awaits_copy: wait == Some(true), ..Task::new(Operation::Delete { key }, timeout_ms) }
+    }
+
+    /// The task for an import whose parts have all arrived.
+    pub fn import(import: Import) -> Task {
+        let Import { wait, timeout_ms, .. } = import;
+        Task { awaits_copy: wait == Some(true), ..Task::new(Operation::Import(import), timeout_ms) }
+    }
+
+    pub fn get(get: WhenJoined<Get>) -> Task {
+        let operation = Operation::Get { key: get.request.key };
+        Task { is_partial: get.partial, ..Task::new(operation, get.timeout_ms) }
+    }
+
+    pub fn list(list: WhenJoined<List>) -> Task {
+        let operation = Operation::List { prefix: list.request.prefix.unwrap_or_default() };
+        Task { is_partial: list.partial, ..Task::new(operation, list.timeout_ms) }
+    }
+
+    pub fn export(Export { prefix, timeout_ms }: Export) -> Task {
+        Task::new(Operation::Export { prefix: prefix.unwrap_or_default() }, timeout_ms)
+    }
+
+    pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, Problem> {
+        let topic = Topic::new(&agent.node, &publish.topic)?;
+        let value = value_from_json(publish.value.get())?;
+        Ok(Task::new(Operation::Publish { topic, value }, publish.timeout_ms))
+    }
+
+    fn new(operation: Operation, timeout_ms: Option<u64>) -> Task {
+        Task { operation, timeout: wait_time(timeout_ms), awaits_copy: false, is_partial: false }
+    }
+
+    /// Estimates the memory that the task holds while it waits.
+    pub fn bytes(&self) -> usize {
+        match &self.operation {
+            Operation::Set { key, value, .. } => key.len() + value.as_bytes().len(),
+            Operation::Delete { key } | Operation::Get { key } => key.len(),
+            Operation::List { prefix } | Operation::Export { prefix } => prefix.len(),
+            Operation::Import(import) => import.bytes(),
+            Operation::Publish { value, .. } => value.as_bytes().len(),
+        }
     }
 
     /// Whether the agent has as much of the cluster's state as the request needs.
@@ -206,8 +175,8 @@ impl Request {
     /// Carries out the request without waiting for the join or for a copy.
     pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
         match self.operation.apply(agent)? {
-            Outcome::Done(reply) => Ok(reply),
-            Outcome::Written(_) => Ok(Reply::Done {}),
+            Progress::Done(reply) => Ok(reply),
+            Progress::Written(_) => Ok(Reply::Done {}),
         }
     }
 
@@ -215,12 +184,12 @@ impl Request {
     /// order. Returns what is left to do on another thread.
     pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
         let can_start = self.awaits_copy && order.is_empty() && self.is_ready(agent);
-        let Request { operation, timeout, awaits_copy, .. } = self;
+        let Task { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
         let finish = move |outcome| -> Wait {
             Box::new(move |_, client| match outcome {
-                Outcome::Done(reply) => Ok(reply),
-                Outcome::Written(write) => {
+                Progress::Done(reply) => Ok(reply),
+                Progress::Written(write) => {
                     if awaits_copy {
                         let left = deadline.saturating_duration_since(Instant::now());
                         client.wait(left, |time| write.wait_replicated(time))?;
@@ -260,31 +229,31 @@ impl Operation {
         }
     }
 
-    fn apply(self, agent: &Agent) -> Result<Outcome, Problem> {
+    fn apply(self, agent: &Agent) -> Result<Progress, Problem> {
         let shared = &agent.shared;
         Ok(match self {
             Operation::Set { key, value, ttl } => {
-                Outcome::Written(shared.set_with(&key, value, SetOptions::new().ttl(ttl))?)
+                Progress::Written(shared.set_with(&key, value, SetOptions::new().ttl(ttl))?)
             }
-            Operation::Delete { key } => Outcome::Written(shared.delete(&key)?),
-            Operation::Import(import) => Outcome::Written(import.write(shared)?),
+            Operation::Delete { key } => Progress::Written(shared.delete(&key)?),
+            Operation::Import(import) => Progress::Written(import.write(shared)?),
             Operation::Get { key } => {
                 let missing =
                     || Problem::new("not_found", format!("there is no shared key `{key}`"));
-                Outcome::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
+                Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
             Operation::Export { prefix } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;
-                Outcome::Done(Reply::Exported { entries })
+                Progress::Done(Reply::Exported { entries })
             }
             Operation::List { prefix } => {
-                Outcome::Done(Reply::SharedEntries { entries: shared.list(&prefix) })
+                Progress::Done(Reply::SharedEntries { entries: shared.list(&prefix) })
             }
             Operation::Publish { topic, value } => {
                 topic.publish_timeout(value, Duration::ZERO)?;
-                Outcome::Done(Reply::Done {})
+                Progress::Done(Reply::Done {})
             }
         })
     }

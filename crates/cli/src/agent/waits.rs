@@ -3,7 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crate::agent::Agent;
+use crate::agent::running::Agent;
+use crate::agent::streams::Stream;
 use crate::protocol::{Problem, Reply};
 
 /// The maximum timeout for a waiting request.
@@ -13,6 +14,29 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
 /// A request that takes time.
 pub type Wait = Box<dyn FnOnce(&Agent, &Requester) -> Result<Reply, Problem> + Send>;
+
+/// How the session responds to a request that it has accepted.
+pub enum Outcome {
+    Reply(Reply),
+    /// A reply from what a joining agent knows so far.
+    Partial(Reply),
+    /// The reply takes time, and so needs a thread.
+    Wait(Wait),
+    /// A thread is already working on the request, and will reply.
+    Started,
+    /// A stream, which replaces the connection's previous one.
+    Stream(Stream),
+}
+
+impl Outcome {
+    pub const DONE: Outcome = Outcome::Reply(Reply::Done {});
+
+    pub fn wait(
+        wait: impl FnOnce(&Agent, &Requester) -> Result<Reply, Problem> + Send + 'static,
+    ) -> Outcome {
+        Outcome::Wait(Box::new(wait))
+    }
+}
 
 /// The client that waits for a reply.
 pub struct Requester(Weak<()>);

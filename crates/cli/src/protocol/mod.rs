@@ -99,9 +99,6 @@ pub enum Reply {
     Keys {
         keys: Vec<Key>,
     },
-    Entries {
-        entries: BTreeMap<Key, Entry>,
-    },
     Found {
         found: Vec<Entry>,
     },

@@ -79,7 +79,7 @@ fn binary_lines_are_refused() {
     ] {
         refused(&mut talk, [start, &every_byte.repeat(40)].concat());
     }
-    assert_eq!(talk.done(json!({"do": "state"})), json!({"entries": {}}));
+    assert_eq!(talk.done(json!({"do": "keys"})), json!({"keys": []}));
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn interrupted_clients_leave_no_threads() {
             "",
             "{",
             "{\"do\":\"set\",\"key\":\"k\",\"val",
-            "{\"do\":\"state\"}\n{\"do\":\"sub",
+            "{\"do\":\"keys\"}\n{\"do\":\"sub",
             "\n\n\n",
         ];
         stream.write_all(halves[n % halves.len()].as_bytes()).unwrap();

@@ -58,7 +58,7 @@ fn unreadable_values_are_refused() {
         ("--detector-threshold", "high"),
         ("--grace", ""),
         ("--on-event-jobs", "x"),
-        ("--on-event-names", "update"),
+        ("--on-event-names", "new_peer"),
         ("--on-event-jobs", "2"),
     ] {
         let ended = start(&[option, value]);
@@ -72,7 +72,7 @@ fn unreadable_values_are_refused() {
 #[test]
 fn settings_out_of_range_are_refused() {
     let hook = ["--on-event", "true"];
-    let cases: [(&[&str], &str); 21] = [
+    let cases: [(&[&str], &str); 22] = [
         (&["--bind", "nonsense"], "--bind: expected ADDRESS:PORT, like 127.0.0.1:9000"),
         (&["--bind", "127.0.0.1:99999"], "--bind: "),
         (&["--name", "web 1"], "--name: \"web 1\" contains a space"),
@@ -95,12 +95,17 @@ fn settings_out_of_range_are_refused() {
         (&["--set", "colour"], "--set: missing `=`; write KEY=VALUE, like color=red"),
         (&[hook[0], hook[1], "--on-event-jobs", "0"], "--on-event-jobs 0: the range is 1 to 64"),
         (
-            &[hook[0], hook[1], "--on-event-limit", "0s"],
-            "--on-event-limit 0ns: the range is 1 ms to 1 h",
+            &[hook[0], hook[1], "--on-event-timeout", "0s"],
+            "--on-event-timeout 0ns: the range is 1 ms to 1 h",
         ),
         (
-            &[hook[0], hook[1], "--on-event-names", "update,born"],
+            &[hook[0], hook[1], "--on-event-names", "new_peer,born"],
             "--on-event-names born: unknown event; the names are all, new_peer, peer_alive",
+        ),
+        (
+            &[hook[0], hook[1], "--on-event-names", "new_peer,update"],
+            "--on-event-names update: --on-event doesn't run for changes to keys; use `grapevine \
+             watch PREFIX --exec COMMAND`",
         ),
         (
             &[hook[0], hook[1], "--on-event-names", ""],

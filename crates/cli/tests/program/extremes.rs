@@ -128,8 +128,8 @@ fn check_values(seed: u64, values: Vec<Vec<u8>>) {
     }
     check_commands(&agent, &member.node().name().to_string(), &keys);
     check_pages(&agent, &member);
-    for file in &files {
-        check_input(file);
+    for (file, last) in files.iter().zip(["peer_alive", LAST, LAST]) {
+        check_input(file, last);
     }
     // Large values may arrive after the last one.
     for stream in &mut streams {
@@ -234,9 +234,9 @@ fn check_pages(agent: &Agent, member: &Service) {
 }
 
 /// Checks what a command has received on its standard input.
-fn check_input(file: &Path) {
+fn check_input(file: &Path, last: &str) {
     let what = file.display().to_string();
-    until(&what, || lines(file).iter().any(|line| line.contains(LAST)));
+    until(&what, || lines(file).iter().any(|line| line.contains(last)));
     for line in lines(file) {
         assert_json(&what, &line);
     }

@@ -3,11 +3,13 @@
 use std::fs;
 use std::process::Command;
 
+use grapevine::Node;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::process::is_running;
-use crate::harness::{Agent, PROGRAM, lines, run, until};
+use crate::harness::process::key_file;
+use crate::harness::{Agent, LONG, PROGRAM, is_keyed, lines, run, until};
 
 /// An agent that runs a command for each event. The `FOLDER` variable names a directory for the
 /// command's output.
@@ -37,16 +39,26 @@ impl Hooked {
         self.lines(file)
     }
 
-    /// Sets keys `0`, `1` and so on.
-    fn set(&self, count: usize) {
+    /// Lets members named `m0`, `m1` and so on join and leave, one after the other.
+    fn visit(&self, count: usize) {
         let mut talk = self.agent.connect();
+        talk.done(json!({"do": "events"}));
         for n in 0..count {
-            talk.done(json!({"do": "set", "key": n.to_string(), "value": n}));
+            let name = format!("m{n}");
+            let mut builder = Node::builder().seed(&self.agent.peer).name(&name);
+            if is_keyed() {
+                builder = builder.key_file(key_file());
+            }
+            let node = builder.start().unwrap();
+            talk.event(json!({"event": "peer_alive", "name": name}));
+            node.wait_joined(LONG).unwrap();
+            node.leave(LONG).unwrap();
+            talk.event(json!({"event": "peer_left", "name": name}));
         }
     }
 }
 
-/// With one command at a time, they receive exactly the events that the agent prints.
+/// With one command at a time, they receive the events that the agent prints, except about keys.
 #[test]
 fn commands_receive_every_event() {
     let command =
@@ -61,15 +73,10 @@ fn commands_receive_every_event() {
         let another = Agent::join(&hooked.agent, &["--set", "c={\"x\": \"$(false) '\\\" ü\"}"]);
         hooked.agent.reads(&another.peer, "c", &json!({"x": "$(false) '\" ü"}));
         hooked.agent.sees(&another.peer, json!({"state": "alive"}));
-        hooked.set(2);
-        hooked.agent.connect().done(json!({"do": "delete", "key": "1"}));
-        hooked.agent.connect().done(json!({"do": "set", "key": "lock", "value": 1, "ttl_ms": 20}));
+        hooked.agent.connect().done(json!({"do": "delete", "key": "b"}));
         let peer = another.peer.clone();
         another.terminate();
         hooked.agent.sees(&peer, json!({"state": "left"}));
-        until("the command received the expiry", || {
-            hooked.lines("events").iter().any(|event| event.contains("\"expire\""))
-        });
         hooked.agent.connect().done(json!({"do": "leave"}));
         let Hooked { agent, folder } = hooked;
         let ended = agent.process.end();
@@ -91,7 +98,7 @@ fn commands_receive_every_event() {
             (&json!("new_peer"), &json!(whom)),
             "{received:#?}"
         );
-        for name in ["peer_alive", "update", "delete", "expire", "peer_left", "stopped"] {
+        for name in ["peer_alive", "peer_left", "stopped"] {
             assert!(
                 received.iter().any(|event| event["event"] == name),
                 "no {name}: {received:#?}"
@@ -99,18 +106,11 @@ fn commands_receive_every_event() {
         }
         assert_eq!(received.last(), Some(&json!({"event": "stopped"})));
         let printed = String::from_utf8(ended.out).unwrap();
-        let printed: Vec<Value> =
+        let mut printed: Vec<Value> =
             printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        assert_eq!(without_ttls(received), without_ttls(printed));
+        printed.retain(|event| event.get("key").is_none());
+        assert_eq!(received, printed);
     }
-}
-
-/// Removes the remaining TTL, which differs between readers.
-fn without_ttls(mut events: Vec<Value>) -> Vec<Value> {
-    for event in &mut events {
-        event.as_object_mut().unwrap().remove("ttl_ms");
-    }
-    events
 }
 
 /// A seed on the same machine answers within a millisecond.
@@ -131,10 +131,11 @@ fn commands_run_for_selected_events() {
     let command = "echo $GRAPEVINE_EVENT >> $FOLDER/names";
     // By default, the command runs for events about peers.
     let default = Hooked::start(command, &[]);
-    let chosen =
-        Hooked::start(command, &["--on-event-names", "update,peer_left", "--on-event-jobs", "1"]);
+    let chosen = Hooked::start(
+        command,
+        &["--on-event-names", "peer_alive,peer_left", "--on-event-jobs", "1"],
+    );
     for hooked in [&default, &chosen] {
-        hooked.set(1);
         let other = Agent::join(&hooked.agent, &[]);
         hooked.agent.sees(&other.peer, json!({"state": "alive"}));
         other.terminate();
@@ -145,7 +146,7 @@ fn commands_run_for_selected_events() {
     // The `stopped` event does not run a command either, unless it is selected.
     for (hooked, wanted) in [
         (default, &["new_peer", "peer_alive", "peer_left"][..]),
-        (chosen, &["peer_left", "update"]),
+        (chosen, &["peer_alive", "peer_left"]),
     ] {
         let Hooked { agent, folder } = hooked;
         agent.terminate();
@@ -159,12 +160,12 @@ fn commands_run_for_selected_events() {
 #[test]
 #[ignore = "slow"]
 fn missed_events_are_reported() {
-    const EVENTS: u64 = 2_000;
+    const EVENTS: u64 = 520;
     let command = "read -r event; echo \"$event\" >> $FOLDER/events; until [ -e $FOLDER/go ]; do \
                    sleep 0.01; done";
-    for names in ["update", "update,missed"] {
+    for names in ["peer_alive", "peer_alive,missed"] {
         let hooked = Hooked::start(command, &["--on-event-names", names, "--on-event-jobs", "1"]);
-        hooked.set(EVENTS as usize);
+        hooked.visit(EVENTS as usize);
         fs::write(hooked.folder.path().join("go"), "").unwrap();
         let events = || {
             hooked
@@ -172,10 +173,12 @@ fn missed_events_are_reported() {
                 .into_iter()
                 .map(|line| serde_json::from_str::<Value>(&line).unwrap())
         };
-        until("the last event is reported", || events().any(|event| event["value"] == EVENTS - 1));
+        until("the last event is reported", || {
+            events().any(|event| event["name"] == format!("m{}", EVENTS - 1))
+        });
         let (missed, received): (Vec<Value>, Vec<Value>) =
             events().partition(|event| event["event"] == "missed");
-        if names == "update" {
+        if names == "peer_alive" {
             assert_eq!(missed, [Value::Null; 0]);
         } else {
             let missed: u64 = missed.iter().map(|event| event["count"].as_u64().unwrap()).sum();
@@ -195,16 +198,20 @@ fn missed_events_are_reported() {
 /// Each command takes one of three slots, which matches the concurrency limit.
 #[test]
 fn concurrent_commands_are_limited() {
-    const EVENTS: usize = 12;
+    const EVENTS: usize = 6;
     let command = "
         for place in 1 2 3; do
             if mkdir $FOLDER/$place 2>/dev/null; then
-                sleep 0.1; rmdir $FOLDER/$place; echo $place >> $FOLDER/places; exit
+                until [ -e $FOLDER/go ]; do sleep 0.01; done
+                rmdir $FOLDER/$place; echo $place >> $FOLDER/places; exit
             fi
         done
         echo none >> $FOLDER/places";
-    let hooked = Hooked::start(command, &["--on-event-names", "update", "--on-event-jobs", "3"]);
-    hooked.set(EVENTS);
+    let hooked =
+        Hooked::start(command, &["--on-event-names", "peer_alive", "--on-event-jobs", "3"]);
+    hooked.visit(EVENTS);
+    until("three commands run", || hooked.folder.path().join("3").exists());
+    fs::write(hooked.folder.path().join("go"), "").unwrap();
     let places = hooked.has_lines("places", EVENTS);
     assert!(!places.contains(&"none".to_owned()), "{places:?}");
     assert!(places.contains(&"3".to_owned()), "the commands do not run concurrently: {places:?}");
@@ -214,11 +221,11 @@ fn concurrent_commands_are_limited() {
 fn single_job_keeps_the_order() {
     let hooked = Hooked::start(
         "cat >> $FOLDER/events",
-        &["--on-event-names", "update", "--on-event-jobs", "1"],
+        &["--on-event-names", "peer_alive", "--on-event-jobs", "1"],
     );
-    hooked.set(50);
-    for (n, line) in hooked.has_lines("events", 50).iter().enumerate() {
-        assert_eq!(serde_json::from_str::<Value>(line).unwrap()["value"], n);
+    hooked.visit(10);
+    for (n, line) in hooked.has_lines("events", 10).iter().enumerate() {
+        assert_eq!(serde_json::from_str::<Value>(line).unwrap()["name"], format!("m{n}"));
     }
 }
 
@@ -226,48 +233,44 @@ fn single_job_keeps_the_order() {
 fn slow_command_is_killed_with_its_children() {
     let command = "sleep 1000 & echo $! >> $FOLDER/ids; echo $$ >> $FOLDER/ids; wait";
     let hooked =
-        Hooked::start(command, &["--on-event-names", "update", "--on-event-limit", "300ms"]);
-    hooked.set(1);
+        Hooked::start(command, &["--on-event-names", "peer_alive", "--on-event-timeout", "300ms"]);
+    hooked.visit(1);
     let ids = hooked.has_lines("ids", 2);
-    assert!(ids.iter().any(|id| is_running(id)), "it is given its time");
-    hooked.agent.logs("the command for update failed after ");
+    hooked.agent.logs("the command for peer_alive failed after ");
     hooked.agent.logs("it took longer than 300ms and was killed");
     until("both have ended", || !ids.iter().any(|id| is_running(id)));
     // The next command is run and killed as well.
-    hooked.set(2);
+    hooked.visit(2);
     let ids = hooked.has_lines("ids", 4);
     until("all have ended", || !ids.iter().any(|id| is_running(id)));
 }
 
 #[test]
 fn failures_are_logged() {
-    let hooked = Hooked::start("exit 3", &["--on-event-names", "update"]);
-    hooked.set(1);
-    hooked.agent.logs("the command for update failed after ");
+    let hooked = Hooked::start("exit 3", &["--on-event-names", "peer_alive"]);
+    hooked.visit(1);
+    hooked.agent.logs("the command for peer_alive failed after ");
     hooked.agent.logs("it ended with exit status: 3");
-    let hooked = Hooked::start("kill -TERM $$", &["--on-event-names", "update"]);
-    hooked.set(1);
+    let hooked = Hooked::start("kill -TERM $$", &["--on-event-names", "peer_alive"]);
+    hooked.visit(1);
     hooked.agent.logs("it ended with signal: 15");
-    let hooked = Hooked::start("/nonexistent/program", &["--on-event-names", "update"]);
-    hooked.set(1);
+    let hooked = Hooked::start("/nonexistent/program", &["--on-event-names", "peer_alive"]);
+    hooked.visit(1);
     hooked.agent.logs("it ended with exit status: 127");
     // The shell's error is logged too.
     hooked.agent.logs("/nonexistent/program");
 }
 
-/// These commands never read their large input, which is not a failure.
+/// These commands never read their input, which is not a failure.
 #[test]
 fn output_of_commands_goes_to_standard_error() {
     let mut hooked = Hooked::start(
         "echo noise; echo more >&2; echo done >> $FOLDER/done",
-        &["--stdio", "--on-event-names", "update"],
+        &["--stdio", "--on-event-names", "peer_alive"],
     );
-    let large = "x".repeat(60_000);
-    for n in 0..10 {
-        // The test fails if a line is not part of the protocol.
-        hooked.agent.stdio.done(json!({"do": "set", "key": "a", "value": format!("{n} {large}")}));
-    }
+    hooked.visit(10);
     hooked.has_lines("done", 10);
+    // The test fails if a line is not part of the protocol.
     hooked.agent.stdio.done(json!({"do": "leave"}));
     assert_eq!(hooked.agent.stdio.rest().last(), Some(&json!({"event": "stopped"})));
     let ended = hooked.agent.process.end();
@@ -298,29 +301,10 @@ fn agent_waits_for_commands_before_it_ends() {
 /// A background process holds the input open without reading it.
 #[test]
 fn open_input_does_not_delay_the_next_command() {
-    let folder = TempDir::new().unwrap();
-    let seen = folder.path().join("seen");
-    let command = format!(
-        "exec 3<&0; sleep 30 <&3 >/dev/null 2>&1 & echo $GRAPEVINE_EVENT >> {}",
-        seen.display()
-    );
-    let agent = Agent::start(&[
-        "--on-event",
-        &command,
-        "--on-event-names",
-        "update",
-        "--on-event-jobs",
-        "1",
-    ]);
-    let mut talk = agent.connect();
-    for n in 0..4 {
-        talk.done(
-            json!({"do": "set", "key": "large", "value": format!("{n}{}", "v".repeat(65_000))}),
-        );
-    }
-    until("all four are run", || {
-        fs::read_to_string(&seen).is_ok_and(|text| text.lines().count() == 4)
-    });
+    let command = "exec 3<&0; sleep 30 <&3 >/dev/null 2>&1 & echo $GRAPEVINE_EVENT >> $FOLDER/seen";
+    let hooked = Hooked::start(command, &["--on-event-jobs", "1"]);
+    hooked.visit(1);
+    hooked.has_lines("seen", 3);
 }
 
 #[test]
@@ -328,44 +312,9 @@ fn slow_commands_are_killed_at_the_end() {
     let folder = TempDir::new().unwrap();
     let (started, done) = (folder.path().join("started"), folder.path().join("done"));
     let command = format!("touch {}; sleep 20; touch {}", started.display(), done.display());
-    let agent = Agent::start(&["--on-event", &command, "--on-event-names", "update"]);
-    agent.run(&["set", "a", "1"]).done();
+    let agent = Agent::start(&["--on-event", &command, "--on-event-names", "peer_alive"]);
+    let _other = Agent::join(&agent, &[]);
     until("it runs", || started.exists());
     agent.logs_after_leaving("killed 1 --on-event commands that did not finish in time");
     assert!(!done.exists());
-}
-
-/// The deletion in between counts, although the command doesn't run for it.
-#[test]
-fn renewal_of_a_ttl_runs_no_command() {
-    let args = ["--on-event-names", "update", "--on-event-jobs", "1"];
-    let hooked = Hooked::start("cat >> $FOLDER/events", &args);
-    let mut talk = hooked.agent.connect();
-    for value in ["a", "a", "a", "b", "b", "delete", "b", "b", "end"] {
-        talk.done(match value {
-            "delete" => json!({"do": "delete", "key": "k"}),
-            _ => json!({"do": "set", "key": "k", "value": value, "ttl_ms": 600_000}),
-        });
-    }
-    let events = hooked.has_lines("events", 4);
-    let value = |event: &String| serde_json::from_str::<Value>(event).unwrap()["value"].take();
-    assert_eq!(events.iter().map(value).collect::<Vec<_>>(), ["a", "b", "b", "end"]);
-}
-
-#[test]
-fn renewals_take_no_room_in_the_queue() {
-    let command = "cat >> $FOLDER/events; until [ -e $FOLDER/go ]; do sleep 0.01; done";
-    let hooked = Hooked::start(command, &["--on-event-names", "update", "--on-event-jobs", "1"]);
-    let mut talk = hooked.agent.connect();
-    let renewal = json!({"do": "set", "key": "lease", "value": 1, "ttl_ms": 600_000});
-    talk.done(renewal.clone());
-    hooked.has_lines("events", 1);
-    talk.done(json!({"do": "set", "key": "real", "value": 1}));
-    for _ in 0..1_000 {
-        talk.done(renewal.clone());
-    }
-    talk.done(json!({"do": "set", "key": "last", "value": 1}));
-    fs::write(hooked.folder.path().join("go"), "").unwrap();
-    let events = hooked.has_lines("events", 2);
-    assert!(events[1].contains("\"real\""), "{events:?}");
 }

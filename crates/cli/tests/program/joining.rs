@@ -22,7 +22,6 @@ fn cluster_requests() -> BTreeMap<&'static str, Value> {
         ("services", json!({"do": "services"})),
         ("get", json!({"do": "get", "peer": "web", "key": "role"})),
         ("keys", json!({"do": "keys", "peer": "web"})),
-        ("state", json!({"do": "state", "peer": "web"})),
         ("members", json!({"do": "members", "filter": {"with_values": {"role": "web"}}})),
         ("zone", json!({"do": "members", "filter": {"zone": "eu"}})),
         ("key", json!({"do": "find", "key": "role"})),
@@ -66,7 +65,6 @@ fn requests_about_the_cluster_wait_for_the_join_without_blocking_others() {
     assert_eq!(replies["services"]["services"][0]["name"], "web");
     assert_eq!(replies["get"]["value"], "web");
     assert_eq!(replies["keys"]["keys"], json!(["role"]));
-    assert_eq!(replies["state"]["entries"]["role"]["value"], "web");
     assert_eq!(replies["members"]["members"][0]["name"], "web");
     assert_eq!(replies["forget"]["error"]["code"], "still_alive");
     assert_eq!(replies["keyring"]["alive"], 2);
@@ -125,7 +123,7 @@ fn joining_agent_answers_about_itself() {
         json!({"do": "get", "key": "own"}),
         json!({"do": "get", "key": "own", "peer": "lost"}),
         json!({"do": "keys", "peer": agent.peer}),
-        json!({"do": "state"}),
+        json!({"do": "keys"}),
         json!({"do": "stats"}),
         json!({"do": "metrics"}),
         json!({"do": "act", "message": "cmd:local"}),

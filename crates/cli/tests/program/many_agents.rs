@@ -76,8 +76,7 @@ fn twenty_clients_receive_their_own_replies() {
             });
         }
     });
-    let entries = agent.connect().done(json!({"do": "state"}));
-    let entries = entries["entries"].as_object().unwrap();
+    let entries = agent.connect().entries(&agent.peer);
     assert_eq!(entries.len(), CLIENTS * 8);
     for client in 0..CLIENTS {
         assert_eq!(entries[&format!("{client}/last")]["value"], 199);

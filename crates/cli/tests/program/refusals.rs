@@ -16,17 +16,7 @@ fn bad_request_names_the_problem() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     let cases = [
-        (
-            json!({}),
-            "missing field `do`; the requests are set, update, delete, get, find, keys, state, \
-             members, owners, ping, join, wait_joined, services, stats, health, metrics, \
-             subscribe, watch, act, act_all, tell_all, wait_for, serve, withdraw, reply, \
-             announce, resume, restore, \
-             known, shared_set, shared_delete, shared_get, shared_list, shared_watch, \
-             shared_export, shared_import, publish, \
-             subscribe, forget, keyring, keyring_add, keyring_use, keyring_remove, \
-             keyring_encryption, keyring_off and leave",
-        ),
+        (json!({}), "missing field `do`; the requests are set, update, delete, get"),
         (json!({"do": null}), "`do` is not a string"),
         (json!({"do": ["set"]}), "`do` is not a string"),
         (json!({"do": "set", "key": "a"}), "set: missing field `value`"),
@@ -52,7 +42,7 @@ fn bad_request_names_the_problem() {
         (json!({"do": "get", "peer": "127.0.0.1:1"}), "get: missing field `key`"),
         (json!({"do": "get", "key": "a", "peer": 1}), "get: invalid type"),
         (json!({"do": "keys", "key": "a"}), "keys: unknown field `key`"),
-        (json!({"do": "state", "peer": []}), "state: invalid type"),
+        (json!({"do": "keys", "peer": []}), "keys: invalid type"),
         (json!({"do": "members", "peer": "127.0.0.1:1"}), "members: unknown field `peer`"),
         (json!({"do": "stats", "x": 1}), "stats: unknown field `x`"),
         (json!({"do": "services", "x": 1}), "services: unknown field `x`"),
@@ -66,14 +56,14 @@ fn bad_request_names_the_problem() {
         assert!(error.starts_with(wanted), "{request}: {error}");
     }
     // Nothing was changed.
-    assert_eq!(talk.done(json!({"do": "state"})), json!({"entries": {}}));
+    assert_eq!(talk.done(json!({"do": "keys"})), json!({"keys": []}));
 }
 
 #[test]
 fn unknown_command_lists_the_known_ones() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    for name in ["", "SET", "set ", "quit"] {
+    for name in ["", "SET", "set ", "quit", "state"] {
         let error = talk.refused("unknown_command", json!({"do": name, "anything": 1}));
         assert!(
             error.starts_with(&format!(
@@ -81,6 +71,16 @@ fn unknown_command_lists_the_known_ones() {
             )),
             "{error}"
         );
+    }
+}
+
+#[test]
+fn every_request_is_documented() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/LINE_PROTOCOL.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let error = Agent::start(&[]).connect().refused("bad_request", json!({}));
+    for name in error.split_once("the requests are ").unwrap().1.split(", ") {
+        assert!(page.contains(&format!("`{name}`")), "{name}");
     }
 }
 
@@ -104,8 +104,8 @@ fn too_large_keys_and_values_change_nothing() {
         "{error}"
     );
     assert_eq!(
-        talk.done(json!({"do": "state"})),
-        json!({"entries": {"a": {"peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2 + reserved()}}})
+        talk.done(json!({"do": "find", "prefix": ""})),
+        json!({"found": [{"peer": agent.peer, "name": agent.peer, "key": "a", "value": 1, "version": 2 + reserved()}]})
     );
 }
 

@@ -66,8 +66,8 @@ fn own_keys_are_set_read_and_deleted() {
         });
         exact(
             talk,
-            json!({"id": 5, "do": "state"}),
-            json!({"id": 5, "ok": true, "entries": entries}),
+            json!({"id": 5, "do": "find", "prefix": ""}),
+            json!({"id": 5, "ok": true, "found": [entries["a"], entries["b"]]}),
         );
         exact(
             talk,
@@ -86,8 +86,8 @@ fn own_keys_are_set_read_and_deleted() {
         );
         exact(
             talk,
-            json!({"id": 9, "do": "state", "peer": agent.peer}),
-            json!({"id": 9, "ok": true, "entries": {}}),
+            json!({"id": 9, "do": "keys", "peer": agent.peer}),
+            json!({"id": 9, "ok": true, "keys": []}),
         );
         assert_eq!(
             talk.refused("not_found", json!({"do": "get", "key": "a"})),
@@ -139,8 +139,8 @@ fn keys_expire_after_their_ttl() {
         talk.done(json!({"do": "set", "key": "long", "value": 1, "ttl_ms": 60_000}));
         let ttl = talk.done(json!({"do": "get", "key": "long"}))["ttl_ms"].as_u64().unwrap();
         assert!((1..=60_000).contains(&ttl), "{ttl}");
-        let entries = talk.done(json!({"do": "state"}))["entries"].clone();
-        let ttl = entries["long"]["ttl_ms"].as_u64().unwrap();
+        let entries = talk.done(json!({"do": "find", "key": "long"}))["found"].clone();
+        let ttl = entries[0]["ttl_ms"].as_u64().unwrap();
         assert!((1..=60_000).contains(&ttl), "{ttl}");
         // Another TTL, and then none.
         talk.done(json!({"do": "set", "key": "long", "value": 1, "ttl_ms": u64::MAX}));
@@ -258,7 +258,7 @@ fn failed_peers_can_be_read_and_forgotten() {
         assert_eq!(talk.done(json!({"do": "get", "peer": peer, "key": "a"}))["value"], 1);
         assert_eq!(talk.done(json!({"do": "forget", "peer": peer})), json!({}));
         assert_eq!(talk.members().len(), 1);
-        for request in ["forget", "keys", "state"] {
+        for request in ["forget", "keys"] {
             let error = talk.refused("unknown_peer", json!({"do": request, "peer": peer}));
             assert_eq!(error, format!("unknown peer {peer}"));
         }

@@ -184,9 +184,10 @@ fn clients_that_never_read_do_not_delay_others() {
     for stream in &mut silent {
         stream.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
         stream.write_all(b"{\"do\":\"events\"}\n").unwrap();
-        let error = std::iter::repeat_with(|| stream.write_all(b"{\"do\":\"state\"}\n"))
-            .find_map(Result::err)
-            .unwrap();
+        let error =
+            std::iter::repeat_with(|| stream.write_all(b"{\"do\":\"find\",\"prefix\":\"\"}\n"))
+                .find_map(Result::err)
+                .unwrap();
         assert!(matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{error}");
     }
     for n in 0..100 {
@@ -202,8 +203,8 @@ fn client_that_never_reads_does_not_delay_the_end() {
     let agent = Agent::start(&["--set", &format!("large={}", "x".repeat(60_000))]);
     let mut silent = slow(&agent).into_inner();
     silent.set_write_timeout(Some(Duration::from_millis(100))).unwrap();
-    let asked =
-        std::iter::repeat_with(|| silent.write_all(b"{\"do\":\"state\"}\n")).find_map(Result::err);
+    let asked = std::iter::repeat_with(|| silent.write_all(b"{\"do\":\"find\",\"prefix\":\"\"}\n"))
+        .find_map(Result::err);
     assert!(asked.is_some());
     assert_eq!(agent.terminate().status, Some(0));
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::{Host, Watcher, says, switch, values_of};
 use crate::harness::process::{is_running, program_within};
-use crate::harness::{Conversation, Process, lines, program, skip_without, until};
+use crate::harness::{Agent, Conversation, Process, lines, program, skip_without, until};
 
 fn set(talk: &mut Conversation, key: &str, value: &str) {
     talk.done(json!({"do": "set", "key": key, "value": value, "ttl_ms": 600_000}));
@@ -127,8 +127,17 @@ fn no_command_outlives_the_process_that_runs_it() {
     }
     let host = Host::running("balancer", None);
     let hangs = "sleep 120 & echo $! > $FILE; wait";
-    let hook =
-        ["agent", "--bind", "127.0.0.1:0", "--on-event-names", "update", "--on-event", hangs];
+    let seed = Agent::start(&[]);
+    let hook = [
+        "agent",
+        "--bind",
+        "127.0.0.1:0",
+        "--seed",
+        &seed.peer,
+        "--on-event-jobs=1",
+        "--on-event",
+        hangs,
+    ];
     let cases = [
         (&["announce", "k", "v", "--check-timeout", "1h", "--check", hangs][..], Signal::HUP),
         (&["watch", "k/", "--exec", hangs], Signal::KILL),
@@ -140,12 +149,6 @@ fn no_command_outlives_the_process_that_runs_it() {
         let control = if is_agent { host.file("other") } else { host.file("control") };
         let mut command = program_within(&["env", "--default-signal=HUP"], args);
         let process = Process::start(command.arg("--control").arg(&control).env("FILE", &file));
-        if is_agent {
-            until("the agent takes a key", || {
-                let mut set = program(&["set", "k", "v", "--control"]);
-                Process::start(set.arg(&control)).end().status == Some(0)
-            });
-        }
         until("the command runs", || !lines(&file).is_empty());
         process.signal(signal);
         until("the command has ended", || !is_running(&lines(&file)[0]));

@@ -100,6 +100,13 @@ impl Conversation {
         reply
     }
 
+    /// Returns the entries of a live member, by key.
+    pub fn entries(&mut self, peer: &str) -> serde_json::Map<String, Value> {
+        let reply = self.done(json!({"do": "find", "prefix": ""}));
+        let own = reply["found"].as_array().unwrap().iter().filter(|entry| entry["peer"] == peer);
+        own.map(|entry| (entry["key"].as_str().unwrap().to_owned(), entry.clone())).collect()
+    }
+
     /// Sends a request that is expected to fail with this code. Returns the error message.
     pub fn refused(&mut self, code: &str, request: Value) -> String {
         let reply = self.ask(request);

@@ -316,7 +316,7 @@ fn program_shows_no_keys() {
         json!({"do": "keyring"}),
         json!({"do": "stats"}),
         json!({"do": "members"}),
-        json!({"do": "state"}),
+        json!({"do": "find", "prefix": ""}),
     ] {
         ask(request.to_string());
     }

@@ -185,8 +185,7 @@ impl Cluster {
         for talk in &mut cluster.talks {
             for (peer, count) in peers.iter().zip(&written) {
                 until("every value arrives", || {
-                    let state = talk.done(json!({"do": "state", "peer": peer}));
-                    let entries = state["entries"].as_object().unwrap();
+                    let entries = talk.entries(peer);
                     (0..*count).all(|n| {
                         entries.get(&format!("w/{n}")).is_some_and(|entry| entry["value"] == n)
                     })

@@ -176,11 +176,10 @@ fn second_signal_kills_all_commands() {
     let serve = format!("cmd:slow={command}");
     let server = serving(
         &[&serve],
-        &["--serve-timeout", "1h", "--on-event", &command, "--on-event-names", "update"],
+        &["--serve-timeout", "1h", "--on-event", &command, "--on-event-names", "new_peer"],
     );
     let caller = calling(&server, &["cmd:slow"]);
     caller.connect().send(act("cmd:slow").to_string() + "\n");
-    server.run(&["set", "a", "1"]).done();
     let running = || -> Vec<String> {
         let text = fs::read_to_string(&ids).unwrap_or_default();
         text.split_whitespace().map(str::to_owned).collect()

@@ -27,9 +27,8 @@ fn keys_and_settings_are_reloaded() {
         Agent::start_within(&DETACHED, &["--config", &settings, "--key-file", &keys], |_| ());
     let mut talk = agent.connect();
     let mut values = || {
-        let entries = talk.done(json!({"do": "state"}))["entries"].take();
-        let entries = entries.as_object().unwrap().iter();
-        entries
+        talk.entries(&agent.peer)
+            .iter()
             .map(|(key, entry)| format!("{key}={}", entry["value"]))
             .collect::<Vec<_>>()
             .join(" ")

@@ -76,11 +76,11 @@ fn empty_datagrams_of_strangers_are_counted() {
 #[test]
 fn clusters_with_different_names_stay_apart_and_report_it_once() {
     let (ours, told_us) =
-        quick().cluster("ours").start_with(|node| node.subscribe(EventFilter::all())).unwrap();
+        quick().cluster("ours").start_with(|node| Ok(node.subscribe(EventFilter::all()))).unwrap();
     let (theirs, told_them) = quick()
         .cluster("theirs")
         .seed(ours.addr())
-        .start_with(|node| node.subscribe(EventFilter::all()))
+        .start_with(|node| Ok(node.subscribe(EventFilter::all())))
         .unwrap();
     if is_keyed() {
         // With keys there is neither a reply nor an event.

@@ -1,0 +1,264 @@
+//! The running agent, which all of its sessions and threads share.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use grapevine::{Error, Node, SharedKeys};
+use grapevine_embed::settings::Settings;
+use grapevine_service::Service;
+
+use crate::agent::announcements::Announcements;
+use crate::agent::configuration::Configuration;
+use crate::agent::keyring::Keys;
+use crate::agent::quota::Quotas;
+use crate::agent::serve::Commands;
+use crate::agent::services::{self, HttpSettings};
+use crate::failure::Failure;
+use crate::http::HttpServer;
+use crate::protocol::{EventLine, Ready};
+use crate::shell::FINISH_TIME;
+
+/// How long to wait at shutdown for output that is still being written.
+const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+/// The allowance for everything in a request other than its message or result.
+const LINE_SLACK: usize = 64 << 10;
+/// Requests such as `restore` may be this long even if messages have a lower limit.
+const MIN_LINE_BYTES: usize = 1 << 20;
+
+/// The state that the parts of a running agent share.
+pub struct Agent {
+    pub node: Node,
+    pub service: Service,
+    pub shared: SharedKeys,
+    http: Option<HttpServer>,
+    pub control: Option<PathBuf>,
+    leave_timeout: Duration,
+    /// How long calls in progress get to finish at shutdown.
+    finish_time: Duration,
+    /// The timeout of calls that don't specify one.
+    pub call_timeout: Duration,
+    /// Set once a request has found that the node has joined.
+    joined: AtomicBool,
+    /// Set once a request has found that the node has the cluster's shared keys.
+    got_shared_keys: AtomicBool,
+    pub end: Sender<End>,
+    /// Threads with output to write hold a clone. At shutdown, `close` drops this one and waits
+    /// for them.
+    writing: Mutex<Option<Sender<()>>>,
+    written: Receiver<()>,
+    pub started: Instant,
+    /// The maximum request length.
+    pub max_line_bytes: usize,
+    pub quotas: Quotas,
+    /// Also locked during every other write to the agent's map, so that neither an announced key
+    /// nor a value that is newer than a `restore` is overwritten.
+    pub announcements: parking_lot::Mutex<Announcements>,
+    /// Set once the agent stops accepting new calls from its clients.
+    pub is_leaving: AtomicBool,
+    finishing: Once,
+    /// With `--follow-parent`: whether a signal has arrived that will probably terminate the
+    /// parent.
+    pub parent_was_signaled: Arc<AtomicBool>,
+    pub commands: Commands,
+    pub keys: Keys,
+}
+
+/// Why the agent is stopping.
+#[derive(Debug)]
+pub enum End {
+    /// The process received the signal with this name.
+    Signal(&'static str),
+    /// The client on standard input and output has disconnected, for this reason.
+    Gone(&'static str),
+    /// The parent process that runs this agent over standard input and output has crashed.
+    Orphaned,
+    /// The node has stopped: a client requested it, or one of its threads panicked.
+    Stopped,
+}
+
+/// What the process has prepared before it starts the node.
+pub struct Setup {
+    pub control: Option<PathBuf>,
+    pub leave_timeout: Duration,
+    pub end: Sender<End>,
+    pub parent_was_signaled: Arc<AtomicBool>,
+}
+
+/// Everything that runs on top of the node. These start before the node contacts other members, so
+/// that an agent which fails to start is never seen.
+pub struct Parts {
+    pub service: Service,
+    shared: SharedKeys,
+    keys: Keys,
+    commands: Commands,
+    http: Option<HttpServer>,
+}
+
+impl Parts {
+    pub fn start(
+        node: &Node,
+        settings: &Settings,
+        commands: Commands,
+        http: Option<HttpSettings>,
+    ) -> Result<Parts, Error> {
+        let keys = Keys::start(settings.key_file.as_ref(), node)?;
+        let shared = SharedKeys::new(node)?;
+        let service = services::start(settings.service.clone(), &commands, node)?;
+        let http = http.map(|http| HttpServer::start(http.listen, http.token, &service));
+        Ok(Parts { http: http.transpose()?, service, shared, keys, commands })
+    }
+}
+
+impl Agent {
+    pub fn new(node: Node, parts: Parts, configuration: &Configuration, setup: Setup) -> Agent {
+        let Configuration { args, settings, .. } = configuration;
+        // An import must be able to carry the largest value in Base64.
+        let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(2).max(MIN_LINE_BYTES);
+        let max_line_bytes = settings.service.message_bytes.max(min_line_bytes) + LINE_SLACK;
+        let (writing, written) = bounded(0);
+        Agent {
+            node,
+            service: parts.service,
+            shared: parts.shared,
+            http: parts.http,
+            control: setup.control,
+            leave_timeout: setup.leave_timeout,
+            finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
+            call_timeout: settings.service.timeout,
+            joined: AtomicBool::new(false),
+            got_shared_keys: AtomicBool::new(false),
+            end: setup.end,
+            writing: Mutex::new(Some(writing)),
+            written,
+            started: Instant::now(),
+            max_line_bytes,
+            quotas: Quotas::new(max_line_bytes),
+            announcements: parking_lot::Mutex::default(),
+            is_leaving: AtomicBool::new(false),
+            finishing: Once::new(),
+            parent_was_signaled: setup.parent_was_signaled,
+            commands: parts.commands,
+            keys: parts.keys,
+        }
+    }
+
+    /// Whether the agent has the cluster state. Once it does, this only reads a flag.
+    pub fn has_joined(&self) -> bool {
+        self.wait_for_join(Duration::ZERO).is_ok()
+    }
+
+    /// Waits until the agent has received the cluster state, including the members' actions.
+    pub fn wait_for_join(&self, timeout: Duration) -> Result<(), Error> {
+        if !self.joined.load(Ordering::Acquire) {
+            self.service.wait_joined(timeout)?;
+            self.joined.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Waits until the agent has the shared keys of its cluster. That takes longer than the join if
+    /// the agent has no seeds, because its cluster then has to find it.
+    pub fn wait_for_shared_keys(&self, timeout: Duration) -> Result<(), Error> {
+        if !self.got_shared_keys.load(Ordering::Acquire) {
+            self.shared.wait_ready(timeout)?;
+            self.got_shared_keys.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Returns the `ready` event, which always comes first and means that the sockets are bound.
+    pub fn ready(&self) -> EventLine {
+        let [listen, plain] = self.listens();
+        let http = self.http.as_ref().map(HttpServer::local_addr);
+        let addrs = [("listen", listen), ("listen_plain", plain), ("http", http)].into_iter();
+        let addrs = addrs.filter_map(|(name, addr)| Some((name, addr?.to_string())));
+        let control = self.control.iter().map(|path| ("control", path.display().to_string()));
+        EventLine::Ready(Ready {
+            peer: self.node.addr(),
+            name: self.node.name(),
+            generation: self.node.generation(),
+            cluster: self.node.cluster(),
+            sockets: addrs.chain(control).collect(),
+        })
+    }
+
+    /// The addresses of `--listen` and `--listen-plain`.
+    fn listens(&self) -> [Option<SocketAddr>; 2] {
+        [self.service.local_addr(), self.service.local_plain_addr()]
+    }
+
+    /// Returns a token for a thread that has output to write. At shutdown, the agent waits until
+    /// all tokens are dropped, for up to `FLUSH_TIME`.
+    pub fn writing(&self) -> Option<Sender<()>> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Lets calls in progress finish, and then leaves the cluster.
+    pub fn leave(&self) -> Result<(), Error> {
+        self.finish_calls();
+        let left = self.node.leave(self.leave_timeout);
+        if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = &left {
+            log::warn!("while leaving: {error}");
+        }
+        left
+    }
+
+    /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
+    pub fn finish_calls(&self) {
+        self.is_leaving.store(true, Ordering::SeqCst);
+        self.finishing.call_once(|| {
+            let needs_drain = self.node.ensure_running().is_ok() && self.may_have_calls();
+            if needs_drain && !self.service.drain(self.finish_time) {
+                log::warn!(
+                    "calls or messages were still in progress after {:?}, and were dropped; raise \
+                     --leave-timeout to give them longer",
+                    self.finish_time
+                );
+                self.kill_commands();
+            }
+        });
+    }
+
+    /// Whether calls are in progress, or may be on their way from other members.
+    fn may_have_calls(&self) -> bool {
+        let listens = self.listens().iter().any(Option::is_some);
+        let is_provider = listens && !self.service.patterns().is_empty();
+        let is_caller = self.quotas.calls.is_used() || self.quotas.nested_calls.is_used();
+        is_provider || is_caller || self.service.has_calls()
+    }
+
+    /// Reads the key file and the configuration file again.
+    pub fn reload(&self, configuration: &mut Configuration) {
+        self.keys.reload(&self.node);
+        if configuration.args.config.is_some() {
+            if let Err(Failure::Usage(problem) | Failure::Failed(problem)) =
+                configuration.reload(&self.node, &self.announcements.lock())
+            {
+                log::warn!("cannot reload the settings, keeping the current ones: {problem}");
+            }
+        } else if !self.keys.have_file() {
+            log::warn!("SIGHUP: nothing to reload, because there is no --key-file and no --config");
+        }
+    }
+
+    /// Fails the calls that are still in progress, and waits until all output is written.
+    pub fn close(&self) {
+        self.service.close();
+        self.kill_commands();
+        drop(self.writing.lock().unwrap_or_else(PoisonError::into_inner).take());
+        // A client that doesn't read must not keep the agent running.
+        let _ = self.written.recv_timeout(FLUSH_TIME);
+    }
+
+    fn kill_commands(&self) {
+        let killed = self.commands.kill();
+        if killed > 0 {
+            log::warn!("killed {killed} --serve commands that did not finish in time");
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Requests that start a stream of events, changes or messages. A connection has one at a time.
+
+use std::io;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use grapevine::{EventFilter, Topic};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::agent::resume::{self, KnownView, Watched, change_line};
+use crate::agent::running::Agent;
+use crate::events;
+use crate::lines::Writer;
+use crate::protocol::{EventLine, Problem, Reply, line, reply_line};
+
+/// How often to check whether a stream is still wanted.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Events {
+    prefix: Option<String>,
+    #[serde(default)]
+    resume: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Watch {
+    prefix: String,
+    #[serde(default)]
+    resume: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SharedWatch {
+    prefix: Option<String>,
+    #[serde(default)]
+    resume: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Subscribe {
+    pub topic: String,
+    #[serde(default)]
+    resume: bool,
+}
+
+/// A stream that is ready to be written.
+pub struct Stream {
+    /// Whether the stream itself replies to its request, once the agent has joined.
+    pub replies_later: bool,
+    write: Box<WriteStream>,
+}
+
+type WriteStream = dyn FnOnce(&Agent, &Receiver<()>, &Writer) -> io::Result<()> + Send;
+
+impl Stream {
+    fn new(
+        write: impl FnOnce(&Agent, &Receiver<()>, &Writer) -> io::Result<()> + Send + 'static,
+    ) -> Stream {
+        Stream { replies_later: false, write: Box::new(write) }
+    }
+
+    pub fn of_events(events: events::Events) -> Stream {
+        Stream::new(move |_, stopped, writer| write_events(&events, stopped, writer))
+    }
+
+    /// Writes lines until `stopped` is closed or the node has stopped.
+    pub fn write(self, agent: &Agent, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
+        (self.write)(agent, stopped, writer)
+    }
+}
+
+impl Events {
+    pub fn open(self, agent: &Agent) -> Result<Stream, Problem> {
+        agent.node.ensure_running()?;
+        if !self.resume {
+            // Subscribe before the earlier stream ends. A few events may then be written twice, but
+            // none is lost.
+            return Ok(Stream::of_events(self.subscribe(agent)));
+        }
+        Ok(Stream::new(move |agent, stopped, writer| {
+            if !resume::wait_until_settled(agent, Agent::wait_for_join, stopped) {
+                return Ok(());
+            }
+            let events = self.subscribe(agent);
+            // This tells the reader to replace what it knows with the state that follows.
+            writer.write(&line(&EventLine::Missed { count: 0 }))?;
+            write_events(&events, stopped, writer)
+        }))
+    }
+
+    fn subscribe(self, agent: &Agent) -> events::Events {
+        let mut filter = EventFilter::all().with_current_state();
+        if let Some(prefix) = self.prefix {
+            filter = filter.key_prefix(prefix);
+        }
+        events::Events::new(agent.node.subscribe(filter), Some(&agent.service))
+    }
+}
+
+impl Watch {
+    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, Problem> {
+        watch(agent, self.resume.then_some(known), move |agent| agent.node.watch(&self.prefix))
+    }
+}
+
+impl SharedWatch {
+    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, Problem> {
+        let prefix = self.prefix.unwrap_or_default();
+        watch(agent, self.resume.then_some(known), move |agent| agent.shared.watch(&prefix))
+    }
+}
+
+impl Subscribe {
+    pub fn open(&self, agent: &Agent, topic: &Topic, id: &RawValue) -> Stream {
+        let messages = topic.subscribe();
+        let is_resumed = self.resume;
+        let replies_later = !is_resumed && !agent.has_joined();
+        let unconfirmed = replies_later.then(|| id.to_owned());
+        let stream = Stream::new(move |agent, stopped, writer| {
+            let joined = resume::wait_until_joined(agent, Agent::wait_for_join, stopped);
+            let has_joined = joined.is_ok();
+            if let Some(id) = unconfirmed {
+                let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);
+                writer.write(&reply_line(&id, reply))?;
+            }
+            if !has_joined {
+                return Ok(());
+            }
+            if is_resumed {
+                // Nobody knows how many messages were published while the agent was down.
+                writer.write(&line(&EventLine::Missed { count: 0 }))?;
+            }
+            write_lines(stopped, writer, || {
+                messages.recv_timeout(CHECK_PERIOD).map(|next| line(&next))
+            })
+        });
+        Stream { replies_later, ..stream }
+    }
+}
+
+/// Opens a watch. If it resumes from a `known` view, it starts with the differences to that view.
+fn watch<E: Watched + Send + 'static>(
+    agent: &Agent,
+    known: Option<KnownView>,
+    start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
+) -> Result<Stream, Problem> {
+    agent.node.ensure_running()?;
+    let Some(known) = known else {
+        let watch = start(agent);
+        return Ok(Stream::new(move |_, stopped, writer| write_changes(&watch, stopped, writer)));
+    };
+    Ok(Stream::new(move |agent, stopped, writer| {
+        if !resume::wait_until_settled(agent, E::JOIN, stopped) {
+            return Ok(());
+        }
+        let watch = start(agent);
+        // An agent that has left no longer knows who is alive.
+        if agent.node.ensure_running().is_err() {
+            return Ok(());
+        }
+        for text in known.catch_up(&watch) {
+            writer.write(&text)?;
+        }
+        write_changes(&watch, stopped, writer)
+    }))
+}
+
+/// Writes events until `stopped` is closed, and then those that are still queued.
+fn write_events(
+    events: &events::Events,
+    stopped: &Receiver<()>,
+    writer: &Writer,
+) -> io::Result<()> {
+    while let Some(event) = events.next(stopped) {
+        writer.write(&line(&event))?;
+    }
+    events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
+}
+
+/// Writes changes until `stopped` is closed or the node has stopped.
+fn write_changes<E: Watched>(
+    watch: &grapevine::Watch<E>,
+    stopped: &Receiver<()>,
+    writer: &Writer,
+) -> io::Result<()> {
+    write_lines(stopped, writer, || watch.recv_timeout(CHECK_PERIOD).map(change_line))
+}
+
+/// Writes the lines from `next` until `stopped` is closed or there are no more.
+fn write_lines(
+    stopped: &Receiver<()>,
+    writer: &Writer,
+    next: impl Fn() -> Result<String, RecvTimeoutError>,
+) -> io::Result<()> {
+    while stopped.try_recv() == Err(TryRecvError::Empty) {
+        match next() {
+            Ok(text) => writer.write(&text)?,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+    }
+    Ok(())
+}
