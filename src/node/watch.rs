@@ -18,7 +18,7 @@ use crate::node::backend::Backend;
 use crate::node::entry::{Entry, MemberSnapshot};
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
-use crate::sync::{self, Mutex};
+use crate::sync::{self, Mutex, Receiver};
 use crate::value::Key;
 
 /// A change reported by a [`Watch`].
@@ -152,7 +152,7 @@ impl<T> Watch<T> {
     pub fn try_recv(&self) -> Result<Change<T>, TryRecvError> {
         // Handle only the events that are already queued, or a busy node could keep this call from
         // returning. The extra iteration is for `Missed`, which isn't stored in the channel.
-        for _ in 0..=self.events.receiver().len() {
+        for _ in 0..=self.events.queued() {
             if let Some(change) = self.next_found() {
                 return Ok(change);
             }
@@ -180,6 +180,49 @@ impl<T> Watch<T> {
         std::iter::from_fn(|| self.recv())
     }
 
+    /// Returns a channel for `crossbeam_channel::select!` that is ready while there is something to
+    /// read.
+    ///
+    /// When it is selected, call [`try_recv`](Watch::try_recv), once or until it fails. It may find
+    /// nothing, because changes can cancel each other out. The channel disconnects once the node
+    /// has stopped and you have read every change. Subscriptions to events and topics [work the
+    /// same way](Subscription::readable).
+    ///
+    /// ```
+    /// use crossbeam_channel::select;
+    /// use grapevine::{Node, Topic, TryRecvError};
+    ///
+    /// let node = Node::builder().start()?;
+    /// let services = node.watch("service/");
+    /// let deploys = Topic::new(&node, "deploys")?.subscribe();
+    /// # node.stop();
+    /// loop {
+    ///     select! {
+    ///         recv(services.readable()) -> _ => match services.try_recv() {
+    ///             Ok(change) => println!("{change:?}"),
+    ///             Err(TryRecvError::Empty) => {}
+    ///             Err(TryRecvError::Disconnected) => break,
+    ///         },
+    ///         recv(deploys.readable()) -> _ => match deploys.try_recv() {
+    ///             Ok(delivery) => println!("{delivery:?}"),
+    ///             Err(TryRecvError::Empty) => {}
+    ///             Err(TryRecvError::Disconnected) => break,
+    ///         },
+    ///     }
+    /// }
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// `select!` doesn't advance a simulation's clock, so give it a `default` case there.
+    #[doc(alias = "receiver", alias = "select")]
+    pub fn readable(&self) -> &Receiver<()> {
+        let readable = self.events.readable();
+        if !self.state.lock().changes.is_empty() {
+            self.events.wake();
+        }
+        readable
+    }
+
     /// Adds a file descriptor so that you can wait for changes in an event loop.
     ///
     /// The descriptor is readable while changes are pending and after the node has stopped. Expect
@@ -199,6 +242,9 @@ impl<T> Watch<T> {
         if !state.changes.is_empty() {
             // The descriptor follows the queue of events, which may be empty by now.
             self.events.wake();
+        } else if change.is_some() {
+            // `select!` has used up the signal for any events that are queued behind this change.
+            self.events.wake_if_pending();
         }
         change
     }

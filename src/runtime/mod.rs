@@ -11,6 +11,7 @@ pub(crate) mod subscription;
 #[cfg(test)]
 mod tests;
 pub mod transport;
+mod wakeup;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

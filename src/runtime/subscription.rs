@@ -9,6 +9,7 @@ use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 
 use crate::event::{Event, EventFilter};
 use crate::runtime::pollable::{Pollable, Readiness};
+use crate::runtime::wakeup::{Waker, Wakeup};
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 
 /// An event type that a [`Subscription`] can deliver, from a node, a topic or a service.
@@ -72,7 +73,8 @@ struct Subscriber<E: Published> {
     /// Removes the oldest event when the queue is full.
     receiver: Receiver<E>,
     missed: Arc<AtomicU64>,
-    readiness: SharedReadiness,
+    /// Dropped after `sender`, so that a reader that wakes up finds the queue disconnected.
+    waker: Waker,
     sizes: Sizes,
 }
 
@@ -100,14 +102,9 @@ impl<E: Published> Subscriber<E> {
             self.sizes.total += event.bytes();
         }
         let _ = self.sender.try_send(event.clone());
-        if let Some(readiness) = self.readiness.get() {
-            readiness.set();
-        }
+        self.waker.wake();
     }
 }
-
-/// Empty until the application asks for a file descriptor.
-type SharedReadiness = Arc<OnceLock<Arc<Readiness>>>;
 
 impl<E: Published> Default for Subscribers<E> {
     fn default() -> Self {
@@ -126,7 +123,8 @@ impl<E: Published> Subscribers<E> {
         // front.
         let (sender, receiver) = unbounded();
         let missed = Arc::new(AtomicU64::new(0));
-        let readiness = SharedReadiness::default();
+        let wakeup = Arc::new(Wakeup::default());
+        let waker = Waker(wakeup.clone());
         let mut subscribers = this.lock();
         if !subscribers.closed {
             subscribers.list.push(Subscriber {
@@ -135,14 +133,15 @@ impl<E: Published> Subscribers<E> {
                 sender,
                 receiver: receiver.clone(),
                 missed: missed.clone(),
-                readiness: readiness.clone(),
+                waker,
                 sizes: Sizes::default(),
             });
         }
         Subscription {
             receiver,
             missed,
-            readiness,
+            wakeup,
+            readable: OnceLock::new(),
             subscribers: Arc::downgrade(this),
             process: std::process::id(),
             state: None,
@@ -184,13 +183,7 @@ impl<E: Published> Subscribers<E> {
 
     /// Closes all current subscriptions. Events that are already queued can still be read.
     pub fn end_all(&mut self) {
-        for Subscriber { sender, readiness, .. } in self.list.drain(..) {
-            // An event loop that wakes up must find the channel disconnected.
-            drop(sender);
-            if let Some(readiness) = readiness.get() {
-                readiness.set();
-            }
-        }
+        self.list.clear();
     }
 }
 
@@ -203,7 +196,8 @@ impl<E: Published> Subscribers<E> {
 pub struct Subscription<E: Published = Event> {
     receiver: Receiver<E>,
     missed: Arc<AtomicU64>,
-    readiness: SharedReadiness,
+    wakeup: Arc<Wakeup>,
+    readable: OnceLock<Receiver<()>>,
     subscribers: Weak<Mutex<Subscribers<E>>>,
     /// The process that subscribed.
     process: u32,
@@ -256,7 +250,7 @@ impl<E: Published> Subscription<E> {
     pub fn try_recv(&self) -> Result<E, TryRecvError> {
         let mut found = self.next(|| self.receiver.try_recv());
         if matches!(found, Err(TryRecvError::Empty))
-            && let Some(readiness) = self.readiness.get()
+            && let Some(readiness) = self.wakeup.descriptor.get()
         {
             readiness.clear();
             found = self.next(|| self.receiver.try_recv());
@@ -264,7 +258,23 @@ impl<E: Published> Subscription<E> {
                 readiness.set();
             }
         }
+        if let Some(readable) = self.readable.get() {
+            // Clear the signal before checking, or an event that arrives in between would lose it.
+            let _ = readable.try_recv();
+            match found {
+                Err(TryRecvError::Disconnected) => self.wakeup.close_channel(),
+                _ => self.wake_if_pending(),
+            }
+        }
         found
+    }
+
+    pub(crate) fn wake_if_pending(&self) {
+        let has_state = self.state.as_ref().is_some_and(|state| !state.events.lock().is_empty());
+        let has_missed = self.missed.load(Ordering::Relaxed) > 0;
+        if has_state || has_missed || self.queued() > 0 || self.wakeup.has_source_ended() {
+            self.wake();
+        }
     }
 
     fn next<Failed>(&self, receive: impl Fn() -> Result<E, Failed>) -> Result<E, Failed> {
@@ -291,16 +301,14 @@ impl<E: Published> Subscription<E> {
         }
     }
 
-    /// Makes the descriptor readable, if there is one.
+    /// Wakes a reader that waits in an event loop or in `select!`.
     pub(crate) fn wake(&self) {
-        if let Some(readiness) = self.readiness.get() {
-            readiness.set();
-        }
+        self.wakeup.wake();
     }
 
     /// Wakes an edge-triggered loop even if the descriptor is already readable.
     pub(crate) fn wake_again(&self) {
-        if let Some(readiness) = self.readiness.get() {
+        if let Some(readiness) = self.wakeup.descriptor.get() {
             readiness.clear();
             readiness.set();
         }
@@ -339,7 +347,7 @@ impl<E: Published> Subscription<E> {
 
     pub(crate) fn readiness(&self) -> std::io::Result<Arc<Readiness>> {
         let new = Arc::new(Readiness::new()?);
-        Ok(self.readiness.get_or_init(|| new).clone())
+        Ok(self.wakeup.descriptor.get_or_init(|| new).clone())
     }
 
     /// Discards all queued events but the newest, which may be the final one, and returns how many
@@ -369,17 +377,33 @@ impl<E: Published> Subscription<E> {
         std::iter::from_fn(|| self.recv())
     }
 
-    /// Returns the underlying channel, for use with `crossbeam_channel::select!`.
+    /// Returns a channel for `crossbeam_channel::select!` that is ready while there is something to
+    /// read.
     ///
-    /// The channel doesn't carry [`Event::Missed`], so check [`Subscription::take_missed`] instead.
-    /// Nor does it carry the state requested by [`EventFilter::with_current_state`].
-    pub fn receiver(&self) -> &Receiver<E> {
-        &self.receiver
+    /// When it is selected, call [`try_recv`](Subscription::try_recv), once or until it fails.
+    /// Spurious wakeups are possible. The channel disconnects once the source has stopped and you
+    /// have read everything. See [`Watch::readable`](crate::node::Watch::readable) for an example.
+    #[doc(alias = "receiver", alias = "select")]
+    pub fn readable(&self) -> &Receiver<()> {
+        let readable = self.wakeup.channel(&self.readable);
+        self.wake_if_pending();
+        readable
     }
 
-    /// Returns the number of events that were lost since the last call or the last
-    /// [`Event::Missed`].
-    pub fn take_missed(&self) -> u64 {
+    /// Returns the number of events in the buffer.
+    pub(crate) fn queued(&self) -> usize {
+        self.receiver.len()
+    }
+
+    /// Takes the events that are in the buffer now, for a reader that is about to unsubscribe. Not
+    /// public API.
+    #[doc(hidden)]
+    pub fn take_queued(&self) -> impl Iterator<Item = E> + '_ {
+        std::iter::from_fn(|| self.receiver.try_recv().ok()).take(self.queued())
+    }
+
+    /// Returns the number of events that were lost since the last call.
+    fn take_missed(&self) -> u64 {
         self.missed.swap(0, Ordering::Relaxed)
     }
 
@@ -502,6 +526,24 @@ mod tests {
         });
         let at_once = Timespec::default();
         assert_eq!(poll(&mut [PollFd::new(&events, PollFlags::IN)], Some(&at_once)), Ok(1));
+    }
+
+    #[test]
+    fn select_delivers_the_loss_and_every_event_before_the_end() {
+        let subscribers: Arc<Mutex<Subscribers>> = Arc::default();
+        let events = Subscribers::subscribe(&subscribers, EventFilter::all(), 2);
+        let readable = events.readable();
+        assert_eq!(readable.try_recv(), Err(TryRecvError::Empty));
+        for generation in 1..=3 {
+            subscribers.lock().publish(&event(generation));
+        }
+        drop(subscribers);
+        let mut got = Vec::new();
+        while readable.try_recv().is_ok() {
+            got.extend(events.try_recv());
+        }
+        assert_eq!(got, [Event::Missed { count: 1 }, event(2), event(3)]);
+        assert_eq!(readable.try_recv(), Err(TryRecvError::Disconnected));
     }
 
     #[test]

@@ -134,7 +134,7 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
         let mut kept = None;
         let failed = quick().seed(seed.addr()).start_with(|node| {
             kept = Some(node.clone());
-            node.set(&"k".repeat(1_000), 1)
+            node.set(&"k".repeat(1_000), &1)
         });
         assert!(matches!(&failed, Err(Error::KeyTooLong { .. })), "{failed:?}");
         assert!(matches!(kept.unwrap().ensure_running(), Err(Error::Stopped)));

@@ -17,5 +17,6 @@ mod harness;
 mod maps;
 mod memory_network;
 mod discovery;
+mod select;
 
 use harness::*;

@@ -34,14 +34,14 @@ impl Events {
             match self.of_services.as_ref().map(|events| (events, events.try_recv())) {
                 Some((_, Ok(ServiceEvent::Stopped) | Err(TryRecvError::Disconnected))) | None => {}
                 Some((_, Ok(event))) => return EventLine::of_service(event),
-                Some((events, Err(TryRecvError::Empty))) => _ = ready.recv(events.receiver()),
+                Some((events, Err(TryRecvError::Empty))) => _ = ready.recv(events.readable()),
             }
             match self.of_node.try_recv() {
                 Ok(event @ Event::Stopped { .. }) => *self.last.lock() = Some(event),
                 Ok(event) => return Some(EventLine::of_node(event)),
                 Err(TryRecvError::Disconnected) => return self.after_the_node(),
                 Err(TryRecvError::Empty) => {
-                    ready.recv(self.of_node.receiver());
+                    ready.recv(self.of_node.readable());
                     ready.recv(stop);
                     ready.ready();
                 }
@@ -52,10 +52,8 @@ impl Events {
 
     /// Returns the events that are queued now.
     pub fn waiting(&self) -> Vec<EventLine> {
-        let of_node = self.of_node.receiver();
-        let of_services = self.of_services.iter().map(Subscription::receiver);
-        let of_services = of_services.flat_map(|events| events.try_iter().take(events.len()));
-        let of_node = of_node.try_iter().take(of_node.len()).chain(self.last.lock().take());
+        let of_services = self.of_services.iter().flat_map(Subscription::take_queued);
+        let of_node = self.of_node.take_queued().chain(self.last.lock().take());
         of_services
             .filter_map(EventLine::of_service)
             .chain(of_node.map(EventLine::of_node))

@@ -2,7 +2,9 @@
 
 use std::net::SocketAddr;
 
-use grapevine::{Error, Event, EventFilter, EventKind, Extension, Node, Subscription, Value};
+use grapevine::{
+    Error, Event, EventFilter, EventKind, Extension, Node, Subscription, TryRecvError, Value,
+};
 
 use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
@@ -71,13 +73,9 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
     shared.directory.refresh_all(node);
     loop {
         let event = select! {
-            recv(events.receiver()) -> event => event,
+            recv(events.readable()) -> _ => events.try_recv(),
             recv(shared.ended) -> _ => return,
         };
-        if events.take_missed() > 0 {
-            events.skip_waiting();
-            shared.directory.refresh_all(node);
-        }
         // If this node's address changes, we see an update to its own entry.
         let me = node.addr();
         if published_as != Some(me) {
@@ -85,7 +83,12 @@ pub(super) fn watch(events: &Subscription, shared: &Shared) {
             publish_again(shared);
         }
         match event {
-            Ok(Event::Stopped { .. }) | Err(_) => break,
+            Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
+            Err(TryRecvError::Empty) => {}
+            Ok(Event::Missed { .. }) => {
+                events.skip_waiting();
+                shared.directory.refresh_all(node);
+            }
             Ok(event) => {
                 if let Some(peer) = event.peer()
                     && peer != me

@@ -40,6 +40,10 @@ impl<T> Sender<T> {
         self.0.state.lock().queue.len()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub(crate) fn try_send(&self, value: T) -> Result<(), NotSent> {
         let mut state = self.0.state.lock();
         if state.receivers == 0 {

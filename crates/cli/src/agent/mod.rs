@@ -151,7 +151,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let end = loop {
         select! {
             recv(ends) -> end => break end.unwrap_or(End::Stopped),
-            recv(stopped.receiver()) -> _ => break End::Stopped,
+            recv(stopped.readable()) -> _ => break End::Stopped,
             recv(reloads) -> _ => agent.reload(configuration),
         }
     };

@@ -1,9 +1,8 @@
 //! Requests that start a stream of events, changes or messages. A connection has one at a time.
 
 use std::io;
-use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use crossbeam_channel::{Receiver, TryRecvError, select_biased};
 use grapevine::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -13,9 +12,6 @@ use crate::agent::running::Agent;
 use crate::events;
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Problem, Reply, line, reply_line};
-
-/// How often to check whether a stream is still wanted.
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -136,8 +132,8 @@ impl Subscribe {
                 // Nobody knows how many messages were published while the agent was down.
                 writer.write(&line(&EventLine::Missed { count: 0 }))?;
             }
-            write_lines(stopped, writer, || {
-                messages.recv_timeout(CHECK_PERIOD).map(|next| line(&next))
+            write_lines(stopped, writer, messages.readable(), || {
+                messages.try_recv().map(|next| line(&next))
             })
         });
         Stream { replies_later, ..stream }
@@ -189,21 +185,24 @@ fn write_changes<E: Watched>(
     stopped: &Receiver<()>,
     writer: &Writer,
 ) -> io::Result<()> {
-    write_lines(stopped, writer, || watch.recv_timeout(CHECK_PERIOD).map(change_line))
+    write_lines(stopped, writer, watch.readable(), || watch.try_recv().map(change_line))
 }
 
 /// Writes the lines from `next` until `stopped` is closed or there are no more.
 fn write_lines(
     stopped: &Receiver<()>,
     writer: &Writer,
-    next: impl Fn() -> Result<String, RecvTimeoutError>,
+    readable: &Receiver<()>,
+    next: impl Fn() -> Result<String, TryRecvError>,
 ) -> io::Result<()> {
-    while stopped.try_recv() == Err(TryRecvError::Empty) {
-        match next() {
-            Ok(text) => writer.write(&text)?,
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => break,
+    loop {
+        select_biased! {
+            recv(stopped) -> _ => return Ok(()),
+            recv(readable) -> _ => match next() {
+                Ok(text) => writer.write(&text)?,
+                Err(TryRecvError::Empty) => {}
+                Err(TryRecvError::Disconnected) => return Ok(()),
+            },
         }
     }
-    Ok(())
 }

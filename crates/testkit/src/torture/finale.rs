@@ -139,7 +139,7 @@ impl Run<'_> {
         let limit = limits.map(|limits| limits.events).max().unwrap_or_default();
         for subscription in std::mem::take(&mut self.stalled) {
             // The last event may exceed the limit.
-            let waiting = subscription.receiver().len();
+            let waiting = subscription.take_queued().count();
             let problem = format!("{waiting} events wait, and the limit is {limit}");
             self.check(Rule::EventsMatchTheState, id, (waiting > limit + 1).then_some(problem));
         }

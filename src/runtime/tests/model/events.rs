@@ -111,3 +111,29 @@ fn stopped_is_the_last_event_under_every_schedule() {
         assert_eq!(got, [event(1), stopped]);
     });
 }
+
+/// The reader takes one change per signal, so a lost signal would leave it waiting forever.
+#[test]
+fn select_misses_no_wakeup() {
+    explore_at_any_pace(|_| {
+        let (node, _events, _socket) = alone();
+        node.set("k/0", &0).unwrap();
+        let watch = node.watch("k/");
+        let setter = node.clone();
+        let setter = spawn(move || {
+            for key in ["k/1", "k/2", "k/3"] {
+                setter.set(key, &0).unwrap();
+            }
+        });
+        let readable = watch.readable();
+        let mut changes = Vec::new();
+        while readable.recv_timeout(std::time::Duration::MAX).is_ok() {
+            changes.extend(watch.try_recv());
+            if changes.len() == 4 {
+                node.stop();
+            }
+        }
+        assert_eq!(changes.len(), 4);
+        setter.join().unwrap();
+    });
+}

@@ -251,8 +251,12 @@ fn subscribers_are_bounded() {
         sim.set(nodes[2], &format!("key{n}"), &n);
         sim.run_for(secs(1));
     }
-    assert_eq!(stalled.receiver().len(), 10);
-    assert_eq!(stalled.take_missed(), sim.statistics().events_missed);
+    assert_eq!(stalled.take_queued().count(), 10);
+    let missed = sim.statistics().events_missed;
+    assert_eq!(stalled.readable().try_recv(), Ok(()));
+    assert!(
+        matches!(stalled.try_recv(), Ok(grapevine::Event::Missed { count, .. }) if count == missed)
+    );
     let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
 }
