@@ -9,12 +9,13 @@ use crate::protocol::JoinId;
 impl Node {
     /// Blocks until this node has joined the cluster or `timeout` elapses.
     ///
-    /// Once it has joined, the node knows every live member and has a copy of each one's map,
-    /// including large values. Members that keep writing don't delay the join, and a member that
-    /// has just crashed delays it only until the crash is detected.
+    /// Once it has joined, the node knows every live member and has a copy of the shared keys and
+    /// of each member's map, including large values. Members that keep writing don't delay the
+    /// join, and a member that has just crashed delays it only until the crash is detected.
     ///
-    /// A node with no seeds or remembered peers counts as joined immediately. A node that is listed
-    /// among its own seeds starts a new cluster if no member responds within three intervals.
+    /// A node that has no seeds, or is among its own seeds, starts a new cluster unless a running
+    /// one finds it within three intervals. It skips that wait if it has no seeds, no remembered
+    /// peers and no fixed port, because then nobody can be looking for it.
     ///
     /// ```
     /// # use grapevine::Node;

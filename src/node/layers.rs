@@ -8,7 +8,6 @@ use crate::node::Node;
 use crate::node::backend::Backend;
 use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
-use crate::sync::Ordering;
 
 /// How long a write through a layer waits for the node to join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,31 +21,6 @@ impl Node {
         create: fn(&mut Maps<'_>) -> Result<L, Error>,
     ) -> Result<(), Error> {
         self.write(|core, now, out| core.add_layer(now, out, create))
-    }
-
-    /// How much longer a cluster may take to find this node and send it the shared keys. Zero once
-    /// one has.
-    ///
-    /// A node without seeds counts as joined from its start, but if it has a fixed port, it may be
-    /// the restarted first node of a cluster that is still running.
-    pub(crate) fn time_to_be_found(&self) -> Duration {
-        if !self.inner.may_have_unknown_cluster.load(Ordering::Relaxed) {
-            return Duration::ZERO;
-        }
-        self.with_core(|core, now| {
-            if core.awaits_table() {
-                return Duration::MAX;
-            }
-            let members = core.members();
-            let has_all_maps = members.pending().chain(members.awaiting()).next().is_none();
-            let was_found = !members.alive().is_empty() && has_all_maps;
-            if was_found {
-                // This must stay true when more members join or the only peer goes away.
-                self.inner.may_have_unknown_cluster.store(false, Ordering::Relaxed);
-                return Duration::ZERO;
-            }
-            core.end_of_first_wait() - now
-        })
     }
 
     /// Lets a layer write.

@@ -52,7 +52,7 @@ use crate::runtime::transport::Transport;
 use crate::runtime::{self, Shared};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
-use crate::sync::{self, AtomicBool, Mutex};
+use crate::sync::{self, Mutex};
 
 /// A handle to a running node, your application's member of the cluster.
 ///
@@ -109,9 +109,6 @@ impl WeakNode {
 struct Inner {
     backend: Arc<Backend>,
     bound: SocketAddr,
-    /// Whether the node started without seeds, on a port that an earlier run may have used, and no
-    /// cluster has found it yet.
-    may_have_unknown_cluster: AtomicBool,
     events: usize,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_ids: OnceLock<Vec<ThreadId>>,
@@ -145,8 +142,6 @@ impl Node {
             );
         }
         let peer = PeerAddr::from(advertise);
-        let has_fixed_port = config.bind.port() != 0;
-        config.bind = bound;
         let mut core =
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
         core.set_token_secret([sync::unpredictable(), sync::unpredictable()]);
@@ -156,7 +151,7 @@ impl Node {
             let wall_ms = sync::wall_clock();
             shared.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
         }
-        let node = Node::new(Backend::Threads(shared.clone()), bound, has_fixed_port);
+        let node = Node::new(Backend::Threads(shared.clone()), bound);
         // Dropping the node isn't enough, because `prepare` may have kept a clone.
         let prepared = prepare(&node).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
@@ -171,13 +166,11 @@ impl Node {
         Ok((node, prepared))
     }
 
-    pub(crate) fn new(backend: Backend, bound: SocketAddr, has_fixed_port: bool) -> Node {
+    pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
         #[cfg(feature = "encryption")]
         backend.act(keyring::publish);
-        let is_first_node = backend.read(|core, _| core.has_joined(None));
         let inner = Inner {
             bound,
-            may_have_unknown_cluster: AtomicBool::new(has_fixed_port && is_first_node),
             events: backend.read(|core, _| core.config().limits.events),
             threads: Mutex::default(),
             thread_ids: OnceLock::new(),

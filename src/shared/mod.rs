@@ -114,30 +114,10 @@ impl SharedKeys {
 
     /// Blocks until this node has received the cluster's shared keys or `timeout` elapses.
     ///
-    /// This works like [`Node::wait_joined`], except on a node that has a fixed port and no seeds.
-    /// That node could be the restarted first node of a running cluster, so it waits until the
-    /// cluster finds it or it has been up for three intervals.
-    ///
     /// # Errors
     /// Returns the same errors as [`Node::wait_joined`].
     pub fn wait_ready(&self, timeout: Duration) -> Result<(), Error> {
-        self.node.wait_joined(timeout)?;
-        let is_ready = |node: &Node| node.time_to_be_found().is_zero();
-        // The node and the wait use different clocks, which may disagree by a tick.
-        let until_alone = self.node.time_to_be_found().saturating_add(Duration::from_millis(10));
-        let first_wait = timeout.min(until_alone);
-        // The end of the first wait is not an event, but the arrival of the table is.
-        if self.node.wait_until(first_wait, is_ready)
-            || self.node.wait_until(timeout - first_wait, is_ready)
-        {
-            return Ok(());
-        }
-        self.node.ensure_running()?;
-        Err(Error::NotJoined(
-            "this node has no seeds and has only just started, so a running cluster may still find \
-             it; try again in a few seconds"
-                .to_owned(),
-        ))
+        self.node.wait_joined(timeout)
     }
 
     /// Sets a key for the whole cluster.
@@ -146,7 +126,7 @@ impl SharedKeys {
     /// leaving, and [`SharedWrite::wait_replicated`] tells you when it would also survive a crash.
     ///
     /// A node that hasn't joined yet can't know which value it has to supersede, so the call waits
-    /// up to 10 seconds for the join. To wait longer, call [`SharedKeys::wait_ready`] first.
+    /// up to 10 seconds for the join. To wait longer, call [`Node::wait_joined`] first.
     ///
     /// # Errors
     /// On error, nothing is written.
@@ -272,7 +252,7 @@ impl SharedKeys {
     }
 
     fn write(&self, changes: &[SharedChange], options: SetOptions) -> Result<SharedWrite, Error> {
-        self.wait_ready(JOIN_TIMEOUT)?;
+        self.node.wait_joined(JOIN_TIMEOUT)?;
         let system_clock = self.node.threads().map(|_| sync::wall_clock().saturating_mul(1_000));
         let change = self.node.write(|core, now, out| {
             if options.unless_overloaded {

@@ -46,7 +46,8 @@ impl Engine {
 
     /// Starts a node at the next free address: `10.0.0.0:9000`, `10.0.0.1:9000` and so on.
     ///
-    /// The settings may specify a different `advertise` address. `bind` is ignored.
+    /// The settings may specify a different `advertise` address. `bind` only tells whether the
+    /// port is fixed.
     ///
     /// # Errors
     /// Returns the same errors as [`Builder::start`](crate::node::builder::Builder::start) for

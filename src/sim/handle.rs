@@ -58,9 +58,10 @@ impl Sim {
     /// Starts a node whose wall clock is off by `wall_ms` milliseconds.
     #[doc(hidden)]
     pub fn start_with_clock(&self, builder: Builder, wall_ms: i64) -> Result<Node, Error> {
-        let config = builder.into_config()?;
+        let mut config = builder.into_config()?;
         let mut engine = self.engine.lock();
         let addr = config.advertise.unwrap_or(config.bind);
+        config.bind.set_port(addr.port());
         let peer = if addr.port() == 0 {
             engine.start(config)?
         } else if engine.core(addr.into()).is_some() {
@@ -72,7 +73,7 @@ impl Sim {
         };
         drop(engine);
         let process = Process { sim: self.clone(), peer, ended: Mutex::default() };
-        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.socket_addr(), addr.port() != 0))
+        Ok(Node::new(Backend::Simulated(Arc::new(process)), peer.socket_addr()))
     }
 
     /// Returns the virtual time since the simulation was created.

@@ -139,11 +139,6 @@ impl Core {
         self.joiner.is_done(id)
     }
 
-    /// The time by which a running cluster would have found this node as its seed.
-    pub(crate) fn end_of_first_wait(&self) -> Instant {
-        self.joiner.started() + self.joiner.patience()
-    }
-
     /// An error that explains why a join isn't complete.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
         let mut report = self.joiner.report(&self.cx, id);

@@ -319,7 +319,7 @@ impl Core {
         match self.admission.admit(cx, from, opened, size, |cx| self.joiner.is_open(cx)) {
             Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
             Ok(Admitted::FirstContact) => {
-                self.joiner.contacted();
+                self.joiner.contacted(cx.now);
                 Ok(())
             }
             Ok(Admitted::Echo(id)) => {

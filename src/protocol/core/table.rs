@@ -17,11 +17,6 @@ impl Core {
         &self.cx.table
     }
 
-    /// Whether this node is fetching a peer's table for the first time.
-    pub(crate) fn awaits_table(&self) -> bool {
-        self.cx.awaits_table
-    }
-
     /// Writes changes to distinct shared keys, either all or none. Returns the table's number of
     /// changes afterward.
     ///

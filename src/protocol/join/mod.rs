@@ -19,7 +19,7 @@ use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
-use crate::protocol::state::Members;
+use crate::protocol::state::{Member, Members};
 use crate::protocol::wire::{Heartbeat, name_hash};
 use crate::stats::Refusal;
 
@@ -68,8 +68,8 @@ pub(super) struct Joiner {
     remembered: Option<Remembered>,
     /// Whether the previous run left any peers there.
     has_recalled_peers: bool,
-    /// Whether there were signs of a running cluster before any member got through.
-    has_heard_of_a_cluster: bool,
+    /// When there was last a sign of a running cluster, although none of its members got through.
+    sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
     /// The live peers that had stopped answering this node at the last interval.
     silent: Vec<PeerAddr>,
@@ -82,7 +82,9 @@ impl Joiner {
     pub(super) fn new(cx: &mut Context) -> Joiner {
         let seeds: Vec<String> =
             cx.config.seeds.iter().flat_map(|seed| seed_with_port(seed)).collect();
-        cx.has_joined = seeds.is_empty();
+        // A node on a fixed port may be the restarted seed of a cluster that has yet to find it.
+        let has_fixed_port = cx.config.bind.port() != 0;
+        cx.has_joined = seeds.is_empty() && !has_fixed_port;
         let mut initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         if cx.has_joined {
             initial.end();
@@ -93,7 +95,7 @@ impl Joiner {
             requests_so_far: 0,
             remembered: None,
             has_recalled_peers: false,
-            has_heard_of_a_cluster: false,
+            sign_of_a_cluster: None,
             contacts: Contacts::default(),
             silent: Vec::new(),
             intervals_since_routine: 0,
@@ -105,10 +107,6 @@ impl Joiner {
     /// When this node started.
     pub(super) fn started(&self) -> Instant {
         self.initial.began()
-    }
-
-    pub(super) fn patience(&self) -> Duration {
-        self.initial.patience()
     }
 
     // Requests from the application.
@@ -150,6 +148,11 @@ impl Joiner {
                 let advice = "to use the saved shared keys on their own, restart without seeds";
                 parts.push(advice.to_owned());
             }
+        }
+        if id.is_none() && self.initial.seeds.is_empty() && self.initial.is_searching() {
+            let text = "this node has no seeds and has only just started, so a running cluster may \
+                        still find it (try again in a few seconds)";
+            parts.push(text.to_owned());
         }
         parts.join("; ")
     }
@@ -250,7 +253,9 @@ impl Joiner {
         if self.initial.is_searching() {
             // If the peer is a newcomer too, that explains the earlier contact. A real cluster
             // would try again.
-            self.has_heard_of_a_cluster &= peer_has_joined;
+            if !peer_has_joined {
+                self.sign_of_a_cluster = None;
+            }
             let may_start = self.initial.is_seed() || self.has_recalled_peers;
             let starts_cluster = may_start && self.initial.has_waited(cx.now, cx.me());
             if peer_has_joined || starts_cluster {
@@ -296,8 +301,8 @@ impl Joiner {
     }
 
     /// Notes that someone is trying to reach this node. On a bad network that takes many attempts.
-    pub(super) fn contacted(&mut self) {
-        self.has_heard_of_a_cluster = true;
+    pub(super) fn contacted(&mut self, now: Instant) {
+        self.sign_of_a_cluster = Some(now);
     }
 
     /// Notes a refused datagram, which may still be evidence of a running cluster: one that is
@@ -315,7 +320,7 @@ impl Joiner {
             _ => false,
         };
         if shows_cluster {
-            self.has_heard_of_a_cluster = true;
+            self.sign_of_a_cluster = Some(cx.now);
         }
     }
 
@@ -371,13 +376,16 @@ impl Joiner {
 
     /// Whether this node should stop searching, and become the first member of a cluster.
     fn should_start_cluster(&self, now: Instant, members: &Members) -> bool {
-        let may_start = self.initial.is_seed() || self.initial.seeds.is_empty();
-        let has_waited = if self.has_heard_of_a_cluster {
-            self.initial.has_waited_long(now)
-        } else {
-            self.initial.has_waited(now, members.me())
-        };
-        may_start && has_waited && members.alive().is_empty()
+        if !self.initial.is_seed() || !members.alive().is_empty() {
+            return false;
+        }
+        // A visitor that has said goodbye since then explains the sign.
+        let last_to_leave = members.in_state(MemberState::Left).last();
+        let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Member::since);
+        if self.sign_of_a_cluster > last_leave {
+            return self.initial.has_waited_long(now);
+        }
+        self.initial.has_waited(now, members.me())
     }
 
     // Looking for the rest of the cluster.
@@ -574,7 +582,7 @@ fn become_ready(cx: &mut Context) {
     listing::settle_names(cx);
     cx.out.has_progress = true;
     let text = match cx.members.alive().len() {
-        0 => "no other seed has answered, so this node is starting a new cluster".to_owned(),
+        0 => "found no running cluster, so this node is starting a new cluster".to_owned(),
         peers => format!("joined a cluster of {} members", peers + 1),
     };
     cx.out.log(Level::Info, text);

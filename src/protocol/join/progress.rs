@@ -104,8 +104,9 @@ impl Join {
         }
     }
 
+    /// Whether other nodes are meant to come to this one. A node without seeds is its own seed.
     pub(super) fn is_seed(&self) -> bool {
-        self.is_seed
+        self.is_seed || self.seeds.is_empty()
     }
 
     pub(super) fn began(&self) -> Instant {

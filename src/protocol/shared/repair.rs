@@ -159,8 +159,8 @@ impl Repair {
 
     /// Handles the table's sum in a comparison of members.
     ///
-    /// A node without seeds counts as joined from its start. When a running cluster finds it, it
-    /// must know that it lacks the table before it knows the members, or it would seem complete.
+    /// A running cluster may find a node after it has started on its own. The node must know that
+    /// it lacks the table before it knows the members, or it would seem complete to newcomers.
     pub(crate) fn handle_introduction(&mut self, cx: &Context, sender: &Sender, sum: u64) {
         if cx.has_joined && self.may_lack_table(cx) && !has_all_of(&cx.table, sum) {
             self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;

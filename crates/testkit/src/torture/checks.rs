@@ -352,11 +352,11 @@ impl Run<'_> {
         earlier.retain(|other| *other <= id);
         let survivors: Vec<usize> = earlier.iter().copied().filter(is_known).collect();
         // A node that has started a second cluster misleads those that join it.
-        let has_joined_at_once = process.seeds.is_empty() && process.remembered.is_empty();
+        let is_misled = self.last_founding >= Some(process.started);
         // So does another cluster that takes it in first.
         let is_taken_in =
             self.processes.iter().any(|other| other.is_foreign() && process.lists_as_alive(other));
-        if has_joined_at_once || is_taken_in || self.last_founding >= Some(process.started) {
+        if is_misled || is_taken_in {
             return false;
         }
         if survivors.iter().any(|other| process.lists_as_alive(&self.processes[*other])) {

@@ -36,6 +36,44 @@ fn restarted_seed_is_ready_only_with_its_cluster() {
     }
 }
 
+#[test]
+fn restarted_node_without_seeds_is_ready_only_with_its_cluster() {
+    for (leaves, away) in [(true, 0), (true, 100), (false, 0), (false, 100)] {
+        each_seed(|sim| {
+            let first = sim.start(at(0)).unwrap();
+            let other = |number| at(number).seed(addr(0)).initial("service", "web");
+            let _others = [1, 2, 3].map(|number| sim.start(other(number)).unwrap());
+            sim.run_for(secs(20));
+            if leaves {
+                first.leave(MINUTE).unwrap();
+            }
+            first.stop();
+            sim.run_for(secs(away));
+            let first = sim.start(at(0)).unwrap();
+            first.wait_joined(secs(5)).unwrap();
+            assert_eq!(first.find("service").len(), 3);
+        });
+    }
+}
+
+#[test]
+fn new_cluster_is_ready_after_three_intervals_even_if_a_visitor_leaves_early() {
+    for visit in [None, Some(ms(10)), Some(ms(100)), Some(secs(2))] {
+        each_seed(|sim| {
+            let first = sim.start(at(0)).unwrap();
+            let error = first.wait_joined(ms(1)).unwrap_err();
+            assert!(error.to_string().contains("has no seeds"), "{error}");
+            let visitor = sim.start(at(1).seed(addr(0))).unwrap();
+            if let Some(visit) = visit {
+                sim.run_for(visit);
+                visitor.leave(secs(1)).unwrap();
+            }
+            first.wait_joined(MINUTE).unwrap();
+            assert!(sim.elapsed() < ms(3_200), "{visit:?}: {:?}", sim.elapsed());
+        });
+    }
+}
+
 /// Restarts the first of three members whose seed is its hostname. `before` runs while it is down,
 /// and `after` right after its start.
 fn restart_seed(sim: &Sim, others: &[u8], before: impl Fn(), after: impl Fn()) {

@@ -275,17 +275,6 @@ fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
 }
 
 #[test]
-fn seedless_node_stays_ready_once_it_has_been_found() {
-    let sim = &checked_sim(1);
-    let first = Member::start(sim, at(0));
-    assert!(first.shared.wait_ready(Duration::ZERO).is_err());
-    let second = Member::join(sim, builder(1));
-    first.shared.wait_ready(secs(1)).unwrap();
-    second.node.leave(secs(1)).unwrap();
-    first.shared.wait_ready(Duration::ZERO).unwrap();
-}
-
-#[test]
 fn member_with_low_limits_holds_all_shared_keys_and_keeps_its_own_room() {
     let sim = &checked_sim(1);
     let mut limits = grapevine::Limits::default();
