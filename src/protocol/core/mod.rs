@@ -548,7 +548,7 @@ impl Core {
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx.awake, &cx.members, peer);
-                    self.suspicions.refuted(cx.awake, &cx.members);
+                    self.suspicions.refuted(cx.awake);
                     self.anti_entropy.catch_up();
                     self.repair.catch_up(cx.now);
                 }

@@ -5,9 +5,9 @@
 //! report, and everyone receives its refutation as a rumor. A node that may be missing rumors asks
 //! the suspect directly.
 //!
-//! A zone that comes back after an outage reports all other members as failed at the same time.
+//! A region that comes back after an outage reports all other members as failed at the same time.
 //! Nearby members refute this quickly, but distant ones may need more than three average rounds, so
-//! a node with a zone extends a suspicion if other reports have just proved false.
+//! a node extends a suspicion if other reports have just proved false.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -69,10 +69,8 @@ impl Suspicions {
     }
 
     /// Notes that this node or a peer has refuted a report.
-    pub(crate) fn refuted(&mut self, awake: Instant, members: &Members) {
-        if members.own_zone().is_some() {
-            self.extends_until = awake + EXTENSION;
-        }
+    pub(crate) fn refuted(&mut self, awake: Instant) {
+        self.extends_until = awake + EXTENSION;
     }
 
     /// Asks every suspect again, because this node may have missed their refutations.
