@@ -16,6 +16,9 @@ use crate::zone::Zone;
 /// The port used for a seed that doesn't specify one.
 pub const DEFAULT_PORT: u16 = 9_000;
 
+/// The maximum length of a key in bytes.
+pub(crate) const MAX_KEY_BYTES: usize = 256;
+
 /// A node's settings.
 ///
 /// You can set the common ones through [`Node::builder`](crate::node::Node::builder). For the rest,
@@ -248,9 +251,6 @@ pub struct Limits {
     /// A map can also hold this many tombstones. Beyond that, the oldest tombstones are dropped
     /// early.
     pub keys: usize,
-    /// The maximum key length, from 32 to 256 bytes. Defaults to 256. Also applies to reserved
-    /// keys.
-    pub key_bytes: usize,
     /// The maximum size of an encoded value in bytes, from 1 byte to 16 MiB. Defaults to 64 KiB.
     pub value_bytes: usize,
     /// The maximum size of each member's map in bytes, from 1 KiB to 4 GiB. Defaults to 64 MiB.
@@ -283,7 +283,6 @@ impl Default for Limits {
         Limits {
             peers: 16_384,
             keys: 65_536,
-            key_bytes: 256,
             value_bytes: 65_536,
             map_bytes: 64 << 20,
             total_bytes: 1 << 30,
@@ -345,7 +344,6 @@ impl Config {
         let limits = &self.limits;
         in_range("limits.peers", limits.peers, 1, 65_536)?;
         in_range("limits.keys", limits.keys, 1, 1 << 20)?;
-        in_range("limits.key_bytes", limits.key_bytes, 32, 256)?;
         in_range("limits.value_bytes", limits.value_bytes, 1, 16 << 20)?;
         in_range("limits.map_bytes", limits.map_bytes, 1 << 10, at_most(4 << 30))?;
         in_range("limits.total_bytes", limits.total_bytes, 1 << 10, at_most(1 << 40))?;

@@ -98,8 +98,7 @@ pub enum Error {
         /// The first mismatch that the decoder found. It never quotes the value.
         problem: String,
     },
-    /// A key is longer than [`Limits::key_bytes`](crate::config::Limits::key_bytes). The map is
-    /// unchanged.
+    /// A key is longer than 256 bytes. The map is unchanged.
     #[error("the key is {len} bytes long (the limit is {limit}); shorten it")]
     KeyTooLong {
         /// The length of the key in bytes.

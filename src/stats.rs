@@ -48,7 +48,7 @@ pub enum Refusal {
     /// A new peer was not added, because [`Limits::peers`](crate::config::Limits::peers) is reached
     /// and all known peers are alive.
     TooManyPeers,
-    /// A key is longer than [`Limits::key_bytes`](crate::config::Limits::key_bytes).
+    /// A key is longer than 256 bytes.
     KeyTooLong,
     /// A value is larger than [`Limits::value_bytes`](crate::config::Limits::value_bytes).
     ValueTooLarge,
@@ -124,9 +124,7 @@ impl fmt::Display for Refusal {
                  clocks of this host and of the sender"
             }
             Refusal::TooManyPeers => "`limits.peers` has been reached; raise it on every node",
-            Refusal::KeyTooLong => {
-                "a key is longer than `limits.key_bytes`; use the same limits on all nodes"
-            }
+            Refusal::KeyTooLong => "a key is longer than 256 bytes; check the sender's software",
             Refusal::ValueTooLarge => {
                 "a value is larger than `limits.value_bytes`; use the same limits on all nodes"
             }

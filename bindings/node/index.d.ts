@@ -419,7 +419,6 @@ declare namespace Gossip {
     'detector.isolation'?: number
     'limits.peers'?: number
     'limits.keys'?: number
-    'limits.key_bytes'?: number
     'limits.value_bytes'?: number
     'limits.map_bytes'?: number
     'limits.total_bytes'?: number
@@ -436,9 +435,7 @@ declare namespace Gossip {
     'service.queue'?: number
     'service.message_bytes'?: number
     'service.buffered_bytes'?: number
-    'service.line_time'?: Duration
     'service.connections'?: number
-    'service.connections_per_provider'?: number
     'service.connect_timeout'?: Duration
   }
 

@@ -10,7 +10,6 @@ const DURATIONS = new Set([
   'batch_period',
   'grace',
   'service.timeout',
-  'service.line_time',
   'service.connect_timeout',
   'leave_timeout',
 ])

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::Limits;
+use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
@@ -56,8 +56,8 @@ pub(super) fn store(
 }
 
 pub(super) fn check_entry(limits: &Limits, key: &str, len: usize) -> Result<(), Error> {
-    if key.len() > limits.key_bytes {
-        return Err(Error::KeyTooLong { len: key.len(), limit: limits.key_bytes });
+    if key.len() > MAX_KEY_BYTES {
+        return Err(Error::KeyTooLong { len: key.len(), limit: MAX_KEY_BYTES });
     }
     check_value(limits, len)
 }

@@ -21,11 +21,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use grapevine::keyring::KeyFile;
-use grapevine::support::{Json, JsonSeed, hide_keys, resolve, with_port};
+use grapevine::support::{hide_keys, resolve, with_port};
 use grapevine::{Builder, Config, DEFAULT_PORT, Error, KeyFileWatch, Value};
 use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
-use serde::de::{self, DeserializeSeed};
-use serde::{Deserialize, Deserializer};
 
 use crate::json::entry_from_text;
 
@@ -33,10 +31,6 @@ use crate::json::entry_from_text;
 const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of a node and its service.
-///
-/// You can deserialize them from a map of names to values, in which a dotted name like
-/// `limits.keys` may also be written as a nested map. A repeatable setting takes a list, and `set`
-/// takes a map of keys to values.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Settings {
@@ -137,8 +131,6 @@ impl Setting {
             "The maximum number of peers, 1 to 65536.";
         "limits.keys", node.limits.keys: usize,
             "The maximum number of keys per member, 1 to 1048576.";
-        "limits.key_bytes", node.limits.key_bytes: usize,
-            "The maximum key length in bytes, 32 to 256.";
         "limits.value_bytes", node.limits.value_bytes: usize,
             "The maximum encoded size of a value, 1 byte to 16 MiB.";
         "limits.map_bytes", node.limits.map_bytes: usize,
@@ -175,12 +167,8 @@ impl Setting {
             "The maximum message size in bytes, 1 KiB to 1 GiB.";
         "service.buffered_bytes", service.buffered_bytes: usize,
             "The memory budget for messages in bytes, four times `service.message_bytes` to 1 TiB.";
-        "service.line_time", service.line_time: Duration,
-            "How long a message may take to arrive after its first byte, 10ms to 1h.";
         "service.connections", service.connections: usize,
             "The maximum number of incoming connections, 1 to 65536.";
-        "service.connections_per_provider", service.connections_per_provider: usize,
-            "The maximum number of connections to each provider, 1 to 64.";
         "service.connect_timeout", service.connect_timeout: Duration,
             "The timeout for opening a connection, 1ms to 1min.";
     };
@@ -275,49 +263,6 @@ impl Settings {
         let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
         let watch = key_file.map(|file| file.watch(service.node(), KEY_FILE_INTERVAL));
         Ok((service, watch.transpose()?))
-    }
-
-    /// Applies a JSON value to a setting, or to a group like `limits`. `name` is empty at the top
-    /// level.
-    fn set_json(&mut self, name: &str, value: Json) -> Result<(), Error> {
-        match value {
-            Json::Map(pairs) if pairs.is_empty() && name == "key_file" => self.set(name, "")?,
-            Json::Map(pairs) => {
-                for (key, value) in pairs {
-                    match name {
-                        "" => self.set_json(&key, value)?,
-                        "set" => self.set_initial_key(&key, &value)?,
-                        group => self.set_json(&format!("{group}.{key}"), value)?,
-                    }
-                }
-            }
-            Json::List(items) if Setting::named(name)?.is_list => {
-                for item in items {
-                    self.set_json(name, item)?;
-                }
-            }
-            Json::Text(text) => self.set(name, &text)?,
-            Json::Null => self.set(name, "")?,
-            other => self.set(name, &other.to_string())?,
-        }
-        Ok(())
-    }
-
-    fn set_initial_key(&mut self, key: &str, value: &Json) -> Result<(), Error> {
-        if key.contains('=') {
-            let problem = format!("the key {key:?} contains `=`; use another name");
-            return Err(Error::Config { setting: "set", problem });
-        }
-        self.set("set", &format!("{key}:={value}"))
-    }
-}
-
-impl<'de> Deserialize<'de> for Settings {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Settings, D::Error> {
-        let json = JsonSeed::default().deserialize(deserializer)?;
-        let mut settings = Settings::default();
-        settings.set_json("", json).map_err(de::Error::custom)?;
-        settings.complete().map_err(de::Error::custom)
     }
 }
 
@@ -418,8 +363,6 @@ fn pair<'a>(text: &'a str, form: &str) -> Result<(&'a str, &'a str), String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -436,26 +379,6 @@ mod tests {
             let has_it = |other: &&Setting| other.value(&settings).as_deref() == Some(text);
             let changed: Vec<_> = Setting::ALL.iter().filter(has_it).map(|its| its.name).collect();
             assert_eq!(changed, [setting.name]);
-        }
-    }
-
-    #[test]
-    fn settings_are_read_from_nested_maps() {
-        let Settings { node: config, .. } = serde_json::from_value(json!({
-            "seed": ["a:1", "b:2"],
-            "interval": "200ms",
-            "limits": {"keys": 5},
-            "detector.threshold": 9.5,
-            "set": {"port": 80, "name": "80", "x": 1e16},
-        }))
-        .unwrap();
-        assert_eq!((config.seeds.len(), config.interval.as_millis()), (2, 200));
-        assert_eq!((config.limits.keys, config.detector.threshold), (5, 9.5));
-        let mut initial: Vec<_> = config.initial.iter().map(|(_, its)| its.to_string()).collect();
-        initial.sort();
-        assert_eq!(initial, ["\"80\"", "1e16", "80"]);
-        for wrong in [json!({"fanout": 17}), json!({"fanuot": 1})] {
-            assert!(serde_json::from_value::<Settings>(wrong).is_err());
         }
     }
 

@@ -153,7 +153,8 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets how long a message may take to arrive in full. See [`ServiceConfig::line_time`].
+    /// For our tests; not public API.
+    #[doc(hidden)]
     #[must_use]
     pub fn line_time(mut self, time: Duration) -> Self {
         self.config.line_time = time;
@@ -167,8 +168,8 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets the maximum number of connections to each provider. See
-    /// [`ServiceConfig::connections_per_provider`].
+    /// For our tests; not public API.
+    #[doc(hidden)]
     #[must_use]
     pub fn connections_per_provider(mut self, connections: usize) -> Self {
         self.config.connections_per_provider = connections;

@@ -72,16 +72,16 @@ pub struct ServiceConfig {
     /// There are three more budgets of the same size: for call results, for plaintext requests that
     /// are still arriving or came through `listen_plain`, and for data buffered for slow readers.
     pub buffered_bytes: usize,
-    /// How long a message may take to arrive after its first byte, from 10 ms to 1 h. Default: 30
-    /// s.
+    /// How long a message may take to arrive after its first byte. Only our tests change it.
+    #[doc(hidden)]
     pub line_time: Duration,
     /// The maximum number of incoming connections, from 1 to 65,536. At the limit, a new connection
     /// replaces the longest-idle one, or is refused if none is idle. Default: 2,048.
     ///
     /// Whatever you set, they get at most half of the process's file descriptors (`ulimit -n`).
     pub connections: usize,
-    /// The maximum number of connections to each provider, from 1 to 64. Another connection is
-    /// opened only when the existing ones are busy. Default: 2.
+    /// The maximum number of connections to each provider. Only our tests change it.
+    #[doc(hidden)]
     pub connections_per_provider: usize,
     /// The timeout for connecting to a provider, from 1 ms to 1 min. If the provider is a cluster
     /// member, the handshake that follows gets the same amount of time. Default: 1 s.
@@ -126,9 +126,7 @@ impl ServiceConfig {
         within("service.message_bytes", self.message_bytes, 1 << 10..=1 << 30)?;
         let least = self.message_bytes.saturating_mul(4);
         within("service.buffered_bytes", self.buffered_bytes, least..=at_most(1 << 40))?;
-        within("service.line_time", self.line_time, milliseconds(10)..=Duration::from_secs(3_600))?;
         within("service.connections", self.connections, 1..=65_536)?;
-        within("service.connections_per_provider", self.connections_per_provider, 1..=64)?;
         within(
             "service.connect_timeout",
             self.connect_timeout,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::config::Limits;
+use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::map::Map;
@@ -215,7 +215,7 @@ impl OwnMap {
     }
 
     fn has_room_for_tombstone(&self, key: &str, limits: &Limits) -> bool {
-        key.len() <= limits.key_bytes && !self.is_full_with(key, 0, limits)
+        key.len() <= MAX_KEY_BYTES && !self.is_full_with(key, 0, limits)
     }
 
     /// Writes a tombstone, and returns its version.

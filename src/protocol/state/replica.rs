@@ -1,7 +1,7 @@
 //! A copy of a peer's map. Deltas move it forward without readers seeing entries vanish and
 //! reappear along the way.
 
-use crate::config::Limits;
+use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::map::{Awaited, Map};
@@ -365,7 +365,7 @@ impl Replica {
         limits: &Limits,
         changed: &mut impl FnMut(Change),
     ) -> Result<(), Refusal> {
-        if entry.key.len() > limits.key_bytes {
+        if entry.key.len() > MAX_KEY_BYTES {
             return Err(Refusal::KeyTooLong);
         }
         if entry.content.size() > limits.largest_value_of(&entry.key) {

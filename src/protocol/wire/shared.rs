@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::config::MAX_KEY_BYTES;
 use crate::instant::Instant;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{BUCKETS, SharedFields, SharedRecord, TableSnapshot, ValueId};
@@ -9,8 +10,6 @@ use crate::protocol::wire::records::{Ranges, reads};
 
 /// A page ends with the item that takes it to this size.
 pub const PAGE_BYTES: usize = 128 << 10;
-/// The length of the longest key that any member can write.
-const MAX_KEY_BYTES: usize = 256;
 /// The maximum size of an item, excluding its key and record: array 1, lengths 3 and 5, TTL 9.
 pub(crate) const SHARED_ITEM_BYTES: usize = 18;
 /// The maximum size of a bucket's sum in a query.

@@ -42,7 +42,6 @@ class Settings(TypedDict, total=False):
     detector_isolation: float | None
     limits_peers: int | None
     limits_keys: int | None
-    limits_key_bytes: int | None
     limits_value_bytes: int | None
     limits_map_bytes: int | None
     limits_total_bytes: int | None
@@ -59,9 +58,7 @@ class Settings(TypedDict, total=False):
     service_queue: int | None
     service_message_bytes: int | None
     service_buffered_bytes: int | None
-    service_line_time: Duration
     service_connections: int | None
-    service_connections_per_provider: int | None
     service_connect_timeout: Duration
 
 

@@ -204,7 +204,7 @@ impl Connection {
                 Ok(Line::Beginning(line, refused)) => self.drop_answer(line, refused, addr),
                 Err(Ending::Closed) => return "it was closed".to_owned(),
                 Err(Ending::TooSlow) => {
-                    return "an answer took longer than `service.line_time`".to_owned();
+                    return "an answer took too long to arrive".to_owned();
                 }
                 Err(Ending::Unauthentic(error)) => {
                     self.common.counters.refuse(handshake::UNAUTHENTIC, Some(addr), &error);

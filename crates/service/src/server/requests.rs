@@ -94,7 +94,7 @@ impl<'a> Requests<'a> {
                 return;
             }
             Ending::TooSlow => {
-                let problem = format!("the limit is {:?} (`service.line_time`)", config.line_time);
+                let problem = format!("the limit is {:?}", config.line_time);
                 requests.refuse(&Envelope::default(), "line_too_slow", &problem);
             }
         }

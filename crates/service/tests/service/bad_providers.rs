@@ -197,7 +197,7 @@ fn an_answer_that_is_too_long_or_too_slow_is_not_waited_for() {
     let lost = caller.act::<Value>("half:1");
     assert!(
         matches!(&lost, Err(ActError::ConnectionLost { problem, .. })
-            if problem.contains("line_time")),
+            if problem.contains("too long to arrive")),
         "{lost:?}"
     );
 }

@@ -222,7 +222,7 @@ fn of_a_copy(node: &Core, owner: PeerAddr, member: &Member) {
         let value = entry.content.size();
         let header = if key.starts_with("grapevine/") { 256 } else { 0 };
         assert!(
-            key.len() <= limits.key_bytes && value <= limits.value_bytes + header,
+            key.len() <= 256 && value <= limits.value_bytes + header,
             "{} and {value} bytes",
             key.len()
         );

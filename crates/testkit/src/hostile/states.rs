@@ -21,7 +21,6 @@ fn small_limits() -> Limits {
     with!(Limits {
         peers: 48,
         keys: 24,
-        key_bytes: 64,
         value_bytes: 4_000,
         map_bytes: 16_000,
         total_bytes: 100_000,

@@ -76,8 +76,7 @@ type Broken = (Rule, String);
 impl Run<'_> {
     /// The name of the shared key with this number. One of them is of the maximum length.
     fn shared_key(&self, number: usize) -> Key {
-        let longest = self.torture.deployment.config.limits.key_bytes;
-        let width = if number == 1 { longest } else { 0 };
+        let width = if number == 1 { 256 } else { 0 };
         format!("{number:_<width$}").into()
     }
 

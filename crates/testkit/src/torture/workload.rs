@@ -23,8 +23,7 @@ impl Run<'_> {
             // An impatient operator asks whether a step is safe without thinking about it.
             return self.check_key_step(id, self.members[member].key_step + rng.u8(1..=2));
         }
-        let key_bytes = self.torture.deployment.config.limits.key_bytes;
-        let operation = operate(&self.processes[id].node, key_bytes, rng);
+        let operation = operate(&self.processes[id].node, rng);
         self.count(operation);
     }
 
@@ -53,8 +52,8 @@ pub(super) fn random_pause(per_second: f64, rng: &mut Rng) -> Duration {
 
 /// Mostly writes small values under a few keys. Errors are ignored, because the map may be full
 /// and the network overloaded.
-fn operate(node: &Node, key_bytes: usize, rng: &mut Rng) -> Operation {
-    let longest = |key: &str| format!("{key:_<key_bytes$}");
+fn operate(node: &Node, rng: &mut Rng) -> Operation {
+    let longest = |key: &str| format!("{key:_<256}");
     let key = &match pick(rng, KEYS) {
         "longest" => longest("small"),
         other => other.to_owned(),

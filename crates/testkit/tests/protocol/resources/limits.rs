@@ -260,10 +260,3 @@ fn subscribers_are_bounded() {
     let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
 }
-
-#[test]
-fn key_limit_must_allow_the_keys_of_the_library() {
-    let limits = with!(Limits { key_bytes: "grapevine/keyring".len() - 1, ..Limits::default() });
-    let result = with!(Config { limits, ..config() }).check();
-    assert!(matches!(result, Err(Error::Config { setting: "limits.key_bytes", .. })), "{result:?}");
-}
