@@ -30,12 +30,12 @@ pub enum Error {
     #[strum(serialize = "config")]
     UnknownSetting(String),
     /// The socket could not be bound. The node was not started.
-    #[error("cannot bind {addr}: {}", bind_advice(.source))]
+    #[error("cannot bind {addr}: {}", bind_advice(.cause))]
     Bind {
         /// The requested address.
         addr: SocketAddr,
         /// The underlying operating system error.
-        source: io::Error,
+        cause: io::Error,
     },
     /// An encryption key, key ID or keyring operation is invalid. The keyring is unchanged.
     #[error("keyring: {0}")]
@@ -78,7 +78,7 @@ pub enum Error {
     /// A thread could not be started. If [`Builder::start`](crate::node::builder::Builder::start)
     /// returns this, the node was not started.
     #[error("cannot start a thread: {0}")]
-    Thread(#[source] io::Error),
+    Thread(io::Error),
     /// A value cannot be encoded: its `Serialize` implementation failed, or it is nested too
     /// deeply. The map is unchanged.
     #[error("cannot encode the value: {0}")]
@@ -275,4 +275,21 @@ fn bind_advice(error: &io::Error) -> String {
         _ => return error.to_string(),
     };
     advice.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use super::*;
+
+    #[test]
+    fn error_chain_shows_a_cause_once() {
+        let cause = || io::Error::other("out of luck");
+        let addr = SocketAddr::from(([127, 0, 0, 1], 1));
+        for error in [Error::Bind { addr, cause: cause() }, Error::Thread(cause())] {
+            assert!(error.to_string().contains("out of luck"));
+            assert!(error.source().is_none());
+        }
+    }
 }

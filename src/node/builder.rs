@@ -336,7 +336,7 @@ impl Builder {
         let transport = match self.transport {
             Some(transport) => transport,
             None => {
-                Arc::new(UdpTransport::bind(addr).map_err(|source| Error::Bind { addr, source })?)
+                Arc::new(UdpTransport::bind(addr).map_err(|cause| Error::Bind { addr, cause })?)
             }
         };
         Node::start(self.config, transport, prepare)

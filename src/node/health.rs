@@ -23,8 +23,11 @@ pub enum Health {
     /// peers have all failed. Otherwise, the last survivor of a cluster would stop receiving
     /// requests.
     Isolated,
-    /// The node is leaving, or has stopped.
+    /// The node is leaving.
     Leaving,
+    /// The node has left, was stopped or has panicked. [`Node::ensure_running`] tells a panic from
+    /// the others.
+    Stopped,
 }
 
 impl Node {
@@ -38,7 +41,7 @@ impl Node {
     /// ```
     pub fn health(&self) -> Health {
         if self.ensure_running().is_err() {
-            return Health::Leaving;
+            return Health::Stopped;
         }
         self.with_core(|core, _| match core.members().alive() {
             _ if core.has_left() => Health::Leaving,
@@ -54,7 +57,7 @@ impl Health {
     /// Returns `true` if your application should receive requests. A node is ready from the moment
     /// it has received the cluster's state until it leaves or stops.
     pub fn is_ready(self) -> bool {
-        !matches!(self, Health::Joining | Health::Leaving)
+        !matches!(self, Health::Joining | Health::Leaving | Health::Stopped)
     }
 
     /// Returns the lowercase name, such as `joined`.

@@ -65,7 +65,7 @@ impl Sim {
         let peer = if addr.port() == 0 {
             engine.start(config)?
         } else if engine.core(addr.into()).is_some() {
-            return Err(Error::Bind { addr, source: std::io::ErrorKind::AddrInUse.into() });
+            return Err(Error::Bind { addr, cause: std::io::ErrorKind::AddrInUse.into() });
         } else {
             // Let some time pass, so that a restarted node gets a higher generation.
             let _ = engine.run_for(Duration::from_millis(1));

@@ -30,5 +30,5 @@ fn health_shows_the_state_of_a_node() {
     other.stop();
     until("isolated", || last.health() == Health::Isolated);
     last.stop();
-    assert_eq!(last.health(), Health::Leaving);
+    assert_eq!(last.health(), Health::Stopped);
 }

@@ -92,7 +92,7 @@ impl Service {
         for (addr, kind) in addrs {
             let Some(addr) = addr else { continue };
             let server = Server::bind(addr, kind, &bound.connections);
-            bound.servers.push(server.map_err(|source| Error::Bind { addr, source })?);
+            bound.servers.push(server.map_err(|cause| Error::Bind { addr, cause })?);
         }
         Ok(bound)
     }

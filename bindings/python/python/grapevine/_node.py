@@ -421,7 +421,7 @@ class Node:
     # Monitoring
 
     def health(self) -> str:
-        """Returns "joining", "joined", "alone", "isolated" or "leaving"."""
+        """Returns "joining", "joined", "alone", "isolated", "leaving" or "stopped"."""
         return self._member.health()[0]
 
     def is_ready(self) -> bool:

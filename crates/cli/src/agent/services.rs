@@ -21,7 +21,7 @@ pub struct HttpSettings {
 /// Reports an address that is in use, before other members learn of this node.
 pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
     for addr in [config.listen, config.listen_plain].into_iter().flatten() {
-        TcpListener::bind(addr).map_err(|source| Error::Bind { addr, source })?;
+        TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
     }
     Ok(())
 }

@@ -43,8 +43,8 @@ impl HttpServer {
         token: Option<String>,
         service: &Service,
     ) -> Result<Self, Error> {
-        let listener = TcpListener::bind(addr).map_err(|source| Error::Bind { addr, source })?;
-        let bound = listener.local_addr().map_err(|source| Error::Bind { addr, source })?;
+        let listener = TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
+        let bound = listener.local_addr().map_err(|cause| Error::Bind { addr, cause })?;
         let pages = Arc::new(Pages::new(service).map_err(Error::Thread)?);
         spawn("http", move || accept(&listener, &pages, token.map(Arc::from)))
             .map_err(Error::Thread)?;
