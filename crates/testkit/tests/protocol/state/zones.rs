@@ -168,9 +168,19 @@ fn only_member_of_a_zone_is_not_flooded() {
 #[test]
 #[ignore = "slow"]
 fn region_that_is_lost_and_returns_causes_no_wrong_failure() {
+    lose_a_region(|number| Some(format!("zone-{}", number % 4)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn region_without_zones_that_is_lost_and_returns_causes_no_wrong_failure() {
+    lose_a_region(|_| None);
+}
+
+fn lose_a_region(zones: fn(usize) -> Option<String>) {
     check(|seed| {
         let between = |from, to| distant(if from == 3 || to == 3 { 0.33 } else { 0.01 }, 0.01);
-        let mut world = zoned(seed, sized(48, 120), 4, between);
+        let mut world = spread_out(seed, sized(48, 120), 4, &zones, between);
         let (lost, others): (Vec<PeerAddr>, Vec<PeerAddr>) =
             world.nodes.iter().partition(|node| number_of(&world, **node) % 4 == 1);
         world.far.extend(&lost);
