@@ -34,3 +34,8 @@ pub fn wall_clock() -> u64 {
 pub fn unpredictable() -> u64 {
     crate::sync::unpredictable()
 }
+
+/// Returns whether a node runs in a simulation.
+pub fn is_simulated(node: &crate::node::Node) -> bool {
+    node.threads().is_none()
+}

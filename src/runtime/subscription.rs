@@ -248,6 +248,10 @@ impl<E: Published> Subscription<E> {
     /// # Errors
     /// Returns `Empty` if no event is ready, or `Disconnected` after the last event.
     pub fn try_recv(&self) -> Result<E, TryRecvError> {
+        if let Some(run_until) = &self.virtual_time {
+            // This takes no time, but lets the simulation check which thread is reading.
+            run_until(Duration::ZERO, &mut || true);
+        }
         let mut found = self.next(|| self.receiver.try_recv());
         if matches!(found, Err(TryRecvError::Empty))
             && let Some(readiness) = self.wakeup.descriptor.get()

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::ops::DerefMut;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use crate::error::Error;
@@ -19,10 +21,17 @@ use crate::sim::{Cause, DiskFaults, DnsFaults, Engine, Faults, Scope};
 use crate::sync::Mutex;
 
 /// A simulated network that runs on virtual time. Clones refer to the same simulation.
+///
+/// # Panics
+/// A simulation, its nodes and their streams belong to the thread that created the simulation.
+/// Using them on another thread would make the run depend on the scheduler, so that thread panics,
+/// and so does the next call on the simulation's own thread.
 #[derive(Clone)]
 pub struct Sim {
     engine: Arc<Mutex<Engine>>,
     start: Instant,
+    thread: ThreadId,
+    has_seen_other_thread: Arc<AtomicBool>,
 }
 
 impl Sim {
@@ -36,12 +45,18 @@ impl Sim {
     /// Wraps an engine. Like all of `internals`, this may change in any release.
     #[doc(hidden)]
     pub fn from_engine(engine: Engine) -> Sim {
-        Sim { start: engine.now(), engine: Arc::new(Mutex::new(engine)) }
+        Sim {
+            start: engine.now(),
+            engine: Arc::new(Mutex::new(engine)),
+            thread: thread::current().id(),
+            has_seen_other_thread: Arc::default(),
+        }
     }
 
     /// Locks the engine. Like all of `internals`, this may change in any release.
     #[doc(hidden)]
     pub fn engine(&self) -> impl DerefMut<Target = Engine> + '_ {
+        self.check_thread();
         self.engine.lock()
     }
 
@@ -59,7 +74,7 @@ impl Sim {
     #[doc(hidden)]
     pub fn start_with_clock(&self, builder: Builder, wall_ms: i64) -> Result<Node, Error> {
         let mut config = builder.into_config()?;
-        let mut engine = self.engine.lock();
+        let mut engine = self.engine();
         let addr = config.advertise.unwrap_or(config.bind);
         config.bind.set_port(addr.port());
         let peer = if addr.port() == 0 {
@@ -78,7 +93,7 @@ impl Sim {
 
     /// Returns the virtual time since the simulation was created.
     pub fn elapsed(&self) -> Duration {
-        self.engine.lock().now() - self.start
+        self.engine().now() - self.start
     }
 
     /// Runs the simulation for `duration` of virtual time.
@@ -91,9 +106,9 @@ impl Sim {
     ///
     /// The condition is checked after every step that any node takes.
     pub fn run_until(&self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-        let end = self.engine.lock().now() + timeout;
+        let end = self.engine().now() + timeout;
         while !condition() {
-            if !self.engine.lock().step(end).unwrap_or(false) {
+            if !self.engine().step(end).unwrap_or(false) {
                 return condition();
             }
         }
@@ -102,12 +117,12 @@ impl Sim {
 
     /// Sets the packet loss, delay and other faults for the whole network.
     pub fn set_faults(&self, faults: Faults) {
-        *self.engine.lock().faults() = faults;
+        *self.engine().faults() = faults;
     }
 
     /// Adds faults for the datagrams in `scope`, until you call [`Sim::heal`].
     pub fn add_faults(&self, scope: Scope, faults: Faults) {
-        let engine = &mut *self.engine.lock();
+        let engine = &mut *self.engine();
         engine.steps += 1;
         engine.faults_in(engine.steps, scope, faults);
     }
@@ -130,58 +145,72 @@ impl Sim {
     /// ```
     pub fn set_hostname(&self, hostname: &str, ips: impl IntoIterator<Item = IpAddr>) {
         let ips = ips.into_iter().collect();
-        let engine = &mut *self.engine.lock();
+        let engine = &mut *self.engine();
         engine.dns.set(engine.now, hostname, ips);
     }
 
     /// Makes DNS slow, unreliable, stale or incomplete, until you call [`Sim::heal`].
     pub fn set_dns_faults(&self, faults: DnsFaults) {
-        *self.engine.lock().dns_faults() = faults;
+        *self.engine().dns_faults() = faults;
     }
 
     /// Makes the disk of a [data directory](Builder::data_dir) slow or full, until you call
     /// [`Sim::heal`].
     pub fn set_disk_faults(&self, data_dir: impl AsRef<Path>, faults: DiskFaults) {
-        *self.engine.lock().disk_faults(data_dir) = faults;
+        *self.engine().disk_faults(data_dir) = faults;
     }
 
     /// Stops a node as if its host had lost power. Unlike with [`Node::stop`], the node doesn't get
     /// to save its latest changes.
     pub fn cut_power(&self, node: &Node) {
         if node.ensure_running().is_ok() {
-            self.engine.lock().detach_disk(node.local_addr().into());
+            self.engine().detach_disk(node.local_addr().into());
             node.stop();
         }
     }
 
     /// Drops all datagrams between two groups of nodes.
     pub fn cut(&self, left: &[PeerAddr], right: &[PeerAddr]) {
-        self.engine.lock().cut(left, right);
+        self.engine().cut(left, right);
     }
 
     /// Drops all datagrams from one group of nodes to another.
     pub fn cut_one_way(&self, from: &[PeerAddr], to: &[PeerAddr]) {
-        self.engine.lock().cut_one_way(from, to);
+        self.engine().cut_one_way(from, to);
     }
 
     /// Cuts a node off from every other node.
     pub fn isolate(&self, peer: PeerAddr) {
-        self.engine.lock().isolate(peer);
+        self.engine().isolate(peer);
     }
 
     /// Freezes a node, as if its process were suspended, until you call [`Sim::resume`].
     pub fn pause(&self, peer: PeerAddr) {
-        self.engine.lock().pause(peer);
+        self.engine().pause(peer);
     }
 
     /// Resumes a paused node.
     pub fn resume(&self, peer: PeerAddr) {
-        self.engine.lock().resume(peer);
+        self.engine().resume(peer);
     }
 
     /// Restores all cut links, resumes all paused nodes, and clears all other faults.
     pub fn heal(&self) {
-        self.engine.lock().calm();
+        self.engine().calm();
+    }
+
+    fn check_thread(&self) {
+        if thread::current().id() != self.thread {
+            self.has_seen_other_thread.store(true, Ordering::Relaxed);
+        }
+        // A panic on the other thread alone wouldn't fail the test.
+        let is_repeatable = !self.has_seen_other_thread.load(Ordering::Relaxed);
+        assert!(
+            is_repeatable || thread::panicking(),
+            "a second thread has used this simulation, so the run isn't repeatable; keep its nodes, \
+             watches and subscriptions on the thread that called `Sim::new`, and read them with \
+             `try_recv` after `Sim::run_for` or inside `Sim::run_until`"
+        );
     }
 }
 
@@ -206,7 +235,7 @@ struct Process {
 
 impl Simulated for Process {
     fn read(&self, read: &mut dyn FnMut(&Core, Instant)) {
-        let engine = self.sim.engine.lock();
+        let engine = self.sim.engine();
         let ended = self.ended.lock();
         if let Some(core) = ended.as_ref().or(engine.core(self.peer)) {
             read(core, engine.local(self.peer).unwrap_or_default());
@@ -214,7 +243,7 @@ impl Simulated for Process {
     }
 
     fn act(&self, call: &mut dyn FnMut(&mut Core, Instant, &mut Output)) {
-        let mut engine = self.sim.engine.lock();
+        let mut engine = self.sim.engine();
         match &mut *self.ended.lock() {
             Some(core) => {
                 call(core, engine.local(self.peer).unwrap_or_default(), &mut Output::new())
@@ -227,7 +256,7 @@ impl Simulated for Process {
 
     fn subscribe(&self, filter: EventFilter) -> Subscription {
         if !self.is_stopped()
-            && let Some(events) = self.sim.engine.lock().subscribe(self.peer, filter)
+            && let Some(events) = self.sim.engine().subscribe(self.peer, filter)
         {
             return events;
         }
@@ -249,7 +278,7 @@ impl Simulated for Process {
     }
 
     fn stop(&self) {
-        let mut engine = self.sim.engine.lock();
+        let mut engine = self.sim.engine();
         let mut ended = self.ended.lock();
         if ended.is_none()
             && let Some(host) = engine.hosts.get_mut(&self.peer)

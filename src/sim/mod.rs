@@ -3,9 +3,9 @@
 //!
 //! [`Sim::start`] returns an ordinary [`Node`] that runs the real protocol on virtual time. Calls
 //! that would block, such as [`Watch::recv_timeout`](crate::Watch::recv_timeout), advance the
-//! simulation instead, so an hour in a 100-node cluster takes seconds to minutes. As long as you
-//! drive the simulation from a single thread, the same seed produces the same run on every 64-bit
-//! machine.
+//! simulation instead, so an hour in a 100-node cluster takes seconds to minutes. The same seed
+//! produces the same run on every 64-bit machine, which is why a simulation refuses to be used by
+//! [a second thread](Sim#panics).
 //!
 //! ```
 //! use grapevine::sim::Sim;
@@ -27,7 +27,7 @@
 //! To crash a node, call [`Node::stop`] or [`Sim::cut_power`]. To restart it, start a new node with
 //! the same `bind` address. Seeds can be hostnames: see [`Sim::set_hostname`].
 //! [Data directories](crate::Builder::data_dir) are kept in memory, and identified by their paths.
-//! Services and key files are not simulated.
+//! A key file is read only at the start, and a service can't start on a simulated node.
 
 mod access;
 mod clock;

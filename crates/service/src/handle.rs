@@ -80,6 +80,10 @@ impl Service {
     pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
         config.validate()?;
         node.ensure_running()?;
+        if grapevine::support::is_simulated(node) {
+            let problem = "calls are not simulated; test services with real nodes on loopback";
+            return Err(Error::Config { setting: "node", problem: problem.to_owned() });
+        }
         let bound = Service::bind(&config)?;
         Service::start_bound(config, bound, node)
     }

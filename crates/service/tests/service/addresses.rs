@@ -29,3 +29,10 @@ fn service_publishes_the_new_address() {
     assert!(node.wait_until(secs(10), is_published));
     assert_eq!(service.services()[0].addr, expected);
 }
+
+#[test]
+fn service_refuses_a_simulated_node() {
+    let node = grapevine::sim::Sim::new(1).start(grapevine::Node::builder()).unwrap();
+    let error = server().node(&node).start().unwrap_err();
+    assert!(error.to_string().contains("not simulated"), "{error}");
+}

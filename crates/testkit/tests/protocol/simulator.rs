@@ -1,7 +1,10 @@
 //! Tests of the simulator's own controls.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::thread;
+
 use grapevine::internals::Cause;
-use grapevine::{EventFilter, Node, Value};
+use grapevine::{EventFilter, Node, Value, Watch};
 use grapevine_testkit::{Net, checked_sim, secs};
 
 /// A node has other observers, which still receive its heartbeats.
@@ -46,4 +49,25 @@ fn broken_invariant_fails_a_scenario() {
     sim.engine().call(peer, Cause::Datagram(peer.socket_addr()), |core, now, out| {
         core.set(now, "key", Value::encode(&1).unwrap(), None, out).unwrap()
     });
+}
+
+#[test]
+fn second_thread_fails_the_test_with_advice() {
+    let uses: [fn(&Node, &Watch); 4] = [
+        |_, watch| drop(watch.recv_timeout(secs(1))),
+        |_, watch| drop(watch.try_recv()),
+        |node, _| drop(node.set("key", &1)),
+        |node, _| drop(node.find("")),
+    ];
+    for use_it in uses {
+        let test = || {
+            let sim = checked_sim(1);
+            let node = sim.start(Node::builder()).unwrap();
+            let watch = node.watch("");
+            let _ignored = thread::scope(|scope| scope.spawn(|| use_it(&node, &watch)).join());
+            sim.run_for(secs(1));
+        };
+        let panic = catch_unwind(AssertUnwindSafe(test)).unwrap_err();
+        assert!(panic.downcast_ref::<&str>().unwrap().contains("try_recv"));
+    }
 }
