@@ -48,7 +48,11 @@ pub struct Builder {
     has_bind: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
+    /// A closure, so that only the programs that use a key file contain the code for it.
+    pub(super) follow_key_file: Option<Box<StartHook>>,
 }
+
+type StartHook = dyn FnOnce(&Node) -> Result<(), Error> + Send + Sync;
 
 impl Node {
     /// Creates a builder with the default settings.
@@ -180,6 +184,7 @@ impl Builder {
     #[must_use]
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.config.keyring = Some(keyring);
+        self.follow_key_file = None;
         self
     }
 
@@ -339,7 +344,11 @@ impl Builder {
                 Arc::new(UdpTransport::bind(addr).map_err(|cause| Error::Bind { addr, cause })?)
             }
         };
-        Node::start(self.config, transport, prepare)
+        let (node, prepared) = Node::start(self.config, transport, prepare)?;
+        if let Some(follow_key_file) = self.follow_key_file {
+            follow_key_file(&node)?;
+        }
+        Ok((node, prepared))
     }
 
     fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {

@@ -17,6 +17,8 @@ use crate::runtime::subscription::Subscription;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Mutex, Ordering};
 
+/// The time between two checks of the file that a builder was given.
+const INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest time between two checks of the file.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Reading takes about 20 KiB; the rest is for loggers.
@@ -41,13 +43,20 @@ impl KeyFile {
 impl Builder {
     /// Enables encryption with the keys in a [key file](KeyFile).
     ///
-    /// The file is read only once. Use [`KeyFile::watch`] to pick up later changes.
+    /// The node checks the file every second and follows its changes, as described for
+    /// [`KeyFile::watch`], so you can rotate keys without a restart.
     #[must_use]
     pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
-        match KeyFile::new(path).load() {
+        let file = absolute(KeyFile::new(path));
+        let loaded = Stamp::of(&file);
+        let mut builder = match file.load() {
             Ok(keyring) => self.keyring(keyring),
-            Err(error) => self.fail(error),
-        }
+            Err(error) => return self.fail(error),
+        };
+        // The thread needs no guard, because it ends with the node.
+        builder.follow_key_file =
+            Some(Box::new(|node| Shared::spawn(file, loaded, node, INTERVAL).map(drop)));
+        builder
     }
 }
 
@@ -125,6 +134,11 @@ fn changed(metadata: &fs::Metadata) -> Changed {
     Changed { len: metadata.len(), modified: metadata.modified().ok() }
 }
 
+/// Pins the path, because a daemon may change its working directory later.
+fn absolute(file: KeyFile) -> KeyFile {
+    std::path::absolute(file.path()).map_or(file, KeyFile::new)
+}
+
 impl Stamp {
     fn of(file: &KeyFile) -> Stamp {
         Stamp(fs::metadata(file.path()).ok().as_ref().map(changed))
@@ -137,25 +151,10 @@ impl KeyFileWatch {
         node: &Node,
         interval: Duration,
     ) -> Result<KeyFileWatch, Error> {
-        let interval = interval.max(MIN_INTERVAL);
-        // A daemon may change its working directory later.
-        let file = std::path::absolute(file.path()).map_or(file, KeyFile::new);
-        let taken = Some(Stamp::of(&file));
+        let file = absolute(file);
+        let loaded = Stamp::of(&file);
         node.security().set_keyring(Some(file.load()?))?;
-        let seen = Seen { looked_at: None, taken, problem: None };
-        let stopped = node.subscribe(EventFilter::all().kinds([]));
-        let shared = Arc::new(Shared {
-            file,
-            ended: AtomicBool::new(false),
-            stopped,
-            seen: Mutex::new(seen),
-        });
-        let thread_shared = shared.clone();
-        let thread_node = node.downgrade();
-        let body = move || thread_shared.follow(&thread_node, interval);
-        let thread =
-            thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
-        let thread = process::spawn(thread, body).map_err(Error::Thread)?;
+        let (shared, thread) = Shared::spawn(file, loaded, node, interval.max(MIN_INTERVAL))?;
         Ok(KeyFileWatch {
             node: node.downgrade(),
             shared,
@@ -228,6 +227,27 @@ impl KeyFileWatch {
 }
 
 impl Shared {
+    /// Starts the thread. `loaded` is the state of the file that the node's keys came from.
+    fn spawn(
+        file: KeyFile,
+        loaded: Stamp,
+        node: &Node,
+        interval: Duration,
+    ) -> Result<(Arc<Shared>, JoinHandle<()>), Error> {
+        let shared = Arc::new(Shared {
+            file,
+            ended: AtomicBool::new(false),
+            stopped: node.subscribe(EventFilter::all().kinds([])),
+            seen: Mutex::new(Seen { looked_at: None, taken: Some(loaded), problem: None }),
+        });
+        let thread_shared = shared.clone();
+        let thread_node = node.downgrade();
+        let body = move || thread_shared.follow(&thread_node, interval);
+        let thread =
+            thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
+        Ok((shared, process::spawn(thread, body).map_err(Error::Thread)?))
+    }
+
     /// Checks the file once per `interval`, until the watch is dropped or the node stops.
     fn follow(&self, node: &WeakNode, interval: Duration) {
         loop {
@@ -339,6 +359,18 @@ impl Drop for KeyFileWatch {
 mod tests {
     use super::*;
     use crate::keyring::SecretKey;
+
+    #[test]
+    fn node_follows_the_key_file_of_its_builder() {
+        let directory = tempfile::TempDir::new().unwrap();
+        let file = KeyFile::new(directory.path().join("keys"));
+        file.create(&Keyring::new(SecretKey::generate().unwrap())).unwrap();
+        let node = Node::builder().key_file(file.path()).start().unwrap();
+        let next = Keyring::new(SecretKey::generate().unwrap());
+        file.replace(&next).unwrap();
+        let has_it = |node: &Node| node.security().keyring().as_ref() == Some(&next);
+        assert!(node.wait_until(Duration::from_secs(30), has_it));
+    }
 
     #[test]
     fn dropping_a_watch_ends_its_thread() {
