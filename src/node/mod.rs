@@ -257,6 +257,14 @@ impl Node {
         self.inner.backend.wait_until(timeout, &mut || condition(self))
     }
 
+    /// Makes every [`Node::wait_until`] check its condition again. Not public API.
+    #[doc(hidden)]
+    pub fn wake_waiters(&self) {
+        if let Some(threads) = self.threads() {
+            threads.notify();
+        }
+    }
+
     /// Returns a snapshot of this node's counters.
     pub fn stats(&self) -> Stats {
         match self.threads() {

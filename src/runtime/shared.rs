@@ -327,7 +327,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn notify(&self) {
+    pub(crate) fn notify(&self) {
         if self.waiters.load(Ordering::SeqCst) > 0 {
             *self.changes.lock() += 1;
             self.changed.notify_all();

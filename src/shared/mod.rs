@@ -280,6 +280,16 @@ impl SharedWrite {
     /// - [`Error::NotSaved`] if the write is replicated, but the disk failed or is too slow.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn wait_replicated(&self, timeout: Duration) -> Result<(), Error> {
+        self.wait_replicated_unless(timeout, &|| false)
+    }
+
+    /// Times out early if `is_canceled` holds after [`Node::wake_waiters`]. Not public API.
+    #[doc(hidden)]
+    pub fn wait_replicated_unless(
+        &self,
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), Error> {
         self.node.write(|core, now, out| {
             core.request_receipt(now, self.change, out);
             core.hurry_save(self.change);
@@ -289,7 +299,12 @@ impl SharedWrite {
             let has_tried_disk = core.saver().is_none_or(|saver| saver.has_attempted(self.change));
             has_tried_disk && core.is_replicated(self.change)
         };
-        if !self.node.wait_until(timeout, |node| node.with_core(is_settled)) {
+        let mut has_settled = false;
+        self.node.wait_until(timeout, |node| {
+            has_settled = node.with_core(is_settled);
+            has_settled || is_canceled()
+        });
+        if !has_settled {
             self.node.ensure_running()?;
             if !self.node.with_core(|core, _| core.is_replicated(self.change)) {
                 return Err(Error::NotReplicated { key: self.key.to_string() });

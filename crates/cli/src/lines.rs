@@ -160,9 +160,9 @@ pub fn has_hung_up(file: &impl AsFd) -> bool {
 pub fn wait_for_hang_up(file: &impl AsFd) {
     const LOOK: Duration = Duration::from_millis(500);
     while !has_hung_up(file) {
-        // On most systems a hang-up wakes this immediately. macOS cannot poll devices.
-        let waited =
-            poll(&mut [PollFd::new(file, PollFlags::empty())], LOOK.try_into().ok().as_ref());
+        // Only Linux is sure to end this wait on a hang-up. macOS cannot poll devices.
+        let timeout = if cfg!(target_os = "linux") { None } else { LOOK.try_into().ok() };
+        let waited = poll(&mut [PollFd::new(file, PollFlags::empty())], timeout.as_ref());
         if waited != Ok(0) && !has_hung_up(file) {
             std::thread::sleep(LOOK);
         }

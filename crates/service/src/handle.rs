@@ -312,15 +312,34 @@ impl Service {
     /// Returns [`ActError::NotFound`] if no action appears in time, and
     /// [`ActError::InvalidMessage`] if the message is invalid.
     pub fn wait_for(&self, message: impl IntoMessage, timeout: Duration) -> Result<(), ActError> {
+        self.wait_for_unless(message, timeout, &|| false)
+    }
+
+    /// Times out early if `is_canceled` holds after [`Service::wake_waiters`]. Not public API.
+    #[doc(hidden)]
+    pub fn wait_for_unless(
+        &self,
+        message: impl IntoMessage,
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), ActError> {
         let message = message.into_message()?;
         let now = sync::now();
         let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
         let shared = &self.inner.shared;
         let is_here = || shared.actions.find(&message, &[]).is_some();
-        if shared.directory.wait_for(&message, deadline, is_here) {
+        if shared.directory.wait_for(&message, deadline, || is_here() || is_canceled())
+            && !is_canceled()
+        {
             return Ok(());
         }
         Err(ActError::NotFound { message: message.shown() })
+    }
+
+    /// Makes the threads that wait for an action or for the node check again. Not public API.
+    #[doc(hidden)]
+    pub fn wake_waiters(&self) {
+        self.inner.shared.directory.notify_changed();
     }
 
     /// Returns the patterns of this service's own actions.

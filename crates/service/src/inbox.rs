@@ -183,6 +183,13 @@ impl Inbox {
         self.queue.count(pattern)
     }
 
+    /// Waits until the calls for `pattern`, or all calls, are answered, and returns how many are
+    /// left. Not public API.
+    #[doc(hidden)]
+    pub fn wait_until_answered(&self, pattern: Option<&Pattern>, timeout: Duration) -> usize {
+        self.queue.wait_until_answered(pattern, timeout)
+    }
+
     /// Waits up to `timeout` for the next call.
     ///
     /// # Errors

@@ -100,6 +100,7 @@ impl Shared {
         let version = env!("CARGO_PKG_VERSION");
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
+        let directory = Directory::new(&node, &config, keys.clone(), &counters, &unsent);
         Shared {
             node,
             extension: Mutex::new(extension),
@@ -112,7 +113,7 @@ impl Shared {
             answers: Answers::new(),
             budget: MemoryBudget::new(config.buffered_bytes),
             plain_budget: MemoryBudget::new(config.buffered_bytes),
-            directory: Directory::new(&config, keys.clone(), &counters, &unsent),
+            directory,
             unsent,
             keys,
             counters,

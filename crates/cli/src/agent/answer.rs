@@ -279,7 +279,8 @@ pub fn join(Join { seeds, timeout_ms }: Join) -> Outcome {
 
 pub fn wait_joined(WaitJoined { timeout_ms }: WaitJoined) -> Outcome {
     Outcome::wait(move |agent, client| {
-        client.wait(wait_time(timeout_ms), |time| agent.node.wait_joined(time))?;
+        client.wait_for_join(agent, wait_time(timeout_ms))?;
+        agent.node.ensure_running()?;
         Ok(joined(&agent.node))
     })
 }
@@ -293,7 +294,7 @@ pub fn ping(Ping { peer, timeout_ms }: Ping) -> Outcome {
     Outcome::wait(move |agent, client| {
         // A member that is already known can be pinged, which may show why a join is stuck.
         if agent.node.member(&peer).is_none() {
-            client.wait(timeout, |time| agent.wait_for_join(time))?;
+            client.wait_for_join(agent, timeout)?;
         }
         let round_trip = agent.node.ping(peer, timeout)?;
         Ok(Reply::RoundTrip { round_trip_ms: round_trip.as_micros() as f64 / 1e3 })
@@ -303,8 +304,7 @@ pub fn ping(Ping { peer, timeout_ms }: Ping) -> Outcome {
 pub fn wait_for(WaitFor { message, timeout_ms }: WaitFor) -> Outcome {
     Outcome::wait(move |agent, client| {
         let message = service::message(&message, None)?;
-        let wait = |time| agent.service.wait_for(message.clone(), time);
-        match client.wait(wait_time(timeout_ms), wait) {
+        match agent.service.wait_for_unless(message, wait_time(timeout_ms), &|| client.is_gone()) {
             Err(ActError::NotFound { .. }) => Ok(Reply::Offered { found: false }),
             found => Ok(found.map(|()| Reply::Offered { found: true })?),
         }

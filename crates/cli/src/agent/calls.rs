@@ -175,21 +175,12 @@ impl Act {
 
     /// Waits for the join, or until a worker of this agent offers a suitable action.
     fn wait_for_join(&self, agent: &Agent, timeout: Duration) -> Result<(), Problem> {
-        const CHECK_PERIOD: Duration = Duration::from_millis(100);
-        let start = Instant::now();
-        loop {
-            let time_left = timeout.saturating_sub(start.elapsed());
-            let Err(error) = agent.wait_for_join(time_left.min(CHECK_PERIOD)) else {
-                return Ok(());
-            };
-            let is_joining = matches!(error, grapevine::Error::NotJoined(_));
-            if !is_joining || time_left <= CHECK_PERIOD {
-                return Err(Problem { not_run: true, ..error.into() });
-            }
-            if !self.needs_cluster(agent) {
-                return Ok(());
-            }
+        if agent.node.wait_until(timeout, |_| agent.has_joined() || !self.needs_cluster(agent)) {
+            return Ok(());
         }
+        agent
+            .wait_for_join(Duration::ZERO)
+            .map_err(|error| Problem { not_run: true, ..error.into() })
     }
 
     /// The time that the service would give this call.

@@ -14,6 +14,7 @@ mod order;
 mod output;
 mod quota;
 mod request;
+mod requester;
 mod resume;
 mod running;
 mod serve;

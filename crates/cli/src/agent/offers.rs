@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use grapevine::Value;
 use grapevine_embed::whole_milliseconds;
@@ -20,8 +20,6 @@ use crate::protocol::{EventLine, Problem, Reply, line};
 const CALLS: usize = 128;
 const TIMEOUT: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(86_400);
-/// How often to check whether a client has answered its last calls.
-const DRAIN_PERIOD: Duration = Duration::from_millis(5);
 
 /// The worker ID of the next connection. The IDs that clients choose are below this range.
 static NEXT_WORKER: AtomicU64 = AtomicU64::new(1 << 63);
@@ -166,22 +164,14 @@ impl Offers {
             return Outcome::Reply(Reply::Withdrawn { waiting: 0 });
         };
         inbox.withdraw(pattern.as_ref(), Duration::from_millis(linger_ms));
-        let waiting = move || match &pattern {
-            Some(pattern) => inbox.waiting_for(pattern),
-            None => inbox.waiting(),
-        };
+        let wait = move |timeout| inbox.wait_until_answered(pattern.as_ref(), timeout);
         let timeout = Duration::from_millis(timeout_ms.unwrap_or(0)).min(MAX_WAIT);
-        if timeout.is_zero() || waiting() == 0 {
-            return Outcome::Reply(Reply::Withdrawn { waiting: waiting() });
+        let waiting = wait(Duration::ZERO);
+        if timeout.is_zero() || waiting == 0 {
+            return Outcome::Reply(Reply::Withdrawn { waiting });
         }
         // A disconnect closes the inbox, which ends this wait too.
-        Outcome::wait(move |_, _| {
-            let start = Instant::now();
-            while waiting() > 0 && start.elapsed() < timeout {
-                thread::sleep(DRAIN_PERIOD);
-            }
-            Ok(Reply::Withdrawn { waiting: waiting() })
-        })
+        Outcome::wait(move |_, _| Ok(Reply::Withdrawn { waiting: wait(timeout) }))
     }
 
     /// The number of calls that the client still has to answer.

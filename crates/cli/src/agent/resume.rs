@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use grapevine::{Change, Entry, Error, SetOptions, SharedEntry, Update, Watch};
 use grapevine_embed::value_from_json;
 use grapevine_service::json;
@@ -16,15 +15,10 @@ use serde_json::value::RawValue;
 
 use crate::agent::quota::Share;
 use crate::agent::running::Agent;
-use crate::protocol::{FailedKey, Problem, RESTORE_TIME, Reply, line};
+use crate::protocol::{FailedKey, Problem, Reply, line};
 
 /// For this long after startup, calls on resumed connections wait for their action to be offered.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// How often to check whether a client is still waiting for the join.
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
-
-/// What a stream waits for: [`Agent::wait_for_join`] or [`Agent::wait_for_shared_keys`].
-pub type Join = fn(&Agent, Duration) -> Result<(), Error>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -64,9 +58,6 @@ pub struct Place {
 
 /// An entry that a watch reports: a member's key, or a shared one.
 pub trait Watched: Serialize {
-    /// Waits until the agent has all entries of this kind.
-    const JOIN: Join;
-
     fn place(&self) -> Place;
 
     fn value(&self) -> &grapevine::Value;
@@ -76,8 +67,6 @@ pub trait Watched: Serialize {
 }
 
 impl Watched for Entry {
-    const JOIN: Join = Agent::wait_for_join;
-
     fn place(&self) -> Place {
         Place { peer: Some(self.peer.to_string()), key: self.key.to_string() }
     }
@@ -93,8 +82,6 @@ impl Watched for Entry {
 }
 
 impl Watched for SharedEntry {
-    const JOIN: Join = Agent::wait_for_shared_keys;
-
     fn place(&self) -> Place {
         Place { peer: None, key: self.key.to_string() }
     }
@@ -151,25 +138,6 @@ fn set_together(agent: &Agent, keys: &[&OwnKey]) -> Result<(), Error> {
             agent.node.update(changes.collect::<Result<Update, Error>>()?)
         }
     }
-}
-
-/// Waits until the agent has joined and other clients have had time to restore their keys. Before
-/// that, the agent would report entries as gone when they are merely late. Returns `false` if
-/// `stopped` is closed or the node stops first.
-pub fn wait_until_settled(agent: &Agent, join: Join, stopped: &Receiver<()>) -> bool {
-    wait_until_joined(agent, join, stopped).is_ok()
-        && stopped.recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
-}
-
-/// Waits until the agent has joined. Fails if `stopped` is closed or the node stops first.
-pub fn wait_until_joined(agent: &Agent, join: Join, stopped: &Receiver<()>) -> Result<(), Error> {
-    while let Err(error) = join(agent, CHECK_PERIOD) {
-        let is_wanted = stopped.try_recv() == Err(TryRecvError::Empty);
-        if !is_wanted || !matches!(error, Error::NotJoined(_)) {
-            return Err(error);
-        }
-    }
-    Ok(())
 }
 
 impl Known {

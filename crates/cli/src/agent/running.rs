@@ -44,8 +44,6 @@ pub struct Agent {
     pub call_timeout: Duration,
     /// Set once a request has found that the node has joined.
     joined: AtomicBool,
-    /// Set once a request has found that the node has the cluster's shared keys.
-    got_shared_keys: AtomicBool,
     pub end: Sender<End>,
     /// Threads with output to write hold a clone. At shutdown, `close` drops this one and waits
     /// for them.
@@ -131,7 +129,6 @@ impl Agent {
             finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
-            got_shared_keys: AtomicBool::new(false),
             end: setup.end,
             writing: Mutex::new(Some(writing)),
             written,
@@ -157,16 +154,6 @@ impl Agent {
         if !self.joined.load(Ordering::Acquire) {
             self.service.wait_joined(timeout)?;
             self.joined.store(true, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    /// Waits until the agent has the shared keys of its cluster. That takes longer than the join if
-    /// the agent has no seeds, because its cluster then has to find it.
-    pub fn wait_for_shared_keys(&self, timeout: Duration) -> Result<(), Error> {
-        if !self.got_shared_keys.load(Ordering::Acquire) {
-            self.shared.wait_ready(timeout)?;
-            self.got_shared_keys.store(true, Ordering::Release);
         }
         Ok(())
     }

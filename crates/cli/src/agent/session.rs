@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::Sender;
 use grapevine::Topic;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
@@ -21,19 +21,18 @@ use crate::agent::offers::Offers;
 use crate::agent::order::Order;
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::request::{Request, RequestLine};
+use crate::agent::requester::Interest;
 use crate::agent::resume::{self, Known, KnownView};
 use crate::agent::running::{Agent, End};
 use crate::agent::shared::{Attempt, Task};
 use crate::agent::streams::{Stream, Subscribe};
-use crate::agent::waits::{Outcome, Requester, Wait};
+use crate::agent::waits::{Outcome, Wait};
 use crate::events::Events;
-use crate::lines::{Lines, Writer, has_hung_up, wait_for_hang_up};
+use crate::lines::{Lines, Writer, wait_for_hang_up};
 use crate::protocol::{Problem, Reply, line, partial_reply_line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
-/// How often to check whether a half-closed client is still waiting for replies.
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The reason a `--stdio` agent gives for stopping when its output is closed.
 const NOBODY_READS: &str = "the output was closed";
 
@@ -49,10 +48,9 @@ struct Session {
     /// Whether the client has outlived an earlier agent.
     is_resumed: bool,
     /// Requests stop waiting when this is dropped.
-    connection: Arc<()>,
-    /// Cloned by threads that reply later.
-    replying: Sender<()>,
-    replied: Receiver<()>,
+    interest: Interest,
+    /// Cloned by threads that reply later. `None` on standard input and output.
+    keep_open: Option<Arc<KeepOpen>>,
     offers: Offers,
     /// The order of the requests about shared keys and topics.
     order: Arc<Order>,
@@ -61,7 +59,7 @@ struct Session {
 /// A thread that writes events.
 struct Following {
     /// Dropping this stops the thread.
-    stop: Sender<()>,
+    interest: Interest,
     thread: JoinHandle<()>,
 }
 
@@ -70,13 +68,26 @@ pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io
     let stream = Arc::new(stream);
     let writer = Writer::new(SharedStream(stream.clone()));
     let mut session = Session::new(agent, client, writer);
+    session.keep_open = Some(Arc::new(KeepOpen(stream.clone())));
     let result = session.run(&*stream);
     if result.is_ok() {
-        session.wait_for_replies(|| has_hung_up(&*stream));
+        // A client that has only closed its side still gets its replies. Either it hangs up, or the
+        // last thread to reply does.
+        session.keep_open = None;
+        wait_for_hang_up(&*stream);
     }
     // This unblocks the thread that writes events.
     let _ = stream.shutdown(Shutdown::Both);
     result
+}
+
+/// Shuts the connection down when it is dropped.
+struct KeepOpen(Arc<UnixStream>);
+
+impl Drop for KeepOpen {
+    fn drop(&mut self) {
+        let _ = self.0.shutdown(Shutdown::Both);
+    }
 }
 
 /// Shares one descriptor for reading and writing, because descriptors are limited.
@@ -138,7 +149,6 @@ fn end_after(agent: &Agent, parent: Option<Pid>, reason: &'static str) -> End {
 
 impl Session {
     fn new(agent: &Arc<Agent>, client: Client, writer: Writer) -> Session {
-        let (replying, replied) = bounded(0);
         Session {
             agent: agent.clone(),
             client,
@@ -148,9 +158,8 @@ impl Session {
             known: KnownView::default(),
             import: PendingImport::default(),
             is_resumed: false,
-            connection: Arc::default(),
-            replying,
-            replied,
+            interest: Interest::new(agent),
+            keep_open: None,
             order: Arc::default(),
         }
     }
@@ -192,14 +201,6 @@ impl Session {
             // A client may disconnect without reading replies. Its requests still take effect.
             _ => Ok(true),
         }
-    }
-
-    /// Waits until all requests are answered, or until the client disconnects.
-    fn wait_for_replies(self, has_gone: impl Fn() -> bool) {
-        drop(self.replying);
-        while !has_gone()
-            && self.replied.recv_timeout(CHECK_PERIOD) == Err(RecvTimeoutError::Timeout)
-        {}
     }
 
     fn answer(&mut self, line: RequestLine) -> io::Result<()> {
@@ -321,24 +322,24 @@ impl Session {
 
     fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), Problem> {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
-        let requester = Requester::new(&self.connection);
+        let requester = self.interest.requester();
         self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
     }
 
     /// Runs a task after all earlier ones on this connection.
     fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, Problem> {
-        if task.is_partial && !task.is_ready(&self.agent) {
+        if task.is_partial && !self.agent.has_joined() {
             return task.answer(&self.agent).map(Outcome::Partial);
         }
         let task = match task.attempt(&self.agent, &self.order)? {
             Attempt::Done(reply) => return Ok(Outcome::Reply(reply)),
             Attempt::HasToWait(task) => task,
         };
-        let requester = Requester::new(&self.connection);
+        let requester = self.interest.requester();
         // This comes first, so that a write which is refused here has no effect.
         let share = match self.agent.quotas.waits.take(self.client, 1) {
             Ok(share) => share,
-            Err(_) if task.is_ready(&self.agent) && !task.awaits_copy() => {
+            Err(_) if self.agent.has_joined() && !task.awaits_copy() => {
                 // A client that sends a flood of messages is slowed down by not reading from it.
                 let wait = task.start(&self.agent, &self.order)?;
                 return wait(&self.agent, &requester).map(Outcome::Reply);
@@ -388,7 +389,7 @@ impl Session {
         let id_memory = agent.quotas.held_bytes.take_if_large(client, id.get().len())?;
         let id = id.to_owned();
         // Keep both the agent and the connection alive until the reply is written.
-        let pending = (agent.writing(), self.replying.clone());
+        let pending = (agent.writing(), self.keep_open.clone());
         let reply = move || {
             let _held = (pending, id_memory);
             let mut text = reply_line(&id, work(&agent));
@@ -418,8 +419,8 @@ impl Session {
 
     /// Ends the current stream, and waits for its last line.
     fn stop_following(&mut self) {
-        if let Some(Following { stop, thread }) = self.following.take() {
-            drop(stop);
+        if let Some(Following { interest, thread }) = self.following.take() {
+            drop(interest);
             let _ = thread.join();
         }
     }
@@ -428,13 +429,14 @@ impl Session {
     fn follow(&mut self, writing: Option<Sender<()>>, stream: Stream) -> io::Result<()> {
         let agent = self.agent.clone();
         let writer = self.writer.clone();
-        let (stop, stopped) = bounded(0);
+        let interest = Interest::new(&agent);
+        let requester = interest.requester();
         let thread = thread::Builder::new().name("events".to_owned()).spawn(move || {
             let _writing = writing;
             // An error means that the client has disconnected.
-            let _ = stream.write(&agent, &stopped, &writer);
+            let _ = stream.write(&agent, &requester, &writer);
         })?;
-        self.following = Some(Following { stop, thread });
+        self.following = Some(Following { interest, thread });
         Ok(())
     }
 }

@@ -148,14 +148,9 @@ impl Task {
         }
     }
 
-    /// Whether the agent has as much of the cluster's state as the request needs.
-    pub fn is_ready(&self, agent: &Agent) -> bool {
-        self.operation.wait_until_ready(agent, Duration::ZERO).is_ok()
-    }
-
     /// Carries out the request if that takes no waiting.
     pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, Problem> {
-        if self.awaits_copy || !order.is_empty() || !self.is_ready(agent) {
+        if self.awaits_copy || !order.is_empty() || !agent.has_joined() {
             return Ok(Attempt::HasToWait(self));
         }
         let Operation::Publish { topic, value } = &self.operation else {
@@ -183,7 +178,7 @@ impl Task {
     /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
     /// order. Returns what is left to do on another thread.
     pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
-        let can_start = self.awaits_copy && order.is_empty() && self.is_ready(agent);
+        let can_start = self.awaits_copy && order.is_empty() && agent.has_joined();
         let Task { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
         let finish = move |outcome| -> Wait {
@@ -192,7 +187,7 @@ impl Task {
                 Progress::Written(write) => {
                     if awaits_copy {
                         let left = deadline.saturating_duration_since(Instant::now());
-                        client.wait(left, |time| write.wait_replicated(time))?;
+                        write.wait_replicated_unless(left, &|| client.is_gone())?;
                     }
                     Ok(Reply::Done {})
                 }
@@ -203,15 +198,11 @@ impl Task {
         }
         let ticket = order.ticket();
         Ok(Box::new(move |agent, client| {
-            client.wait(timeout, |time| operation.wait_until_ready(agent, time))?;
-            if let Err(problem) = ticket.wait_for_turn(deadline) {
-                // Report the cause if the earlier requests are waiting for the shared keys.
-                agent.wait_for_shared_keys(Duration::ZERO)?;
-                return Err(problem);
-            }
+            client.wait_for_join(agent, timeout)?;
+            ticket.wait_for_turn(deadline)?;
             if let Operation::Publish { topic, value } = &operation {
                 let left = deadline.saturating_duration_since(Instant::now());
-                client.wait(left, |time| topic.publish_timeout(value.clone(), time))?;
+                topic.publish_timeout(value.clone(), left)?;
                 return Ok(Reply::Done {});
             }
             let outcome = operation.apply(agent)?;
@@ -222,13 +213,6 @@ impl Task {
 }
 
 impl Operation {
-    fn wait_until_ready(&self, agent: &Agent, timeout: Duration) -> Result<(), Error> {
-        match self {
-            Operation::Publish { .. } => agent.wait_for_join(timeout),
-            _ => agent.wait_for_shared_keys(timeout),
-        }
-    }
-
     fn apply(self, agent: &Agent) -> Result<Progress, Problem> {
         let shared = &agent.shared;
         Ok(match self {

@@ -1,17 +1,19 @@
 //! Requests that start a stream of events, changes or messages. A connection has one at a time.
 
 use std::io;
+use std::time::Duration;
 
-use crossbeam_channel::{Receiver, TryRecvError, select_biased};
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, select_biased};
 use grapevine::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::resume::{self, KnownView, Watched, change_line};
+use crate::agent::requester::Requester;
+use crate::agent::resume::{KnownView, Watched, change_line};
 use crate::agent::running::Agent;
 use crate::events;
 use crate::lines::Writer;
-use crate::protocol::{EventLine, Problem, Reply, line, reply_line};
+use crate::protocol::{EventLine, Problem, RESTORE_TIME, Reply, line, reply_line};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -52,22 +54,22 @@ pub struct Stream {
     write: Box<WriteStream>,
 }
 
-type WriteStream = dyn FnOnce(&Agent, &Receiver<()>, &Writer) -> io::Result<()> + Send;
+type WriteStream = dyn FnOnce(&Agent, &Requester, &Writer) -> io::Result<()> + Send;
 
 impl Stream {
     fn new(
-        write: impl FnOnce(&Agent, &Receiver<()>, &Writer) -> io::Result<()> + Send + 'static,
+        write: impl FnOnce(&Agent, &Requester, &Writer) -> io::Result<()> + Send + 'static,
     ) -> Stream {
         Stream { replies_later: false, write: Box::new(write) }
     }
 
     pub fn of_events(events: events::Events) -> Stream {
-        Stream::new(move |_, stopped, writer| write_events(&events, stopped, writer))
+        Stream::new(move |_, client, writer| write_events(&events, client, writer))
     }
 
-    /// Writes lines until `stopped` is closed or the node has stopped.
-    pub fn write(self, agent: &Agent, stopped: &Receiver<()>, writer: &Writer) -> io::Result<()> {
-        (self.write)(agent, stopped, writer)
+    /// Writes lines until the client is gone or the node has stopped.
+    pub fn write(self, agent: &Agent, client: &Requester, writer: &Writer) -> io::Result<()> {
+        (self.write)(agent, client, writer)
     }
 }
 
@@ -79,14 +81,14 @@ impl Events {
             // none is lost.
             return Ok(Stream::of_events(self.subscribe(agent)));
         }
-        Ok(Stream::new(move |agent, stopped, writer| {
-            if !resume::wait_until_settled(agent, Agent::wait_for_join, stopped) {
+        Ok(Stream::new(move |agent, client, writer| {
+            if !wait_until_settled(agent, client) {
                 return Ok(());
             }
             let events = self.subscribe(agent);
             // This tells the reader to replace what it knows with the state that follows.
             writer.write(&line(&EventLine::Missed { count: 0 }))?;
-            write_events(&events, stopped, writer)
+            write_events(&events, client, writer)
         }))
     }
 
@@ -118,8 +120,8 @@ impl Subscribe {
         let is_resumed = self.resume;
         let replies_later = !is_resumed && !agent.has_joined();
         let unconfirmed = replies_later.then(|| id.to_owned());
-        let stream = Stream::new(move |agent, stopped, writer| {
-            let joined = resume::wait_until_joined(agent, Agent::wait_for_join, stopped);
+        let stream = Stream::new(move |agent, client, writer| {
+            let joined = client.wait_for_join(agent, Duration::MAX);
             let has_joined = joined.is_ok();
             if let Some(id) = unconfirmed {
                 let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);
@@ -132,7 +134,7 @@ impl Subscribe {
                 // Nobody knows how many messages were published while the agent was down.
                 writer.write(&line(&EventLine::Missed { count: 0 }))?;
             }
-            write_lines(stopped, writer, messages.readable(), || {
+            write_lines(client, writer, messages.readable(), || {
                 messages.try_recv().map(|next| line(&next))
             })
         });
@@ -149,10 +151,10 @@ fn watch<E: Watched + Send + 'static>(
     agent.node.ensure_running()?;
     let Some(known) = known else {
         let watch = start(agent);
-        return Ok(Stream::new(move |_, stopped, writer| write_changes(&watch, stopped, writer)));
+        return Ok(Stream::new(move |_, client, writer| write_changes(&watch, client, writer)));
     };
-    Ok(Stream::new(move |agent, stopped, writer| {
-        if !resume::wait_until_settled(agent, E::JOIN, stopped) {
+    Ok(Stream::new(move |agent, client, writer| {
+        if !wait_until_settled(agent, client) {
             return Ok(());
         }
         let watch = start(agent);
@@ -163,41 +165,45 @@ fn watch<E: Watched + Send + 'static>(
         for text in known.catch_up(&watch) {
             writer.write(&text)?;
         }
-        write_changes(&watch, stopped, writer)
+        write_changes(&watch, client, writer)
     }))
 }
 
-/// Writes events until `stopped` is closed, and then those that are still queued.
-fn write_events(
-    events: &events::Events,
-    stopped: &Receiver<()>,
-    writer: &Writer,
-) -> io::Result<()> {
-    while let Some(event) = events.next(stopped) {
+/// Waits until the agent has joined and other clients have had time to restore their keys. Before
+/// that, the agent would report entries as gone when they are merely late. Returns `false` if the
+/// client is gone or the node stops first.
+fn wait_until_settled(agent: &Agent, client: &Requester) -> bool {
+    client.wait_for_join(agent, Duration::MAX).is_ok()
+        && client.gone().recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
+}
+
+/// Writes events until the client is gone, and then those that are still queued.
+fn write_events(events: &events::Events, client: &Requester, writer: &Writer) -> io::Result<()> {
+    while let Some(event) = events.next(client.gone()) {
         writer.write(&line(&event))?;
     }
     events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
 }
 
-/// Writes changes until `stopped` is closed or the node has stopped.
+/// Writes changes until the client is gone or the node has stopped.
 fn write_changes<E: Watched>(
     watch: &grapevine::Watch<E>,
-    stopped: &Receiver<()>,
+    client: &Requester,
     writer: &Writer,
 ) -> io::Result<()> {
-    write_lines(stopped, writer, watch.readable(), || watch.try_recv().map(change_line))
+    write_lines(client, writer, watch.readable(), || watch.try_recv().map(change_line))
 }
 
-/// Writes the lines from `next` until `stopped` is closed or there are no more.
+/// Writes the lines from `next` until the client is gone or there are no more.
 fn write_lines(
-    stopped: &Receiver<()>,
+    client: &Requester,
     writer: &Writer,
     readable: &Receiver<()>,
     next: impl Fn() -> Result<String, TryRecvError>,
 ) -> io::Result<()> {
     loop {
         select_biased! {
-            recv(stopped) -> _ => return Ok(()),
+            recv(client.gone()) -> _ => return Ok(()),
             recv(readable) -> _ => match next() {
                 Ok(text) => writer.write(&text)?,
                 Err(TryRecvError::Empty) => {}

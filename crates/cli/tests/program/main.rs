@@ -16,6 +16,8 @@ mod front_ends;
 mod harness;
 mod hooks;
 mod http;
+#[cfg(target_os = "linux")]
+mod idle;
 mod joining;
 mod keys;
 mod many_agents;

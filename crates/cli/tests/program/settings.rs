@@ -259,6 +259,7 @@ fn commands_find_the_agent_by_its_port() {
             "{control}"
         );
         let ask = |command: &mut Command| Process::start(command.envs(environment)).end();
+        ask(program(&["wait-joined"]).env("GRAPEVINE_BIND", &bind)).done();
         let out = ask(program(&["members"]).env("GRAPEVINE_BIND", &bind)).done();
         assert!(out.contains(&bind), "{out}");
         // There is no agent on the default port.

@@ -151,7 +151,7 @@ fn agent_without_seeds_waits_for_its_cluster_to_find_it() {
     watch.done(json!({"do": "known", "entries": [{"key": "k", "value": 0}]}));
     watch.done(json!({"do": "shared_watch", "resume": true}));
     let mut talk = first.connect();
-    talk.done(json!({"do": "publish", "topic": "t", "value": 1, "timeout_ms": 0}));
+    talk.refused("not_joined", json!({"do": "publish", "topic": "t", "value": 1, "timeout_ms": 0}));
     assert_eq!(talk.done(json!({"do": "shared_list", "partial": true}))["joining"], true);
     talk.refused("not_joined", json!({"do": "shared_delete", "key": "k", "timeout_ms": 1}));
     talk.refused("not_joined", json!({"do": "shared_export", "timeout_ms": 1}));
@@ -159,7 +159,7 @@ fn agent_without_seeds_waits_for_its_cluster_to_find_it() {
     talk.refused("not_joined", json!({"do": "shared_get", "key": "k", "timeout_ms": 1200}));
     talk.send(format!("{}\n", json!({"id": 1, "do": "shared_get", "key": "k"})));
     talk.send(format!("{}\n", json!({"do": "publish", "topic": "t", "value": 2})));
-    assert_eq!(talk.done(json!({"do": "health"}))["health"], "alone");
+    assert_eq!(talk.done(json!({"do": "health"}))["health"], "joining");
 
     let other = Agent::start(&[]);
     other.run(&["shared", "set", "k", "1"]).done();

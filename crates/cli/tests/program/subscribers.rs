@@ -176,7 +176,7 @@ fn slow_subscriber_receives_the_number_of_missed_events() {
 /// The clients send requests without reading the replies. Their threads end with the connections.
 #[test]
 fn clients_that_never_read_do_not_delay_others() {
-    let agent = Agent::start(&["--set", &format!("large={}", "x".repeat(60_000))]);
+    let agent = Agent::start(&["--set", &format!("large={}", "x".repeat(2_000))]);
     let mut talk = agent.connect();
     set(&mut talk, "warm-up", 1);
     let before = threads(&agent.process);

@@ -92,6 +92,8 @@ struct Calls {
     waiting: BTreeMap<u64, Waiting>,
     /// The number of calls waiting for room.
     blocked: usize,
+    /// The number of threads in `wait_until_answered`.
+    draining: usize,
     is_closed: bool,
     /// Whether all patterns have been withdrawn. Calls that were already on their way are then
     /// refused, unless they come from the inbox's own worker.
@@ -133,7 +135,27 @@ impl Queue {
 
     /// Returns the number of unanswered calls for one pattern.
     pub(crate) fn count(&self, pattern: &Pattern) -> usize {
-        self.calls.lock().waiting.values().filter(|call| call.context.pattern() == pattern).count()
+        self.calls.lock().count(pattern)
+    }
+
+    /// Waits until the calls for one pattern, or all calls, are answered. Returns how many are left.
+    pub(crate) fn wait_until_answered(
+        &self,
+        pattern: Option<&Pattern>,
+        timeout: Duration,
+    ) -> usize {
+        let start = sync::now();
+        let mut calls = self.calls.lock();
+        loop {
+            let unanswered = pattern.map_or(calls.waiting.len(), |pattern| calls.count(pattern));
+            let left = timeout.saturating_sub(sync::now() - start);
+            if unanswered == 0 || left.is_zero() {
+                return unanswered;
+            }
+            calls.draining += 1;
+            calls = self.has_room.wait_for(calls, left).guard;
+            calls.draining -= 1;
+        }
     }
 
     pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
@@ -291,7 +313,7 @@ impl Queue {
     /// Wakes calls that are waiting for room, and keeps the descriptor readable exactly when `next`
     /// would not block.
     fn signal(&self, calls: &Calls) {
-        if calls.blocked > 0 {
+        if calls.blocked > 0 || calls.draining > 0 {
             self.has_room.notify_all();
         }
         let Some(readiness) = self.readiness.get() else { return };
@@ -304,6 +326,10 @@ impl Queue {
 }
 
 impl Calls {
+    fn count(&self, pattern: &Pattern) -> usize {
+        self.waiting.values().filter(|call| call.context.pattern() == pattern).count()
+    }
+
     /// Returns why there is no room for a call, or `None` if there is.
     fn why_full(&self, delivery: &Delivery<'_>, capacity: usize) -> Option<String> {
         if self.waiting.len() >= capacity {

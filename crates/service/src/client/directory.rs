@@ -103,6 +103,7 @@ impl Published for ServiceEvent {
 pub(crate) struct Directory {
     state: Mutex<State>,
     changed: Condvar,
+    node: Node,
     subscribers: Arc<sync::Mutex<Subscribers<ServiceEvent>>>,
     common: Arc<Common>,
 }
@@ -200,6 +201,7 @@ impl State {
 
 impl Directory {
     pub(crate) fn new(
+        node: &Node,
         config: &ServiceConfig,
         keys: Keys,
         counters: &Arc<Counters>,
@@ -222,6 +224,7 @@ impl Directory {
         let directory = Directory {
             state: Mutex::new(state),
             changed: Condvar::new(),
+            node: node.clone(),
             subscribers: Arc::default(),
             common: Arc::new(common),
         };
@@ -254,7 +257,7 @@ impl Directory {
         known.info.patterns.sort();
         known.info.patterns.dedup();
         state.insert(source, known);
-        self.changed.notify_all();
+        self.wake_waiters();
         true
     }
 
@@ -351,7 +354,7 @@ impl Directory {
         provider.reset_backoff();
         state.insert(source, Known { info, provider, generation, value: Some(value) });
         self.publish(&event);
-        self.changed.notify_all();
+        self.wake_waiters();
     }
 
     fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
@@ -465,7 +468,13 @@ impl Directory {
     pub(crate) fn notify_changed(&self) {
         // Taking the lock ensures that no thread is between its check and its wait.
         drop(self.state.lock());
+        self.wake_waiters();
+    }
+
+    fn wake_waiters(&self) {
         self.changed.notify_all();
+        // A call that waits for the join can go ahead as soon as its action is offered.
+        self.node.wake_waiters();
     }
 
     pub(crate) fn subscribe(&self) -> Subscription<ServiceEvent> {
@@ -510,7 +519,7 @@ impl Directory {
         subscribers.close();
         drop(subscribers);
         drop(state);
-        self.changed.notify_all();
+        self.wake_waiters();
         for known in known.values() {
             known.provider.close();
         }

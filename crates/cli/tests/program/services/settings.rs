@@ -152,6 +152,7 @@ fn gossip_uses_the_port_above() {
     let control =
         folder.path().join(format!("grapevine-{}.sock", gossip.rsplit_once(':').unwrap().1));
     assert_eq!(ready["control"], json!(control));
+    Conversation::over_socket(&control).done(json!({"do": "wait_joined"}));
     for (variable, value) in [("GRAPEVINE_LISTEN", &listen), ("GRAPEVINE_BIND", &gossip)] {
         let mut members = program(&["members"]);
         in_folder(members.env(variable, value));
