@@ -79,8 +79,8 @@ pub enum Error {
     /// returns this, the node was not started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
-    /// A value cannot be encoded: its `Serialize` implementation failed, or it is nested too
-    /// deeply. The map is unchanged.
+    /// A value cannot be encoded: its `Serialize` implementation failed, or not every language
+    /// could read it back unchanged. The map is unchanged.
     #[error("cannot encode the value: {0}")]
     Encode(String),
     /// A value cannot be decoded as the requested type.

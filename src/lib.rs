@@ -156,6 +156,7 @@ mod process;
 mod instant;
 mod redact;
 mod msgpack;
+mod portable;
 mod member;
 mod zone;
 mod error;

@@ -13,7 +13,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed};
 use crate::redact::hide_value;
 
 /// The maximum nesting depth of a value. `rmp_serde`'s default of 1,024 needs a megabyte of stack.
-const MAX_DEPTH: usize = 64;
+pub(crate) const MAX_DEPTH: usize = 64;
 
 /// The description of an encoding or decoding error.
 pub(crate) type Problem = String;
@@ -64,11 +64,6 @@ pub(crate) fn type_of(bytes: &[u8]) -> &'static str {
         Some(0x80..=0x8f | 0xde | 0xdf) => "a map",
         Some(0xc7..=0xc9 | 0xd4..=0xd8) => "an extension",
     }
-}
-
-/// Whether the bytes may be nested deeper than `MAX_DEPTH`. Each level takes at least one byte.
-pub(crate) fn may_be_too_deep(bytes: &[u8]) -> bool {
-    bytes.len() >= MAX_DEPTH
 }
 
 /// Appends single objects to a buffer. Writing to a `Vec` cannot fail.
@@ -211,7 +206,7 @@ impl<'a> Reader<'a> {
 
     /// Skips this many objects of any type. Nested objects are counted rather than recursed into,
     /// and each takes at least a byte, so the input's length bounds the work.
-    fn skip(&mut self, mut objects: u32) -> Result<(), Malformed> {
+    pub(crate) fn skip(&mut self, mut objects: u32) -> Result<(), Malformed> {
         while objects > 0 {
             let marker = self.big_endian(1)?;
             let (bytes, nested) = match marker {
@@ -263,6 +258,23 @@ impl<'a> Reader<'a> {
     /// Checks whether the next object is a `bin`, without consuming it.
     pub(crate) fn at_bin(&self) -> bool {
         matches!(self.rest.first(), Some(0xc4..=0xc6))
+    }
+
+    /// Checks whether the next object has an extension type, without consuming it.
+    pub(crate) fn at_extension(&self) -> bool {
+        matches!(self.rest.first(), Some(0xc7..=0xc9 | 0xd4..=0xd8))
+    }
+
+    /// Consumes the header of the next object if it is an array, and returns its length.
+    pub(crate) fn list_len(&mut self) -> Option<u32> {
+        let is_list = matches!(self.rest.first(), Some(0x90..=0x9f | 0xdc | 0xdd));
+        if is_list { rmp::decode::read_array_len(&mut self.rest).ok() } else { None }
+    }
+
+    /// Consumes the header of the next object if it is a map, and returns its number of pairs.
+    pub(crate) fn map_len(&mut self) -> Option<u32> {
+        let is_map = matches!(self.rest.first(), Some(0x80..=0x8f | 0xde | 0xdf));
+        if is_map { rmp::decode::read_map_len(&mut self.rest).ok() } else { None }
     }
 
     fn marker(&mut self, marker: u8) -> bool {

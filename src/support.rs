@@ -22,6 +22,8 @@ pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, 
 // Bounded event queues, and their file descriptors.
 pub use crate::runtime::pollable::Readiness;
 pub use crate::runtime::subscription::{Published, Subscribers};
+// The rules for values, which also apply to calls.
+pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE};
 // Reading any serde data as JSON.
 pub use crate::value::{Json, JsonSeed};
 

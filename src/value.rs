@@ -4,13 +4,13 @@ use std::any::type_name;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
-use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor,
-};
+use base64ct::{Base64, Encoding};
+use serde::de::{self, DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::Error;
-use crate::msgpack;
+use crate::msgpack::{self, Write as _};
+use crate::portable::{BYTES_KEY, ExactNumbers, check_structure, is_bytes, tagged_bytes};
 
 /// The key of an entry.
 pub type Key = Arc<str>;
@@ -40,9 +40,9 @@ pub(crate) fn is_listed(key: &str, prefix: &str) -> bool {
 ///
 /// Cloning is cheap, because clones share the same bytes.
 ///
-/// `Display` prints the value as JSON, with binary data as hex strings and map keys converted to
-/// strings. Serializing a `Value` applies the same conversions, except when the output is
-/// MessagePack, so you can copy a value to another key without altering it.
+/// `Display` prints the value as JSON, in which bytes are written as `{"$bytes": "BASE64"}`. Serde
+/// uses the same form, except with MessagePack, so you can copy a value to another key or send it
+/// in a call without altering it.
 ///
 /// ```
 /// use grapevine::Value;
@@ -62,27 +62,37 @@ impl Value {
     /// Structs are encoded as maps with field names, so you can add fields later. Types that serde
     /// writes as strings in JSON, such as IP addresses, are strings here too.
     ///
+    /// A `Vec<u8>`, or a slice or array of `u8`, is encoded as bytes. Inside another type, serde
+    /// treats it as a list of numbers unless you use `serde_bytes`.
+    ///
     /// # Errors
-    /// Returns [`Error::Encode`] if the `Serialize` implementation fails, or if lists and maps are
-    /// nested more than 63 levels deep.
+    /// Returns [`Error::Encode`] if the `Serialize` implementation fails, or if the value contains
+    /// something that not every language can read: NaN, infinity, an integer beyond 64 bits, a map
+    /// key that isn't a string, a map that looks like the JSON form of bytes, or more than 63
+    /// levels of lists and maps.
     pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
         let mut bytes = Vec::new();
-        msgpack::write_named(&mut bytes, value).map_err(Error::Encode)?;
-        let is_too_deep =
-            msgpack::may_be_too_deep(&bytes) && msgpack::read_all::<IgnoredAny>(&bytes).is_err();
-        if is_too_deep {
-            let problem = "it is nested too deeply; the maximum is 63 levels of lists and maps";
-            return Err(Error::Encode(problem.to_owned()));
+        msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::Encode)?;
+        let mut reader = msgpack::Reader::new(&bytes);
+        if is_bytes::<T>() && reader.list_len().is_some() {
+            let content: Vec<u8> = std::iter::from_fn(|| reader.uint().ok()).collect();
+            return Ok(Value::binary(&content));
         }
+        check_structure(&mut reader, 0).map_err(|problem| Error::Encode(problem.to_owned()))?;
         Ok(Value(bytes.into()))
     }
 
     /// Decodes the value as a `T`.
     ///
+    /// A `Vec<u8>` accepts both bytes and a string, so it can read any file that was stored with
+    /// the CLI's `--raw` option.
+    ///
     /// # Errors
     /// Returns [`Error::Decode`] if the value isn't a valid `T`, or isn't valid MessagePack.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
-        msgpack::read_all(&self.0).map_err(|problem| Error::Decode {
+        let text = if is_bytes::<T>() { self.as_str() } else { None };
+        let binary = text.map(|text| Value::binary(text.as_bytes()));
+        msgpack::read_all(&binary.as_ref().unwrap_or(self).0).map_err(|problem| Error::Decode {
             key: None,
             requested: type_name::<T>(),
             found: msgpack::type_of(&self.0),
@@ -95,7 +105,8 @@ impl Value {
         &self.0
     }
 
-    /// Creates a value from MessagePack bytes, without checking them.
+    /// Creates a value from MessagePack bytes, without checking them. To store binary data, use
+    /// [`Value::encode`] instead.
     pub fn from_bytes(bytes: impl Into<Arc<[u8]>>) -> Value {
         Value(bytes.into())
     }
@@ -115,6 +126,12 @@ impl Value {
             return true;
         }
         read(self).zip(read(other)).is_some_and(|(one, other)| one.means_the_same_as(&other))
+    }
+
+    fn binary(content: &[u8]) -> Value {
+        let mut bytes = Vec::new();
+        bytes.put_bin(content);
+        Value(bytes.into())
     }
 
     fn to_json(&self) -> Json {
@@ -161,9 +178,9 @@ impl fmt::Debug for Value {
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // Serde has no way to ask for a format, and `is_human_readable` is true for our encoder too.
-        let is_messagepack = type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>();
-        if is_messagepack && let Ok(exact) = msgpack::read_all::<rmpv::Value>(&self.0) {
+        if is_messagepack::<S>()
+            && let Ok(exact) = msgpack::read_all::<rmpv::Value>(&self.0)
+        {
             return exact.serialize(serializer);
         }
         self.to_json().serialize(serializer)
@@ -177,8 +194,8 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
-/// Arbitrary data in the JSON data model. Unlike `serde_json::Value`, it treats no map key
-/// specially.
+/// Arbitrary data in the JSON data model, plus bytes. Unlike `serde_json::Value`, it never parses a
+/// string again because of its key.
 #[derive(Serialize)]
 #[serde(untagged)]
 #[allow(missing_docs, reason = "the variants are the types of JSON")]
@@ -191,6 +208,7 @@ pub enum Json {
     Single(f32),
     Double(f64),
     Text(String),
+    Bytes(#[serde(serialize_with = "as_bytes")] Vec<u8>),
     List(Vec<Json>),
     Map(#[serde(serialize_with = "as_map")] Vec<(String, Json)>),
 }
@@ -217,6 +235,18 @@ impl Json {
     }
 }
 
+/// Serde has no way to ask for a format, and `is_human_readable` is true for our encoder too.
+fn is_messagepack<S: Serializer>() -> bool {
+    type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>()
+}
+
+fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    if is_messagepack::<S>() {
+        return serializer.serialize_bytes(bytes);
+    }
+    serializer.collect_map([(BYTES_KEY, Base64::encode_string(bytes))])
+}
+
 fn as_map<S: Serializer>(pairs: &[(String, Json)], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(pairs.iter().map(|(key, value)| (key, value)))
 }
@@ -227,10 +257,16 @@ impl fmt::Display for Json {
             Json::Bool(value) => write!(f, "{value}"),
             Json::Signed(value) => write!(f, "{value}"),
             Json::Unsigned(value) => write!(f, "{value}"),
+            // People write small numbers without an exponent, and expect to see them that way.
+            Json::Single(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
+            Json::Double(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
             Json::Single(value) if value.is_finite() => write!(f, "{value:?}"),
             Json::Double(value) if value.is_finite() => write!(f, "{value:?}"),
             Json::Null | Json::Single(_) | Json::Double(_) => f.write_str("null"),
             Json::Text(text) => write_quoted(f, text),
+            Json::Bytes(bytes) => {
+                write!(f, r#"{{"{BYTES_KEY}":"{}"}}"#, Base64::encode_string(bytes))
+            }
             Json::List(items) => {
                 f.write_char('[')?;
                 for (index, item) in items.iter().enumerate() {
@@ -319,7 +355,7 @@ impl<'de> Visitor<'de> for JsonSeed {
     }
 
     fn visit_bytes<E>(self, value: &[u8]) -> Result<Json, E> {
-        Ok(Json::Text(value.iter().map(|byte| format!("{byte:02x}")).collect()))
+        Ok(Json::Bytes(value.to_vec()))
     }
 
     fn visit_unit<E>(self) -> Result<Json, E> {
@@ -348,6 +384,11 @@ impl<'de> Visitor<'de> for JsonSeed {
             };
             pairs.push((key, items.next_value_seed(self)?));
         }
+        if let [(key, Json::Text(text))] = &pairs[..]
+            && let Some(bytes) = tagged_bytes(key, text)
+        {
+            return Ok(Json::Bytes(bytes));
+        }
         Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::Map(pairs) })
     }
 }
@@ -373,11 +414,53 @@ mod tests {
         assert_eq!(shown(Option::<u8>::None), "null");
         assert_eq!(shown(1.0), "1.0");
         assert_eq!(shown(0.7f32), "0.7");
-        assert_eq!(shown(f64::NAN), "null");
+        assert_eq!(shown(0.000001), "0.000001");
         assert_eq!(shown(-5), "-5");
         assert_eq!(shown(u64::MAX), "18446744073709551615");
-        assert_eq!(shown(Vec::<u8>::new()), "[]");
-        assert_eq!(shown(BTreeMap::from([(1, vec!["x"]), (2, vec![])])), r#"{"1":["x"],"2":[]}"#);
+        assert_eq!(shown(Vec::<u16>::new()), "[]");
+        assert_eq!(
+            shown(BTreeMap::from([('1', vec!["x"]), ('2', vec![])])),
+            r#"{"1":["x"],"2":[]}"#
+        );
+    }
+
+    #[test]
+    fn what_another_language_would_misread_is_refused() {
+        fn assert_refused(value: impl Serialize, advice: &str) {
+            let nested = BTreeMap::from([("a", [Some(Ok::<_, ()>(&value))])]);
+            for result in [Value::encode(&value), Value::encode(&nested)] {
+                let problem = result.unwrap_err().to_string();
+                assert!(problem.contains(advice), "{problem}");
+            }
+        }
+        assert_refused(f64::NAN, "use null");
+        assert_refused(f32::NEG_INFINITY, "use null");
+        assert_refused(1_u128 << 64, "as a string");
+        assert_refused(i128::from(i64::MIN) - 1, "as a string");
+        assert_refused(BTreeMap::from([(1, 2)]), "convert the keys");
+        assert_refused(BTreeMap::from([("$bytes", "Af8=")]), "rename the key");
+        assert_refused(rmpv::Value::Ext(1, vec![2]), "use bytes");
+    }
+
+    #[test]
+    fn wide_integer_types_are_numbers() {
+        let value = Value::encode(&(7_u128, -7_i128)).unwrap();
+        assert_eq!(value.to_string(), "[7,-7]");
+        assert_eq!(value.decode::<(u128, i128)>().unwrap(), (7, -7));
+    }
+
+    #[test]
+    fn standard_types_for_bytes_are_bytes() {
+        for text in [shown(vec![1_u8, 255]), shown(b"\x01\xff"), shown(&b"\x01\xff"[..])] {
+            assert_eq!(text, r#"{"$bytes":"Af8="}"#);
+            let value: Value = serde_json::from_str(&text).unwrap();
+            assert_eq!(value.decode::<Vec<u8>>().unwrap(), [1, 255]);
+            assert_eq!(value.decode::<[u8; 2]>().unwrap(), [1, 255]);
+        }
+        assert_eq!(shown(Vec::<u8>::new()), r#"{"$bytes":""}"#);
+        let text = Value::encode("ab").unwrap();
+        assert_eq!(text.decode::<Vec<u8>>().unwrap(), b"ab");
+        assert!(text.decode::<Vec<u32>>().is_err());
     }
 
     #[test]
@@ -396,7 +479,10 @@ mod tests {
     #[test]
     fn deeply_nested_keys_are_shortened() {
         let pairs = BTreeMap::from([((1, "a"), 2)]);
-        assert_eq!(shown(pairs), r#"{"[1,\"a\"]":2}"#);
+        assert_eq!(
+            Value::from_bytes(rmp_serde::to_vec(&pairs).unwrap()).to_string(),
+            r#"{"[1,\"a\"]":2}"#
+        );
         let nested = |depth| {
             Value::from_bytes([vec![0x81; depth], vec![0xa1, b'"'], vec![0; depth]].concat())
         };
@@ -444,7 +530,7 @@ mod tests {
         let value = Value::encode(&service).unwrap();
         assert_eq!(
             value.to_string(),
-            r#"{"addr":"10.0.0.7:80","by_ip":{"10.0.0.7":1},"token":"01ff"}"#
+            r#"{"addr":"10.0.0.7:80","by_ip":{"10.0.0.7":1},"token":{"$bytes":"Af8="}}"#
         );
         assert_eq!(value.decode::<Service>().unwrap(), service);
         assert!(value.as_bytes().ends_with(&[0xc4, 2, 1, 0xff]), "bytes stay bytes");
@@ -453,11 +539,11 @@ mod tests {
     #[test]
     fn a_value_keeps_its_types_when_it_is_encoded_again() {
         let token = CString::new([1, 0xff]).unwrap();
-        let original = (token, BTreeMap::from([(7, 0.7_f32)]));
+        let original = (token, BTreeMap::from([("7", 0.7_f32)]));
         let value = Value::encode(&original).unwrap();
         assert_eq!((&value).into_value().unwrap(), value);
         assert_eq!(Value::encode(&[&value]).unwrap(), Value::encode(&[&original]).unwrap());
-        assert_eq!(serde_json::to_string(&value).unwrap(), r#"["01ff",{"7":0.7}]"#);
+        assert_eq!(serde_json::to_string(&value).unwrap(), r#"[{"$bytes":"Af8="},{"7":0.7}]"#);
     }
 
     #[test]

@@ -20,6 +20,9 @@
  * a value. In both results and arguments, it is written as the two bytes "\xC0\x80", as in JNI, so
  * you can pass any string back unchanged. JSON uses its own escape instead.
  *
+ * In JSON, bytes are written as {"$bytes": "BASE64"}. JSON that wouldn't come back unchanged, such
+ * as an integer beyond 64 bits, is refused. See docs/reference/VALUES.md.
+ *
  * Times are in milliseconds. Unless noted otherwise, a negative timeout waits indefinitely, and 0
  * doesn't wait.
  *

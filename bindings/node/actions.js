@@ -1,10 +1,11 @@
 'use strict'
 // The patterns that a node serves, and their handlers.
 
-const { describe } = require('./calls')
+const { MAX_DETAILS_CHARS, describe } = require('./calls')
 const { runFor } = require('./context')
 const { refused } = require('./errors')
 const { parsePattern } = require('./pattern')
+const { callJsonOf, objectOf } = require('./values')
 
 class Actions {
   #calls
@@ -48,12 +49,12 @@ class Actions {
         return incoming.answer({ error: { code: 'withdrawn', message, not_run: true } })
       }
       const call = new Call(event, incoming)
-      incoming.answer({ result: await runFor(incoming, action.handler, event.message, call) })
+      incoming.answer(answerWith(await runFor(incoming, action.handler, event.message, call)))
     } catch (thrown) {
-      const error = describe(thrown)
+      const error = describe(thrown, detailsOf)
       // A handler that gives up on `call.signal` may be a moment ahead of the caller's own timer.
       if (incoming.isExpired) error.code = 'action_timeout'
-      incoming.answer({ error })
+      incoming.answer({ error: objectOf(error) })
     }
   }
 }
@@ -81,6 +82,25 @@ class Call {
       throw new TypeError('context must be the second argument of a handler')
     }
     return context.#incoming.isAnswered ? undefined : context.#incoming
+  }
+}
+
+function answerWith(result) {
+  try {
+    return { result: callJsonOf('the result', result) }
+  } catch (error) {
+    return { error: { code: 'result_not_objarr', message: describe(error).message } }
+  }
+}
+
+/** An error has to reach the caller even if its details can't. */
+function detailsOf(details) {
+  try {
+    const json = callJsonOf("an error's details", details)
+    return json?.text.length <= MAX_DETAILS_CHARS ? json : undefined
+  } catch (error) {
+    process.emitWarning(describe(error).message)
+    return undefined
   }
 }
 

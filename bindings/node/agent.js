@@ -9,6 +9,7 @@ const { setTimeout: sleep } = require('node:timers/promises')
 const { attempt, describe } = require('./calls')
 const { runFor } = require('./context')
 const { GrapevineError, aborted, errorOf, refused } = require('./errors')
+const { objectOf } = require('./values')
 const { onAbort, startTimer } = require('./waiting')
 
 /** The requests that run an action. */
@@ -38,6 +39,7 @@ const ADDRESS_CHECK_MS = 250
 
 class Agent {
   #transport
+  #parse
   #lastId = 0
   // The requests that wait for a reply, by id.
   #pending = new Map()
@@ -53,8 +55,10 @@ class Agent {
   /**
    * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event and
    * its line. `onEnd` receives an error once the agent has exited, or if it cannot be reached.
+   * `parse` reads a line.
    */
-  constructor(transport, onEvent, onEnd = () => {}) {
+  constructor(transport, onEvent, onEnd = () => {}, parse = JSON.parse) {
+    this.#parse = parse
     this.#transport = transport
     const read = splitLines(
       (line) => this.#take(line, onEvent),
@@ -87,7 +91,7 @@ class Agent {
     const id = ++this.#lastId
     let line
     try {
-      line = JSON.stringify({ id, do: name, ...fields })
+      line = objectOf({ id, do: name, ...fields }).text
     } catch (error) {
       const text = `it cannot be written as JSON: ${describe(error).message}`
       return Promise.reject(refused('invalid_message', text))
@@ -263,7 +267,7 @@ class Agent {
   }
 
   #take(line, onEvent) {
-    const message = attempt(() => JSON.parse(line))
+    const message = attempt(() => this.#parse(line))
     if (typeof message?.event === 'string') return onEvent(message, line)
     if (message?.id === LEAVE_ID && message.error) this.leaveProblem = errorOf(message.error)
     const request = this.#remove(message?.id)

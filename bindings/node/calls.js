@@ -182,21 +182,25 @@ class OutgoingCall {
 }
 
 /** Turns whatever a handler has thrown into the `error` of a reply. Never throws. */
-function describe(thrown) {
+function describe(thrown, detailsOf = asPlainJson) {
   const text = (name) => {
     const value = attempt(() => thrown[name])
     return typeof value === 'string' ? value : undefined
   }
   const message = text('message') ?? attempt(() => inspect(thrown)) ?? 'the handler has failed'
-  const details = attempt(() => JSON.stringify(thrown.details))
   // Even if a nested call didn't run, the handler itself did.
   const isRefusal = attempt(() => thrown.notRun === true && !(thrown instanceof GrapevineError))
   return {
     code: (text('code') || 'act_execute').slice(0, MAX_TEXT_CHARS),
     message: message.slice(0, MAX_TEXT_CHARS),
-    details: details?.length <= MAX_DETAILS_CHARS ? JSON.parse(details) : undefined,
+    details: attempt(() => detailsOf(thrown.details)),
     not_run: isRefusal || undefined,
   }
+}
+
+function asPlainJson(details) {
+  const json = JSON.stringify(details)
+  return json?.length <= MAX_DETAILS_CHARS ? JSON.parse(json) : undefined
 }
 
 /** The result of `read`, or undefined if it throws, as any getter or proxy may. */
@@ -208,4 +212,4 @@ function attempt(read) {
   }
 }
 
-module.exports = { Calls, DRAIN_MS, OutgoingCall, TOO_LATE, attempt, describe }
+module.exports = { Calls, DRAIN_MS, MAX_DETAILS_CHARS, OutgoingCall, TOO_LATE, attempt, describe }

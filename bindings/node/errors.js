@@ -81,12 +81,6 @@ function milliseconds(name, time) {
   return Math.ceil(time)
 }
 
-function jsonOf(key, value) {
-  const json = JSON.stringify(value)
-  if (json === undefined) throw new TypeError(`the value of ${key} cannot be written as JSON`)
-  return json
-}
-
 /** A handler for rejections that ignores errors with this code. */
 function unless(code) {
   return (error) => {
@@ -101,7 +95,6 @@ module.exports = {
   checkString,
   copyOf,
   errorOf,
-  jsonOf,
   milliseconds,
   refused,
   signalOf,

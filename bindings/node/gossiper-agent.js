@@ -246,11 +246,12 @@ class GossiperAgent {
     const { entries } = this.#gossiper.my_state
     const entry = entries.get(key)
     const ttl = Math.ceil((entry?.deadline ?? 0) - performance.now())
+    const name = parseWellFormed(JSON.stringify(key))
     // A deletion can only fail if there is nothing to delete.
-    if (!entry || ttl <= 0) return agent.request('delete', { key }).catch(() => {})
+    if (!entry || ttl <= 0) return agent.request('delete', { key: name }).catch(() => {})
     try {
       const ttl_ms = ttl <= Number.MAX_SAFE_INTEGER ? ttl : undefined
-      await agent.request('set', { key, value: JSON.parse(entry.json), ttl_ms })
+      await agent.request('set', { key: name, value: parseWellFormed(entry.json), ttl_ms })
     } catch (error) {
       if (!this.#isRefusal(agent, error)) return
       // Otherwise this member would keep one value, and its peers another.
@@ -308,6 +309,12 @@ async function writeKey(presharedKey) {
 function removeKeyDirectory(directory) {
   keyDirectories.delete(directory)
   rmSync(directory, { recursive: true, force: true })
+}
+
+/** The original package accepts lone surrogates, but the agent doesn't, so they become U+FFFD. */
+function parseWellFormed(json) {
+  const replace = (escape) => (escape === '\\\\' ? escape : '\ufffd')
+  return JSON.parse(json.replace(/\\\\|\\ud[89a-f]../g, replace))
 }
 
 module.exports = { GossiperAgent, peerName }

@@ -1,6 +1,8 @@
 'use strict'
 // The keys that were set through an attached node. A restarted agent gets them again.
 
+const { Json, objectOf } = require('./values')
+
 const MIN_PRUNE_SIZE = 1024
 
 class OwnKeys {
@@ -28,7 +30,7 @@ class OwnKeys {
 
   /** The fields of an `announce` request for each announced key. */
   toAnnounce() {
-    return [...this.#announced].map(([key, json]) => ({ key, value: JSON.parse(json) }))
+    return [...this.#announced].map(([key, json]) => ({ key, value: new Json(json) }))
   }
 
   /** The keys as JSON for `restore`. The keys of one `update` form one item, to stay together. */
@@ -38,7 +40,7 @@ class OwnKeys {
     for (const [key, { json, expiry, group }] of this.#entries) {
       if (expiry <= now) continue
       const ttl_ms = expiry === Infinity ? undefined : Math.ceil(expiry - now)
-      const entry = JSON.stringify({ key, value: JSON.parse(json), ttl_ms, group })
+      const entry = objectOf({ key, value: new Json(json), ttl_ms, group }).text
       const earlier = items.get(group)
       items.set(group ?? key, earlier ? `${earlier},${entry}` : entry)
     }

@@ -23,7 +23,8 @@ class Link {
   /**
    * `open()` resolves to a transport. `setUp(agent)` prepares each connection before requests use
    * it. `onEvent(event, agent, line)` receives events. `reconnects(problem)` decides whether to
-   * retry. `timeout` is the longest time that a request waits for a connection.
+   * retry. `timeout` is the longest time that a request waits for a connection. `parse` reads a
+   * line, and defaults to `JSON.parse`.
    */
   constructor(options) {
     this.#options = options
@@ -103,7 +104,8 @@ class Link {
   /** Runs one connection until it ends. Resolves or rejects with the reason. */
   async #connect() {
     const { open, setUp, onEvent } = this.#options
-    const agent = new Agent(await open(), (event, line) => onEvent(event, agent, line))
+    const take = (event, line) => onEvent(event, agent, line)
+    const agent = new Agent(await open(), take, undefined, this.#options.parse)
     this.#opened = agent
     try {
       if (this.#isClosed) return

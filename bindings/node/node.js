@@ -7,13 +7,12 @@ const { tmpdir } = require('node:os')
 const { join, resolve } = require('node:path')
 const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
-const { Calls, DRAIN_MS, OutgoingCall } = require('./calls')
+const { Calls, DRAIN_MS, OutgoingCall, describe } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const {
   checkOptions,
   checkString,
   errorOf,
-  jsonOf,
   milliseconds,
   refused,
   signalOf,
@@ -27,6 +26,7 @@ const { parsePattern } = require('./pattern')
 const { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown } = require('./settings')
 const { SharedKeys, Topic } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
+const { Json, callJsonOf, jsonOf, objectOf, parseLine } = require('./values')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
 
 // The agent stops reading from a connection with 256 waiting requests, which would hold up all
@@ -83,6 +83,7 @@ class Node extends EventEmitter {
     this.#isAttached = isAttached
     this.#keys = isAttached ? new OwnKeys() : undefined
     this.#link = new Link({
+      parse: parseLine,
       open,
       timeout,
       setUp: (agent) => this.#setUp(agent),
@@ -154,7 +155,7 @@ class Node extends EventEmitter {
   async set(key, value, options = {}) {
     const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
-    const fields = { key, value: JSON.parse(json), ttl_ms: ttl }
+    const fields = { key, value: new Json(json), ttl_ms: ttl }
     const remember = () => this.#keys?.set(key, json, ttl)
     return (await this.#request('set', fields, options.signal, remember)).version
   }
@@ -164,7 +165,7 @@ class Node extends EventEmitter {
     // A spawned agent exits with this process, taking its keys with it.
     if (!this.#isAttached) return this.set(key, value, { signal })
     const json = jsonOf(key, value)
-    const fields = { key, value: JSON.parse(json) }
+    const fields = { key, value: new Json(json) }
     const remember = () => this.#keys.announce(key, json)
     return (await this.#request('announce', fields, signal, remember)).version
   }
@@ -172,7 +173,7 @@ class Node extends EventEmitter {
   async update(changes, options = {}) {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
-    const copy = Object.fromEntries(entries.map(([key, json]) => [key, JSON.parse(json)]))
+    const copy = objectOf(Object.fromEntries(entries.map(([key, json]) => [key, new Json(json)])))
     await this.#request('update', { set: copy, delete: deleted }, signalOf(options), () => {
       const group = ++this.#updates
       for (const key of deleted) this.#keys?.delete(key)
@@ -250,7 +251,7 @@ class Node extends EventEmitter {
         throw refused('invalid_message', 'prior works only in a handler that has not answered yet')
       }
       const inherited = isNested ? undefined : context?.custom
-      return { ...fields, ...own, message, data: data ?? undefined, custom: custom ?? inherited }
+      return { ...fields, ...own, ...contentOf(message, data, custom ?? inherited) }
     }
     const isIdempotent = fields.idempotent === true
     const send = () => this.#link.request(name, fieldsFor, call.deadline, { isIdempotent })
@@ -529,6 +530,19 @@ function drainDeadline(options) {
   return new Deadline(milliseconds('timeout', timeout) ?? DRAIN_MS, signal)
 }
 
+/** The fields of a call that hold the application's data. */
+function contentOf(message, data, custom) {
+  try {
+    return {
+      message: callJsonOf('the message', message),
+      data: callJsonOf('the data', data),
+      custom: callJsonOf('the custom option', custom),
+    }
+  } catch (error) {
+    throw refused('invalid_message', describe(error).message)
+  }
+}
+
 /** An item of the result of `actAll`. Its error is one that `act` could have thrown. */
 function answerOf({ error, ...answer }) {
   return error ? { ...answer, error: errorOf(error) } : { result: null, ...answer }
@@ -536,16 +550,15 @@ function answerOf({ error, ...answer }) {
 
 /** The `filter` of a request, from the options of `members` or `owners`. */
 function filterOf({ states, zone, withKeys, withValues, withoutSelf }) {
-  // JSON would drop an undefined value, and the filter would then select too many members.
-  for (const [key, value] of entriesOf('withValues', withValues ?? {})) jsonOf(key, value)
+  const values = Object.fromEntries(entriesOf('withValues', withValues ?? {}))
   const list = (items) => (typeof items === 'string' ? [items] : items)
-  return {
+  return objectOf({
     states: list(states),
     zone,
     with_keys: list(withKeys),
-    with_values: withValues,
+    with_values: new Json(jsonOf('withValues', values)),
     without_self: withoutSelf,
-  }
+  })
 }
 
 /** The entries of a plain object. JSON would turn anything else, such as a Map, into `{}`. */

@@ -4,6 +4,7 @@
 const { execFile } = require('node:child_process')
 const { promisify } = require('node:util')
 const { milliseconds, refused } = require('./errors')
+const { jsonOf } = require('./values')
 
 const DURATIONS = new Set([
   'interval',
@@ -104,18 +105,18 @@ function textsOf(name, value) {
   if (typeof value === 'boolean' && BOOLEANS.has(name)) return [String(value)]
   if (typeof value === 'number')
     return [DURATIONS.has(name) ? `${milliseconds(name, value)}ms` : String(value)]
-  if (name !== 'set' || value === null || typeof value !== 'object') {
+  if (name !== 'set' || Object.prototype.toString.call(value) !== '[object Object]') {
     throw refused('config', `there is no setting ${name} that accepts this type of value`)
   }
   return Object.entries(value).map(([key, item]) => {
-    const json = JSON.stringify(item)
-    if (json === undefined) {
-      throw refused('config', `set: the value of ${key} cannot be written as JSON`)
-    }
     if (key.includes('=')) {
       throw refused('config', `set: the key ${key} contains "="; set it after the node starts`)
     }
-    return `${key}:=${json}`
+    try {
+      return `${key}:=${jsonOf(key, item)}`
+    } catch (error) {
+      throw refused('config', `set: ${error.message}`)
+    }
   })
 }
 

@@ -2,8 +2,9 @@
 // Shared keys and topics. Both reach the agent through three functions of their node:
 // `request(name, fields, signal)`, `write(name, fields, options)` and `stream(source, signal)`.
 
-const { checkOptions, checkString, jsonOf, milliseconds, signalOf, unless } = require('./errors')
+const { checkOptions, checkString, milliseconds, signalOf, unless } = require('./errors')
 const { MessageQueue, View } = require('./streams')
+const { Json, jsonOf } = require('./values')
 
 const WRITE_OPTIONS = ['wait', 'timeout', 'signal']
 
@@ -16,7 +17,7 @@ class SharedKeys {
 
   async set(key, value, options = {}) {
     const { ttl, wait } = checkOptions(options, ['ttl', ...WRITE_OPTIONS])
-    const copy = JSON.parse(jsonOf(key, value))
+    const copy = new Json(jsonOf(key, value))
     const fields = { key, value: copy, ttl_ms: milliseconds('ttl', ttl), wait }
     await this.#node.write('shared_set', fields, options)
   }
@@ -50,7 +51,7 @@ class Topic {
 
   async publish(value, options = {}) {
     checkOptions(options, ['timeout', 'signal'])
-    const copy = JSON.parse(jsonOf(`a message to ${this.name}`, value))
+    const copy = new Json(jsonOf(`a message to ${this.name}`, value))
     await this.#node.write('publish', { topic: this.name, value: copy }, options)
   }
 

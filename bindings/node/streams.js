@@ -3,6 +3,7 @@
 
 const { aborted, checkString, copyOf } = require('./errors')
 const { Link } = require('./link')
+const { parseLine } = require('./values')
 const { Deadline, onAbort } = require('./waiting')
 
 // Reading pauses at this many unread events or characters. Once its own buffer is full too, the
@@ -27,6 +28,7 @@ class Stream {
     this.#source = source
     this.#signal = signal
     this.#link = new Link({
+      parse: parseLine,
       open,
       reconnects,
       timeout: Infinity,

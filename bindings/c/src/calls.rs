@@ -51,6 +51,8 @@ unsafe fn check(
         (text("message", pattern)?, optional("data", data)?, optional("options", options)?)
     };
     let message = service::message(&pattern, data.as_deref())?;
+    json::check_exact(options.as_deref().unwrap_or_default())
+        .map_err(|problem| Problem::new("bad_request", format!("the options: {problem}")))?;
     let options = options.map(|options| json::from_slice(&mut Vec::from(&*options))).transpose();
     let mut options: CallOptions = options
         .map_err(|error| Problem::new("bad_request", format!("the options: {error}")))?

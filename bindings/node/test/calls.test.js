@@ -32,10 +32,10 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await node.serve('cmd:whoami', (_, call) => call.custom)
       const body = { admin: 'reset', custom$: { user: 'admin' }, default$: {}, timeout$: 0 }
       const custom = { user: 'anna' }
-      for (const data of [body, { toJSON: () => body }]) {
-        assert.deepEqual(await node.act('cmd:whoami', data, { custom }), custom)
-        await assert.rejects(node.act('cmd:login', data), { code: 'act_not_found' })
-      }
+      assert.deepEqual(await node.act('cmd:whoami', body, { custom }), custom)
+      await assert.rejects(node.act('cmd:login', body), { code: 'act_not_found' })
+      const hidden = { toJSON: () => body }
+      await assert.rejects(node.act('cmd:login', hidden), { code: 'invalid_message' })
     })
 
     test('lists services, and withdraws one pattern once its calls are answered', async (t) => {

@@ -6,6 +6,7 @@ const { connect } = require('node:net')
 const { test } = require('node:test')
 const { promisify } = require('node:util')
 const { Gossiper } = require('..')
+const { jsonOf } = require('../values')
 const { attach, collect, defer, start, startAgent, until } = require('./support')
 const entries = require('../../../tests/extreme_values.json')
 
@@ -34,7 +35,7 @@ test('extreme keys and values reach every reader', async (t) => {
   await until('the Gossiper', () => gossiper.peerKeys(peer)?.length === entries.length)
   for (const { key, value } of written) {
     assert.deepEqual(await reader.shared.get(key), value)
-    assert.deepEqual(gossiper.peerValue(peer, key), value)
+    assert.deepEqual(gossiper.peerValue(peer, key), JSON.parse(jsonOf(key, value)))
   }
   assert.equal({}.polluted, undefined)
 })

@@ -5,6 +5,7 @@ const assert = require('node:assert/strict')
 const { describe, test } = require('node:test')
 const { GrapevineError, Node } = require('..')
 const { TIMEOUT_MS, attach, collect, gate, start, startAgent, until } = require('./support')
+const { parseLine } = require('../values')
 const table = require('../../../tests/front_ends.json')
 
 const KINDS = {
@@ -225,10 +226,15 @@ for (const [kind, open] of Object.entries(KINDS)) {
     test('agrees with the values and calls of the other front ends', async (t) => {
       const node = await open(t)
       const watch = node.watch('k')
-      for (const { json, value } of table.values) {
-        await node.set('k', JSON.parse(json))
-        assert.deepEqual(await node.get('k'), JSON.parse(value))
-        assert.deepEqual((await watch.next()).value.value, JSON.parse(value))
+      const parse = (json) => parseLine(`{"value":${json}}`).value
+      for (const { json, value, error, only } of table.values) {
+        if (error) {
+          if (only !== 'text') await assert.rejects(node.set('k', parse(json)), new RegExp(error))
+          continue
+        }
+        await node.set('k', parse(json))
+        assert.deepEqual(await node.get('k'), parse(value))
+        assert.deepEqual((await watch.next()).value.value, parse(value))
       }
       for (const cmd of ['read', 'erase']) await node.serve({ cmd }, () => [cmd])
       for (const { pattern, data, result } of table.calls) {

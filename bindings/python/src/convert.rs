@@ -71,7 +71,7 @@ impl From<Problem> for PyErr {
 
 pub(crate) fn loads(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
     static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    Ok(LOADS.import(py, "json", "loads")?.call1((json,))?.unbind())
+    Ok(LOADS.import(py, "grapevine._values", "loads")?.call1((json,))?.unbind())
 }
 
 /// Converts `data` to dicts and lists, following its serde representation.

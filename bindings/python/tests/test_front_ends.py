@@ -8,6 +8,7 @@ import pytest
 from conftest import LONG, ROOT
 
 from grapevine import Error, Node
+from grapevine._values import loads
 
 TABLE = json.loads((ROOT / "tests/front_ends.json").read_bytes())
 
@@ -24,8 +25,13 @@ def test_settings():
 def test_values_and_calls(node):
     watch = node.watch("k")
     for row in TABLE["values"]:
-        node["k"] = json.loads(row["json"])
-        assert node["k"] == watch.next(LONG)[1].value == json.loads(row["value"]), row
+        if "value" in row:
+            node["k"] = loads(row["json"])
+            for value in node["k"], watch.next(LONG)[1].value:
+                assert repr(value) == repr(loads(row["value"])), row
+        elif row.get("only") != "text":
+            with pytest.raises(ValueError, match=row["error"]):
+                node["k"] = loads(row["json"])
     node.serve("cmd:read", lambda call: ["read"])
     node.serve("cmd:erase", lambda call: ["erase"])
     for row in TABLE["calls"]:
@@ -56,8 +62,10 @@ def test_c(other):
         c.gv_close(node)
     node = start("seed", other.addr)
     for row in TABLE["values"]:
-        assert c.gv_set_json(node, b"k", row["json"].encode(), ctypes.c_uint64(0)) == 0
-        assert value(node) == json.loads(row["value"]), row
+        if c.gv_set_json(node, b"k", row["json"].encode(), ctypes.c_uint64(0)) == 0:
+            assert value(node) == json.loads(row["value"]), row
+        else:
+            assert row["error"] in c.gv_error().decode(), row
     other.serve("cmd:read", lambda call: ["read"])
     other.serve("cmd:erase", lambda call: ["erase"])
     assert c.gv_wait_for(node, b"cmd:erase", -1) == 1

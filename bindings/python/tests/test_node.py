@@ -3,14 +3,12 @@
 import asyncio
 import concurrent.futures
 import contextlib
-import datetime
 import logging
 import pickle
 import select
 import subprocess
 import sys
 import threading
-import uuid
 
 import pytest
 from conftest import LOCAL, LONG, code_of, free_address, states, until
@@ -249,23 +247,6 @@ def test_misspelled_names_are_caught(tmp_path):
     command = [sys.executable, "-m", "mypy", "--strict", "-c", "\n".join(lines)]
     report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
     assert [line.split(":")[1] for line in report.splitlines() if ": error" in line] == ["3", "4"]
-
-
-def test_common_types_are_encoded(node):
-    values = [datetime.datetime(2030, 1, 2, 3, 4), uuid.UUID(int=1), b"\xff"]
-    texts = ["2030-01-02T03:04:00", "00000000-0000-0000-0000-000000000001", "/w=="]
-    node["k"] = values
-    node.serve("cmd:echo", lambda call: [call.message["values"], values])
-    assert node["k"] == texts and node.act("cmd:echo", {"values": values}) == [texts, texts]
-    with pytest.raises(TypeError, match="encoder"):
-        node["k"] = {1}
-
-
-def test_encoder_comes_before_the_default(agent):
-    for node in Node(encoder=sorted), attach(agent.control, LONG, encoder=sorted):
-        with node:
-            node["k"] = [{2, 1}, b"a", datetime.date(2030, 1, 2)]
-            assert node["k"] == [[1, 2], [97], "2030-01-02"]
 
 
 def test_library_uses_logging(caplog):

@@ -284,7 +284,7 @@ pub enum Command {
         #[arg(value_names = ["MEMBER", "KEY"], num_args = 1..=2, required = true)]
         what: Vec<String>,
         #[command(flatten)]
-        client: ClientArgs,
+        args: GetArgs,
     },
     /// Search the maps of all live members, by key prefix or by exact key.
     Find {
@@ -307,11 +307,8 @@ pub enum Command {
     /// Set a key in the agent's own map. All members can read it.
     Set {
         key: String,
-        /// The value, parsed as JSON if possible and stored as a string otherwise. Text like 1.10
-        /// or 1234e56 stays a string. Use - to read standard input, and put -- before a value that
-        /// starts with a dash.
-        #[arg(allow_negative_numbers = true)]
-        value: String,
+        #[command(flatten)]
+        value: ValueArgs,
         /// Expire the key after this long, such as 10s or 500ms; 0s removes it immediately
         /// [default: never].
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
@@ -362,9 +359,8 @@ pub enum Command {
     Publish {
         /// The topic name, 1 to 128 bytes long.
         topic: String,
-        /// The message, written like a value for `grapevine set`. Use - to read standard input.
-        #[arg(allow_negative_numbers = true)]
-        value: String,
+        #[command(flatten)]
+        value: ValueArgs,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -431,9 +427,8 @@ pub enum Command {
 pub struct AnnounceArgs {
     /// The key, such as service/web/80.
     pub key: String,
-    /// The value, such as 10.0.0.7:80, written as for `grapevine set`.
-    #[arg(allow_negative_numbers = true)]
-    pub value: String,
+    #[command(flatten)]
+    pub value: ValueArgs,
     /// A shell command to run repeatedly as a health check. The key is announced only while the
     /// most recent check exited with status 0.
     #[arg(long, value_name = "COMMAND")]
@@ -486,9 +481,8 @@ pub enum SharedCommand {
     Set {
         #[arg(value_parser = shared_key)]
         key: String,
-        /// The value, written as for `grapevine set`. Use - to read standard input.
-        #[arg(allow_negative_numbers = true)]
-        value: String,
+        #[command(flatten)]
+        value: ValueArgs,
         /// Expire the key after this long, such as 10s or 500ms; 0s removes it immediately
         /// [default: never].
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
@@ -501,7 +495,7 @@ pub enum SharedCommand {
         #[arg(value_parser = shared_key)]
         key: String,
         #[command(flatten)]
-        client: ClientArgs,
+        args: GetArgs,
     },
     /// Delete a shared key, and wait until the deletion would survive an agent crash.
     Delete {
@@ -556,6 +550,29 @@ fn shared_key(text: &str) -> Result<String, &'static str> {
         return Err("the key is empty; check for an unset shell variable");
     }
     Ok(text.to_owned())
+}
+
+/// The value that a command stores or sends.
+#[derive(Debug, Group)]
+pub struct ValueArgs {
+    /// The value, parsed as JSON if possible and taken as a string otherwise. Text like 1.10 or
+    /// 1234e56 stays a string. Use - to read standard input.
+    #[arg(allow_hyphen_values = true)]
+    pub value: String,
+    /// Take the value exactly as it is: as a string if it is UTF-8, and otherwise as bytes. To
+    /// store a file, write `--raw - < FILE`.
+    #[arg(long)]
+    pub raw: bool,
+}
+
+/// Options for the commands that print one value.
+#[derive(Debug, Group)]
+pub struct GetArgs {
+    /// Print a string or bytes exactly, without escapes or an added newline.
+    #[arg(long, conflicts_with = "json")]
+    pub raw: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// Options for the commands that change a shared key.

@@ -158,14 +158,17 @@ impl Client {
         };
         match self.lines.next() {
             Ok(Some(Line::Bytes(bytes))) => match json::parse(&*bytes) {
+                Ok(line)
+                    if line.get("result").is_some()
+                        && str::from_utf8(bytes).is_ok_and(json::is_rounded) =>
+                {
+                    Err(unprintable("a number would be rounded"))
+                }
                 Ok(Value::Object(line)) => Ok(Some(line)),
                 Ok(_) => Err(foreign("a line is not an object".to_owned())),
                 // The agent passes the result of a call on as it is.
                 Err(error) if serde_json::from_slice::<IgnoredAny>(bytes).is_ok() => {
-                    Err(Failure::Failed(format!(
-                        "the result cannot be printed ({error}); have the action return very large \
-                         numbers and deeply nested data as strings"
-                    )))
+                    Err(unprintable(&error.to_string()))
                 }
                 Err(error) => Err(foreign(error.to_string())),
             },
@@ -211,6 +214,13 @@ pub fn field_of<T: DeserializeOwned>(
 /// Converts the error in a reply.
 pub fn refused(error: &Value) -> Failure {
     Failure::failed(error["message"].as_str().unwrap_or_default())
+}
+
+fn unprintable(why: &str) -> Failure {
+    Failure::Failed(format!(
+        "the result cannot be printed ({why}); have the action return very long numbers and deeply \
+         nested data as strings"
+    ))
 }
 
 fn cannot_connect(path: &Path, error: &io::Error) -> Failure {

@@ -4,26 +4,26 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use grapevine::support::hide_keys;
 use grapevine::{Error, Stats, Value};
-use grapevine_service::json::{parse, parse_typed};
+use grapevine_service::json::{parse_typed, parse_value};
 use grapevine_service::{Service, ServiceStats};
 use serde::Serialize;
 
-/// Parses JSON with [`parse`] and encodes it as a value.
+/// Encodes JSON as a value. `{"$bytes": "BASE64"}` stands for bytes.
 ///
 /// # Errors
-/// Returns [`Error::Encode`] if the text is not JSON, or is nested more than 63 levels deep.
+/// Returns [`Error::Encode`] if the text is not JSON, is nested more than 63 levels deep, or
+/// wouldn't come back unchanged because of a long number, a repeated key or a lone surrogate.
 pub fn value_from_json(text: &str) -> Result<Value, Error> {
-    let json = parse(text).map_err(|error| Error::Encode(format!("it is not JSON: {error}")))?;
-    Value::encode(&json)
+    parse_value(text)
 }
 
 /// Encodes a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
 /// `1.10` and `1234e56` are strings; see [`parse_typed`].
 ///
 /// # Errors
-/// Returns [`Error::Encode`] if the text is JSON nested more than 63 levels deep.
+/// Returns [`Error::Encode`] if the text is JSON that [`value_from_json`] refuses.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
-    Value::encode(&parse_typed(text))
+    if parse_typed(text) == text { Value::encode(text) } else { value_from_json(text) }
 }
 
 /// Reads `KEY=VALUE` with [`value_from_text`], or `KEY:=JSON` with [`value_from_json`].

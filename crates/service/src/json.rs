@@ -5,12 +5,25 @@
 //! `$serde_json::private::RawValue` with no depth limit, so a few hundred kB of input can overflow
 //! the stack.
 
-use grapevine::support::{JsonSeed, hide_value};
+use std::collections::HashSet;
+
+use grapevine::Error;
+use grapevine::support::{INTEGER_TOO_LARGE, Json, JsonSeed, hide_value};
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
 
 /// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
 pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
+/// The exact decimal form of a 64-bit float has at most this many significant digits.
+const MAX_FLOAT_DIGITS: usize = 767;
+
+/// Why a string is refused.
+#[doc(hidden)]
+pub const LONE_SURROGATE: &str = "a string contains a lone surrogate, which is half of a \
+                                  character; cut strings between characters, or use bytes";
+const TOO_PRECISE: &str =
+    "a number has more digits than a 64-bit float can hold; round it, or write it as a string";
+const REPEATED_KEY: &str = "an object has the same key twice; remove one of them";
 
 /// Parses any JSON value. Lone surrogates become U+FFFD, and no key has a special meaning.
 ///
@@ -27,10 +40,81 @@ pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
 pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
     let mut text = text.as_ref().to_vec();
     replace_lone_surrogates(&mut text);
-    let mut reader = serde_json::Deserializer::from_slice(&text);
+    serde_json::to_value(read(&text)?)
+}
+
+/// Encodes JSON as a value, unless that would change it.
+#[doc(hidden)]
+pub fn parse_value(text: &str) -> Result<grapevine::Value, Error> {
+    if replace_lone_surrogates(&mut Vec::from(text)) {
+        return Err(Error::Encode(LONE_SURROGATE.to_owned()));
+    }
+    let json =
+        read(text.as_bytes()).map_err(|error| Error::Encode(format!("it is not JSON: {error}")))?;
+    check_exact(text).map_err(|problem| Error::Encode(problem.to_owned()))?;
+    grapevine::Value::encode(&json)
+}
+
+fn read(text: &[u8]) -> serde_json::Result<Json> {
+    let mut reader = serde_json::Deserializer::from_slice(text);
     let json = JsonSeed::default().deserialize(&mut reader)?;
     reader.end()?;
-    serde_json::to_value(json)
+    Ok(json)
+}
+
+/// Checks that parsing this valid JSON neither rounds a number nor drops a repeated key.
+#[doc(hidden)]
+pub fn check_exact(text: &str) -> Result<(), &'static str> {
+    let mut keys_by_level: Vec<HashSet<String>> = Vec::new();
+    for token in Tokens(text) {
+        match token {
+            Token::Open => keys_by_level.push(HashSet::new()),
+            Token::Close => drop(keys_by_level.pop()),
+            Token::Key(quoted) => {
+                let key = serde_json::from_str(quoted).unwrap_or_else(|_| quoted.to_owned());
+                if keys_by_level.last_mut().is_some_and(|keys| !keys.insert(key)) {
+                    return Err(REPEATED_KEY);
+                }
+            }
+            Token::Number(number) if fits_integer(number) => {}
+            Token::Number(number) if !number.contains(['.', 'e', 'E']) => {
+                return Err(INTEGER_TOO_LARGE);
+            }
+            Token::Number(number) if !fits_float(number) => return Err(TOO_PRECISE),
+            Token::Number(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether parsing this valid JSON rounds a number. Unlike [`check_exact`], it accepts large floats
+/// that are written like integers, because that is how Seneca sends them.
+#[doc(hidden)]
+pub fn is_rounded(text: &str) -> bool {
+    let fits = |number| fits_integer(number) || fits_float(number);
+    Tokens(text).any(|token| matches!(token, Token::Number(number) if !fits(number)))
+}
+
+fn fits_integer(number: &str) -> bool {
+    number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok()
+}
+
+/// Whether the nearest float has these digits, either in its shortest form or when it is printed
+/// with as many digits, as C's `%.17g` does.
+fn fits_float(number: &str) -> bool {
+    let float = number.parse().unwrap_or(f64::INFINITY);
+    let digits = significant_digits(number);
+    if !float.is_finite() || digits.len() > MAX_FLOAT_DIGITS {
+        return false;
+    }
+    let decimals = digits.len().saturating_sub(1);
+    digits == significant_digits(&format!("{float:e}"))
+        || digits == significant_digits(&format!("{float:.decimals$e}"))
+}
+
+fn significant_digits(number: &str) -> String {
+    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
 }
 
 /// Parses a value typed by a user, either as JSON (such as `80` or `[1, 2]`) or as a plain string.
@@ -53,10 +137,7 @@ pub fn parse_typed(text: &str) -> serde_json::Value {
 
 fn prints_as(json: &serde_json::Value, text: &str) -> bool {
     let has_exponent = json.is_number() && text.contains('e');
-    // The two printers switch to exponents at different sizes.
-    let by_serde = json.to_string();
-    let by_node = grapevine::Value::encode(json).map(|value| value.to_string());
-    !has_exponent && by_serde == text && by_node.is_ok_and(|printed| printed == text)
+    !has_exponent && grapevine::Value::encode(json).is_ok_and(|value| value.to_string() == text)
 }
 
 /// Parses a `T` that may borrow from `text`, after replacing lone surrogates with U+FFFD in place.
@@ -69,13 +150,6 @@ fn prints_as(json: &serde_json::Value, text: &str) -> bool {
 pub fn from_slice<'a, T: Deserialize<'a>>(text: &'a mut [u8]) -> serde_json::Result<T> {
     replace_lone_surrogates(text);
     serde_json::from_slice(text)
-}
-
-/// Replaces lone surrogates with U+FFFD in place, as [`from_slice`] does before it parses.
-#[doc(hidden)]
-pub fn repair(text: &mut [u8]) -> &[u8] {
-    replace_lone_surrogates(text);
-    text
 }
 
 /// Formats an error without the value that caused it, which may be secret, and without its
@@ -91,30 +165,65 @@ pub(crate) fn problem(error: &serde_json::Error) -> String {
 pub(crate) fn is_portable(value: &impl Serialize) -> bool {
     // A value that has no JSON form is being written in another format.
     let Ok(text) = serde_json::to_string(value) else { return true };
-    let mut bytes = text.bytes().enumerate().peekable();
     let mut depth = 0;
-    let mut in_string = false;
-    while let Some((start, byte)) = bytes.next() {
-        match byte {
-            b'"' => in_string = !in_string,
-            b'\\' => _ = bytes.next(),
-            _ if in_string => {}
-            b'[' | b'{' if depth == MAX_PORTABLE_DEPTH => return false,
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth -= 1,
-            b'0'..=b'9' => {
-                let mut end = start;
-                while let Some((at, _)) = bytes.next_if(|(_, b)| b"0123456789.eE+-".contains(b)) {
-                    end = at;
-                }
-                if serde_json::from_str::<f64>(&text[start..=end]).is_err() {
-                    return false;
-                }
-            }
-            _ => {}
+    for token in Tokens(&text) {
+        match token {
+            Token::Open if depth == MAX_PORTABLE_DEPTH => return false,
+            Token::Open => depth += 1,
+            Token::Close => depth -= 1,
+            Token::Key(_) | Token::Number(_) => {}
         }
     }
-    true
+    !is_rounded(&text)
+}
+
+/// The brackets, keys and numbers in valid JSON. Serde doesn't reveal how a number was written.
+struct Tokens<'a>(&'a str);
+
+enum Token<'a> {
+    Open,
+    Close,
+    /// Includes the quotes.
+    Key(&'a str),
+    Number(&'a str),
+}
+
+impl<'a> Iterator for Tokens<'a> {
+    type Item = Token<'a>;
+
+    fn next(&mut self) -> Option<Token<'a>> {
+        loop {
+            let first = self.0.bytes().next()?;
+            let len = match first {
+                b'"' => string_len(self.0.as_bytes())?,
+                b'-' | b'0'..=b'9' => {
+                    self.0.bytes().take_while(|byte| b"0123456789.eE+-".contains(byte)).count()
+                }
+                _ => 1,
+            };
+            let (token, rest) = self.0.split_at_checked(len)?;
+            self.0 = rest;
+            match first {
+                b'[' | b'{' => return Some(Token::Open),
+                b']' | b'}' => return Some(Token::Close),
+                b'"' if rest.trim_start().starts_with(':') => return Some(Token::Key(token)),
+                b'-' | b'0'..=b'9' => return Some(Token::Number(token)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Returns the length of the string at the start of `json`, including its quotes.
+fn string_len(json: &[u8]) -> Option<usize> {
+    let mut at = 1;
+    loop {
+        at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;
+        if json[at] == b'"' {
+            return Some(at + 1);
+        }
+        at += 2;
+    }
 }
 
 /// Returns the UTF-16 code unit of an escape like `\ud83d` at the start of `text`.
@@ -126,8 +235,11 @@ pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
     u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// Replaces escapes like `\ud83d` that are half of a character. Invalid JSON is left unchanged.
-pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
+/// Replaces escapes like `\ud83d` that are half of a character with U+FFFD, and returns whether
+/// there were any. Invalid JSON is left unchanged.
+#[doc(hidden)]
+pub fn replace_lone_surrogates(json: &mut [u8]) -> bool {
+    let mut has_replaced = false;
     let mut at = 0;
     while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
         at += next;
@@ -138,6 +250,7 @@ pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => at += 12,
             (Some(0xd800..=0xdfff), _) => {
                 json[at + 2..at + 6].copy_from_slice(b"fffd");
+                has_replaced = true;
                 at += 6;
             }
             (Some(_), _) => at += 6,
@@ -145,6 +258,7 @@ pub(crate) fn replace_lone_surrogates(json: &mut [u8]) {
             (None, _) => at += 2,
         }
     }
+    has_replaced
 }
 
 #[cfg(test)]
@@ -154,11 +268,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_deep_nesting_and_huge_numbers_are_not_portable() {
+    fn only_deep_nesting_and_rounded_numbers_are_not_portable() {
         let check = |text: &str| is_portable(&RawValue::from_string(text.to_owned()).unwrap());
         let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
         assert!(check(&nested(100)) && !check(&nested(101)));
-        assert!(check(r#"["\"]]1e999", 1e-999, -1.5E+308, 123456789012345678901234567890]"#));
+        assert!(check(r#"["\"]]1e999", -1.5E+308, 123456789012345680000]"#));
+        assert!(!check("1e-999") && !check("123456789012345678901234567890"));
         assert!(!check(r#"["\\", -1e999]"#) && !check(&"9".repeat(400)));
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine::support::{BYTES_KEY, ExactNumbers};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -46,6 +47,10 @@ pub(crate) struct Directives {
 
 impl CallMessage {
     fn new(pattern: Message, mut data: Message) -> Result<CallMessage, ActError> {
+        if data.len() == 1 && data.contains_key(BYTES_KEY) {
+            let problem = "the data must be an object; put the bytes in one of its fields";
+            return Err(ActError::InvalidMessage(problem.to_owned()));
+        }
         // When Seneca copies a message, the copy inherits the fields of `__proto__`.
         data.retain(|key, _| {
             !key.ends_with('$') && key != "__proto__" && !pattern.contains_key(key)
@@ -221,7 +226,7 @@ impl IntoMessage for &Pattern {
 impl<T: Serialize> IntoMessage for (&str, T) {
     fn into_message(self) -> Result<CallMessage, ActError> {
         let (pattern, data) = self;
-        let data = serde_json::to_value(data)
+        let data = serde_json::to_value(ExactNumbers(&data))
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
         CallMessage::new(text::parse(pattern).map_err(ActError::InvalidMessage)?, object(data)?)
     }
@@ -267,9 +272,14 @@ fn combine(
     parse_relaxed: fn(&str) -> Result<Message, String>,
 ) -> Result<CallMessage, ActError> {
     let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
-    let data = object(json::parse(data.unwrap_or("{}")).map_err(invalid)?)?;
+    let exact_object = |json, text| {
+        json::check_exact(text).map_err(|problem| ActError::InvalidMessage(problem.to_owned()))?;
+        object(json)
+    };
+    let data = data.unwrap_or("{}");
+    let data = exact_object(json::parse(data).map_err(invalid)?, data)?;
     let pattern = match json::parse(pattern) {
-        Ok(json) => object(json)?,
+        Ok(json) => exact_object(json, pattern)?,
         Err(_) => parse_relaxed(pattern).map_err(ActError::InvalidMessage)?,
     };
     CallMessage::new(pattern, data)

@@ -20,7 +20,8 @@ from typing import Any, Callable, NamedTuple
 
 from . import _native
 from ._link import Connection, Link, Request, ended, fields, not_for_children
-from ._types import Entry, Error, dumps, entry_of, milliseconds
+from ._types import Entry, Error, entry_of, milliseconds
+from ._values import dumps
 from ._waiting import Reply, take
 
 # The maximum number of items buffered here. The rest stay in the agent's own bounded queue.

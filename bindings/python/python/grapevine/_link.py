@@ -10,7 +10,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import itertools
-import json
 import math
 import re
 import select
@@ -21,7 +20,8 @@ import weakref
 from collections.abc import Iterable
 from typing import Any, Callable
 
-from ._types import Error, dumps, error_of, log
+from ._types import Error, error_of, log
+from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
 
 # The delay between connection attempts.
@@ -288,7 +288,7 @@ class Link:
 
     def _receive(self, line: bytearray, connection: Connection) -> None:
         try:
-            form = json.loads(line)
+            form = loads(line.decode())
         except (ValueError, RecursionError) as error:
             self._reject(line, connection, f"Python cannot read this JSON: {error}")
             return

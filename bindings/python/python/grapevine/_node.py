@@ -20,8 +20,9 @@ from ._order import Order
 from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
-from ._types import Answer, Encoder, Entry, Error, Member, Service
-from ._types import answer_of, dumps_with, log, member_of, milliseconds, service_of
+from ._types import Answer, Entry, Error, Member, Service
+from ._types import answer_of, log, member_of, milliseconds, service_of
+from ._values import Encoder, dumps_with
 from ._waiting import Steps, has_joined, run, run_async, start_thread, suppress_end, take
 from ._waiting import wait_steps
 
@@ -45,9 +46,8 @@ class Node:
     See `Settings` for the keyword arguments. Durations are seconds, or strings like "500ms". A
     repeatable setting takes a list, and `set` takes a dict.
 
-    `encoder` converts values that JSON can't represent, like the `default` argument of
-    `json.dumps`. If you omit it or it raises `TypeError`, dates and times become ISO 8601 strings,
-    `UUID` and `Decimal` become strings, and `bytes` become Base64.
+    Values consist of None, bool, int, float, str, bytes, lists, and dicts with string keys. Other
+    types are refused unless `encoder` converts them, like the `default` argument of `json.dumps`.
 
     The node leaves the cluster at the end of a `with` or `async with` block, or when Python exits
     normally. In a forked child, using it or starting another node fails with "forked", so use

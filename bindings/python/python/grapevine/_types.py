@@ -2,18 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 import dataclasses
-import datetime
-import decimal
-import json
 import logging
 import math
-import uuid
-from collections.abc import Mapping
-from typing import Any, Callable, NamedTuple
-
-Encoder = Callable[[Any], Any]
+from typing import Any, NamedTuple
 
 log = logging.getLogger("grapevine")
 
@@ -183,33 +175,3 @@ def milliseconds(seconds: float) -> int:
     if not seconds >= 0:
         raise ValueError(f"a duration must be 0 or more seconds, not {seconds}")
     return math.ceil(round(min(seconds, 1e15) * 1000, 6))
-
-
-def dumps_with(encoder: Encoder | None) -> Callable[[Any], str]:
-    """Returns a function that writes JSON, and asks `encoder` first about other types."""
-
-    def default(value: Any) -> Any:
-        if encoder:
-            try:
-                return encoder(value)
-            except TypeError:
-                pass
-        return _encode_common(value)
-
-    return json.JSONEncoder(allow_nan=False, separators=(",", ":"), default=default).encode
-
-
-def _encode_common(value: Any) -> Any:
-    if isinstance(value, (datetime.date, datetime.time)):
-        return value.isoformat()
-    if isinstance(value, (uuid.UUID, decimal.Decimal)):
-        return str(value)
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return base64.b64encode(value).decode()
-    if isinstance(value, Mapping):
-        return dict(value)
-    advice = "convert it, or pass an `encoder` to `Node` or `attach`"
-    raise TypeError(f"JSON cannot express a {type(value).__name__}; {advice}")
-
-
-dumps = dumps_with(None)

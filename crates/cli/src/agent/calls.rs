@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use grapevine_service::{self as service, CallMessage, CallOptions, Context};
+use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Context};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -52,8 +52,12 @@ impl Act {
         let bytes = fields.values().map(|value| value.get().len()).sum();
         let is_subject =
             |(name, _): &(String, _)| ["message", "data", "deadline_ms"].contains(&&**name);
-        let (subject, options) = fields.into_iter().partition(is_subject);
+        let (subject, options): (Fields<'_>, _) = fields.into_iter().partition(is_subject);
         let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
+        if let Some(custom) = options.get("custom") {
+            service::json::check_exact(custom.get())
+                .map_err(|problem| ActError::InvalidMessage(problem.to_owned()))?;
+        }
         let options = fields_of(request, options)?;
         let pattern: String =
             serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());

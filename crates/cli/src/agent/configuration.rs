@@ -244,29 +244,38 @@ fn text(value: &DeValue<'_>) -> String {
     match value {
         DeValue::String(text) => text.to_string(),
         DeValue::Float(number) => number.as_str().to_owned(),
-        other => json(other).to_string(),
-    }
-}
-
-/// Converts a value in `[set]`. As on the command line, `version = 1.10` stays text.
-fn initial_value(value: &DeValue<'_>) -> serde_json::Value {
-    match value {
-        DeValue::Float(number) => parse_typed(number.as_str()),
         other => json(other),
     }
 }
 
-fn json(value: &DeValue<'_>) -> serde_json::Value {
+/// Converts a value in `[set]`. As on the command line, `version = 1.10` stays text.
+fn initial_value(value: &DeValue<'_>) -> String {
     match value {
-        DeValue::String(text) => (**text).into(),
-        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
-            .map_or_else(|_| number.as_str().into(), Into::into),
-        DeValue::Float(number) => number.as_str().parse::<f64>().ok().into(),
-        DeValue::Boolean(value) => (*value).into(),
-        DeValue::Datetime(time) => time.to_string().into(),
-        DeValue::Array(items) => items.iter().map(|item| json(item.get_ref())).collect(),
+        DeValue::Float(number) => parse_typed(number.as_str()).to_string(),
+        other => json(other),
+    }
+}
+
+/// Numbers keep all their digits, so that one that doesn't fit is refused rather than rounded.
+fn json(value: &DeValue<'_>) -> String {
+    let quoted = |text: &str| serde_json::Value::from(text).to_string();
+    match value {
+        DeValue::String(text) => quoted(text),
+        DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
+            .map_or_else(|_| number.to_string(), |number| number.to_string()),
+        DeValue::Float(number) => number.as_str().trim_start_matches('+').to_owned(),
+        DeValue::Boolean(value) => value.to_string(),
+        DeValue::Datetime(time) => quoted(&time.to_string()),
+        DeValue::Array(items) => {
+            let items = Vec::from_iter(items.iter().map(|item| json(item.get_ref())));
+            format!("[{}]", items.join(","))
+        }
         DeValue::Table(table) => {
-            table.iter().map(|(key, value)| (&**key.get_ref(), json(value.get_ref()))).collect()
+            let mut pairs = Vec::new();
+            for (key, value) in table {
+                pairs.push(format!("{}:{}", quoted(key.get_ref()), json(value.get_ref())));
+            }
+            format!("{{{}}}", pairs.join(","))
         }
     }
 }

@@ -150,20 +150,31 @@ impl Request {
 impl RequestLine {
     /// Parses a line. If it was cut off, `too_long` gets a suitable error code and explains why.
     pub fn parse(line: Line<'_>, too_long: impl FnOnce(&'static str) -> Problem) -> RequestLine {
-        let bytes: &[u8] = match line {
-            Line::Bytes(bytes) => json::repair(bytes),
+        let bytes = match line {
+            Line::Bytes(bytes) => bytes,
             Line::TooLong { start } => {
                 let line = RequestLine::of(first_fields(start));
                 let code = if line.is_call { "message_too_large" } else { "bad_request" };
                 return RequestLine { request: Err(too_long(code)), ..line };
             }
         };
+        let is_altered = json::replace_lone_surrogates(bytes);
         match object(bytes) {
+            Ok(fields) if is_altered => RequestLine::of(fields).refuse_unless_call(),
             Ok(fields) => RequestLine::of(fields),
             Err(problem) => {
                 RequestLine { request: Err(problem), ..RequestLine::of(first_fields(bytes)) }
             }
         }
+    }
+
+    /// Handles a line that contained lone surrogates. Seneca programs expect their calls to go
+    /// through anyway, but a key or a value must not be stored as something else.
+    fn refuse_unless_call(mut self) -> RequestLine {
+        if !self.is_call && self.replies_to.is_none() {
+            self.request = Err(grapevine::Error::Encode(json::LONE_SURROGATE.to_owned()).into());
+        }
+        self
     }
 
     fn of(mut fields: Fields<'_>) -> RequestLine {

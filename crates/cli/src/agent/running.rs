@@ -115,8 +115,8 @@ impl Parts {
 impl Agent {
     pub fn new(node: Node, parts: Parts, configuration: &Configuration, setup: Setup) -> Agent {
         let Configuration { args, settings, .. } = configuration;
-        // An import must be able to carry the largest value in Base64.
-        let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(2).max(MIN_LINE_BYTES);
+        // The largest string has to fit, even if each of its bytes needs an escape like `\u0000`.
+        let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(6).max(MIN_LINE_BYTES);
         let max_line_bytes = settings.service.message_bytes.max(min_line_bytes) + LINE_SLACK;
         let (writing, written) = bounded(0);
         Agent {

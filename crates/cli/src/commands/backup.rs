@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::io::{self, Write};
 
 use grapevine::Value;
+use grapevine_embed::value_from_json;
 use grapevine_service::json;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -51,7 +52,7 @@ pub fn write(entries: Vec<ExportedEntry>, mut out: impl Write) -> io::Result<()>
         }
         let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms } = entry;
         let value = msgpack.to_json();
-        let is_exact = Value::encode(&value).is_ok_and(|restored| restored == msgpack.0);
+        let is_exact = Value::deserialize(&value).is_ok_and(|restored| restored == msgpack.0);
         let msgpack = (!is_exact).then_some(msgpack);
         let entry = Entry {
             key,
@@ -99,7 +100,7 @@ pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
 fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
     let value = json::parse(entry.value.get()).map_err(|error| format!("{error} of its value"))?;
     match &entry.msgpack {
-        None => Value::encode(&value).map(Encoded).map_err(|error| error.to_string()),
+        None => value_from_json(entry.value.get()).map(Encoded).map_err(|error| error.to_string()),
         Some(exact) if exact.to_json() == value => Ok(exact.clone()),
         Some(_) => {
             Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`"
@@ -133,15 +134,15 @@ mod tests {
         let after = |header: &'static [u8], len: usize| {
             vec(any::<u8>(), len).prop_map(move |bytes| [header, &bytes].concat())
         };
-        let name = || r"[ab1]|\$serde_json::private::(RawValue|Number)".prop_map(encode);
+        let name = || r"[ab1]|\$bytes|\$serde_json::private::(RawValue|Number)".prop_map(encode);
         let scalar = prop_oneof![
             any::<Option<bool>>().prop_map(encode),
             any::<i64>().prop_map(encode),
             any::<u64>().prop_map(encode),
             (-2..3).prop_map(encode),
             (-2..3).prop_map(|whole: i32| encode(f64::from(whole))),
-            proptest::num::f32::ANY.prop_map(encode),
-            proptest::num::f64::ANY.prop_map(encode),
+            after(&[0xca], 4),
+            after(&[0xcb], 8),
             "(?s).{0,40}".prop_map(encode),
             after(&[0xcb, 0x7f, 0xf8], 6), // NaN with a payload
             after(&[0xcd, 0], 1),          // a padded integer
@@ -190,6 +191,7 @@ mod tests {
     fn values_that_json_can_represent_have_no_second_form() {
         let value = serde_json::json!({"b": [1, 1.0, 1e-5, u64::MAX, null], "a": "80\n"});
         assert!(!backup_of("k", &encode(value), None).contains("msgpack"));
+        assert!(!backup_of("k", &encode(b"\xff"), None).contains("msgpack"));
     }
 
     #[test]

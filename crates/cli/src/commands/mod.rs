@@ -8,8 +8,9 @@ mod members;
 mod services;
 mod shared;
 mod topics;
+mod values;
 
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,17 +18,13 @@ use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
 use serde_json::{Map, Value};
 
-use crate::args::{ClientArgs, Command};
+use crate::args::{ClientArgs, Command, GetArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::lines::wait_for_hang_up;
 use crate::plain::{self, printable, printable_json};
 use crate::table::{self, Cell};
-use grapevine_embed::{entry_from_text, value_from_text, whole_milliseconds};
-
-/// The maximum number of bytes that `set` reads from standard input. No setting allows a larger
-/// value.
-const MAX_INPUT_BYTES: usize = 16 << 20;
+use grapevine_embed::{entry_from_text, whole_milliseconds};
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine wait-joined` to wait for it or to see what is holding it \
@@ -54,13 +51,13 @@ pub fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Ping { member, timeout, client } => ping(&member, timeout, &client),
         Command::Update { set, delete, client } => update(&set, delete, &client),
-        Command::Get { what, client } => get(&what, &client),
+        Command::Get { what, args } => get(&what, &args),
         Command::Find { prefix, key, client } => {
             show(&client, "find", &[("prefix", prefix.into()), ("key", key.into())], found)
         }
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields = vec![("key", key.into()), ("value", typed_value(value)?)];
+            let mut fields = vec![("key", key.into()), ("value", values::read(value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             show(&client, "set", &fields, version)
         }
@@ -136,31 +133,6 @@ fn nothing(_: &Map<String, Value>) -> Vec<String> {
     Vec::new()
 }
 
-fn to_json(value: grapevine::Value) -> Value {
-    serde_json::to_value(value).unwrap_or_default()
-}
-
-/// Converts a value on the command line. `-` stands for standard input.
-fn typed_value(argument: String) -> Result<Value, Failure> {
-    let text = if argument == "-" { standard_input()? } else { argument };
-    Ok(to_json(value_from_text(&text)?))
-}
-
-/// Reads all of standard input, except for the final newline that `echo` and `get` add.
-fn standard_input() -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    io::stdin().take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_INPUT_BYTES {
-        return Err(Failure::failed("standard input is larger than 16 MiB; set a smaller value"));
-    }
-    if bytes.ends_with(b"\n") {
-        bytes.pop();
-    }
-    String::from_utf8(bytes).map_err(|_| {
-        Failure::failed("standard input is not UTF-8 text; encode binary data with base64")
-    })
-}
-
 /// Prints the agent's health, and fails unless it is ready.
 fn health(args: &ClientArgs) -> Result<(), Failure> {
     let reply = Client::connect(args.agent.control.as_deref())?.exchange("health", &[])?;
@@ -178,7 +150,7 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
     let mut entries = Map::new();
     for text in set {
         let (key, value) = entry_from_text(text).map_err(Failure::Usage)?;
-        entries.insert(key.to_owned(), to_json(value));
+        entries.insert(key.to_owned(), values::to_json(value));
     }
     show(args, "update", &[("set", entries.into()), ("delete", delete.into())], nothing)
 }
@@ -234,6 +206,10 @@ fn plain_text(value: &Value) -> String {
     match value.as_str() {
         // Otherwise, a backslash followed by `n` would look like an escaped newline.
         Some(text) => printable(&text.replace('\\', "\\\\")),
+        // Unlike serde_json, the library prints 0.000001 the way it was typed.
+        None if value.is_f64() => {
+            grapevine::Value::encode(value).map(|number| number.to_string()).unwrap_or_default()
+        }
         None => printable_json(value.to_string()),
     }
 }
@@ -266,21 +242,13 @@ fn found(reply: &Map<String, Value>) -> Vec<String> {
     aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
 }
 
-fn get(what: &[String], args: &ClientArgs) -> Result<(), Failure> {
+fn get(what: &[String], args: &GetArgs) -> Result<(), Failure> {
     let (peer, key) = match what {
         [peer, key] => (Some(peer.as_str()), key),
         [key] => (None, key),
         _ => return Ok(()),
     };
-    show(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())], value)
-}
-
-fn value(reply: &Map<String, Value>) -> Vec<String> {
-    match reply.get("value") {
-        // Scripts need the string without quotes.
-        Some(Value::String(text)) => vec![shown(text)],
-        value => value.cloned().map(json).into_iter().collect(),
-    }
+    values::get(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())])
 }
 
 fn json(value: Value) -> String {

@@ -125,7 +125,11 @@ fn error_text(error: &Value) -> String {
 
 fn object(name: &str, text: &str) -> Result<Map<String, Value>, Failure> {
     match json::parse(text.as_bytes()) {
-        Ok(Value::Object(object)) => Ok(object),
+        Ok(Value::Object(object)) => {
+            json::check_exact(text)
+                .map_err(|problem| Failure::Usage(format!("{name}: {problem}")))?;
+            Ok(object)
+        }
         Ok(_) => {
             Err(Failure::Usage(format!("{name}: expected a JSON object, like '{{\"left\": 2}}'")))
         }

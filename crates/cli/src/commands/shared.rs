@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::discovery::exec;
 use super::discovery::shared_view::SharedView;
-use super::{aligned, backup, nothing, plain_text, print, print_stream, show, typed_value, value};
+use super::{aligned, backup, nothing, plain_text, print, print_stream, values};
 use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
@@ -29,13 +29,13 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
             let ttl_ms = ttl.map(whole_milliseconds);
             let fields = vec![
                 ("key", key.into()),
-                ("value", typed_value(value)?),
+                ("value", values::read(value)?),
                 ("ttl_ms", ttl_ms.into()),
             ];
             write("shared_set", fields, &args)
         }
-        SharedCommand::Get { key, client } => {
-            show(&client, "shared_get", &[("key", key.into())], value)
+        SharedCommand::Get { key, args } => {
+            values::get(&args, "shared_get", &[("key", key.into())])
         }
         SharedCommand::Delete { key, args } => {
             write("shared_delete", vec![("key", key.into())], &args)

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::{exit_when_unread, json, note, nothing, plain_text, show, typed_value};
-use crate::args::ClientArgs;
+use super::{exit_when_unread, json, note, nothing, plain_text, show, values};
+use crate::args::{ClientArgs, ValueArgs};
 use crate::client::Client;
 use crate::failure::Failure;
 
 /// How often to try to reach an agent that is restarting.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-pub fn publish(topic: &str, value: String, args: &ClientArgs) -> Result<(), Failure> {
-    show(args, "publish", &[("topic", topic.into()), ("value", typed_value(value)?)], nothing)
+pub fn publish(topic: &str, value: ValueArgs, args: &ClientArgs) -> Result<(), Failure> {
+    show(args, "publish", &[("topic", topic.into()), ("value", values::read(value)?)], nothing)
 }
 
 /// Prints a topic's messages, resubscribing whenever the agent restarts.

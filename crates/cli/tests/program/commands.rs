@@ -95,7 +95,6 @@ fn values_are_json_or_strings() {
         ("[1, \"a\"]", json!([1, "a"]), "[1,\"a\"]"),
         ("{\"z\": 1, \"a\": {}}", json!({"z": 1, "a": {}}), "{\"z\":1,\"a\":{}}"),
         ("\"quoted\"", json!("quoted"), "quoted"),
-        ("{\"a\": \"\\ud83d\"}", json!({"a": "\u{fffd}"}), "{\"a\":\"\u{fffd}\"}"),
         ("no json", json!("no json"), "no json"),
         ("{", json!("{"), "{"),
         ("", json!(""), ""),

@@ -282,7 +282,8 @@ fn encode(value: &impl serde::Serialize) -> Vec<u8> {
 fn small_values() -> Vec<Vec<u8>> {
     let nested = |depth| [vec![0x91; depth], vec![0]].concat();
     vec![
-        encode(&(f64::NAN, f32::INFINITY, f64::MAX, 5e-324, -0.0, u64::MAX, i64::MIN)),
+        b"\x92\xca\x7f\xc0\0\0\xca\x7f\x80\0\0".to_vec(), // NaN and infinity
+        encode(&(f64::MAX, 5e-324, -0.0, u64::MAX, i64::MIN)),
         encode(&json!({"__proto__": {"": null}, ESCAPES: texts()})),
         encode(&json!({"$serde_json::private::RawValue": "["})),
         encode(&""),
@@ -304,7 +305,7 @@ fn random_value(rng: &mut Rng, depth: u8) -> Vec<u8> {
     let marker = match rng.u8(..if depth == 0 { 4 } else { 7 }) {
         0 => return rng.choice(small_values()).unwrap(),
         1 => return encode(&String::from_iter((0..20).map(|_| rng.char('\0'..'\u{100}')))),
-        2 => return encode(&f64::from_bits(rng.u64(..))),
+        2 => return [&[0xcb][..], &rng.u64(..).to_be_bytes()].concat(),
         3 => return vec![rng.u8(..)],
         4 => 0x92, // a list of two items
         _ => 0x81, // a map of one key and its value

@@ -58,9 +58,18 @@ fn values_mean_the_same() {
     let (node, agent) = (Node::builder().start().unwrap(), Agent::start(&[]));
     let mut talk = agent.connect();
     for row in rows("values") {
-        node.set("k", grapevine_embed::value_from_json(&row.json).unwrap()).unwrap();
+        let value = grapevine_embed::value_from_json(&row.json);
         talk.send(format!("{{\"do\": \"set\", \"key\": \"k\", \"value\": {}}}\n", row.json));
-        assert_eq!(talk.reply()["ok"], true, "{row:?}");
+        let reply = talk.reply();
+        if let Some(wanted) = &row.error {
+            let of_command = agent.run(&["set", "k", &format!("[{}]", row.json)]).failed();
+            for error in [value.unwrap_err().to_string(), reply.to_string(), of_command] {
+                assert!(error.contains(wanted), "{row:?}: {error}");
+            }
+            continue;
+        }
+        node.set("k", value.unwrap()).unwrap();
+        assert_eq!(reply["ok"], true, "{row:?}");
         assert_both_have(&row, &node, &agent);
     }
 }

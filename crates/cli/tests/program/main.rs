@@ -33,3 +33,4 @@ mod subscribers;
 mod system;
 mod topics;
 mod typed_text;
+mod values;

@@ -326,10 +326,11 @@ fn ids_are_repeated_unchanged() {
 
 /// JavaScript can cut a string within a surrogate pair.
 #[test]
-fn lone_surrogates_are_replaced() {
-    let agent = Agent::start(&[]);
+fn lone_surrogates_are_replaced_only_in_calls() {
+    let agent = Agent::start(&["--serve=cmd:echo=cat"]);
     let mut talk = agent.connect();
-    talk.send("{\"do\": \"set\", \"key\": \"text\", \"value\": \"ab\\ud83d\"}\n");
-    assert_eq!(talk.reply()["ok"], true);
-    assert_eq!(talk.done(json!({"do": "get", "key": "text"}))["value"], "ab\u{fffd}");
+    talk.send("{\"do\": \"set\", \"key\": \"ab\\ud83d\", \"value\": 1}\n");
+    assert_eq!(talk.reply()["error"]["code"], "encode");
+    talk.send("{\"do\": \"act\", \"message\": \"cmd:echo\", \"data\": {\"t\": \"ab\\ud83d\"}}\n");
+    assert_eq!(talk.reply()["result"]["t"], "ab\u{fffd}");
 }

@@ -34,10 +34,10 @@ fn shared_keys_are_set_read_listed_and_deleted() {
 fn commands_work_on_an_agent_without_peers() {
     let agent = Agent::start(&[]);
     for args in [&["a", "1.10"][..], &["b", "null", "--no-wait"], &["c", "-5", "--ttl", "1h"]] {
-        assert_eq!(agent.run(&[&["shared", "set"], args].concat()).done(), "");
+        assert_eq!(agent.run(&[&["shared", "set"], args].concat()).stored(), "");
     }
     let mut piped = agent.start_command(&["shared", "set", "long", "-"]);
-    piped.input.as_mut().unwrap().write_all(b"x\ny\n").unwrap();
+    piped.input.as_mut().unwrap().write_all(b"x\ny").unwrap();
     piped.end().done();
     assert_eq!(agent.run(&["shared", "get", "long"]).done(), "x\ny\n");
     let list = agent.run(&["shared", "list"]).done();

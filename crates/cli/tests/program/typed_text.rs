@@ -20,7 +20,8 @@ const TEXTS: [&str; 10] = [
     "0xff",
     "123456789012345678901234567890",
 ];
-const NUMBERS: [&str; 5] = ["80", "-5", "1.0", "1.9", "18446744073709551615"];
+const NUMBERS: [&str; 7] =
+    ["0.00001", "-0.000000025", "80", "-5", "1.0", "1.9", "18446744073709551615"];
 
 fn samples() -> impl Iterator<Item = (&'static str, Value)> {
     let texts = TEXTS.map(|text| (text, json!(text)));
@@ -40,7 +41,7 @@ fn values_come_back_as_typed() {
     let options: Vec<String> = samples().map(|(text, _)| format!("--set=k{text}={text}")).collect();
     let agent = Agent::start(&options.iter().map(String::as_str).collect::<Vec<_>>());
     for (text, expected) in samples() {
-        agent.run(&["set", "set", text]).done();
+        agent.run(&["set", "set", text]).stored();
         agent.run(&["update", &format!("update={text}")]).done();
         for key in [&format!("k{text}"), "set", "update"] {
             assert_eq!(value(&agent, key), expected, "{key}");
@@ -107,12 +108,12 @@ fn set_reads_standard_input() {
     for (input, expected) in [
         ("80\n", json!(80)),
         ("1.10\n", json!("1.10")),
-        ("two\nlines\n\n", json!("two\nlines\n")),
+        ("two\nlines\n\n", json!("two\nlines\n\n")),
         ("{\n  \"a\": 1\n}\n", json!({"a": 1})),
         ("-", json!("-")),
     ] {
-        set_from_input(&agent, input.as_bytes()).done();
+        set_from_input(&agent, input.as_bytes()).stored();
         assert_eq!(value(&agent, "key"), expected);
     }
-    assert!(set_from_input(&agent, b"\xff").failed().contains("UTF-8"));
+    assert!(set_from_input(&agent, b"\xff").failed().contains("--raw"));
 }

@@ -6,6 +6,7 @@ pub(crate) mod queue;
 use std::sync::Arc;
 use std::time::Instant;
 
+use grapevine::support::ExactNumbers;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -142,7 +143,8 @@ impl Target {
 
 /// Serializes a handler's result as one line of JSON.
 fn encode(result: &impl Serialize) -> Outcome {
-    let mut text = serde_json::to_string(result).map_err(|error| ActError::Failed(error.into()))?;
+    let mut text = serde_json::to_string(&ExactNumbers(result))
+        .map_err(|error| ActError::Failed(error.into()))?;
     if text.contains('\n') {
         // Strings escape their newlines, so this can only be whitespace in a raw value. Left in, it
         // would cut the response line short.

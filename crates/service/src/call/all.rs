@@ -46,7 +46,7 @@ impl<R: Serialize> Serialize for Answer<R> {
             _ => {
                 let problem = format!(
                     "the answer is nested more than {MAX_PORTABLE_DEPTH} levels deep, or contains a \
-                     number that is too large for a 64-bit float; return such data as a string"
+                     number that doesn't fit in 64 bits; return such data as a string"
                 );
                 map.serialize_entry("error", &ActError::InvalidResult(problem))?;
             }

@@ -68,7 +68,8 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
             Operation::TrySet
         }
         8..10 => {
-            let _ = node.set(&longest("large"), &vec![rng.u8(..); rng.usize(1_000..20_000)]);
+            let _ =
+                node.set(&longest("large"), &vec![u16::from(rng.u8(..)); rng.usize(1_000..20_000)]);
             Operation::Set
         }
         10..14 => {

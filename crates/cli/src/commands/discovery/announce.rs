@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::args::AnnounceArgs;
 use crate::client::{Client, refused};
 use crate::commands::discovery::{Control, Status, Stop, TICK, verdict};
-use crate::commands::typed_value;
+use crate::commands::values;
 use crate::failure::Failure;
 use crate::shell::{self, Groups, Started};
 
@@ -28,7 +28,7 @@ pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
     shell::check_time("--check-timeout", args.check_timeout)?;
     let mut check = args.check.as_ref().map(|command| Check::new(command, &args));
     let mut announcer = Announcer {
-        value: typed_value(args.value)?,
+        value: values::read(args.value)?,
         key: args.key,
         control: Control(args.agent.control),
         client: None,

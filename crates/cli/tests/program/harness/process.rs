@@ -177,6 +177,14 @@ impl Ended {
         String::from_utf8(self.out).unwrap()
     }
 
+    /// Like `done`, but allows a note about how a value was read.
+    pub fn stored(mut self) -> String {
+        if self.err.contains("add --raw") {
+            self.err.clear();
+        }
+        self.done()
+    }
+
     /// Checks that the command failed, and returns the error, which is one line.
     pub fn failed(self) -> String {
         self.one_line(1)

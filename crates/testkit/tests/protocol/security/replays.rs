@@ -37,7 +37,7 @@ fn recorded(config: &Config) -> (Engine, Vec<PeerAddr>, Recording) {
             sim.set(*node, "a", &(round * 10 + n)).unwrap();
             sim.set_with_ttl(*node, "brief", &round, secs(3)).unwrap();
         }
-        sim.set(nodes[0], "large", &vec![round as u8 | 0x80; 6_000]).unwrap();
+        sim.set(nodes[0], "large", &vec![round as u8; 12_000]).unwrap();
         sim.run_for(secs(1)).unwrap();
     }
     sim.delete(nodes[1], "a").unwrap();

@@ -1,0 +1,84 @@
+'use strict'
+// A value comes back as it went in, or is refused.
+
+const assert = require('node:assert/strict')
+const { test } = require('node:test')
+const { promisify } = require('node:util')
+const { Gossiper } = require('..')
+const { attach, defer, start, startAgent, until } = require('./support')
+
+const v = [
+  Buffer.from([0, 255]),
+  { empty: Buffer.alloc(0), ['__proto__']: 2n ** 64n - 1n },
+  [-(2n ** 63n), 2 ** 60, 1e20, -0, 0.1 + 0.2, null],
+  ['\\":12345678901234567890', { $bytes: '?' }],
+]
+
+test('types survive every path', async (t) => {
+  const node = await start(t, { set: { initial: v } })
+  const messages = await node.topic('t').subscribe()
+  await node.set('set', v, { ttl: 1e17 })
+  await node.update({ set: { update: v } })
+  await node.shared.set('k', v)
+  await node.topic('t').publish(v)
+  await node.serve('cmd:echo', (message, call) => [message.v, call.custom.v])
+  await node.serve('cmd:fail', () => Promise.reject({ code: 'mine', details: { v } }))
+  for (const key of ['initial', 'set', 'update']) assert.deepEqual(await node.get(key), v)
+  assert.equal(typeof (await node.find('set'))[0].ttl_ms, 'number')
+  assert.deepEqual(await node.shared.get('k'), v)
+  assert.deepEqual((await messages.next()).value.value, v)
+  const [member] = await node.members({ withValues: { set: v }, keys: ['set'] })
+  assert.deepEqual(member.values, { set: v })
+  assert.deepEqual(await node.act('cmd:echo', { v, no: undefined }, { custom: { v } }), [v, v])
+  await assert.rejects(node.act('cmd:fail'), { details: { v } })
+})
+
+test('types survive an agent restart', async (t) => {
+  const agent = await startAgent(t)
+  const node = await attach(t, { control: agent.control })
+  await node.set('k/set', v)
+  await node.announce('k/announced', v)
+  await agent.stop()
+  await startAgent(t, { control: agent.control })
+  await until('both keys', async () => (await node.find('k/')).length === 2)
+  for (const { value } of await node.find('k/')) assert.deepEqual(value, v)
+})
+
+test('what would come back changed is refused', async (t) => {
+  const node = await start(t)
+  const refusals = [
+    [new Date(), /toISOString/],
+    [new Map(), /fromEntries/],
+    [new (class Point {})(), /Point.*plain object/],
+    [new Float32Array(1), /Buffer/],
+    [new Array(1), /undefined/],
+    [() => {}, /function/],
+    [NaN, /use null/],
+    [1n, /Number\(\)/],
+    [2n ** 64n, /as a string/],
+    ['\ud83d', /toWellFormed/],
+    [{ $bytes: 'AP8=' }, /rename the key/],
+  ]
+  await node.serve('cmd:result', ({ n }) => [refusals[n][0]])
+  for (const [n, [value, message]] of refusals.entries()) {
+    await assert.rejects(node.set('k', value), { name: 'TypeError', message })
+    await assert.rejects(node.shared.set('k', [value]), message)
+    await assert.rejects(node.topic('t').publish({ value }), message)
+    await assert.rejects(node.members({ withValues: { value } }), message)
+    await assert.rejects(start(t, { set: { value } }), { code: 'config', message })
+    await assert.rejects(node.act('cmd:result', { value }), { code: 'invalid_message', message })
+    await assert.rejects(node.act('cmd:result', { n }), { code: 'result_not_objarr', message })
+  }
+  await assert.rejects(node.set('k', { a: undefined }), /undefined/)
+})
+
+test('a Gossiper converts values as the original package does', async (t) => {
+  const node = await start(t)
+  const gossiper = new Gossiper({ port: 0, seeds: [node.addr] })
+  await promisify(gossiper.start).call(gossiper)
+  defer(t, () => promisify(gossiper.stop).call(gossiper))
+  gossiper.setLocalState('k', [new Date(0), NaN, 1e20, '\ud83d\\ud83d'])
+  await until('the key', async () => (await node.find('k')).length === 1)
+  const [{ value }] = await node.find('k')
+  assert.deepEqual(value, ['1970-01-01T00:00:00.000Z', null, 1e20, '\ufffd\\ud83d'])
+})

@@ -1,0 +1,70 @@
+"""A value comes back as it went in, or is refused."""
+
+import datetime
+import decimal
+import http
+
+import pytest
+from conftest import LONG, until
+
+from grapevine import Node, attach
+
+VALUE = [b"\0\xff", {"b": b"", "a": None}, 2**64 - 1, 1.0, -0.0, True, {"$bytes": "?"}]
+
+
+def test_types_survive_every_path(node, other):
+    messages = node.topic("t").subscribe()
+    shared = node.shared.watch()
+    node["k"] = VALUE
+    node.shared.set("k", VALUE)
+    node.topic("t").publish(VALUE)
+    node.serve("cmd:echo", lambda call: [call.message["v"], call.custom["v"]])
+    copies = node.act("cmd:echo", {"v": VALUE}, custom={"v": VALUE})
+    copies += [node["k"], shared.next(LONG)[1].value, messages.next(LONG).value]
+    assert repr(copies) == repr([VALUE] * 5)
+    until(lambda: other.members(with_values={"k": VALUE}))
+
+
+def test_bytes_survive_an_agent_restart(agent):
+    with attach(agent.control, LONG) as node:
+        node["k"] = VALUE
+        agent.crash()
+        agent.start()
+        until(lambda: node.find("k"))
+        assert repr(node["k"]) == repr(VALUE)
+
+
+def test_what_would_come_back_changed_is_refused(node):
+    cycle = []
+    cycle.append(cycle)
+    writes = [
+        lambda value: node.set("k", value),
+        lambda value: node.shared.set("k", [value]),
+        lambda value: node.topic("t").publish(value),
+        lambda value: node.act("cmd:echo", {"v": value}),
+        lambda value: node.members(with_values={"k": value}),
+        lambda value: Node(set={"k": value}),
+    ]
+    for value, advice in [
+        ((1, 2), "list"),
+        ({1}, "sorted"),
+        (datetime.date(2030, 1, 2), "isoformat"),
+        (decimal.Decimal("1.10"), "str"),
+        (http.HTTPStatus.OK, "encoder"),
+        ({1: 2}, "convert the keys"),
+        (float("nan"), "use None"),
+        (2**64, "as a string"),
+        ("\ud83d", "use bytes"),
+        ({"$bytes": "AP8="}, "rename the key"),
+        (cycle, "contains itself"),
+    ]:
+        for write in writes:
+            with pytest.raises((TypeError, ValueError), match=advice):
+                write(value)
+
+
+def test_encoder_converts_other_types(agent):
+    for node in Node(encoder=sorted), attach(agent.control, LONG, encoder=sorted):
+        with node:
+            node["k"] = [{2, 1}, b"a", (3,)]
+            assert node["k"] == [[1, 2], b"a", [3]]

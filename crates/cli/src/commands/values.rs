@@ -1,0 +1,103 @@
+//! Reads a value from the command line or standard input, and prints one.
+
+use std::io::{self, Read, Write};
+
+use grapevine_embed::value_from_text;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::{note, plain_text, show, shown};
+use crate::args::{GetArgs, ValueArgs};
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// The maximum number of bytes to read from standard input. No setting allows a larger value.
+const MAX_INPUT_BYTES: usize = 16 << 20;
+
+const KEPT_AS_TEXT: &str = "the value is a string, because as a number it wouldn't print the way \
+                            you typed it; write a number like 0.5 or 1000, or add --raw to confirm \
+                            the string";
+const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; to store the file \
+                            exactly, add --raw";
+
+/// Returns the value that the user has given, as JSON for a request.
+pub fn read(args: ValueArgs) -> Result<Value, Failure> {
+    match (args.value.as_str(), args.raw) {
+        ("-", true) => exact(standard_input()?),
+        ("-", false) => piped(standard_input()?),
+        (text, true) => Ok(text.into()),
+        (text, false) => typed(text),
+    }
+}
+
+/// Sends a request, and prints the value in its reply.
+pub fn get(args: &GetArgs, name: &str, fields: &[(&str, Value)]) -> Result<(), Failure> {
+    if !args.raw {
+        return show(&args.client, name, fields, lines);
+    }
+    let mut reply = Client::connect(args.client.agent.control.as_deref())?.request(name, fields)?;
+    let json = reply.remove("value").unwrap_or_default();
+    let value = grapevine::Value::deserialize(&json).map_err(Failure::failed)?;
+    let bytes = match value.decode::<Vec<u8>>() {
+        Ok(bytes) if !json.is_array() => bytes,
+        _ => plain_text(&json).into_bytes(),
+    };
+    let mut out = io::stdout().lock();
+    out.write_all(&bytes)?;
+    Ok(out.flush()?)
+}
+
+pub fn to_json(value: grapevine::Value) -> Value {
+    serde_json::to_value(value).unwrap_or_default()
+}
+
+fn exact(bytes: Vec<u8>) -> Result<Value, Failure> {
+    match String::from_utf8(bytes) {
+        Ok(text) => Ok(text.into()),
+        Err(binary) => Ok(to_json(grapevine::Value::encode(binary.as_bytes())?)),
+    }
+}
+
+/// A single line loses the newline that `echo` and `get` add, but a longer text is left as it is.
+fn piped(bytes: Vec<u8>) -> Result<Value, Failure> {
+    let text = String::from_utf8(bytes).map_err(|_| {
+        Failure::failed("standard input is not UTF-8 text; add --raw to store it as bytes")
+    })?;
+    let line = text.strip_suffix('\n').unwrap_or(&text);
+    if !line.contains('\n') {
+        return typed(line);
+    }
+    let value = to_json(value_from_text(&text)?);
+    if value != text {
+        note(READ_AS_JSON);
+    }
+    Ok(value)
+}
+
+fn typed(text: &str) -> Result<Value, Failure> {
+    let value = to_json(value_from_text(text)?);
+    if value.is_string() && text.parse::<serde_json::Number>().is_ok() {
+        note(KEPT_AS_TEXT);
+    }
+    Ok(value)
+}
+
+fn standard_input() -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    io::stdin().take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_INPUT_BYTES {
+        return Err(Failure::failed("standard input is larger than 16 MiB; set a smaller value"));
+    }
+    Ok(bytes)
+}
+
+fn lines(reply: &Map<String, Value>) -> Vec<String> {
+    match reply.get("value") {
+        // Scripts need the string without quotes, and a text file without a second newline.
+        Some(Value::String(text)) => {
+            let text = shown(text);
+            vec![text.strip_suffix('\n').unwrap_or(&text).to_owned()]
+        }
+        value => value.map(plain_text).into_iter().collect(),
+    }
+}

@@ -1,0 +1,203 @@
+//! The rules that let every language read a value as it was written.
+
+use std::any::type_name;
+use std::fmt::Display;
+
+use base64ct::{Base64, Encoding};
+use serde::ser::{self, Error, Serialize, Serializer};
+
+use crate::msgpack::{MAX_DEPTH, Reader};
+
+/// In JSON, bytes are an object with only this key, whose value is their Base64.
+pub const BYTES_KEY: &str = "$bytes";
+
+/// Why an integer is refused.
+pub const INTEGER_TOO_LARGE: &str = "an integer doesn't fit in 64 bits; write it as a string";
+const NOT_FINITE: &str = "NaN and infinity are not supported; use null or a string instead";
+const TOO_DEEP: &str = "it is nested too deeply; the maximum is 63 levels of lists and maps";
+const KEY_IS_NOT_TEXT: &str =
+    "a map key is not a string; convert the keys to strings, or use a list of pairs";
+const LOOKS_LIKE_BYTES: &str =
+    "a map with only the key `$bytes` would be read as bytes; pass bytes, or rename the key";
+const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; use bytes instead";
+
+/// Returns the bytes that an object with only this key and this string stands for, if any.
+pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
+    if key == BYTES_KEY { Base64::decode_vec(text).ok() } else { None }
+}
+
+/// Whether `T` is one of the standard types for bytes, which serde treats as lists of numbers.
+pub(crate) fn is_bytes<T: ?Sized>() -> bool {
+    let name = type_name::<T>().trim_start_matches('&');
+    name == type_name::<Vec<u8>>() || name == type_name::<Box<[u8]>>() || name.starts_with("[u8")
+}
+
+/// Checks the nesting and the map keys of the next object, which is inside `depth` lists and maps.
+pub(crate) fn check_structure(reader: &mut Reader<'_>, depth: usize) -> Result<(), &'static str> {
+    if let Some(items) = reader.list_len() {
+        let depth = one_deeper(depth)?;
+        for _ in 0..items {
+            check_structure(reader, depth)?;
+        }
+    } else if let Some(pairs) = reader.map_len() {
+        let depth = one_deeper(depth)?;
+        for _ in 0..pairs {
+            let key = reader.str().map_err(|_| KEY_IS_NOT_TEXT)?;
+            let mut value = *reader;
+            if pairs == 1 && value.str().is_ok_and(|text| tagged_bytes(key, text).is_some()) {
+                return Err(LOOKS_LIKE_BYTES);
+            }
+            check_structure(reader, depth)?;
+        }
+    } else if reader.at_extension() || reader.skip(1).is_err() {
+        return Err(UNKNOWN_TYPE);
+    }
+    Ok(())
+}
+
+fn one_deeper(depth: usize) -> Result<usize, &'static str> {
+    if depth + 1 < MAX_DEPTH { Ok(depth + 1) } else { Err(TOO_DEEP) }
+}
+
+/// Serializes like the value inside, but fails on numbers that would turn into something else.
+///
+/// The output can't be checked afterward, because by then `serde_json` has written NaN as null,
+/// and `rmp_serde` has written a `u128`, such as the result of `as_millis`, as bytes.
+pub struct ExactNumbers<'a, T: ?Sized>(pub &'a T);
+
+impl<T: Serialize + ?Sized> Serialize for ExactNumbers<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(Checked(serializer))
+    }
+}
+
+/// Wraps a serializer, or a list or map that it is writing.
+struct Checked<S>(S);
+
+type Name = &'static str;
+
+/// Forwards methods that write a value without parts.
+macro_rules! forward_scalars {
+    ($($method:ident($($arg:ident: $type:ty),*);)*) => {$(
+        fn $method(self, $($arg: $type),*) -> Result<S::Ok, S::Error> {
+            self.0.$method($($arg),*)
+        }
+    )*};
+}
+
+/// Forwards methods that wrap one other value.
+macro_rules! forward_wrappers {
+    ($($method:ident($($arg:ident: $type:ty),*);)*) => {$(
+        fn $method<T>(self, $($arg: $type,)* value: &T) -> Result<S::Ok, S::Error>
+        where
+            T: Serialize + ?Sized,
+        {
+            self.0.$method($($arg,)* &ExactNumbers(value))
+        }
+    )*};
+}
+
+/// Forwards methods that start a list or a map.
+macro_rules! forward_collections {
+    ($($method:ident($($arg:ident: $type:ty),*) -> $collection:ident;)*) => {$(
+        type $collection = Checked<S::$collection>;
+
+        fn $method(self, $($arg: $type),*) -> Result<Self::$collection, S::Error> {
+            self.0.$method($($arg),*).map(Checked)
+        }
+    )*};
+}
+
+/// Implements the trait for one kind of list or map.
+macro_rules! forward_items {
+    ($collection:ident: $($method:ident($($key:ident)?)),*) => {
+        impl<S: ser::$collection> ser::$collection for Checked<S> {
+            type Ok = S::Ok;
+            type Error = S::Error;
+
+            $(fn $method<T>(&mut self, $($key: Name,)? item: &T) -> Result<(), S::Error>
+            where
+                T: Serialize + ?Sized,
+            {
+                self.0.$method($($key,)? &ExactNumbers(item))
+            })*
+
+            fn end(self) -> Result<S::Ok, S::Error> {
+                self.0.end()
+            }
+        }
+    };
+}
+
+impl<S: Serializer> Serializer for Checked<S> {
+    type Ok = S::Ok;
+    type Error = S::Error;
+
+    fn serialize_f32(self, value: f32) -> Result<S::Ok, S::Error> {
+        if value.is_finite() { self.0.serialize_f32(value) } else { Err(Error::custom(NOT_FINITE)) }
+    }
+
+    fn serialize_f64(self, value: f64) -> Result<S::Ok, S::Error> {
+        if value.is_finite() { self.0.serialize_f64(value) } else { Err(Error::custom(NOT_FINITE)) }
+    }
+
+    fn serialize_u128(self, value: u128) -> Result<S::Ok, S::Error> {
+        self.0.serialize_u64(value.try_into().map_err(|_| S::Error::custom(INTEGER_TOO_LARGE))?)
+    }
+
+    fn serialize_i128(self, value: i128) -> Result<S::Ok, S::Error> {
+        if let Ok(positive) = u128::try_from(value) {
+            return self.serialize_u128(positive);
+        }
+        self.0.serialize_i64(value.try_into().map_err(|_| S::Error::custom(INTEGER_TOO_LARGE))?)
+    }
+
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        self.0.collect_str(value)
+    }
+
+    forward_scalars! {
+        serialize_bool(value: bool);
+        serialize_i8(value: i8);
+        serialize_i16(value: i16);
+        serialize_i32(value: i32);
+        serialize_i64(value: i64);
+        serialize_u8(value: u8);
+        serialize_u16(value: u16);
+        serialize_u32(value: u32);
+        serialize_u64(value: u64);
+        serialize_char(value: char);
+        serialize_str(value: &str);
+        serialize_bytes(value: &[u8]);
+        serialize_none();
+        serialize_unit();
+        serialize_unit_struct(name: Name);
+        serialize_unit_variant(name: Name, index: u32, variant: Name);
+    }
+
+    forward_wrappers! {
+        serialize_some();
+        serialize_newtype_struct(name: Name);
+        serialize_newtype_variant(name: Name, index: u32, variant: Name);
+    }
+
+    forward_collections! {
+        serialize_seq(len: Option<usize>) -> SerializeSeq;
+        serialize_tuple(len: usize) -> SerializeTuple;
+        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
+        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
+            -> SerializeTupleVariant;
+        serialize_map(len: Option<usize>) -> SerializeMap;
+        serialize_struct(name: Name, len: usize) -> SerializeStruct;
+        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
+            -> SerializeStructVariant;
+    }
+}
+
+forward_items!(SerializeSeq: serialize_element());
+forward_items!(SerializeTuple: serialize_element());
+forward_items!(SerializeTupleStruct: serialize_field());
+forward_items!(SerializeTupleVariant: serialize_field());
+forward_items!(SerializeMap: serialize_key(), serialize_value());
+forward_items!(SerializeStruct: serialize_field(key));
+forward_items!(SerializeStructVariant: serialize_field(key));
