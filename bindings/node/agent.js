@@ -54,10 +54,10 @@ class Agent {
 
   /**
    * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event and
-   * its line. `onEnd` receives an error once the agent has exited, or if it cannot be reached.
+   * its line. `ended` resolves to an error once the agent has exited, or if it cannot be reached.
    * `parse` reads a line.
    */
-  constructor(transport, onEvent, onEnd = () => {}, parse = JSON.parse) {
+  constructor(transport, onEvent, parse = JSON.parse) {
     this.#parse = parse
     this.#transport = transport
     const read = splitLines(
@@ -73,7 +73,6 @@ class Agent {
     this.ended = transport.ended.then((problem) => {
       this.#problem = problem
       for (const id of this.#pending.keys()) this.#remove(id).reject(problem)
-      onEnd(problem)
       return problem
     })
   }
@@ -115,8 +114,7 @@ class Agent {
 
   /** Resolves to the current `addr` and `name` of the agent. */
   async identity(deadline) {
-    const { members } = await this.request('members', {}, deadline)
-    const { peer, name } = members.find((member) => member.self)
+    const { peer, name } = await this.request('health', {}, deadline)
     return { addr: peer, name }
   }
 
@@ -127,8 +125,8 @@ class Agent {
   async followIdentity(update) {
     try {
       for (;;) {
-        const { health } = await this.request('health')
-        update(await this.identity())
+        const { health, peer, name } = await this.request('health')
+        update({ addr: peer, name })
         if (health !== 'joining') return
         await sleep(ADDRESS_CHECK_MS, undefined, { ref: false })
       }

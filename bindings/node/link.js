@@ -23,8 +23,8 @@ class Link {
   /**
    * `open()` resolves to a transport. `setUp(agent)` prepares each connection before requests use
    * it. `onEvent(event, agent, line)` receives events. `reconnects(problem)` decides whether to
-   * retry. `timeout` is the longest time that a request waits for a connection. `parse` reads a
-   * line, and defaults to `JSON.parse`.
+   * retry, and `delay()` may choose the pause before that. `timeout` is the longest time that a
+   * request waits for a connection. `parse` reads a line, and defaults to `JSON.parse`.
    */
   constructor(options) {
     this.#options = options
@@ -94,7 +94,7 @@ class Link {
       if (this.#isClosed) break
       this.#problem = problem
       if (!this.#options.reconnects(problem)) break
-      await this.#pause.wait(new Deadline(RECONNECT_MS))
+      await this.#pause.wait(new Deadline(this.#options.delay?.() ?? RECONNECT_MS))
     }
     this.#hasEnded = true
     this.#waiters.wakeAll()
@@ -105,7 +105,7 @@ class Link {
   async #connect() {
     const { open, setUp, onEvent } = this.#options
     const take = (event, line) => onEvent(event, agent, line)
-    const agent = new Agent(await open(), take, undefined, this.#options.parse)
+    const agent = new Agent(await open(), take, this.#options.parse)
     this.#opened = agent
     try {
       if (this.#isClosed) return

@@ -14,6 +14,12 @@ function findProgram(program) {
   return program || process.env.GRAPEVINE || (existsSync(PACKED) ? PACKED : 'grapevine')
 }
 
+/** The socket from an option or $GRAPEVINE_CONTROL, as a path that survives a `chdir`. */
+function givenControl(control) {
+  const path = control || process.env.GRAPEVINE_CONTROL
+  return path ? resolve(path) : undefined
+}
+
 /** The control socket of this user's agent with this gossip port, or undefined if none runs. */
 async function runningControl(port) {
   const { XDG_RUNTIME_DIR: runtime, TMPDIR } = process.env
@@ -61,4 +67,4 @@ function isRunning(control) {
   })
 }
 
-module.exports = { defaultControl, findProgram, runningControl }
+module.exports = { defaultControl, findProgram, givenControl, runningControl }

@@ -21,7 +21,7 @@ const {
 } = require('./errors')
 const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
-const { defaultControl, findProgram } = require('./locate')
+const { defaultControl, findProgram, givenControl } = require('./locate')
 const { parsePattern } = require('./pattern')
 const { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown } = require('./settings')
 const { SharedKeys, Topic } = require('./shared')
@@ -501,10 +501,10 @@ function spawnNode(program, args, { control, signal }) {
 async function attach(options = {}, ...extra) {
   checkNoMore(extra)
   checkOptions(options, ['control', 'timeout', 'signal'])
-  const { control = process.env.GRAPEVINE_CONTROL, signal } = options
+  const { signal } = options
+  const control = givenControl(options.control)
   const timeout = milliseconds('timeout', options.timeout) ?? ATTACH_MS
-  // The path must stay valid if the process changes its working directory.
-  let path = control ? resolve(control) : undefined
+  let path = control
   let node
   const open = async () => {
     // Once attached, stay with this agent: another one may belong to another cluster.

@@ -2,11 +2,12 @@
 // Offers a Seneca instance's actions to the cluster, and adds remote actions to its router.
 
 const { setImmediate: nextTurn } = require('node:timers/promises')
-const { Agent, connectAgent, spawnAgent } = require('./agent')
+const { connectAgent, spawnAgent } = require('./agent')
 const { Calls, OutgoingCall, TOO_LATE, attempt, describe } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
-const { findProgram, runningControl } = require('./locate')
+const { Link } = require('./link')
+const { findProgram, givenControl, runningControl } = require('./locate')
 const { checkKeyOption, checkNoMore } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
 const { MAX_WAITING } = require('./waiting')
@@ -46,7 +47,11 @@ class Member {
   #options
   #environment
   #pins
+  #link
+  // The latest connection. It can receive calls before all actions are offered.
   #agent
+  // Settles the result of `start`, until the first attempt to reach an agent has ended.
+  #settleStart
   // The control socket of an agent that was not started here.
   #control
   // The reason why there is no agent now.
@@ -94,7 +99,7 @@ class Member {
       throw new Error(`type is ${type}; members call each other over TCP, so use type: 'tcp'`)
     if (!['consume', 'observe'].includes(model))
       throw new Error(`model is ${model}; it can be 'consume' or 'observe'`)
-    this.#control = options.control || process.env.GRAPEVINE_CONTROL
+    this.#control = givenControl(options.control)
     if (model === 'observe' && this.#control) {
       throw new Error(
         "model: 'observe' needs an agent of its own, so leave out `control` and GRAPEVINE_CONTROL",
@@ -134,62 +139,86 @@ class Member {
     clearTimeout(this.#timer)
     this.#others.clear()
     this.#endJoining()
-    await this.#agent?.close()
+    await this.#link?.close()
   }
 
   // The agent
 
-  async #run() {
-    this.#problem = undefined
-    this.#isJoining = true
-    this.#router.add({}, this.#elsewhere)
-    this.#agent = undefined
-    const { port, model, program } = this.#options
+  get #hasAgent() {
+    return this.#agent !== undefined && !this.#agent.problem
+  }
+
+  #run() {
+    this.#beginJoining()
+    this.#link = new Link({
+      open: () => this.#open(),
+      setUp: (agent) => this.#setUp(agent),
+      onEvent: (event) => this.#onEvent(event),
+      reconnects: (problem) => this.#onEnd(problem),
+      // Spawning an agent is expensive, but trying a socket is not.
+      delay: () => (this.#control ? undefined : this.#nextBackOff()),
+    })
+    return new Promise((resolve, reject) => {
+      this.#settleStart = (error) => {
+        this.#settleStart = undefined
+        if (error) reject(error)
+        else resolve(this)
+      }
+      this.#link.ended.then(reject)
+    })
+  }
+
+  async #open() {
+    const { port, model, program, args = [] } = this.#options
     // If an agent already runs on this port, use only that one, even after it restarts.
     if (!this.#control && Number(port) && model !== 'observe')
       this.#control = await runningControl(Number(port) + 1)
-    if (this.#closing) throw coded('agent_ended', 'this Seneca instance was closed')
-    const { key_file, args = [] } = this.#options
+    if (this.#closing) throw refused('stopped', 'this Seneca instance was closed')
+    if (!this.#control)
+      return spawnAgent(findProgram(program), this.#arguments(), this.#environment)
     const unused = [args].flat().join(' ').match(KEY_ARGUMENT)?.[0]
-    if (this.#control && unused) {
-      this.#endJoining()
+    if (unused) {
       const advice = 'configure that agent instead, and remove the option'
       throw refused('config', `${unused} has no effect on the agent at ${this.#control}; ${advice}`)
     }
-    const agent = new Agent(
-      this.#control
-        ? connectAgent(this.#control)
-        : spawnAgent(findProgram(program), this.#arguments(), this.#environment),
-      (event) => this.#onEvent(event),
-      (problem) => this.#onEnd(problem),
-    )
-    if (this.#control && (key_file || this.#environment.GRAPEVINE_KEY_FILE))
+    return connectAgent(this.#control)
+  }
+
+  async #setUp(agent) {
+    if (this.#control) {
+      if (this.#problem) await agent.request('resume')
       await this.#checkEncryption(agent)
+    }
+    if (this.#closing) return
     this.#agent = agent
+    this.#problem = undefined
+    this.#beginJoining()
     // An agent answers immediately, possibly before it has joined. Calls therefore wait for offers.
     await agent.request('events', { prefix: OFFERED })
     this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
     // Offer any actions added in the meantime again, so that `start` rejects if that fails.
     this.#offered.clear()
-    const [{ addr }] = await Promise.all([agent.identity(), this.#offer(), this.#refresh()])
-    this.addr = addr
+    try {
+      const [{ addr }] = await Promise.all([agent.identity(), this.#offer(), this.#refresh()])
+      this.addr = addr
+    } catch (error) {
+      // Keep the connection, which still serves the other actions.
+      if (this.#settleStart) this.#settleStart(error)
+      else this.#report(error)
+      return
+    }
     agent.followIdentity((current) => (this.addr = current.addr))
     if (this.#control) this.#warnOfOptions()
-    return this
+    this.#backOff = MIN_BACK_OFF_MS
+    this.#settleStart?.()
   }
 
-  /** Refuses to offer actions through a running agent that has no encryption keys. */
+  /** Refuses a running agent without encryption keys if this process expects encryption. */
   async #checkEncryption(agent) {
-    const { encryption } = await agent.request('keyring')
-    if (this.#closing) {
-      await agent.close()
-      throw coded('agent_ended', 'this Seneca instance was closed')
-    }
+    if (!this.#options.key_file && !this.#environment.GRAPEVINE_KEY_FILE) return
+    const { encryption } = await agent.request('keyring', { partial: true })
     if (encryption) return
     const text = `the agent at ${this.#control} has no encryption keys; restart it with --key-file`
-    this.#seneca.log.error(text)
-    await this.close()
-    await agent.close()
     throw refused('config', text)
   }
 
@@ -225,38 +254,37 @@ class Member {
     }
   }
 
+  /** Fails the calls that are waiting for the agent. Returns whether to try again. */
   #onEnd(problem) {
     clearTimeout(this.#timer)
-    if (this.#isClosed) return
+    const isRepeated = this.#control && this.#problem?.message === problem.message
     this.#problem = problem
     this.#others.clear()
     this.#releaseHeld()
-    if (this.#closing) return
+    this.#settleStart?.(problem)
+    if (this.#closing) return false
     // Do not retry after a missing binary, invalid options (status 2), or `grapevine leave` (status
     // 0). An agent that was not started here may be restarted.
     const { status, isTemporary } = problem.details ?? {}
     const isMissing = problem.code === 'no_agent' && !isTemporary
-    if (!this.#control && (isMissing || status === 2 || status === 0)) {
+    const cannotRespawn = isMissing || status === 2 || status === 0 || problem instanceof TypeError
+    if (this.#control ? problem.code === 'config' : cannotRespawn) {
       this.#seneca.log.error(problem.message)
-      return
+      return false
     }
-    this.#seneca.log.warn(`${problem.message}; trying again in ${this.#backOff} ms`)
-    this.#timer = setTimeout(() => this.#restart(), this.#backOff)
-    this.#backOff = Math.min(this.#backOff * 2, MAX_BACK_OFF_MS)
+    if (!isRepeated) this.#seneca.log.warn(`${problem.message}; trying again`)
+    return true
   }
 
-  async #restart() {
-    try {
-      await this.#run()
-      this.#backOff = MIN_BACK_OFF_MS
-    } catch (error) {
-      this.#report(error)
-    }
+  #nextBackOff() {
+    const ms = this.#backOff
+    this.#backOff = Math.min(ms * 2, MAX_BACK_OFF_MS)
+    return ms
   }
 
   #report(error) {
     // `#onEnd` reports why there is no agent.
-    if (!this.#problem && !this.#closing)
+    if (this.#hasAgent && !this.#closing)
       this.#seneca.log.error(`cannot offer all actions: ${error.message}`)
   }
 
@@ -382,8 +410,8 @@ class Member {
         this.#route()
       }
     } catch (error) {
-      // `#run` reads them again after an agent restart.
-      if (!this.#problem && !this.#isClosed)
+      // `#setUp` reads them again after an agent restart.
+      if (this.#hasAgent && !this.#isClosed)
         this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
     } finally {
       this.#refreshing = false
@@ -527,7 +555,7 @@ class Member {
     for (const pattern of this.#seneca.list()) adopt(this.#exact(pattern))
     this.#seneca.private$.action_modifiers.push((action) => {
       adopt(action)
-      if (this.#agent && !this.#problem) {
+      if (this.#hasAgent) {
         this.#offer().catch((error) => this.#report(error))
       }
     })
@@ -578,6 +606,11 @@ class Member {
       // By then, Seneca has started the message.
       setImmediate(release)
     }
+  }
+
+  #beginJoining() {
+    this.#isJoining = true
+    this.#router.add({}, this.#elsewhere)
   }
 
   #endJoining() {

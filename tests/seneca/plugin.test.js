@@ -702,6 +702,16 @@ test('a program finds the agent of its port, and uses it again after a restart',
   assert.deepEqual(await client.act('role:api'), {})
 })
 
+test('a program keeps trying a shared agent without a backoff', async (t) => {
+  const control = join(folder, 'retried')
+  let attempts = 0
+  const server = createServer((socket) => (attempts++, socket.destroy())).listen(control)
+  t.after(() => server.close())
+  await fails(member({ control }), 'agent_ended')
+  // With the backoff for a dedicated agent, this would take two minutes.
+  await until('it has tried again', () => attempts > 8)
+})
+
 test('a running agent that is missing or cannot be called is reported', async () => {
   const control = join(folder, 'missing')
   const actions = { 'role:api': () => ({}) }

@@ -87,6 +87,24 @@ test('attach finds the agent as the program does', async (t) => {
   await assert.rejects(attach(t, { socket: 'x' }), /unknown option socket/)
 })
 
+test('variables select the same agent as in the CLI', async (t) => {
+  const cwd = folder()
+  for (const name of ['grapevine-9000.sock', 'grapevine-9100.sock'])
+    await startAgent(t, { control: join(cwd, name), args: [`--name=${name}`] })
+  const { env } = process
+  const before = process.cwd()
+  try {
+    process.chdir(cwd)
+    for (const { variables, socket } of require('../../../tests/front_ends.json').sockets) {
+      process.env = { XDG_RUNTIME_DIR: cwd, ...variables }
+      assert.equal((await attach(t)).name, socket, JSON.stringify(variables))
+    }
+  } finally {
+    process.env = env
+    process.chdir(before)
+  }
+})
+
 test('a misnamed or empty key option is refused', async () => {
   const grapevine = require('..')
   const member = grapevine.Gossip({ private$: { actrouter: {} } })

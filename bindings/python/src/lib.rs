@@ -52,7 +52,7 @@ fn take_log(debug: bool) -> Result<Source> {
 
 #[pyfunction]
 fn default_control() -> Result<PathBuf> {
-    grapevine_cli::default_control().map_err(|text| Problem::new("config", text))
+    grapevine_cli::find_control_socket().map_err(|text| Problem::new("config", text))
 }
 
 /// Runs the `grapevine` CLI.

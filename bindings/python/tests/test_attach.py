@@ -24,6 +24,21 @@ def test_missing_agent_is_explained(tmp_path):
     assert raised.value.code == "no_agent"
 
 
+def test_variables_select_the_same_agent_as_in_the_cli(agent, monkeypatch):
+    attach(agent.control, LONG).close()
+    folder = os.path.dirname(agent.control)
+    monkeypatch.chdir(folder)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", folder)
+    for row in json.loads((ROOT / "tests/front_ends.json").read_bytes())["sockets"]:
+        os.symlink(agent.control, row["socket"])
+        with monkeypatch.context() as patch:
+            for name, value in row["variables"].items():
+                patch.setenv(name, value)
+            with attach(timeout=LONG) as node:
+                assert node.addr == agent.bind, row
+        os.remove(row["socket"])
+
+
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGINT])
 def test_everything_goes_on_after_a_restart(agent, other, end):
     other.update({"k/same": 1, "k/changed": 1, "k/gone": 1})

@@ -36,18 +36,7 @@ impl Client {
     pub fn connect(control: Option<&Path>) -> Result<Client, Failure> {
         let path = match control {
             Some(path) => path.to_owned(),
-            None => {
-                let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-                let (bind, listen) = (variable("GRAPEVINE_BIND"), variable("GRAPEVINE_LISTEN"));
-                let port = place::gossip_port(bind.as_deref(), listen.as_deref());
-                let path = place::running_control(port);
-                // Another user's process must not receive the request.
-                place::check_default(&path).map_err(Failure::Failed)?;
-                match port {
-                    Some(_) => path,
-                    None => place::or_of_the_service(path, Path::new(place::SERVICE_CONTROL)),
-                }
-            }
+            None => place::find_control_socket().map_err(Failure::Failed)?,
         };
         let stream = UnixStream::connect(&path).map_err(|error| cannot_connect(&path, &error))?;
         let failed = |error: io::Error| {

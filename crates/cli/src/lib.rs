@@ -34,13 +34,13 @@ mod agent;
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::CommandFactory;
 
 use args::{Args, Command};
 use failure::Failure;
+pub use place::find_control_socket;
 
 /// How long an exiting agent waits for its log to be written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
@@ -64,16 +64,6 @@ pub fn main(words: Vec<OsString>) -> u8 {
         Err(failure) if is_read => failure.report(),
         Err(_) => 1,
     }
-}
-
-/// Returns the control socket that commands use without `--control`, if its owner is trusted.
-pub fn default_control() -> Result<PathBuf, String> {
-    let own = place::running_control(None);
-    let path = place::or_of_the_service(own.clone(), place::SERVICE_CONTROL.as_ref());
-    if path == own {
-        place::check_default(&path)?;
-    }
-    Ok(path)
 }
 
 fn run(command: Command) -> Result<(), Failure> {

@@ -14,9 +14,28 @@ pub fn default_control(port: Option<u16>) -> PathBuf {
     runtime_folder().unwrap_or_else(temporary_folder).join(socket_name(port))
 }
 
+/// Returns the control socket that a client uses unless it is given one. Fails if the socket could
+/// belong to another user's process.
+pub fn find_control_socket() -> Result<PathBuf, String> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    if let Some(path) = variable("GRAPEVINE_CONTROL") {
+        return Ok(path.into());
+    }
+    let text = |name| variable(name)?.into_string().ok();
+    let port = gossip_port(text("GRAPEVINE_BIND").as_deref(), text("GRAPEVINE_LISTEN").as_deref());
+    let mut path = running_control(port);
+    if port.is_none() {
+        path = or_of_the_service(path, Path::new(SERVICE_CONTROL));
+    }
+    if path != Path::new(SERVICE_CONTROL) {
+        check_default(&path)?;
+    }
+    Ok(path)
+}
+
 /// Returns the control socket of this user's running agent. Its environment may differ: cron, for
 /// example, does not set `XDG_RUNTIME_DIR`. If no agent is running, this returns the default path.
-pub fn running_control(port: Option<u16>) -> PathBuf {
+fn running_control(port: Option<u16>) -> PathBuf {
     let of_session = Path::new("/run/user").join(user().to_string());
     let others = [of_session, temporary_folder()].map(|folder| folder.join(socket_name(port)));
     let default = default_control(port);
@@ -34,10 +53,10 @@ fn user() -> u32 {
 }
 
 /// The control socket of the agent that runs as a system service.
-pub const SERVICE_CONTROL: &str = "/run/grapevine/control.sock";
+const SERVICE_CONTROL: &str = "/run/grapevine/control.sock";
 
 /// Returns the path of the service's socket if this user runs no agent, but the system does.
-pub fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
+fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
     // This user may not have access to the directory, in which case the error will say so.
     let is_running = service.parent().is_some_and(Path::exists);
     // An agent that was killed leaves its socket behind.
@@ -46,7 +65,7 @@ pub fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
 
 /// Returns the gossip port of an agent with these addresses. 0 stands for any free port, and `None`
 /// for the default.
-pub fn gossip_port(bind: Option<&str>, listen: Option<&str>) -> Option<u16> {
+fn gossip_port(bind: Option<&str>, listen: Option<&str>) -> Option<u16> {
     let port = |addr: &str| match addr.parse::<IpAddr>() {
         Ok(_) => None,
         Err(_) => addr.rsplit_once(':')?.1.parse().ok(),
@@ -95,7 +114,7 @@ pub fn prepare_default(control: &Path) -> Result<(), String> {
 
 /// Checks that only this user can access the default control socket's directory. Under a shared
 /// temporary directory, another user could have created it first.
-pub fn check_default(control: &Path) -> Result<(), String> {
+fn check_default(control: &Path) -> Result<(), String> {
     let Some(folder) =
         control.parent().filter(|folder| runtime_folder().as_deref() != Some(*folder))
     else {

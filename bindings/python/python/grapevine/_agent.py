@@ -113,7 +113,7 @@ class Feed:
         self._is_confirmed = False
         self._reader, self._writer = socket.socketpair()
         not_for_children.add(self)
-        self._link = Link(agent.control, agent.timeout, self._greet, self._receive)
+        self._link = Link(agent.locate, agent.timeout, self._greet, self._receive)
         try:
             take(self._link.submit(Request(request, agent.reply_time, self._confirm)))
         except BaseException:
@@ -300,8 +300,8 @@ class CallFeed(Feed):
 
 class Agent:
     def __init__(self, control: str | os.PathLike[str] | None, timeout: float) -> None:
-        control = control or os.environ.get("GRAPEVINE_CONTROL") or _native.default_control()
-        self.control = os.path.abspath(control)
+        self._control = os.path.abspath(control or _native.default_control())
+        self._is_searching = not control
         self.timeout = milliseconds(timeout) / 1000
         self.reply_time = max(timeout, 1)
         self._is_closed = False
@@ -311,6 +311,15 @@ class Agent:
         except BaseException:
             self.close()
             raise
+        # Once attached, stay with this agent: another one may belong to another cluster.
+        self._is_searching = False
+
+    def locate(self) -> str:
+        """Returns the control socket. An agent that starts late may use any default location."""
+        if self._is_searching:
+            with contextlib.suppress(Error, OSError):
+                self._control = os.path.abspath(_native.default_control())
+        return self._control
 
     def forget_parent(self) -> None:
         # Each offer has its own connection. This tells the agent that they belong together.
@@ -324,8 +333,8 @@ class Agent:
         self._prune_at = WAITING
 
     def identity(self) -> tuple[str, str]:
-        own = self.members("{}")[0]
-        return own["peer"], own["name"]
+        reply = self._ask(fields("health"))
+        return reply["peer"], reply["name"]
 
     def set(self, key: str, value: str, ttl: int | None) -> None:
         self._write(fields("set", {"value": value}, key=key, ttl_ms=ttl), [(key, value)], ttl)
@@ -466,7 +475,7 @@ class Agent:
     def _link(self) -> Link:
         """Starts the link when it is first used, so that a forked child gets its own."""
         if not self._links and not self._is_closed:
-            link = Link(self.control, self.timeout, self._greet)
+            link = Link(self.locate, self.timeout, self._greet)
             self._links.append(link)
             if self._is_closed or self._links[0] is not link:
                 link.close()

@@ -116,13 +116,13 @@ class Link:
 
     def __init__(
         self,
-        path: str,
+        locate: Callable[[], str],
         patience: float,
         greet: Callable[[], Iterable[str]],
         on_event: Callable[[Any, Connection], None] = lambda *_: None,
     ) -> None:
         self.connection: Connection | None = None
-        self._path = path
+        self._locate = locate
         self._patience = patience
         self._greet = greet
         self._on_event = on_event
@@ -210,7 +210,7 @@ class Link:
 
     def _connect(self) -> None:
         try:
-            connection = Connection(self._path)
+            connection = Connection(self._locate())
         except OSError as error:
             self._problem = error.strerror or str(error)
             return
@@ -361,5 +361,5 @@ class Link:
         request = self._requests.pop(number)
         error = request.timeout_error() if self.connection else None
         advice = "start one with `grapevine agent`"
-        text = f"cannot reach an agent at {self._path}: {self._problem}; {advice}"
+        text = f"cannot reach an agent at {self._locate()}: {self._problem}; {advice}"
         request.finish(error or Error("no_agent", text, not_run=request.not_run))

@@ -319,7 +319,10 @@ pub fn stats(agent: &Agent) -> Reply {
 pub fn health(agent: &Agent) -> Reply {
     let health = agent.node.health();
     let call_timeout_ms = grapevine_embed::whole_milliseconds(agent.call_timeout);
-    Reply::Health { health, ready: health.is_ready(), call_timeout_ms }
+    let peer = agent.node.addr();
+    let name = agent.node.name();
+    let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
+    Reply::Health { health, ready: health.is_ready(), peer, name, duplicate, call_timeout_ms }
 }
 
 pub fn metrics(agent: &Agent) -> Reply {

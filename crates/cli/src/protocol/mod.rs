@@ -138,6 +138,10 @@ pub enum Reply {
     Health {
         health: Health,
         ready: bool,
+        peer: PeerAddr,
+        name: Name,
+        /// Whether another member holds this agent's name.
+        duplicate: bool,
         /// Lets a client time out a call even if the agent hangs.
         call_timeout_ms: u64,
     },

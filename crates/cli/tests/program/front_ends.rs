@@ -54,6 +54,24 @@ fn settings_mean_the_same() {
 }
 
 #[test]
+fn variables_select_the_same_agent() {
+    let folder = tempfile::tempdir().unwrap();
+    let _agents = ["grapevine-9000.sock", "grapevine-9100.sock"].map(|name| {
+        let control = folder.path().join(name);
+        Agent::start(&["--control", control.to_str().unwrap(), "--set", &format!("k={name}")])
+    });
+    let table: Value = include_str!("../front_ends.json").parse().unwrap();
+    for row in table["sockets"].as_array().unwrap() {
+        let mut command = crate::harness::program(&["get", "k"]);
+        command.current_dir(&folder).env("XDG_RUNTIME_DIR", folder.path());
+        for (name, value) in row["variables"].as_object().unwrap() {
+            command.env(name, value.as_str().unwrap());
+        }
+        assert_eq!(Process::start(&mut command).end().done().trim(), row["socket"], "{row}");
+    }
+}
+
+#[test]
 fn values_mean_the_same() {
     let (node, agent) = (Node::builder().start().unwrap(), Agent::start(&[]));
     let mut talk = agent.connect();
