@@ -3,7 +3,7 @@
 
 const { spawn } = require('node:child_process')
 const { EventEmitter } = require('node:events')
-const { connect } = require('node:net')
+const { Socket } = require('node:net')
 const { PassThrough } = require('node:stream')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { attempt, describe } = require('./calls')
@@ -185,7 +185,7 @@ class Agent {
     await this.ended
   }
 
-  /** `onEffect` is called when the agent has carried out the request, even after an abort. */
+  /** `onEffect(reply, sentAt)` runs once the request has taken effect, even after an abort. */
   #send(id, name, line, deadline, onEffect) {
     return new Promise((resolve, reject) => {
       deadline?.throwIfAborted()
@@ -195,8 +195,9 @@ class Agent {
       }
       const request = { name, resolve, reject, deadline, timer: undefined, unlisten: undefined }
       if (onEffect) {
+        const sentAt = performance.now()
         request.resolve = (reply) => {
-          onEffect()
+          onEffect(reply, sentAt)
           resolve(reply)
         }
         request.reject = (error) => {
@@ -337,9 +338,23 @@ function spawnOrFail(...args) {
   }
 }
 
+/**
+ * Keeps reading after a write has found the agent gone. A busy process would otherwise lose the
+ * replies that are waiting for it, and repeat requests that took effect long ago.
+ */
+class ControlSocket extends Socket {
+  _write(chunk, encoding, done) {
+    super._write(chunk, encoding, (error) => done(error?.code === 'EPIPE' ? null : error))
+  }
+
+  _writev(chunks, done) {
+    super._writev(chunks, (error) => done(error?.code === 'EPIPE' ? null : error))
+  }
+}
+
 /** Connects to the control socket of an agent. */
 function connectAgent(control) {
-  const socket = connect(control)
+  const socket = new ControlSocket().connect(control)
   let problem = new GrapevineError(
     'agent_ended',
     `the Grapevine agent at ${control} has closed the connection`,

@@ -56,7 +56,6 @@ class Node extends EventEmitter {
   #timeout
   #isAttached
   #keys
-  #updates = 0
   #calls = new Calls()
   #actions = new Actions(this.#calls)
   // The latest connection. It can receive calls before the link uses it for requests.
@@ -155,8 +154,10 @@ class Node extends EventEmitter {
   async set(key, value, options = {}) {
     const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
-    const fields = { key, value: new Json(json), ttl_ms: ttl }
-    const remember = () => this.#keys?.set(key, json, ttl)
+    const fields = { key, value: new Json(json), ttl_ms: ttl, restorable: this.#isAttached }
+    // A busy process reads the reply late, which must not extend the TTL.
+    const remember = ({ stamp }, sentAt) =>
+      this.#keys?.set(key, json, { stamp, expiry: sentAt + (ttl ?? Infinity) })
     return (await this.#request('set', fields, options.signal, remember)).version
   }
 
@@ -166,7 +167,7 @@ class Node extends EventEmitter {
     if (!this.#isAttached) return this.set(key, value, { signal })
     const json = jsonOf(key, value)
     const fields = { key, value: new Json(json) }
-    const remember = () => this.#keys.announce(key, json)
+    const remember = ({ stamp }) => this.#keys.set(key, json, { stamp, announced: true })
     return (await this.#request('announce', fields, signal, remember)).version
   }
 
@@ -174,10 +175,10 @@ class Node extends EventEmitter {
     const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = objectOf(Object.fromEntries(entries.map(([key, json]) => [key, new Json(json)])))
-    await this.#request('update', { set: copy, delete: deleted }, signalOf(options), () => {
-      const group = ++this.#updates
+    const fields = { set: copy, delete: deleted, restorable: this.#isAttached }
+    await this.#request('update', fields, signalOf(options), ({ stamp }) => {
       for (const key of deleted) this.#keys?.delete(key)
-      for (const [key, json] of entries) this.#keys?.set(key, json, undefined, group)
+      for (const [key, json] of entries) this.#keys?.set(key, json, { stamp })
     })
   }
 
@@ -440,14 +441,13 @@ class Node extends EventEmitter {
       )
     }
     await agent.request('resume')
-    const restored = agent.requestInParts('restore', this.#keys.toRestore())
+    const entries = this.#keys.toRestore({ isLeaving: Boolean(this.#leaving) })
+    const restored = agent.requestInParts('restore', entries)
     const replies = (await restored.catch((error) => warn('the keys', error))) ?? []
-    for (const { key, error } of replies.flatMap(({ failed }) => failed))
-      warn(`the key ${key}`, error)
-    if (this.#leaving) return
-    const announce = (fields) =>
-      agent.request('announce', fields).catch((error) => warn(`the key ${fields.key}`, error))
-    await Promise.all(this.#keys.toAnnounce().map(announce))
+    for (const { failed, dropped } of replies) {
+      for (const key of dropped) this.#keys.delete(key)
+      for (const { key, error } of failed) warn(`the key ${key}`, error)
+    }
     if (this.#leaving) return
     const serve = ({ fields }) =>
       agent.serve(fields).catch((error) => warn(JSON.stringify(fields), error))

@@ -2,8 +2,9 @@
 // Attached nodes: restarts of the agent, and several processes for one pattern.
 
 const assert = require('node:assert/strict')
+const { execFileSync } = require('node:child_process')
 const { describe, test } = require('node:test')
-const { TIMEOUT_MS, attach, collect, defer, gate, start, startAgent, until } = require('./support')
+const { PROGRAM, TIMEOUT_MS, attach, collect, defer, gate, start, startAgent, until } = require('./support')
 
 describe('an attached node', { concurrency: 4 }, () => {
   for (const signal of ['SIGKILL', 'SIGTERM']) {
@@ -19,7 +20,7 @@ describe('an attached node', { concurrency: 4 }, () => {
       const next = await startAgent(t, { control, args: ['--set=present=2'] })
       const found = Object.fromEntries((await waiting).map((entry) => [entry.key, entry]))
       assert.deepEqual(Object.keys(found).sort(), ['kept', 'lease', 'present'])
-      assert.deepEqual([found.kept.value, found.present.value, node.addr], [1, 2, next.peer])
+      assert.deepEqual([found.kept.value, found.present.value, node.addr], [1, 1, next.peer])
       assert(found.lease.ttl_ms < 600_000)
       assert.deepEqual(await node.act('cmd:ping'), ['pong'])
     })
@@ -44,6 +45,17 @@ describe('an attached node', { concurrency: 4 }, () => {
     const started = await start(t)
     await started.announce('own', 1)
     assert.equal(await view(started), 'own=1')
+  })
+
+  test('does not restore a key that expired while the process was busy', async (t) => {
+    const { control, stop } = await startAgent(t)
+    const node = await attach(t, { control })
+    const written = node.set('lease', 1, { ttl: 500 })
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 550)
+    await written
+    await stop()
+    await startAgent(t, { control })
+    assert.equal(await node.get('lease'), undefined)
   })
 
   test('remembers the writes that were aborted after they were sent', async (t) => {
@@ -206,4 +218,17 @@ describe('an attached node', { concurrency: 4 }, () => {
     await next.serve('cmd:work', () => ['next'])
     assert.deepEqual(await call, ['next'])
   })
+})
+
+test('a busy node does not repeat a write whose reply it had yet to read', async (t) => {
+  const { control } = await startAgent(t)
+  const node = await attach(t, { control })
+  const written = node.set('state', 'ready')
+  const script = 'until "$0" get state; do :; done; "$0" set state draining; "$0" leave'
+  const options = { env: { GRAPEVINE_CONTROL: control }, stdio: 'ignore', timeout: TIMEOUT_MS }
+  execFileSync('/bin/sh', ['-c', script, PROGRAM], options)
+  const state = node.get('state')
+  await startAgent(t, { control })
+  await written
+  assert.equal(await state, undefined)
 })

@@ -110,6 +110,29 @@ def test_key_returns_while_the_program_is_idle(agent):
         until(lambda: "own" in observer)
 
 
+def test_process_that_sleeps_through_restarts_restores_only_its_latest_writes(agent, program):
+    source = """
+    import grapevine, sys
+    node = grapevine.attach(sys.argv[1], 30)
+    node.update(dict.fromkeys(["kept", "before", "between", "after"], "worker"))
+    print("written")
+    sys.stdin.read()
+    """
+    worker = program(source, agent.control)
+    assert worker.stdout.readline() == "written\n"
+    worker.send_signal(signal.SIGSTOP)
+    for key in "before", "between":
+        with attach(agent.control, LONG) as operator:
+            operator[key] = "operator"
+        agent.crash()
+        agent.start("--set", "kept=configured")
+    with attach(agent.control, LONG) as operator:
+        operator.update({}, delete=["after"])
+        worker.send_signal(signal.SIGCONT)
+        until(lambda: operator["kept"] == "worker")
+        assert not any(key in operator for key in ["before", "between", "after"])
+
+
 def test_offer_and_key_end_with_their_process_although_a_child_lives(agent, program):
     source = """
     import grapevine, os, sys
@@ -152,7 +175,7 @@ def test_warning_names_the_key_that_a_restarted_agent_refuses(agent, caplog):
         node.announce("k/long", "x" * 2000)
         agent.crash()
         agent.start("--limits-value-bytes", "1000")
-        until(lambda: "cannot announce `k/long` again: " in caplog.text)
+        until(lambda: "cannot restore `k/long`: " in caplog.text)
 
 
 def test_burst_of_calls_shares_one_connection(agent, other):

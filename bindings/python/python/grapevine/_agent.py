@@ -20,7 +20,7 @@ from typing import Any, Callable, NamedTuple
 
 from . import _native
 from ._link import Connection, Link, Request, ended, fields, not_for_children
-from ._types import Entry, Error, entry_of, milliseconds
+from ._types import Entry, Error, entry_of, log, milliseconds
 from ._values import dumps
 from ._waiting import Reply, take
 
@@ -48,8 +48,9 @@ class Ticket(NamedTuple):
 class OwnKey(NamedTuple):
     value: str
     expires: float
-    # The same for all keys that one `update` has set.
-    group: int | None
+    # Identifies the write, so it is the same for all keys of one `update`.
+    stamp: int
+    is_announced: bool
 
 
 class CallRequest(Request):
@@ -327,9 +328,6 @@ class Agent:
         self._links: list[Link] = []
         # Only the link's thread uses these.
         self._own: dict[str, OwnKey] = {}
-        # The request that has announced each key.
-        self._announced: dict[str, str] = {}
-        self._groups = itertools.count()
         self._prune_at = WAITING
 
     def identity(self) -> tuple[str, str]:
@@ -337,21 +335,18 @@ class Agent:
         return reply["peer"], reply["name"]
 
     def set(self, key: str, value: str, ttl: int | None) -> None:
-        self._write(fields("set", {"value": value}, key=key, ttl_ms=ttl), [(key, value)], ttl)
+        text = fields("set", {"value": value}, key=key, ttl_ms=ttl, restorable=True)
+        self._write(text, [(key, value)], ttl)
 
     def announce(self, key: str, value: str) -> None:
-        def remember(reply: Any) -> None:
-            if "error" not in reply:
-                self._own.pop(key, None)
-                self._announced[key] = text
-
         text = fields("announce", {"value": value}, key=key)
-        take(self._link().submit(Request(text, self.reply_time, remember)))
+        self._write(text, [(key, value)], is_announced=True)
 
     def update(self, changes: Sequence[tuple[str, str | None]]) -> None:
         values = ",".join(f"{dumps(key)}:{value}" for key, value in changes if value)
         deleted = [key for key, value in changes if not value]
-        self._write(fields("update", {"set": "{" + values + "}"}, delete=deleted), changes)
+        text = fields("update", {"set": "{" + values + "}"}, delete=deleted, restorable=True)
+        self._write(text, changes)
 
     def delete(self, key: str) -> bool:
         return bool(_unless_missing(lambda: self._write(fields("delete", key=key), [(key, None)])))
@@ -475,7 +470,7 @@ class Agent:
     def _link(self) -> Link:
         """Starts the link when it is first used, so that a forked child gets its own."""
         if not self._links and not self._is_closed:
-            link = Link(self.locate, self.timeout, self._greet)
+            link = Link(self.locate, self.timeout, self._greet, on_note=self._on_restored)
             self._links.append(link)
             if self._is_closed or self._links[0] is not link:
                 link.close()
@@ -503,47 +498,54 @@ class Agent:
         return take(self._soon(fields(do, raw, timeout_ms=timeout, **plain), timeout))
 
     def _write(
-        self, text: str, changes: Sequence[tuple[str, str | None]], ttl: int | None = None
+        self,
+        text: str,
+        changes: Sequence[tuple[str, str | None]],
+        ttl: int | None = None,
+        is_announced: bool = False,
     ) -> Any:
         def remember(reply: Any) -> None:
-            if "error" not in reply or reply["error"]["code"] == "not_found":
-                self._remember(changes, ttl)
+            if "error" in reply and reply["error"]["code"] != "not_found":
+                return
+            # A busy process reads the reply late, which must not extend the TTL.
+            expires = math.inf if ttl is None else request.sent_at + ttl / 1000
+            for key, value in changes:
+                # Each key moves to the end, which keeps the keys of an update together.
+                self._own.pop(key, None)
+                if value is not None:
+                    self._own[key] = OwnKey(value, expires, reply["stamp"], is_announced)
+            self._forget_expired()
 
-        return take(self._link().submit(Request(text, self.reply_time, remember)))
+        request = Request(text, self.reply_time, remember)
+        return take(self._link().submit(request))
 
-    def _remember(self, changes: Sequence[tuple[str, str | None]], ttl: int | None) -> None:
-        now = time.monotonic()
-        expires = math.inf if ttl is None else now + ttl / 1000
-        group = next(self._groups) if len(changes) > 1 else None
-        for key, value in changes:
-            # Each key moves to the end, which keeps a group together.
-            self._own.pop(key, None)
-            self._announced.pop(key, None)
-            if value is not None:
-                self._own[key] = OwnKey(value, expires, group)
+    def _forget_expired(self) -> None:
         if len(self._own) > self._prune_at:
+            now = time.monotonic()
             self._own = {key: own for key, own in self._own.items() if own.expires > now}
             self._prune_at = max(2 * len(self._own), WAITING)
 
     def _greet(self) -> Iterable[str]:
-        restored = _in_parts("restore", self._own_entries())
-        # With the key as its id, the link can say which announcement was refused.
-        announced = [f'"id":{dumps(key)},{text}' for key, text in self._announced.items()]
-        return [fields("resume"), *restored, *announced]
+        return [fields("resume"), *_in_parts("restore", self._own_entries())]
+
+    def _on_restored(self, reply: Any) -> None:
+        for key in reply.get("dropped", ()):
+            self._own.pop(key, None)
+        for failed in reply.get("failed", ()):
+            log.warning("cannot restore `%s`: %s", failed["key"], failed["error"]["message"])
 
     def _own_entries(self) -> Iterator[str]:
-        """The keys of this process. Each group is one item, so it is never split up."""
+        """The keys of this process. Each update is one item, so it is never split up."""
         now = time.monotonic()
 
         def entry(key: str, own: OwnKey) -> str:
             ttl = "" if own.expires == math.inf else f',"ttl_ms":{milliseconds(own.expires - now)}'
-            group = "" if own.group is None else f',"group":{own.group}'
-            return f'{{"key":{dumps(key)},"value":{own.value}{ttl}{group}}}'
+            kind = ',"announced":true' if own.is_announced else ""
+            return f'{{"key":{dumps(key)},"value":{own.value},"stamp":{own.stamp}{ttl}{kind}}}'
 
         alive = [(key, own) for key, own in self._own.items() if own.expires > now]
-        for group, keys in itertools.groupby(alive, lambda pair: pair[1].group):
-            entries = [entry(key, own) for key, own in keys]
-            yield from entries if group is None else [",".join(entries)]
+        for _, keys in itertools.groupby(alive, lambda pair: pair[1].stamp):
+            yield ",".join(entry(key, own) for key, own in keys)
 
 
 def close_inherited() -> None:

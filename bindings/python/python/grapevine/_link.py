@@ -64,6 +64,7 @@ class Request(Reply):
         # Runs on the link's thread, so it sees replies in the order the agent sent them.
         self.on_reply = on_reply
         self.queued = time.monotonic()
+        self.sent_at = self.queued
         # Whether an agent may have the request now, and whether an earlier agent may have run it.
         self.is_sent = False
         self.was_lost = False
@@ -110,8 +111,9 @@ class Connection:
 class Link:
     """`greet` returns the requests that begin each connection after the first one.
 
-    `on_event` gets each event, with the connection that it came from. Both run on the link's
-    thread. A request waits for up to `patience` seconds while there is no agent.
+    `on_event` gets each event, with the connection that it came from. `on_note` gets the
+    successful replies to the greeting and other notes. They all run on the link's thread. A request
+    waits for up to `patience` seconds while there is no agent.
     """
 
     def __init__(
@@ -120,12 +122,14 @@ class Link:
         patience: float,
         greet: Callable[[], Iterable[str]],
         on_event: Callable[[Any, Connection], None] = lambda *_: None,
+        on_note: Callable[[Any], None] = lambda _: None,
     ) -> None:
         self.connection: Connection | None = None
         self._locate = locate
         self._patience = patience
         self._greet = greet
         self._on_event = on_event
+        self._on_note = on_note
         self._ended: str | None = None
         self._has_connected = False
         self._problem = "it is not responding"
@@ -270,6 +274,7 @@ class Link:
         request = self._requests.get(number)
         if request and (text := request.format()):
             line = memoryview(f'{{"id":{number},{text}}}\n'.encode())
+            request.sent_at = time.monotonic()
             connection.output = line[connection.socket.send(line) :]
             request.is_sent = True
         elif request:
@@ -297,15 +302,11 @@ class Link:
             self._on_event(form, connection)
         elif form.get("id") in self._requests:
             self._reply(form)
-        elif problem and isinstance(form.get("id"), str):
-            if problem["code"] != "stopped":
-                log.warning("cannot announce `%s` again: %s", form["id"], problem["message"])
         elif problem and form.get("id") is None:
             if problem["code"] not in ("unknown_call", "stopped"):
                 log.warning("the agent has refused a request: %s", problem["message"])
-        else:
-            for failed in form.get("failed", ()):
-                log.warning("cannot restore `%s`: %s", failed["key"], failed["error"])
+        elif form.get("id") is None:
+            self._on_note(form)
 
     def _reject(self, line: bytearray, connection: Connection, text: str) -> None:
         start = LINE_START.match(line)

@@ -525,7 +525,7 @@ def attach(
     its own timeout.
 
     When the agent restarts, offers resume immediately, and streams as soon as it has joined. Keys
-    that this process has set are restored if the agent doesn't have them. A forked child can use
+    that this process has set are restored unless they were written since. A forked child can use
     the node, but not its parent's streams.
     """
     node = Node.__new__(Node)

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::joining::{Query, WhileJoining, wait_time};
+use crate::agent::ledger::Kind;
 use crate::agent::quota::Client;
 use crate::agent::running::Agent;
 use crate::agent::waits::{MAX_WAIT, Outcome};
@@ -22,6 +23,8 @@ pub struct Set {
     key: String,
     value: Box<RawValue>,
     ttl_ms: Option<u64>,
+    #[serde(default)]
+    restorable: bool,
 }
 
 #[derive(Deserialize)]
@@ -36,6 +39,7 @@ pub struct Announce {
 pub struct Update {
     set: BTreeMap<String, Box<RawValue>>,
     delete: Vec<String>,
+    restorable: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -238,12 +242,14 @@ impl Members {
 pub fn set(
     agent: &Agent,
     client: Client,
-    Set { key, value, ttl_ms }: Set,
+    Set { key, value, ttl_ms, restorable }: Set,
 ) -> Result<Reply, Problem> {
     let value = value_from_json(value.get())?;
     let ttl = ttl_ms.map(Duration::from_millis);
-    let write = || agent.node.set_with(&key, value, SetOptions::new().ttl(ttl));
-    Ok(Reply::Version { version: agent.announcements.lock().overwrite(client, &[&key], write)? })
+    let kind = if restorable { Kind::Set } else { Kind::Final };
+    let write = |node: &Node| node.set_with(&key, value, SetOptions::new().ttl(ttl));
+    let (version, stamp) = agent.own_keys.lock().overwrite(client, &[(&key, kind)], write)?;
+    Ok(Reply::Written { version: Some(version), stamp: restorable.then_some(stamp) })
 }
 
 pub fn announce(
@@ -252,22 +258,23 @@ pub fn announce(
     Announce { key, value }: Announce,
 ) -> Result<Reply, Problem> {
     let value = value_from_json(value.get())?;
-    let memory = &agent.quotas.held_bytes;
-    let version = agent.announcements.lock().announce(&agent.node, memory, client, key, value)?;
-    Ok(Reply::Version { version })
+    agent.own_keys.lock().announce(&agent.quotas.held_bytes, client, &key, value)
 }
 
 pub fn update(
     agent: &Agent,
     client: Client,
-    Update { set, delete }: Update,
+    Update { set, delete, restorable }: Update,
 ) -> Result<Reply, Problem> {
     let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     let changes = delete.iter().map(|key| (&**key, None)).chain(values).collect();
-    let keys: Vec<&str> = delete.iter().chain(set.keys()).map(String::as_str).collect();
-    agent.announcements.lock().overwrite(client, &keys, || agent.node.update(changes))?;
-    Ok(Reply::Done {})
+    let kind = if restorable { Kind::Set } else { Kind::Final };
+    let deleted = delete.iter().map(|key| (&**key, Kind::Final));
+    let keys: Vec<_> = deleted.chain(set.keys().map(|key| (&**key, kind))).collect();
+    let ((), stamp) =
+        agent.own_keys.lock().overwrite(client, &keys, |node| node.update(changes))?;
+    Ok(Reply::Written { version: None, stamp: restorable.then_some(stamp) })
 }
 
 pub fn join(Join { seeds, timeout_ms }: Join) -> Outcome {
@@ -330,7 +337,7 @@ pub fn metrics(agent: &Agent) -> Reply {
 }
 
 pub fn delete(agent: &Agent, client: Client, Delete { key }: Delete) -> Result<Reply, Problem> {
-    let deleted = agent.announcements.lock().delete(&agent.node, client, &key)?;
+    let deleted = agent.own_keys.lock().delete(client, &key)?;
     let version = deleted.ok_or_else(|| not_found(agent.node.addr(), &key))?;
     Ok(Reply::Version { version })
 }

@@ -11,12 +11,12 @@ use std::path::Path;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use grapevine::{Node, Value};
+use grapevine::Value;
 use grapevine_embed::settings::{Setting, Settings};
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
-use crate::agent::announcements::Announcements;
+use crate::agent::own_keys::OwnKeys;
 use crate::args::{AgentArgs, Args};
 use crate::failure::Failure;
 use crate::logging;
@@ -107,14 +107,13 @@ impl Configuration {
 
     /// Reads the file again: sets its keys, deletes those that are no longer in it, and sets the
     /// log level. Announced keys are left alone. On error, nothing changes.
-    pub fn reload(&mut self, node: &Node, announced: &Announcements) -> Result<(), Failure> {
+    pub fn reload(&mut self, own_keys: &mut OwnKeys) -> Result<(), Failure> {
         let new = Configuration::load()?;
         let keys: BTreeMap<&str, &Value> =
             new.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect();
         let changed = self.file.keys().chain(new.file.keys());
-        let changed = changed.filter(|key| !announced.contains(key));
-        node.set_many(changed.map(|key| (key, keys.get(key).copied().cloned())))?;
-        for key in new.file.keys().filter(|key| announced.contains(key)) {
+        own_keys.configure(changed.map(|key| (key, keys.get(key).copied().cloned())).collect())?;
+        for key in new.file.keys().filter(|key| own_keys.is_announced(key)) {
             log::warn!("ignoring `{key}` in {}, because a client announces it", new.file.path);
         }
         logging::set_level(new.args.log);

@@ -1,6 +1,5 @@
 //! `grapevine agent`: one node in the foreground, and its clients.
 
-mod announcements;
 mod answer;
 mod calls;
 mod control;
@@ -9,9 +8,11 @@ mod import;
 mod jobs;
 mod joining;
 mod keyring;
+mod ledger;
 mod offers;
 mod order;
 mod output;
+mod own_keys;
 mod quota;
 mod request;
 mod requester;
@@ -294,6 +295,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     }
     // The commands that answer calls may be clients of this agent.
     agent.finish_calls();
+    agent.own_keys.lock().close();
     // From now on, clients cannot find this agent.
     drop(control);
     let left = agent.leave();

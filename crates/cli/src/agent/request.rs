@@ -12,7 +12,7 @@ use crate::agent::calls::{Act, CallKind};
 use crate::agent::import::Import;
 use crate::agent::joining::WhenJoined;
 use crate::agent::keyring::{self, Change};
-use crate::agent::{answer, offers, resume, shared, streams};
+use crate::agent::{answer, offers, own_keys, resume, shared, streams};
 use crate::lines::Line;
 use crate::protocol::{Fields, Problem, fields_of};
 
@@ -53,7 +53,7 @@ pub enum Request {
     Reply(offers::CallReply),
     Announce(answer::Announce),
     Resume,
-    Restore(resume::Restore),
+    Restore(own_keys::Restore),
     Known(resume::Known),
     SharedSet(shared::Set),
     SharedDelete(shared::Delete),

@@ -1,39 +1,22 @@
 //! Helps clients carry on after an agent restart.
 //!
-//! A client only replays what it had asked for and what it was told. Deciding which keys are
-//! missing, when the view can be trusted and what has changed is up to the agent.
+//! A client only replays what it had asked for and what it was told. Deciding when the view can be
+//! trusted and what has changed is up to the agent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::{Change, Entry, Error, SetOptions, SharedEntry, Update, Watch};
-use grapevine_embed::value_from_json;
+use grapevine::{Change, Entry, SharedEntry, Watch};
 use grapevine_service::json;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::agent::quota::Share;
-use crate::agent::running::Agent;
-use crate::protocol::{FailedKey, Problem, Reply, line};
+use crate::protocol::{Problem, line};
 
 /// For this long after startup, calls on resumed connections wait for their action to be offered.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Restore {
-    entries: Vec<OwnKey>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct OwnKey {
-    key: String,
-    value: Box<RawValue>,
-    ttl_ms: Option<u64>,
-    group: Option<u64>,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -92,51 +75,6 @@ impl Watched for SharedEntry {
 
     fn continues(&self, _: &Value) -> bool {
         true
-    }
-}
-
-/// Sets the keys that the agent is missing. Any key it already has is newer than the client's copy.
-pub fn restore(agent: &Agent, Restore { entries }: Restore) -> Result<Reply, Problem> {
-    if entries.iter().any(|entry| entry.group.is_some() && entry.ttl_ms.is_some()) {
-        let text = "restore: an entry with a `group` cannot have a `ttl_ms`";
-        return Err(Problem::new("bad_request", text));
-    }
-    let mut singles = Vec::new();
-    let mut groups: BTreeMap<u64, Vec<&OwnKey>> = BTreeMap::new();
-    for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
-        match entry.group {
-            Some(group) => groups.entry(group).or_default().push(entry),
-            None => singles.push(vec![entry]),
-        }
-    }
-    let node = &agent.node;
-    let mut failed = Vec::new();
-    for mut keys in singles.into_iter().chain(groups.into_values()) {
-        let _writing = agent.announcements.lock();
-        keys.retain(|own| node.entry(node.addr(), &own.key).is_none());
-        if let Err(error) = set_together(agent, &keys) {
-            // The client then tries again with the next agent.
-            node.ensure_running()?;
-            let error = Problem::from(error);
-            let failure = |own: &&OwnKey| FailedKey { key: own.key.clone(), error: error.clone() };
-            failed.extend(keys.iter().map(failure));
-        }
-    }
-    Ok(Reply::Restored { failed })
-}
-
-fn set_together(agent: &Agent, keys: &[&OwnKey]) -> Result<(), Error> {
-    match keys {
-        [] => Ok(()),
-        [OwnKey { key, value, ttl_ms, .. }] => {
-            let options = SetOptions::new().ttl(ttl_ms.map(Duration::from_millis));
-            agent.node.set_with(key, value_from_json(value.get())?, options).map(drop)
-        }
-        _ => {
-            let changes =
-                keys.iter().map(|own| Ok((&*own.key, Some(value_from_json(own.value.get())?))));
-            agent.node.update(changes.collect::<Result<Update, Error>>()?)
-        }
     }
 }
 

@@ -11,9 +11,10 @@ use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 
-use crate::agent::announcements::Announcements;
 use crate::agent::configuration::Configuration;
 use crate::agent::keyring::Keys;
+use crate::agent::ledger::Ledger;
+use crate::agent::own_keys::OwnKeys;
 use crate::agent::quota::Quotas;
 use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
@@ -53,9 +54,7 @@ pub struct Agent {
     /// The maximum request length.
     pub max_line_bytes: usize,
     pub quotas: Quotas,
-    /// Also locked during every other write to the agent's map, so that neither an announced key
-    /// nor a value that is newer than a `restore` is overwritten.
-    pub announcements: parking_lot::Mutex<Announcements>,
+    pub own_keys: parking_lot::Mutex<OwnKeys>,
     /// Set once the agent stops accepting new calls from its clients.
     pub is_leaving: AtomicBool,
     finishing: Once,
@@ -119,6 +118,9 @@ impl Agent {
         let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(6).max(MIN_LINE_BYTES);
         let max_line_bytes = settings.service.message_bytes.max(min_line_bytes) + LINE_SLACK;
         let (writing, written) = bounded(0);
+        let data_dir = settings.node.data_dir.as_deref();
+        let ledger = Ledger::open(setup.control.as_deref(), data_dir, settings.node.limits.keys);
+        let own_keys = parking_lot::Mutex::new(OwnKeys::new(node.clone(), ledger));
         Agent {
             node,
             service: parts.service,
@@ -135,7 +137,7 @@ impl Agent {
             started: Instant::now(),
             max_line_bytes,
             quotas: Quotas::new(max_line_bytes),
-            announcements: parking_lot::Mutex::default(),
+            own_keys,
             is_leaving: AtomicBool::new(false),
             finishing: Once::new(),
             parent_was_signaled: setup.parent_was_signaled,
@@ -224,7 +226,7 @@ impl Agent {
         self.keys.reload(&self.node);
         if configuration.args.config.is_some() {
             if let Err(Failure::Usage(problem) | Failure::Failed(problem)) =
-                configuration.reload(&self.node, &self.announcements.lock())
+                configuration.reload(&mut self.own_keys.lock())
             {
                 log::warn!("cannot reload the settings, keeping the current ones: {problem}");
             }

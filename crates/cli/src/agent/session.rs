@@ -22,7 +22,7 @@ use crate::agent::order::Order;
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::request::{Request, RequestLine};
 use crate::agent::requester::Interest;
-use crate::agent::resume::{self, Known, KnownView};
+use crate::agent::resume::{Known, KnownView};
 use crate::agent::running::{Agent, End};
 use crate::agent::shared::{Attempt, Task};
 use crate::agent::streams::{Stream, Subscribe};
@@ -174,7 +174,7 @@ impl Session {
                 end => break end,
             }
         };
-        self.agent.announcements.lock().withdraw_all(&self.agent.node, self.client);
+        self.agent.own_keys.lock().withdraw_all(self.client);
         self.offers.close();
         end.map(drop)
     }
@@ -264,7 +264,11 @@ impl Session {
                 Outcome::Reply(answer::announce(agent, client, announce)?)
             }
             Request::Resume => self.resume(),
-            Request::Restore(restore) => Outcome::Reply(resume::restore(agent, restore)?),
+            Request::Restore(restore) => Outcome::Reply(agent.own_keys.lock().restore(
+                &agent.quotas.held_bytes,
+                client,
+                restore,
+            )?),
             Request::Known(known) => self.add_known(known)?,
             Request::SharedSet(set) => self.in_order(id, Task::set(set)?)?,
             Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete))?,

@@ -95,6 +95,13 @@ pub enum Reply {
     Version {
         version: u64,
     },
+    Written {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        version: Option<u64>,
+        /// Identifies the write in a later `restore`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        stamp: Option<u64>,
+    },
     Entry(Entry),
     Keys {
         keys: Vec<Key>,
@@ -158,6 +165,8 @@ pub enum Reply {
     },
     Restored {
         failed: Vec<FailedKey>,
+        /// The keys that no later agent will restore either.
+        dropped: Vec<String>,
     },
     Keyring(keyring::KeyringLine),
 }

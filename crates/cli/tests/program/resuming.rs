@@ -1,9 +1,12 @@
 //! Clients that have outlived an earlier agent.
 
+use std::fs;
+
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::agent::free_address;
-use crate::harness::{Agent, Conversation, all_alive};
+use crate::harness::{Agent, Conversation, all_alive, skip_without};
 
 fn value(talk: &mut Conversation, key: &str) -> Value {
     talk.ask(json!({"do": "get", "key": key}))["value"].take()
@@ -13,28 +16,98 @@ fn entry(peer: &str, name: &str, key: &str, value: Value) -> Value {
     json!({"peer": peer, "name": name, "key": key, "value": value, "version": 9})
 }
 
+/// Sets a key to "client", and returns its entry for `restore`.
+fn set(talk: &mut Conversation, key: &str) -> Value {
+    let reply = talk.done(json!({"do": "set", "key": key, "value": "client", "restorable": true}));
+    json!({"key": key, "value": "client", "stamp": reply["stamp"]})
+}
+
+/// Kills an agent, and starts another one with the same control socket.
+fn restart(agent: Agent, args: &[&str]) -> Agent {
+    agent.process.signal(Signal::KILL);
+    agent.process.end();
+    let mut next = Agent::start(&[&["--control", agent.control.to_str().unwrap()], args].concat());
+    next.folder = agent.folder;
+    next
+}
+
 #[test]
-fn restore_sets_only_missing_keys() {
-    let agent = Agent::start(&["--set", "newer=2"]);
+fn restore_repeats_only_the_latest_writes() {
+    let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    let entries = json!([
-        {"key": "newer", "value": 1, "group": 1},
-        {"key": "a", "value": 1, "group": 1},
-        {"key": "b", "value": [1], "group": 1},
-        {"key": "lease", "value": null, "ttl_ms": 600_000},
-        {"key": "expired", "value": 1, "ttl_ms": 0},
-        {"key": "c", "value": 1, "group": 2},
-        {"key": "grapevine/c", "value": 1, "group": 2},
-    ]);
+    let entries = ["kept", "before", "between", "after"].map(|key| set(&mut talk, key));
+    agent.run(&["set", "before", "operator"]).done();
+
+    let agent = restart(agent, &[]);
+    agent.run(&["set", "between", "operator"]).done();
+    let mut talk = agent.connect();
+    for _ in 0..1_100 {
+        set(&mut talk, "busy");
+    }
+    let ledger = agent.control.with_extension("writes");
+    let text = fs::read_to_string(&ledger).unwrap();
+    assert!(text.lines().count() < 100, "the file is compacted");
+    // As if the agent were killed in the middle of a write.
+    fs::write(&ledger, text + "[\"bu").unwrap();
+
+    let agent = restart(agent, &["--set", "kept=configured"]);
+    let mut talk = agent.connect();
+    talk.ask(json!({"do": "delete", "key": "after"}));
     let reply = talk.done(json!({"do": "restore", "entries": entries}));
-    let failed = reply["failed"].as_array().unwrap();
-    let keys: Vec<&Value> = failed.iter().map(|failure| &failure["key"]).collect();
-    assert_eq!(keys, ["c", "grapevine/c"], "a group is set as a whole or not at all");
-    assert_eq!(failed[0]["error"]["code"], "reserved_key");
-    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!(["a", "b", "lease", "newer"]));
-    assert_eq!(value(&mut talk, "newer"), 2);
-    assert_eq!(value(&mut talk, "b"), json!([1]));
-    assert!(talk.done(json!({"do": "get", "key": "lease"}))["ttl_ms"].is_u64());
+    assert_eq!(reply, json!({"failed": [], "dropped": ["before", "between", "after"]}));
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!(["kept"]));
+    assert_eq!(value(&mut talk, "kept"), "client");
+}
+
+#[test]
+fn update_is_restored_as_a_whole_or_not_at_all() {
+    let agent = Agent::start(&[]);
+    let values = json!({"a": 1, "b": "x".repeat(600)});
+    let reply = agent.connect().done(json!({"do": "update", "set": values, "restorable": true}));
+    let entry = |key| json!({"key": key, "value": values[key], "stamp": reply["stamp"]});
+    let agent = restart(agent, &["--limits-value-bytes", "512"]);
+    let mut talk = agent.connect();
+    let reply = talk.done(json!({"do": "restore", "entries": [entry("a"), entry("b")]}));
+    assert_eq!(reply["failed"][0]["error"]["code"], "value_too_large");
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!([]));
+}
+
+#[test]
+fn reload_supersedes_earlier_writes() {
+    if skip_without(&["setsid", "true"]) {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "[set]\nremoved = 1\n").unwrap();
+    let args = ["--config", file.path().to_str().unwrap()];
+    let agent = Agent::start_within(&["setsid"], &args, |_| ());
+    let mut talk = agent.connect();
+    let entries = ["added", "removed", "kept"].map(|key| set(&mut talk, key));
+    fs::write(&file, "[set]\nadded = 2\n").unwrap();
+    agent.process.signal(Signal::HUP);
+    agent.reads(&agent.peer, "added", &json!(2));
+    // Writes wait until the reload is complete.
+    set(&mut talk, "other");
+    let agent = restart(agent, &args);
+    let reply = agent.connect().done(json!({"do": "restore", "entries": entries}));
+    assert_eq!(reply["dropped"], json!(["added", "removed"]));
+}
+
+#[test]
+fn only_announcements_return_if_the_record_of_writes_is_damaged() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    let reply = talk.done(json!({"do": "announce", "key": "announced", "value": 1}));
+    let entries = [
+        set(&mut talk, "plain"),
+        json!({"key": "announced", "value": 1, "stamp": reply["stamp"], "announced": true}),
+    ];
+    fs::write(agent.control.with_extension("writes"), b"\0\xff").unwrap();
+    let agent = restart(agent, &[]);
+    let mut talk = agent.connect();
+    let reply = talk.done(json!({"do": "restore", "entries": entries}));
+    assert_eq!(reply["failed"][0]["error"]["code"], "unknown_write");
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!(["announced"]));
 }
 
 /// The agent's seed starts only after the watch.

@@ -68,7 +68,7 @@ fn only_its_announcer_can_write_an_announced_key() {
     ] {
         assert!(other.refused("announced", request).starts_with("`k` is announced by "));
     }
-    other.done(json!({"do": "restore", "entries": [{"key": "k", "value": 1}]}));
+    other.done(json!({"do": "restore", "entries": [{"key": "k", "value": 1, "stamp": 1}]}));
     assert_eq!(value(&mut other, "k"), "announced");
 
     owner.refused("reserved_key", json!({"do": "announce", "key": "grapevine/k", "value": 1}));

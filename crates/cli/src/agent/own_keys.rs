@@ -1,0 +1,292 @@
+//! Writes to the agent's own map, and restores its clients' keys after a restart.
+//!
+//! An announced key lasts as long as the connections that announce it. There may be several, such
+//! as the workers of a server, or the old and the new process during a deployment. The key takes
+//! its value from the latest announcement that is still in effect, and is deleted when the last one
+//! ends. Until then no other client can write it, because an announcer would never learn that its
+//! key was replaced.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use grapevine::{Error, Node, SetOptions, Value};
+use grapevine_embed::value_from_json;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::agent::ledger::{Kind, Ledger, Verdict};
+use crate::agent::quota::{Client, Quota, Share};
+use crate::protocol::{FailedKey, Problem, Reply};
+
+/// An estimate of the memory that an announcement takes besides its key and value.
+const OVERHEAD_BYTES: usize = 256;
+
+/// Every write to the agent's map goes through here, so that the ledger misses none.
+pub struct OwnKeys {
+    node: Node,
+    /// The announcements for each key, oldest first. The lists are never empty.
+    announcements: BTreeMap<String, Vec<Announcement>>,
+    ledger: Ledger,
+    is_closed: bool,
+}
+
+struct Announcement {
+    client: Client,
+    value: Value,
+    stamp: u64,
+    _memory: Share,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Restore {
+    entries: Vec<Restored>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Restored {
+    key: String,
+    value: Box<RawValue>,
+    stamp: u64,
+    ttl_ms: Option<u64>,
+    #[serde(default)]
+    announced: bool,
+}
+
+impl OwnKeys {
+    pub fn new(node: Node, ledger: Ledger) -> OwnKeys {
+        OwnKeys { node, announcements: BTreeMap::new(), ledger, is_closed: false }
+    }
+
+    pub fn is_announced(&self, key: &str) -> bool {
+        self.announcements.contains_key(key)
+    }
+
+    /// Makes an ordinary write to these keys, unless another client announces one of them. The
+    /// write replaces the client's own announcements. Returns its result and its stamp.
+    pub fn overwrite<T>(
+        &mut self,
+        client: Client,
+        keys: &[(&str, Kind)],
+        write: impl FnOnce(&Node) -> Result<T, Error>,
+    ) -> Result<(T, u64), Problem> {
+        self.ensure_open()?;
+        for (key, _) in keys {
+            let mut announcements = self.announcements.get(*key).into_iter().flatten();
+            if let Some(other) = announcements.find(|it| it.client != client) {
+                return Err(announced_by(other.client, key));
+            }
+        }
+        let written = write(&self.node)?;
+        for (key, _) in keys {
+            self.announcements.remove(*key);
+        }
+        Ok((written, self.ledger.record(keys, exists_on(&self.node))))
+    }
+
+    /// Sets and deletes keys from the configuration file, except for those that are announced.
+    pub fn configure(&mut self, mut changes: Vec<(&str, Option<Value>)>) -> Result<(), Error> {
+        changes.retain(|(key, _)| !self.is_announced(key));
+        let keys: Vec<_> = changes.iter().map(|(key, _)| (*key, Kind::Final)).collect();
+        self.node.set_many(changes)?;
+        self.ledger.record(&keys, exists_on(&self.node));
+        Ok(())
+    }
+
+    /// Sets a key until this client withdraws it. An existing ordinary key becomes an announced key.
+    pub fn announce(
+        &mut self,
+        memory: &Quota,
+        client: Client,
+        key: &str,
+        value: Value,
+    ) -> Result<Reply, Problem> {
+        self.ensure_open()?;
+        let memory = memory.take(client, announcement_bytes(key, &value))?;
+        let version = self.node.set(key, value.clone())?;
+        let stamp = self.ledger.record(&[(key, Kind::Announced)], exists_on(&self.node));
+        self.insert(key, Announcement { client, value, stamp, _memory: memory });
+        Ok(Reply::Written { version: Some(version), stamp: Some(stamp) })
+    }
+
+    /// Ends this client's announcement of a key, or else deletes the key. Returns the version of
+    /// the change, or `None` if there was no such key.
+    pub fn delete(&mut self, client: Client, key: &str) -> Result<Option<u64>, Problem> {
+        match self.announcements.get_mut(key) {
+            Some(announcements) if has(announcements, client) => {
+                let version = withdraw(&self.node, client, key, announcements);
+                if announcements.is_empty() {
+                    self.announcements.remove(key);
+                }
+                Ok(version?)
+            }
+            // This counts even if the key is missing, because its client may be about to restore it.
+            _ => Ok(self.overwrite(client, &[(key, Kind::Final)], |node| node.delete(key))?.0),
+        }
+    }
+
+    /// Withdraws the announcements of a client that has disconnected.
+    pub fn withdraw_all(&mut self, client: Client) {
+        self.announcements.retain(|key, announcements| {
+            if has(announcements, client) {
+                // This fails only if the node has stopped, which removes its keys as well.
+                let _ = withdraw(&self.node, client, key, announcements);
+            }
+            !announcements.is_empty()
+        });
+    }
+
+    /// Repeats a client's writes to an earlier agent, as far as they are still the latest.
+    pub fn restore(
+        &mut self,
+        memory: &Quota,
+        client: Client,
+        Restore { entries }: Restore,
+    ) -> Result<Reply, Problem> {
+        self.ensure_open()?;
+        let mut writes: BTreeMap<u64, Vec<&Restored>> = BTreeMap::new();
+        let mut failed = Vec::new();
+        let mut dropped = Vec::new();
+        for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
+            let problem = match self.ledger.check(&entry.key, entry.kind(), entry.stamp) {
+                Verdict::Superseded if entry.announced => Some(superseded()),
+                // Anyone may overwrite an ordinary key, so that isn't worth a warning.
+                Verdict::Superseded => None,
+                Verdict::Unknown if !entry.announced => Some(unknown_write()),
+                // Nobody could overwrite an announcement while its client was connected.
+                Verdict::Latest | Verdict::Unknown => {
+                    writes.entry(entry.stamp).or_default().push(entry);
+                    continue;
+                }
+            };
+            dropped.push(entry.key.clone());
+            failed.extend(problem.map(|error| entry.failure(error)));
+        }
+        for (stamp, entries) in writes {
+            if let Err(error) = self.repeat(memory, client, &entries) {
+                // The client then tries again with the next agent.
+                self.node.ensure_running()?;
+                failed.extend(entries.iter().map(|entry| entry.failure(error.clone())));
+                continue;
+            }
+            let keys: Vec<_> = entries.iter().map(|entry| (&*entry.key, entry.kind())).collect();
+            self.ledger.record_as(stamp, &keys, exists_on(&self.node));
+        }
+        Ok(Reply::Restored { failed, dropped })
+    }
+
+    /// Refuses further writes, because the next agent may now read the ledger.
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    fn ensure_open(&self) -> Result<(), Error> {
+        if self.is_closed { Err(Error::Stopped) } else { Ok(()) }
+    }
+
+    /// Repeats one `announce`, `set` or `update`.
+    fn repeat(
+        &mut self,
+        memory: &Quota,
+        client: Client,
+        entries: &[&Restored],
+    ) -> Result<(), Problem> {
+        match entries {
+            [Restored { key, value, stamp, ttl_ms: None, announced: true }] => {
+                let value = value_from_json(value.get())?;
+                let memory = memory.take(client, announcement_bytes(key, &value))?;
+                let mut others = self.announcements.get(key).into_iter().flatten();
+                if others.all(|other| other.stamp <= *stamp) {
+                    self.node.set(key, value.clone())?;
+                }
+                self.insert(key, Announcement { client, value, stamp: *stamp, _memory: memory });
+            }
+            [Restored { key, value, ttl_ms, announced: false, .. }] => {
+                let options = SetOptions::new().ttl(ttl_ms.map(Duration::from_millis));
+                self.node.set_with(key, value_from_json(value.get())?, options)?;
+            }
+            _ if entries.iter().all(|entry| !entry.announced && entry.ttl_ms.is_none()) => {
+                let changes =
+                    entries.iter().map(|it| Ok((&*it.key, Some(value_from_json(it.value.get())?))));
+                self.node.update(changes.collect::<Result<_, Error>>()?)?;
+            }
+            _ => {
+                let text = "restore: `announced`, `ttl_ms` and a shared `stamp` exclude each other";
+                return Err(Problem::new("bad_request", text));
+            }
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: &str, announcement: Announcement) {
+        let announcements = self.announcements.entry(key.to_owned()).or_default();
+        announcements.retain(|earlier| earlier.client != announcement.client);
+        announcements.push(announcement);
+        announcements.sort_by_key(|announcement| announcement.stamp);
+    }
+}
+
+impl Restored {
+    fn kind(&self) -> Kind {
+        if self.announced { Kind::Announced } else { Kind::Set }
+    }
+
+    fn failure(&self, error: Problem) -> FailedKey {
+        FailedKey { key: self.key.clone(), error }
+    }
+}
+
+fn exists_on(node: &Node) -> impl Fn(&str) -> bool {
+    // A node that has just stopped can't tell, and its keys must stay restorable.
+    |key| node.get(node.addr(), key).is_some() || node.ensure_running().is_err()
+}
+
+fn announcement_bytes(key: &str, value: &Value) -> usize {
+    key.len() + value.as_bytes().len() + OVERHEAD_BYTES
+}
+
+fn has(announcements: &[Announcement], client: Client) -> bool {
+    announcements.iter().any(|announcement| announcement.client == client)
+}
+
+/// Removes one client's announcement, and falls back to the most recent remaining one.
+fn withdraw(
+    node: &Node,
+    client: Client,
+    key: &str,
+    announcements: &mut Vec<Announcement>,
+) -> Result<Option<u64>, Error> {
+    announcements.retain(|announcement| announcement.client != client);
+    let Some(latest) = announcements.last() else { return node.delete(key) };
+    match node.set(key, latest.value.clone()) {
+        Ok(version) => Ok(Some(version)),
+        Err(error) => {
+            node.ensure_running()?;
+            // It's better to have no value than to keep the address of a process that has exited.
+            log::warn!("deleting `{key}`, because its earlier value can't be restored: {error}");
+            node.delete(key)
+        }
+    }
+}
+
+fn announced_by(client: Client, key: &str) -> Problem {
+    let who = match client.process_id() {
+        Some(id) => format!("process {id}"),
+        None => "another client".to_owned(),
+    };
+    let text = format!("`{key}` is announced by {who}; stop that first, or use another key");
+    Problem::new("announced", text)
+}
+
+fn superseded() -> Problem {
+    let text = "it was overwritten or deleted after the agent restarted; announce it again if you \
+                still need it";
+    Problem::new("superseded", text)
+}
+
+fn unknown_write() -> Problem {
+    let text = "the value may be out of date, because the `.writes` file next to the control socket \
+                was lost; set the key again, and give the agent a --data-dir to keep a copy";
+    Problem::new("unknown_write", text)
+}
