@@ -9,7 +9,7 @@ from typing import NamedTuple, Optional
 
 from plan import WORKERS, Call
 
-SHARING_EVENTS = ("done", "following", "subscribed", "unwatched", "changed", "delivered")
+SHARING_EVENTS = ("done", "following", "subscribed", "changed", "delivered")
 
 
 class Line(NamedTuple):

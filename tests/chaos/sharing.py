@@ -97,8 +97,6 @@ class Sharing:
                 self.readers.append(self.current[line.worker])
             elif line.event == "subscribed":
                 reader.subscribed = line.time
-            elif line.event == "unwatched":
-                reader.view.clear()
             elif line.event == "changed":
                 self.on_change(reader, line)
             elif line.data["event"] == "message":

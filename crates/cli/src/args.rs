@@ -21,7 +21,8 @@ use crate::protocol::STATES;
 /// Cluster membership, failure detection and shared state over UDP gossip, with service calls on
 /// top.
 ///
-/// `grapevine agent` runs a node. The other commands talk to the agent on this machine.
+/// `grapevine agent` runs a node. The other commands talk to the agent on this machine, or to the
+/// one that you select with --control PATH. `grapevine COMMAND --help` explains a command.
 #[derive(Debug, Parser)]
 #[command(name = "grapevine", version, propagate_version = true, max_term_width = 110)]
 #[command(
@@ -46,7 +47,7 @@ impl Args {
         let command = Args::command().mut_subcommands(|command| {
             if command.get_name() == "agent" { help::arrange(command) } else { command }
         });
-        without_empty_variables(command)
+        without_empty_variables(help::group_commands(command))
     }
 
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
@@ -56,6 +57,39 @@ impl Args {
         let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
         args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
     }
+}
+
+/// Lets `--control` and `--json` come before the command. They can't be global options, because
+/// they mean something else to `agent`, which also reads them from its configuration file.
+pub fn move_options_after_command(words: Vec<OsString>) -> Vec<OsString> {
+    let cli = Args::command();
+    let mut command = &cli;
+    let mut rest = words.into_iter().peekable();
+    let mut words = Vec::from_iter(rest.next());
+    let mut control = Vec::new();
+    let mut json = None;
+    while command.has_subcommands()
+        && let Some(word) = rest.peek()
+    {
+        if word == "--control" {
+            control.extend(rest.by_ref().take(2));
+        } else if word.as_encoded_bytes().starts_with(b"--control=") {
+            control.extend(rest.next());
+        } else if word == "--json" {
+            json = rest.next();
+        } else if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+            words.extend(rest.next());
+        } else {
+            break;
+        }
+    }
+    // An alias that includes the socket should also work for commands that need no agent.
+    if command.get_arguments().any(|option| option.get_id() == "control") {
+        words.extend(control);
+    }
+    words.extend(json.into_iter().chain(rest));
+    words
 }
 
 /// Prints a usage error without any encryption key that it quotes, and exits.
@@ -222,6 +256,10 @@ pub enum Command {
     /// SOFTWARE  the version of Grapevine that it runs
     #[command(verbatim_doc_comment)]
     Members(MembersArgs),
+    /// Print the live members and their entries, followed by the agent's events.
+    ///
+    /// If the agent restarts, the command prints `missed` and the current state, and carries on.
+    Events(ClientArgs),
     /// Join a cluster through these seeds, and wait until its members and their keys have arrived.
     ///
     /// If the agent already has peers, the two clusters merge. To wait until the agent has joined
@@ -288,8 +326,8 @@ pub enum Command {
     },
     /// Search the maps of all live members, by key prefix or by exact key.
     Find {
-        /// The prefix, such as service/ or service/web/. An empty prefix matches all keys.
-        #[arg(required_unless_present = "key", conflicts_with = "key")]
+        /// The prefix, such as service/ or service/web/ [default: all keys].
+        #[arg(value_parser = prefix, conflicts_with = "key")]
         prefix: Option<String>,
         /// List the entries with exactly this key instead.
         #[arg(long)]
@@ -306,6 +344,7 @@ pub enum Command {
     },
     /// Set a key in the agent's own map. All members can read it.
     Set {
+        #[arg(value_parser = key)]
         key: String,
         #[command(flatten)]
         value: ValueArgs,
@@ -331,6 +370,7 @@ pub enum Command {
     },
     /// Delete a key from the agent's own map.
     Delete {
+        #[arg(value_parser = key)]
         key: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -341,14 +381,20 @@ pub enum Command {
     /// running, the command waits for it, and it announces the key again whenever the agent
     /// restarts.
     Announce(AnnounceArgs),
-    /// Watch the entries under a prefix, or all of the agent's events.
+    /// Print the entries of all live members, followed by every change to them.
     ///
-    /// With a prefix, this prints the matching entries of live members, followed by every addition,
-    /// update and removal. Without a prefix, it prints the current state, followed by events as
-    /// they happen. It exits with status 1 if the agent stops or restarts.
-    ///
-    /// With --exec, it runs a command instead of printing, and keeps going across agent restarts.
-    Watch(WatchArgs),
+    /// If the agent restarts, the command waits for it, and reports what has changed in the
+    /// meantime. With --exec, it runs a command instead of printing.
+    Watch {
+        #[command(flatten)]
+        args: WatchArgs,
+        /// How long to keep passing a member's entries to the --exec command after that member
+        /// leaves, fails or restarts, in case they come back, up to 1h. Keys that were deleted or
+        /// withdrawn never linger.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(default_value = "5s", requires = "exec")]
+        linger: Duration,
+    },
     /// Read and write shared keys, which belong to the cluster and outlive their writer.
     ///
     /// Any member can set or delete a shared key, and the latest write wins. This is not consensus,
@@ -358,6 +404,7 @@ pub enum Command {
     /// Publish a message to every current subscriber of a topic.
     Publish {
         /// The topic name, 1 to 128 bytes long.
+        #[arg(value_parser = topic)]
         topic: String,
         #[command(flatten)]
         value: ValueArgs,
@@ -370,6 +417,7 @@ pub enum Command {
     /// agent stops, the command waits for it to restart.
     Subscribe {
         /// The topic name, 1 to 128 bytes long.
+        #[arg(value_parser = topic)]
         topic: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -421,18 +469,25 @@ pub enum Command {
     Keyring(KeyringArgs),
     /// Print a shell completion script.
     Completions { shell: Shell },
+    /// Print the version of the CLI.
+    Version,
 }
 
 #[derive(Debug, Group)]
 pub struct AnnounceArgs {
     /// The key, such as service/web/80.
+    #[arg(value_parser = key)]
     pub key: String,
     #[command(flatten)]
     pub value: ValueArgs,
-    /// A shell command to run repeatedly as a health check. The key is announced only while the
-    /// most recent check exited with status 0.
+    /// A shell command to run repeatedly as a health check. The key is announced once it exits
+    /// with status 0, and withdrawn when it fails. The output of a failed check is logged.
     #[arg(long, value_name = "COMMAND")]
     pub check: Option<String>,
+    /// How many checks in a row must fail before the key is withdrawn.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(default_value_t = 1, requires = "check")]
+    pub check_failures: u32,
     /// The pause between checks, 1ms to 1h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(default_value = "1s", requires = "check")]
@@ -445,41 +500,32 @@ pub struct AnnounceArgs {
     pub agent: ControlArgs,
 }
 
+/// The arguments that `watch` and `shared watch` share.
 #[derive(Debug, Group)]
 pub struct WatchArgs {
-    /// The prefix, such as service/web/. Without the trailing slash, it would also match
-    /// service/webhooks. An empty prefix matches all keys.
-    pub prefix: Option<String>,
+    /// Watch only the keys that start with this prefix, such as service/web/. Without the trailing
+    /// slash, it would also match service/webhooks.
+    #[arg(value_parser = prefix, default_value = "", hide_default_value = true)]
+    pub prefix: String,
     /// A shell command to run once the agent has joined, and again after each change. It receives
-    /// all matching entries on standard input, as a JSON array of objects with name, peer, key and
-    /// value. Runs never overlap, and a failed run is retried.
-    #[arg(long, value_name = "COMMAND", requires = "prefix", conflicts_with = "json")]
+    /// all matching entries on standard input, as a JSON array of objects with key and value, plus
+    /// name and peer (or writer and written_ms for shared keys). Runs never overlap, and a failed
+    /// run is retried.
+    #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
     pub exec: Option<String>,
-    #[command(flatten)]
-    pub limit: ExecLimit,
-    /// How long to keep passing a member's entries to the --exec command after that member leaves,
-    /// fails or restarts, in case they come back, up to 1h. Keys that were deleted or withdrawn
-    /// never linger.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
-    #[arg(default_value = "5s", requires = "exec")]
-    pub linger: Duration,
-    #[command(flatten)]
-    pub client: ClientArgs,
-}
-
-#[derive(Debug, Group)]
-pub struct ExecLimit {
     /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     #[arg(default_value = "30s", requires = "exec")]
     pub exec_timeout: Duration,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum SharedCommand {
     /// Set a shared key, and wait until the value would survive an agent crash.
     Set {
-        #[arg(value_parser = shared_key)]
+        #[arg(value_parser = key)]
         key: String,
         #[command(flatten)]
         value: ValueArgs,
@@ -492,14 +538,14 @@ pub enum SharedCommand {
     },
     /// Print the value of a shared key.
     Get {
-        #[arg(value_parser = shared_key)]
+        #[arg(value_parser = key)]
         key: String,
         #[command(flatten)]
         args: GetArgs,
     },
     /// Delete a shared key, and wait until the deletion would survive an agent crash.
     Delete {
-        #[arg(value_parser = shared_key)]
+        #[arg(value_parser = key)]
         key: String,
         #[command(flatten)]
         args: SharedWriteArgs,
@@ -520,32 +566,36 @@ pub enum SharedCommand {
     /// With --json, the output is a backup that `shared import` can restore.
     List {
         /// List only the keys that start with this prefix.
+        #[arg(value_parser = prefix)]
         prefix: Option<String>,
         #[command(flatten)]
         client: ClientArgs,
     },
     /// Print the shared keys, followed by every change to them.
     ///
-    /// The command exits with status 1 if the agent stops or restarts.
-    ///
-    /// With --exec, it runs a command instead of printing, and keeps going across agent restarts.
-    Watch {
-        /// Watch only the keys that start with this prefix.
-        prefix: Option<String>,
-        /// A shell command to run once the agent has the shared keys, and again after each change.
-        /// It receives all matching entries on standard input, as a JSON array of objects with
-        /// key, value, writer and written_ms. Runs never overlap, and a failed run is retried.
-        #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
-        exec: Option<String>,
-        #[command(flatten)]
-        limit: ExecLimit,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
+    /// If the agent restarts, the command waits for it, and reports what has changed in the
+    /// meantime. With --exec, it runs a command instead of printing.
+    Watch(WatchArgs),
+}
+
+/// Refuses a glob. A `*` elsewhere may be part of a key, as in `dns/*.example.org`.
+fn prefix(text: &str) -> Result<String, String> {
+    if !text.split('/').any(|part| part.ends_with('*')) {
+        return Ok(text.to_owned());
+    }
+    let start = text.split('*').next().unwrap_or_default();
+    Err(format!("wildcards aren't supported; use the prefix '{}'", start.escape_debug()))
+}
+
+fn topic(text: &str) -> Result<String, &'static str> {
+    if text.contains('*') {
+        return Err("wildcards aren't supported; use the exact name of one topic");
+    }
+    Ok(text.to_owned())
 }
 
 /// Refuses an empty key, which usually comes from a mistake in a script.
-fn shared_key(text: &str) -> Result<String, &'static str> {
+fn key(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
         return Err("the key is empty; check for an unset shell variable");
     }

@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
@@ -23,6 +23,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum reply size. Any single value fits, even at 16 MiB and eight times that as JSON, so
 /// no value can end a stream. A `find` in a large cluster can exceed the limit.
 const MAX_REPLY_BYTES: usize = 256 << 20;
+
+/// The errors that may go away by themselves.
+const TEMPORARY: [&str; 4] = ["stopped", "overloaded", "too_many_connections", "map_full"];
 
 /// A connection to an agent.
 pub struct Client {
@@ -55,11 +58,7 @@ impl Client {
         name: &str,
         fields: &[(&str, Value)],
     ) -> Result<Map<String, Value>, Failure> {
-        let reply = self.exchange(name, fields)?;
-        match reply.get("error") {
-            Some(error) => Err(refused(error)),
-            None => Ok(reply),
-        }
+        accepted(self.exchange(name, fields)?)
     }
 
     /// Sends a request, and returns the reply, which may contain an error.
@@ -113,22 +112,13 @@ impl Client {
         &self.path
     }
 
-    /// Returns the next line, or `None` if none begins within the timeout or a signal arrives.
-    pub fn line_within(
-        &mut self,
-        timeout: Duration,
-    ) -> Result<Option<Map<String, Value>>, Failure> {
-        let timeout = Timespec::try_from(timeout).ok();
-        let is_ready = self.lines.has_buffered_input()
-            || poll(&mut [PollFd::new(&self.stream, PollFlags::IN)], timeout.as_ref()) == Ok(1);
-        if !is_ready {
-            return Ok(None);
-        }
-        self.line()?.ok_or_else(|| self.gone()).map(Some)
+    /// Whether part of the next line has already been read from the socket.
+    pub fn has_buffered_input(&self) -> bool {
+        self.lines.has_buffered_input()
     }
 
     /// Removes the read timeout.
-    pub fn be_patient(&mut self) -> Result<(), Failure> {
+    pub fn remove_timeout(&mut self) -> Result<(), Failure> {
         self.stream.set_read_timeout(None).map_err(|error| self.broken(&error))
     }
 
@@ -187,6 +177,20 @@ impl Client {
     }
 }
 
+impl AsFd for Client {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+}
+
+/// Turns an error reply into a `Failure`.
+pub fn accepted(reply: Map<String, Value>) -> Result<Map<String, Value>, Failure> {
+    match reply.get("error") {
+        Some(error) => Err(refused(error)),
+        None => Ok(reply),
+    }
+}
+
 /// Reads one field of a reply.
 pub fn field_of<T: DeserializeOwned>(
     mut reply: Map<String, Value>,
@@ -202,7 +206,9 @@ pub fn field_of<T: DeserializeOwned>(
 
 /// Converts the error in a reply.
 pub fn refused(error: &Value) -> Failure {
-    Failure::failed(error["message"].as_str().unwrap_or_default())
+    let message = error["message"].as_str().unwrap_or_default().to_owned();
+    let is_temporary = TEMPORARY.iter().any(|code| error["code"] == *code);
+    if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
 }
 
 fn unprintable(why: &str) -> Failure {

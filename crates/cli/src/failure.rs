@@ -13,6 +13,8 @@ use crate::plain::printable;
 pub enum Failure {
     /// A usage error. The exit status is 2.
     Usage(String),
+    /// The agent rejected a request, and would do so again. The exit status is 1.
+    Refused(String),
     /// Any other failure. The exit status is 1.
     Failed(String),
     /// Standard output was closed by its reader. Nothing is printed, and the exit status is 0.
@@ -25,16 +27,20 @@ impl Failure {
         Failure::Failed(what.to_string())
     }
 
+    /// The message for the user, if there is one.
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Failure::Usage(text) | Failure::Refused(text) | Failure::Failed(text) => Some(text),
+            Failure::NobodyReads => None,
+        }
+    }
+
     /// Prints the error, and returns the exit status.
     pub fn report(self) -> u8 {
-        let (text, status) = match self {
-            Failure::Usage(text) => (text, 2),
-            Failure::Failed(text) => (text, 1),
-            Failure::NobodyReads => return 0,
-        };
+        let Some(text) = self.text() else { return 0 };
         // If standard error is closed, only the exit status is left.
-        let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(&text)));
-        status
+        let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(text)));
+        if matches!(self, Failure::Usage(_)) { 2 } else { 1 }
     }
 }
 

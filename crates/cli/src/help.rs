@@ -1,6 +1,18 @@
-//! Organizes the agent's many options in its help output.
+//! Organizes the commands and the agent's many options in the help output.
 
 use clap::Command;
+
+/// The commands in display order, under the same headings as in the CLI reference.
+const GROUPS: [(&str, &[&str]); 5] = [
+    (
+        "Membership",
+        &["agent", "members", "events", "wait-joined", "join", "owners", "ping", "forget", "leave"],
+    ),
+    ("Members' keys", &["set", "update", "delete", "announce", "get", "keys", "find", "watch"]),
+    ("Shared keys and topics", &["shared", "publish", "subscribe"]),
+    ("Services", &["services", "act", "act-all", "tell-all"]),
+    ("Operations", &["health", "stats", "keygen", "keyring", "completions", "version"]),
+];
 
 /// The help topics in display order, each with its option IDs. A trailing `*` matches any suffix,
 /// and an option belongs to the first topic that matches it.
@@ -65,6 +77,23 @@ const COMMON: [&str; 20] = [
     "serve",
     "on_event",
 ];
+
+/// Lists the commands in groups. This takes a template, because clap has only one heading for them.
+pub fn group_commands(cli: Command) -> Command {
+    let header = cli.get_styles().get_header();
+    let literal = cli.get_styles().get_literal();
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        template += &format!("\n{header}{heading}:{header:#}\n");
+        for name in names {
+            let about = cli.find_subcommand(name).and_then(Command::get_about);
+            let about = about.map(ToString::to_string).unwrap_or_default();
+            template += &format!("  {literal}{name:<11}{literal:#}  {about}\n");
+        }
+    }
+    template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    cli.help_template(template)
+}
 
 /// Groups the options of `agent` by topic, and leaves all but the common ones out of `-h`.
 pub fn arrange(mut agent: Command) -> Command {

@@ -20,6 +20,7 @@ mod logging;
 mod failure;
 mod lines;
 mod shell;
+mod output;
 mod place;
 mod table;
 mod protocol;
@@ -47,7 +48,7 @@ const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 /// Runs the CLI with these arguments and returns its exit status. Call it only once per process.
 pub fn main(words: Vec<OsString>) -> u8 {
-    args::WORDS.get_or_init(|| words);
+    args::WORDS.get_or_init(|| args::move_options_after_command(words));
     let args = Args::of_process();
     let log = match args.command {
         Command::Agent(_) => logging::start().ok(),
@@ -74,6 +75,7 @@ fn run(command: Command) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut Args::command(), "grapevine", &mut script);
             Ok(std::io::stdout().write_all(&script)?)
         }
+        Command::Version => Ok(write!(std::io::stdout(), "{}", Args::command().render_version())?),
         other => commands::run(other),
     }
 }

@@ -40,7 +40,10 @@ pub fn event(event: &Value) -> String {
     parts.extend(text("listen").map(|listen| format!("listen {listen}")));
     parts.extend(text("listen_plain").map(|listen| format!("listen_plain {listen}")));
     parts.extend(text("http").map(|addr| format!("http://{addr}/")));
-    parts.extend(number("count").map(|count| format!("{count} events; read the state again")));
+    parts.extend(number("count").map(|count| match count {
+        0 => "any events while the agent was down; the current state follows".to_owned(),
+        _ => format!("{count} events; read the state again"),
+    }));
     parts.extend(text("message"));
     let kind = text("change").or_else(|| text("event")).unwrap_or_default();
     format!("{kind:<16} {}", parts.join("  ")).trim_end().to_owned()

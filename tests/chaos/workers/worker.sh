@@ -75,11 +75,7 @@ operate() { # VERB ID KEY
 
 watch() {
   local line
-  while true; do
-    while read -r line; do record changed - "$line"; done < <("$GRAPEVINE" shared watch --json)
-    record unwatched -
-    sleep 0.2
-  done
+  while read -r line; do record changed - "$line"; done
 }
 
 subscribe() {
@@ -96,7 +92,7 @@ if [ "$1" = handle ]; then
 else
   export GRAPEVINE_CONTROL=$CHAOS_CONTROL
   record following -
-  watch &
+  "$GRAPEVINE" shared watch --json | watch &
   "$GRAPEVINE" subscribe chaos --json | subscribe &
   exec {operations}> >(while read -r command; do operate $command; done)
   record ready -

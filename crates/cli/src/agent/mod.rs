@@ -11,7 +11,6 @@ mod keyring;
 mod ledger;
 mod offers;
 mod order;
-mod output;
 mod own_keys;
 mod quota;
 mod request;

@@ -14,9 +14,9 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::agent::jobs::{Job, JobHandle, Jobs};
-use crate::agent::output::{self, Output, Stopped};
 use crate::args::AgentArgs;
 use crate::failure::Failure;
+use crate::output::{self, Output, Stopped};
 use crate::plain::printable;
 use crate::shell::{self, Groups};
 
@@ -175,7 +175,7 @@ impl Runner {
         };
         let begun = Instant::now();
         let started = self.groups.start(command, &format!("{message}\n")).map_err(not_run)?;
-        let mut output = Output::default();
+        let mut output = Output::for_result();
         let stopped = output.collect(&started, begun + self.limit);
         if !matches!(stopped, Ok(Stopped::Ended(_))) {
             started.kill();

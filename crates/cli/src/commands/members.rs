@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{aligned, filter, heading, listed, plain_text, show};
+use super::{aligned, filter, heading, listed, show, table_text};
 use crate::args::MembersArgs;
 use crate::failure::Failure;
 use crate::plain::{self, printable};
@@ -87,7 +87,7 @@ fn has_name(member: &Value) -> bool {
 }
 
 fn optional(value: Option<&Value>) -> Cell {
-    Cell::left(value.map_or("-".into(), plain_text))
+    Cell::left(value.map_or("-".into(), table_text))
 }
 
 fn diagnostics(member: &Value) -> [String; DIAGNOSTICS.len()] {

@@ -4,10 +4,12 @@ mod backup;
 mod discovery;
 mod filter;
 mod keyring;
+mod link;
 mod members;
+mod scope;
 mod services;
 mod shared;
-mod topics;
+mod streams;
 mod values;
 
 use std::io::{self, IsTerminal, Write};
@@ -16,15 +18,24 @@ use std::time::{Duration, Instant};
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
+use grapevine::support::hide_keys;
 use serde_json::{Map, Value};
 
-use crate::args::{ClientArgs, Command, GetArgs};
+use crate::args::{ClientArgs, Command, GetArgs, WatchArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
-use crate::lines::wait_for_hang_up;
-use crate::plain::{self, printable, printable_json};
+use crate::plain::{printable, printable_json};
 use crate::table::{self, Cell};
+use discovery::exec::{self, View};
+use discovery::view::MemberView;
 use grapevine_embed::{entry_from_text, whole_milliseconds};
+use link::RETRY_PAUSE;
+use scope::{Scope, is_missing};
+use streams::Stream;
+
+/// The size at which a list of entries is split into several requests. Every agent accepts twice as
+/// much.
+const PART_BYTES: usize = 512 << 10;
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine wait-joined` to wait for it or to see what is holding it \
@@ -52,28 +63,27 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Ping { member, timeout, client } => ping(&member, timeout, &client),
         Command::Update { set, delete, client } => update(&set, delete, &client),
         Command::Get { what, args } => get(&what, &args),
-        Command::Find { prefix, key, client } => {
-            show(&client, "find", &[("prefix", prefix.into()), ("key", key.into())], found)
-        }
+        Command::Find { prefix, key, client } => find(prefix, key, &client),
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
             let mut fields = vec![("key", key.into()), ("value", values::read(value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             show(&client, "set", &fields, version)
         }
-        Command::Delete { key, client } => show(&client, "delete", &[("key", key.into())], version),
+        Command::Delete { key, client } => delete(&key, &client),
         Command::Announce(args) => discovery::announce::run(args),
-        Command::Watch(args) => match (&args.prefix, &args.exec) {
-            (Some(prefix), Some(command)) => {
-                let view = discovery::view::MemberView::new(args.linger)?;
-                discovery::exec::run(view, prefix, command, &args.limit, &args.client.agent)
-            }
-            (Some(prefix), None) => print_stream("watch", Some(prefix), &args.client),
-            (None, _) => print_stream("events", None, &args.client),
-        },
+        Command::Events(args) => streams::print(Stream::Events, &args),
+        Command::Watch { args, linger } => watch(MemberView::new(linger)?, &args),
         Command::Shared(command) => shared::run(command),
-        Command::Publish { topic, value, client } => topics::publish(&topic, value, &client),
-        Command::Subscribe { topic, client } => topics::subscribe(&topic, &client),
+        Command::Publish { topic, value, client } => show(
+            &client,
+            "publish",
+            &[("topic", topic.into()), ("value", values::read(value)?)],
+            nothing,
+        ),
+        Command::Subscribe { topic, client } => {
+            streams::print(Stream::Messages { topic: &topic }, &client)
+        }
         Command::Services(args) => show(&args, "services", &[], services::list),
         Command::Act(args) => services::act(&args),
         Command::ActAll(args) => services::act_all(&args),
@@ -86,7 +96,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Leave(args) => leave(&args),
         Command::Keygen { output } => keyring::generate(output.as_deref()),
         Command::Keyring(args) => keyring::run(&args),
-        Command::Agent(_) | Command::Completions { .. } => Ok(()),
+        Command::Agent(_) | Command::Completions { .. } | Command::Version => Ok(()),
     }
 }
 
@@ -126,7 +136,7 @@ fn print(
 
 /// Prints a message on standard error. A command keeps working if nobody reads it.
 fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "grapevine: {}", printable(text));
+    let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(text)));
 }
 
 fn nothing(_: &Map<String, Value>) -> Vec<String> {
@@ -162,24 +172,29 @@ fn wait_for_join(
     fields: &[(&str, Value)],
     timeout: Duration,
 ) -> Result<(), Failure> {
-    // A script may have started the agent just a moment ago.
     let start = Instant::now();
-    let mut waited = Duration::ZERO;
-    let mut client = loop {
-        match Client::connect(args.agent.control.as_deref()) {
-            Ok(client) => break client,
-            Err(failure) if waited >= timeout => return Err(failure),
-            Err(_) => thread::sleep(Duration::from_millis(50)),
-        }
-        waited = start.elapsed();
+    let mut control = args.agent.control.clone();
+    let mut attempt = |left: Duration| {
+        let mut client = Client::connect(control.as_deref())?;
+        control = Some(client.path().to_owned());
+        client.allow(left)?;
+        client
+            .exchange(name, &[fields, &[("timeout_ms", whole_milliseconds(left).into())]].concat())
     };
-    let timeout = timeout.saturating_sub(waited);
-    client.allow(timeout)?;
-    let mut fields = fields.to_vec();
-    fields.push(("timeout_ms", whole_milliseconds(timeout).into()));
-    print(args, client.exchange(name, &fields)?, refused, |reply| {
+    // A script may have started or restarted the agent just a moment ago.
+    let mut reply = attempt(timeout);
+    while is_agent_down(&reply) && start.elapsed() < timeout {
+        thread::sleep(RETRY_PAUSE);
+        reply = attempt(timeout.saturating_sub(start.elapsed()));
+    }
+    print(args, reply?, refused, |reply| {
         reply.get("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
     })
+}
+
+fn is_agent_down(reply: &Result<Map<String, Value>, Failure>) -> bool {
+    let Ok(reply) = reply else { return true };
+    reply.get("error").is_some_and(|error| error["code"] == "stopped")
 }
 
 fn ping(peer: &str, timeout: Duration, args: &ClientArgs) -> Result<(), Failure> {
@@ -214,10 +229,22 @@ fn plain_text(value: &Value) -> String {
     }
 }
 
+/// Like [`plain_text`], but shortens a value that would make a table unreadable.
+fn table_text(value: &Value) -> String {
+    const MAX_CHARS: usize = 120;
+    let text = plain_text(value);
+    if text.chars().count() <= MAX_CHARS {
+        return text;
+    }
+    format!("{text:.40}... (shortened; see --json)")
+}
+
 /// Makes the agent leave, and waits until it has exited and its address is free.
 fn leave(args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
-    client.be_patient()?;
+    // Leaving can take up to an hour, so first make sure that the agent responds at all.
+    client.request("health", &[])?;
+    client.remove_timeout()?;
     let reply = client.exchange("leave", &[]);
     client.wait_for_end()?;
     print(args, reply?, refused, nothing)
@@ -232,11 +259,43 @@ fn keys(reply: &Map<String, Value>) -> Vec<String> {
     keys.filter_map(Value::as_str).map(shown).collect()
 }
 
+fn find(prefix: Option<String>, key: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
+    let field = if key.is_some() { "key" } else { "prefix" };
+    let text = key.or(prefix).unwrap_or_default();
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let reply = client.exchange("find", &[(field, text.as_str().into())])?;
+    if reply.get("found").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+        Scope::Members.explain_empty_list(&mut client, &text);
+    }
+    print(args, reply, refused, found)
+}
+
+fn delete(key: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let mut reply = client.exchange("delete", &[("key", key.into())])?;
+    if is_missing(&reply) || (reply.contains_key("ok") && !reply.contains_key("version")) {
+        let done = Map::from_iter([("ok".to_owned(), true.into())]);
+        reply = Scope::Members.explain_delete(&mut client, key).unwrap_or(done);
+    }
+    print(args, reply, refused, version)
+}
+
+/// Runs `watch` or `shared watch`.
+fn watch<V: View>(view: V, args: &WatchArgs) -> Result<(), Failure> {
+    let changes = Stream::Changes { scope: V::SCOPE, prefix: &args.prefix };
+    match &args.exec {
+        Some(command) => exec::run(view, command, args),
+        None => streams::print(changes, &args.client),
+    }
+}
+
 /// The entries, each with its member.
 fn found(reply: &Map<String, Value>) -> Vec<String> {
     let found = reply.get("found").and_then(Value::as_array).into_iter().flatten();
     let row = |entry: &Value| {
-        ["name", "key", "value"].map(|field| Cell::left(plain_text(&entry[field]))).to_vec()
+        let texts =
+            [plain_text(&entry["name"]), plain_text(&entry["key"]), table_text(&entry["value"])];
+        texts.map(Cell::left).to_vec()
     };
     let rows: Vec<Vec<Cell>> = found.map(row).collect();
     aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
@@ -248,7 +307,7 @@ fn get(what: &[String], args: &GetArgs) -> Result<(), Failure> {
         [key] => (None, key),
         _ => return Ok(()),
     };
-    values::get(args, "get", &[("key", key.as_str().into()), ("peer", peer.into())])
+    values::get(args, Scope::Members, key, peer)
 }
 
 fn json(value: Value) -> String {
@@ -307,32 +366,4 @@ fn counters(name: &str, value: &Value) -> Vec<Vec<Cell>> {
         Value::Null => vec![row(name, "not reported by the system".to_owned())],
         value => vec![row(name, value.to_string())],
     }
-}
-
-/// Sends the request with this name, and prints the events or changes that follow it.
-fn print_stream(name: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<(), Failure> {
-    let mut client = Client::connect(args.agent.control.as_deref())?;
-    client.request(name, &[("prefix", prefix.into())])?;
-    client.be_patient()?;
-    exit_when_unread()?;
-    let mut out = io::stdout().lock();
-    while let Some(event) = client.line()? {
-        let event = Value::Object(event);
-        writeln!(out, "{}", if args.json { json(event) } else { plain::event(&event) })?;
-        out.flush()?;
-    }
-    // Even if the agent has left on purpose, the reader no longer gets the events that it expects.
-    Err(client.gone())
-}
-
-/// Exits once nothing is reading standard output. In `grapevine watch | head -1`, the shell waits
-/// for this process, too.
-fn exit_when_unread() -> io::Result<()> {
-    if !io::stdout().is_terminal() {
-        thread::Builder::new().name("hang-up".to_owned()).spawn(|| {
-            wait_for_hang_up(&io::stdout());
-            std::process::exit(0);
-        })?;
-    }
-    Ok(())
 }

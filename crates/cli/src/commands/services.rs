@@ -15,7 +15,7 @@ use grapevine_embed::whole_milliseconds;
 
 /// The members that offer actions, with one pattern per line.
 pub fn list(reply: &Map<String, Value>) -> Vec<String> {
-    let mut rows = vec![heading(&["PEER", "ADDRESS", "PATTERN"], &[])];
+    let mut rows = vec![heading(&["NAME", "ADDRESS", "PATTERN"], &[])];
     for service in reply.get("services").and_then(Value::as_array).into_iter().flatten() {
         let mark = if service["self"] == true { " *" } else { "" };
         let peer = service["name"]

@@ -3,14 +3,14 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine_embed::whole_milliseconds;
 use serde_json::{Map, Value};
 
-use super::discovery::exec;
 use super::discovery::shared_view::SharedView;
-use super::{aligned, backup, nothing, plain_text, print, print_stream, values};
+use super::scope::{Scope, is_missing};
+use super::{PART_BYTES, aligned, backup, nothing, plain_text, print, table_text, values, watch};
 use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
@@ -20,8 +20,6 @@ use crate::table::Cell;
 
 /// The limit for an imported file. The largest backup that `shared list` can write is half of this.
 const MAX_BACKUP_BYTES: u64 = 1 << 30;
-/// The size at which an import is split into several requests. Every agent accepts twice as much.
-const PART_BYTES: usize = 512 << 10;
 
 pub fn run(command: SharedCommand) -> Result<(), Failure> {
     match command {
@@ -34,22 +32,28 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
             ];
             write("shared_set", fields, &args)
         }
-        SharedCommand::Get { key, args } => {
-            values::get(&args, "shared_get", &[("key", key.into())])
-        }
-        SharedCommand::Delete { key, args } => {
-            write("shared_delete", vec![("key", key.into())], &args)
-        }
+        SharedCommand::Get { key, args } => values::get(&args, Scope::Shared, &key, None),
+        SharedCommand::Delete { key, args } => delete(&key, args),
         SharedCommand::Import { file, args } => import(&file, &args),
-        SharedCommand::List { prefix, client } => list(prefix, &client),
-        SharedCommand::Watch { prefix, exec: Some(command), limit, client } => {
-            let prefix = prefix.unwrap_or_default();
-            exec::run(SharedView::default(), &prefix, &command, &limit, &client.agent)
-        }
-        SharedCommand::Watch { prefix, exec: None, client, .. } => {
-            print_stream("shared_watch", prefix.as_deref(), &client)
-        }
+        SharedCommand::List { prefix, client } => list(&prefix.unwrap_or_default(), &client),
+        SharedCommand::Watch(args) => watch(SharedView::default(), &args),
     }
+}
+
+fn delete(key: &str, mut args: SharedWriteArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.client.agent.control.as_deref())?;
+    let start = Instant::now();
+    client.allow(args.timeout)?;
+    let fields = [("key", key.into()), ("timeout_ms", whole_milliseconds(args.timeout).into())];
+    if is_missing(&client.exchange("shared_get", &fields)?)
+        && let Some(error) = Scope::Shared.explain_delete(&mut client, key)
+    {
+        return print(&args.client, error, refused, nothing);
+    }
+    // Delete even a missing key, because an earlier write may still be on its way.
+    args.timeout = args.timeout.saturating_sub(start.elapsed());
+    let reply = write_and_wait(client, "shared_delete", vec![("key", key.into())], &args)?;
+    print(&args.client, reply, refused, nothing)
 }
 
 fn write(name: &str, fields: Vec<(&str, Value)>, args: &SharedWriteArgs) -> Result<(), Failure> {
@@ -125,13 +129,16 @@ fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-fn list(prefix: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
+fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let reply = client.exchange("shared_export", &[("prefix", prefix.into())])?;
     if reply.contains_key("error") {
         return print(args, reply, refused, nothing);
     }
     let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
+    if entries.is_empty() {
+        Scope::Shared.explain_empty_list(&mut client, prefix);
+    }
     let mut out = BufWriter::new(io::stdout().lock());
     if args.json {
         return Ok(backup::write(entries, out)?);
@@ -146,7 +153,7 @@ fn list(prefix: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
 /// A key with its value, its origin, and what is left of its TTL.
 fn row(entry: ExportedEntry) -> Vec<Cell> {
     let key = plain_text(&entry.key.into());
-    let value = plain_text(&entry.msgpack.to_json());
+    let value = table_text(&entry.msgpack.to_json());
     let origin = plain::origin(&entry.writer, entry.written_ms);
     let ttl = entry.ttl_ms.map(|ms| format!("for {}", plain::duration(Duration::from_millis(ms))));
     [key, value, origin, ttl.unwrap_or_default()].map(Cell::left).to_vec()

@@ -6,7 +6,8 @@ use grapevine_embed::value_from_text;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{note, plain_text, show, shown};
+use super::scope::Scope;
+use super::{note, plain_text, print, shown};
 use crate::args::{GetArgs, ValueArgs};
 use crate::client::Client;
 use crate::failure::Failure;
@@ -30,12 +31,15 @@ pub fn read(args: ValueArgs) -> Result<Value, Failure> {
     }
 }
 
-/// Sends a request, and prints the value in its reply.
-pub fn get(args: &GetArgs, name: &str, fields: &[(&str, Value)]) -> Result<(), Failure> {
-    if !args.raw {
-        return show(&args.client, name, fields, lines);
+/// Prints the value of a key.
+pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Result<(), Failure> {
+    let mut client = Client::connect(args.client.agent.control.as_deref())?;
+    let fields = [("key", key.into()), ("peer", peer.into())];
+    let mut reply = client.exchange(scope.get_request(), &fields)?;
+    if !args.raw || reply.contains_key("error") {
+        let failure = |error: &Value| scope.explain_get(&mut client, key, error);
+        return print(&args.client, reply, failure, lines);
     }
-    let mut reply = Client::connect(args.client.agent.control.as_deref())?.request(name, fields)?;
     let json = reply.remove("value").unwrap_or_default();
     let value = grapevine::Value::deserialize(&json).map_err(Failure::failed)?;
     let bytes = match value.decode::<Vec<u8>>() {

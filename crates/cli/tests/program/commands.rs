@@ -241,10 +241,10 @@ fn first_line(agent: &Agent, watch: &Process, key: &str) -> String {
 }
 
 #[test]
-fn watch_prints_events() {
+fn events_are_printed() {
     let agent = Agent::start(&[]);
     let (plain, json) =
-        (agent.start_command(&["watch"]), agent.start_command(&["watch", "--json"]));
+        (agent.start_command(&["events"]), agent.start_command(&["events", "--json"]));
     for watch in [&plain, &json] {
         first_line(&agent, watch, "warm-up");
     }
@@ -282,13 +282,9 @@ fn watch_prints_events() {
     );
     assert!(has(&events[3], &json!({"event": "expire", "key": "b"})), "{events:?}");
 
-    // A supervisor has to restart `watch`, so it fails even if the agent leaves on purpose.
     agent.run(&["leave"]).done();
     for (watch, last) in [(plain, "stopped"), (json, "{\"event\":\"stopped\"}")] {
-        let mut ended = watch.end();
-        let out = String::from_utf8(std::mem::take(&mut ended.out)).unwrap();
-        assert_eq!(out.lines().last(), Some(last));
-        assert!(ended.failed().ends_with("has stopped"));
+        assert_eq!(lines(&watch, "stopped").last().unwrap(), last);
     }
 }
 
@@ -307,7 +303,7 @@ fn health_succeeds_only_if_the_agent_is_ready() {
 #[test]
 fn special_names_of_serde_json_are_ordinary() {
     let agent = Agent::start(&[]);
-    let watch = agent.start_command(&["watch"]);
+    let watch = agent.start_command(&["events"]);
     first_line(&agent, &watch, "warm-up");
     let mut talk = agent.connect();
     let name = "$serde_json::private::RawValue";
@@ -407,9 +403,8 @@ fn failures_are_one_line_each() {
     let agent = Agent::start(&[]);
     let me = &agent.peer;
     let long = "k".repeat(257);
-    let cases: [(&[&str], String); 9] = [
+    let cases: [(&[&str], String); 8] = [
         (&["get", "nothing"], format!("{me} has no key `nothing`")),
-        (&["delete", "nothing"], format!("{me} has no key `nothing`")),
         (&["get", me, "nothing"], format!("{me} has no key `nothing`")),
         (&["get", "two\nlines\u{1b}[2J"], format!("{me} has no key `two\\nlines\\u{{1b}}[2J`")),
         (&["get", "127.0.0.1:1", "a"], "unknown peer 127.0.0.1:1".to_owned()),
@@ -462,7 +457,7 @@ fn commands_fail_without_an_agent() {
         &["keys"],
         &["set", "a", "1"],
         &["delete", "a"],
-        &["watch"],
+        &["events"],
         &["stats"],
         &["health"],
         &["forget", "127.0.0.1:1"],

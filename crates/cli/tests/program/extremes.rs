@@ -153,7 +153,8 @@ fn member(agent: &Agent, name: &str) -> Service {
 /// Starts the commands that print streams, and waits until they have subscribed.
 fn start_streams(agent: &Agent, node: &Node) -> Vec<Process> {
     let mut streams = Vec::new();
-    for command in [&["watch"][..], &["watch", ""], &["shared", "watch"], &["subscribe", ESCAPES]] {
+    for command in [&["events"][..], &["watch", ""], &["shared", "watch"], &["subscribe", ESCAPES]]
+    {
         streams.extend(FORMS.map(|form| agent.start_command(&[command, form].concat())));
     }
     SharedKeys::new(node).unwrap().set("first", &0).unwrap();

@@ -80,7 +80,7 @@ fn find_takes_either_a_prefix_or_a_key() {
     let (web, _db) = pair();
     assert_eq!(web.run(&["find", "port"]).done().lines().count(), 3);
     assert_eq!(web.run(&["find", "--key", "port"]).done().lines().count(), 2);
-    assert_eq!(web.run(&["find"]).status, Some(2));
+    assert_eq!(web.run(&["find"]).done(), web.run(&["find", ""]).done());
     assert_eq!(web.run(&["find", "port", "--key", "port"]).status, Some(2));
     web.connect().refused("bad_request", json!({"do": "find", "prefix": "p", "key": "port"}));
 }

@@ -13,6 +13,7 @@ mod events;
 mod extremes;
 mod filters;
 mod front_ends;
+mod guesses;
 mod harness;
 mod hooks;
 mod http;

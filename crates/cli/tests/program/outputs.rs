@@ -1,7 +1,7 @@
 //! Output in terminals and in pipes: help, completions, colors and escapes.
 
 use std::fs::File;
-use std::io::{Read, Write, pipe};
+use std::io::{BufRead, BufReader, Write, pipe};
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -29,6 +29,7 @@ const COMMANDS: &[&str] = &[
     "delete",
     "announce",
     "watch",
+    "events",
     "shared",
     "publish",
     "subscribe",
@@ -80,6 +81,19 @@ fn help_and_version_are_printed() {
         assert!(agent.contains(&format!("[env: GRAPEVINE_{variable}")), "{variable}\n{agent}");
     }
     assert!(!agent.contains('\u{1b}') && !help.contains('\u{1b}'));
+}
+
+#[test]
+fn help_lists_every_command_in_a_group() {
+    let help = run(&["--help"]).done();
+    assert!(help.contains("\nMembership:\n  agent "), "{help}");
+    let script = run(&["completions", "bash"]).done();
+    let commands = script.lines().filter_map(|line| line.trim().strip_prefix("grapevine,"));
+    let commands: Vec<&str> = commands.map(|command| command.trim_end_matches(')')).collect();
+    assert!(commands.len() > COMMANDS.len());
+    for command in commands {
+        assert!(command == "help" || help.contains(&format!("\n  {command} ")), "{command}");
+    }
 }
 
 #[test]
@@ -142,7 +156,7 @@ fn closed_output_is_not_a_failure() {
         &["keys", "--json", "--control", control],
         &["stats", "--control", control],
         &["set", "a", "2", "--control", control],
-        &["watch", "--control", control],
+        &["events", "--control", control],
     ];
     let mut talk = agent.connect();
     for args in commands {
@@ -180,6 +194,11 @@ fn watch_ends_with_its_reader() {
 
 /// Runs a command in a terminal that supports colors, and returns its output.
 pub fn in_terminal(command: &mut Command) -> String {
+    in_terminal_until(command, |_| false)
+}
+
+/// Like `in_terminal`, but kills the command once it has printed the last line that is needed.
+fn in_terminal_until(command: &mut Command, is_last: fn(&str) -> bool) -> String {
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
@@ -197,14 +216,19 @@ pub fn in_terminal(command: &mut Command) -> String {
     let mut process = Process::start(command);
     // Close these copies, so that the output closes when the process exits.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut terminal = File::from(terminal);
+    let mut terminal = BufReader::new(File::from(terminal));
     let output = thread::spawn(move || {
         let mut output = Vec::new();
+        let mut start = 0;
         // Reading returns an error after the other side was closed.
-        let _ = terminal.read_to_end(&mut output);
+        while terminal.read_until(b'\n', &mut output).is_ok_and(|count| count > 0)
+            && !is_last(&String::from_utf8_lossy(&output[start..]))
+        {
+            start = output.len();
+        }
         output
     });
-    until("it ends", || !process.runs());
+    until("it ends", || output.is_finished() || !process.runs());
     String::from_utf8(output.join().unwrap()).unwrap().replace("\r\n", "\n")
 }
 
@@ -265,7 +289,7 @@ fn values_are_escaped_in_terminals() {
     assert_eq!(read(&agent.run(&["get", "text", "--json"]).done())["value"], EVIL);
 }
 
-/// `watch` and the agent both print them.
+/// `events` and the agent both print them.
 #[test]
 fn events_are_escaped_in_terminals() {
     let other = Agent::start(&["--set", &format!("text={EVIL}"), "--set", &format!("{EVIL}=1")]);
@@ -287,9 +311,10 @@ fn events_are_escaped_in_terminals() {
             let control = control.clone();
             move || {
                 until("it serves", || UnixStream::connect(&control).is_ok());
-                in_terminal(
-                    program(&["watch", "--control", control.to_str().unwrap()])
+                in_terminal_until(
+                    program(&["events", "--control", control.to_str().unwrap()])
                         .args(json.then_some("--json")),
+                    |line| line.contains("stopped"),
                 )
             }
         });
@@ -297,7 +322,7 @@ fn events_are_escaped_in_terminals() {
         let mut talk = Conversation::over_socket(&control);
         let request = json!({"do": "get", "peer": other.peer, "key": EVIL});
         until("the keys have come", || talk.ask(request.clone())["value"] == 1);
-        // Repeat, because `watch` may not have subscribed yet.
+        // Repeat, because `events` may not have subscribed yet.
         for n in 0..20 {
             talk.done(json!({"do": "set", "key": EVIL, "value": format!("{n}{EVIL}")}));
             run(&["keys", "--control", control.to_str().unwrap()]).done();

@@ -1,21 +1,19 @@
 //! `watch --exec` and `shared watch --exec`, which run a command with the whole live view.
 //!
-//! One thread reads the view and runs the command in turn, so runs never overlap, and all changes
-//! during a run are coalesced into one more run.
+//! Runs never overlap, and all changes during a run are coalesced into one more run.
 
-use std::io;
-use std::process::ExitStatus;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::args::{ControlArgs, ExecLimit};
+use crate::args::WatchArgs;
 use crate::client::Client;
-use crate::commands::discovery::{Control, Status, Stop, TICK, verdict};
+use crate::commands::discovery::{Run, Stop, verdict};
+use crate::commands::link::{Link, RETRY_PAUSE, earliest};
 use crate::commands::note;
+use crate::commands::scope::Scope;
 use crate::failure::Failure;
-use crate::shell::{self, FINISH_TIME, Groups, Started};
+use crate::shell::{self, FINISH_TIME};
 
 /// A burst of changes is over after this much silence.
 const QUIET_TIME: Duration = Duration::from_millis(100);
@@ -27,14 +25,16 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The entries that the command receives: the members' keys, or the shared keys.
 pub trait View {
+    const SCOPE: Scope;
+
     /// Requests the events about the entries on a new connection.
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure>;
 
     /// Records one of those events.
     fn observe(&mut self, event: &Value);
 
-    /// Whether a refresh is due without any event.
-    fn needs_refresh(&self, now: Instant) -> bool;
+    /// When to refresh again even if no event arrives.
+    fn next_refresh(&self, now: Instant) -> Option<Instant>;
 
     /// Reads all entries again, unless the agent can't be trusted to have them.
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure>;
@@ -52,153 +52,121 @@ pub enum Refresh {
 }
 
 /// Runs until a signal arrives.
-pub fn run(
-    view: impl View,
-    prefix: &str,
-    command: &str,
-    limit: &ExecLimit,
-    agent: &ControlArgs,
-) -> Result<(), Failure> {
-    let limit = limit.exec_timeout;
-    shell::check_time("--exec-timeout", limit)?;
-    let stop = Stop::on_signal()?;
+pub fn run(view: impl View, command: &str, args: &WatchArgs) -> Result<(), Failure> {
+    let timeout = args.exec_timeout;
+    shell::check_time("--exec-timeout", timeout)?;
+    let link = Link::new(args.client.agent.control.clone())?;
+    let stop = Stop::on_signal(&link)?;
     let mut follower = Follower {
-        prefix,
-        control: Control(agent.control.clone()),
-        connection: None,
+        prefix: &args.prefix,
+        link,
+        requests: None,
         view,
-        status: Status::default(),
+        burst: None,
+        refresh_at: None,
     };
-    let groups = Groups::default();
     let mut schedule = Schedule::default();
-    loop {
-        follower.advance();
-        if stop.is_requested() {
-            return Ok(());
-        }
+    while !stop.is_requested() {
+        follower.refresh_if_due();
         let Some(input) = follower.view.json().filter(|input| schedule.is_due(input)) else {
+            let deadline = earliest([follower.next_refresh(), schedule.retry_at]);
+            follower.wait(deadline)?;
             continue;
         };
-        let input = &input.to_owned();
-        let started = groups.start(shell::command(command, follower.control.path()), input);
-        let ended = started.and_then(|started| wait(&started, limit, &stop, &mut follower));
-        if stop.is_requested() {
-            return Ok(());
-        }
-        match verdict(ended, limit) {
-            Ok(()) => schedule.succeeded(input),
-            Err(why) => {
-                let backoff = schedule.failed(input);
+        let input = input.to_owned();
+        let run = start(command, input.clone(), timeout, &follower.link);
+        match finish(&run, &stop, &mut follower)? {
+            Some(Ok(())) => schedule.succeeded(&input),
+            Some(Err(why)) => {
+                let backoff = schedule.failed(&input);
                 note(&format!("the command failed: {why}; retrying in {backoff:?}"));
             }
+            None => break,
         }
     }
+    Ok(())
 }
 
-/// Waits for a command. After a signal it gets a little more time, because a configuration that is
-/// half applied is worse than a late exit. Returns `None` if the time is up.
-fn wait(
-    started: &Started,
-    limit: Duration,
+fn start(command: &str, input: String, timeout: Duration, link: &Link) -> Run {
+    let command = shell::command(command, link.control());
+    Run::start(link, move |groups| {
+        verdict(groups.start(command, &input).and_then(|started| started.wait(timeout)), timeout)
+    })
+}
+
+/// Waits for a run, and keeps reading events so that the agent doesn't drop any. Returns `None`
+/// after a signal.
+fn finish(
+    run: &Run,
     stop: &Stop,
     follower: &mut Follower<'_, impl View>,
-) -> io::Result<Option<ExitStatus>> {
-    let deadline = Instant::now() + limit;
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if stop.is_requested() || left <= TICK {
-            return started.wait(left.min(FINISH_TIME));
+) -> Result<Option<Result<(), String>>, Failure> {
+    while !stop.is_requested() {
+        if let Some(result) = run.result(Duration::ZERO) {
+            return Ok(Some(result));
         }
-        if let Some(status) = started.wait(TICK)? {
-            return Ok(Some(status));
-        }
-        follower.keep_up();
+        follower.wait(None)?;
     }
+    // A configuration that is half applied is worse than a late exit.
+    run.result(FINISH_TIME);
+    Ok(None)
 }
 
 /// Keeps the view up to date, across restarts of the agent.
 struct Follower<'a, V> {
     prefix: &'a str,
-    control: Control,
-    connection: Option<Connection>,
-    view: V,
-    status: Status,
-}
-
-struct Connection {
-    requests: Client,
     /// A subscription. Its events only say when to read the view again and why an entry is gone,
     /// because a stream that is cut off halfway would leave a view that never existed.
-    events: Client,
-    is_outdated: bool,
+    link: Link,
+    /// The connection for reading the view, which is replaced along with the link's.
+    requests: Option<Client>,
+    view: V,
+    /// When the first event since the last refresh arrived.
+    burst: Option<Instant>,
+    refresh_at: Option<Instant>,
 }
 
 impl<V: View> Follower<'_, V> {
-    /// Waits about one tick for changes, and applies them.
-    fn advance(&mut self) {
-        if let Err(failure) = self.try_advance() {
-            self.connection = None;
-            self.status.report_retry(&failure);
-            thread::sleep(TICK);
+    /// Reconnects, or waits for one event.
+    fn wait(&mut self, deadline: Option<Instant>) -> Result<(), Failure> {
+        let is_new = self.link.connect(|events| {
+            self.requests = Some(Client::connect(Some(events.path()))?);
+            self.view.subscribe(events, self.prefix)
+        })?;
+        if !is_new {
+            let Some(event) = self.link.wait(deadline) else { return Ok(()) };
+            self.view.observe(&event);
         }
-    }
-
-    /// Reads the events that have arrived during a run, so that the agent doesn't drop any.
-    fn keep_up(&mut self) {
-        self.connection.take_if(|connection| {
-            connection.read_events(&mut self.view, Duration::ZERO, TICK).is_err()
-        });
-    }
-
-    fn try_advance(&mut self) -> Result<(), Failure> {
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            none => none.insert(Connection::open(&mut self.control, &mut self.view, self.prefix)?),
-        };
-        connection.read_events(&mut self.view, QUIET_TIME, MAX_BURST_TIME)?;
-        if !connection.is_outdated && !self.view.needs_refresh(Instant::now()) {
-            return Ok(());
-        }
-        match self.view.refresh(&mut connection.requests, self.prefix)? {
-            Refresh::Done => {
-                connection.is_outdated = false;
-                self.status.report(&format!("watching all keys that start with `{}`", self.prefix));
-            }
-            Refresh::Unready(state) => {
-                self.status.report(&format!("waiting for the agent, which is {state}"))
-            }
-        }
+        let now = Instant::now();
+        let burst_end = *self.burst.get_or_insert(now) + MAX_BURST_TIME;
+        self.refresh_at = Some(burst_end.min(now + QUIET_TIME));
         Ok(())
     }
-}
 
-impl Connection {
-    fn open(
-        control: &mut Control,
-        view: &mut impl View,
-        prefix: &str,
-    ) -> Result<Connection, Failure> {
-        let requests = control.connect()?;
-        let mut events = control.connect()?;
-        view.subscribe(&mut events, prefix)?;
-        Ok(Connection { requests, events, is_outdated: true })
+    /// The view is frozen while there is no agent.
+    fn next_refresh(&mut self) -> Option<Instant> {
+        self.link.client().and(self.refresh_at)
     }
 
-    /// Reads events until none has arrived for `quiet`, or until `limit` has passed.
-    fn read_events(
-        &mut self,
-        view: &mut impl View,
-        quiet: Duration,
-        limit: Duration,
-    ) -> Result<(), Failure> {
-        let start = Instant::now();
-        while start.elapsed() < limit
-            && let Some(event) = self.events.line_within(quiet)?
-        {
-            view.observe(&Value::Object(event));
-            self.is_outdated = true;
+    fn refresh_if_due(&mut self) {
+        let is_due = self.next_refresh().is_some_and(|time| time <= Instant::now());
+        let Some(requests) = self.requests.as_mut().filter(|_| is_due) else { return };
+        self.burst = None;
+        let is_first = self.view.json().is_none();
+        match self.view.refresh(requests, self.prefix) {
+            Ok(Refresh::Done) => {
+                self.refresh_at = self.view.next_refresh(Instant::now());
+                self.link.report(&format!("watching all keys that start with `{}`", self.prefix));
+                if is_first {
+                    V::SCOPE.explain_empty_watch(requests, self.prefix);
+                }
+            }
+            Ok(Refresh::Unready(state)) => {
+                self.refresh_at = Some(Instant::now() + RETRY_PAUSE);
+                self.link.report(&format!("waiting for the agent, which is {state}"));
+            }
+            Err(failure) => self.link.retry_after(&failure),
         }
-        Ok(())
     }
 }
 

@@ -1,28 +1,27 @@
 //! `announce` and `watch --exec`: commands that run as services, and outlive their agent.
 
 pub mod announce;
+mod check;
 pub mod exec;
 pub mod shared_view;
 pub mod view;
 
 use std::io;
-use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, bounded};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::client::Client;
+use crate::commands::link::Link;
 use crate::commands::note;
 use crate::failure::Failure;
-use crate::shell::{FINISH_TIME, is_ignored};
+use crate::shell::{FINISH_TIME, Groups, is_ignored};
 
-/// How often to retry the agent and check for signals.
-const TICK: Duration = Duration::from_millis(100);
 /// How long after a signal the process exits, even if the agent doesn't respond.
 const STOP_TIME: Duration = FINISH_TIME.saturating_add(Duration::from_secs(1));
 
@@ -30,7 +29,8 @@ const STOP_TIME: Duration = FINISH_TIME.saturating_add(Duration::from_secs(1));
 struct Stop(Arc<AtomicBool>);
 
 impl Stop {
-    fn on_signal() -> Result<Stop, Failure> {
+    /// Handles the signals, and wakes the link when one arrives.
+    fn on_signal(link: &Link) -> Result<Stop, Failure> {
         let failed = |error| Failure::Failed(format!("cannot handle signals: {error}"));
         // `nohup` makes a process ignore SIGHUP.
         let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
@@ -38,9 +38,11 @@ impl Stop {
             Signals::new([SIGINT, SIGTERM].into_iter().chain(hangup)).map_err(failed)?;
         let flag = Arc::new(AtomicBool::new(false));
         let stop = Stop(flag.clone());
+        let waker = link.waker();
         let wait = move || {
             signals.forever().next();
             flag.store(true, Ordering::SeqCst);
+            waker.wake();
             thread::sleep(STOP_TIME);
             note("stopping without an answer from the agent; check whether it is suspended");
             std::process::exit(0);
@@ -54,39 +56,43 @@ impl Stop {
     }
 }
 
-/// The control socket of an agent that may not be running.
-struct Control(Option<PathBuf>);
+/// A shell command that another thread waits for, so that the link stays attended. Dropping this
+/// kills the command if it is still running.
+struct Run {
+    groups: Groups,
+    result: Receiver<Result<(), String>>,
+}
 
-impl Control {
-    /// Connects to the agent. After the first success it always uses the same socket, because
-    /// another default socket may belong to another cluster.
-    fn connect(&mut self) -> Result<Client, Failure> {
-        let client = Client::connect(self.path())?;
-        self.0 = Some(client.path().to_owned());
-        Ok(client)
+impl Run {
+    /// Calls `run` on a new thread, and wakes the link when it returns.
+    fn start(link: &Link, run: impl FnOnce(&Groups) -> Result<(), String> + Send + 'static) -> Run {
+        let (sender, result) = bounded(1);
+        let waker = link.waker();
+        let finish = move |result| {
+            let _ = sender.send(result);
+            waker.wake();
+        };
+        let groups = Groups::default();
+        let spawned = thread::Builder::new().name("command".to_owned()).spawn({
+            let groups = groups.clone();
+            let finish = finish.clone();
+            move || finish(run(&groups))
+        });
+        if let Err(error) = spawned {
+            finish(Err(format!("it could not be run: {error}")));
+        }
+        Run { groups, result }
     }
 
-    fn path(&self) -> Option<&Path> {
-        self.0.as_deref()
+    /// Returns `None` if the command doesn't end within the timeout.
+    fn result(&self, timeout: Duration) -> Option<Result<(), String>> {
+        self.result.recv_timeout(timeout).ok()
     }
 }
 
-/// Reports a state on standard error whenever it changes.
-#[derive(Default)]
-struct Status(String);
-
-impl Status {
-    fn report(&mut self, text: &str) {
-        if self.0 != text {
-            note(text);
-            self.0 = text.to_owned();
-        }
-    }
-
-    fn report_retry(&mut self, failure: &Failure) {
-        if let Failure::Failed(problem) | Failure::Usage(problem) = failure {
-            self.report(&format!("waiting for the agent: {problem}"));
-        }
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.groups.kill_all();
     }
 }
 

@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, field_of, refused};
 use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::link::RETRY_PAUSE;
+use crate::commands::scope::Scope;
 use crate::failure::Failure;
 use crate::plain::printable_json;
 use crate::protocol::shared::ExportedEntry;
@@ -27,6 +29,8 @@ pub struct SharedView {
 }
 
 impl View for SharedView {
+    const SCOPE: Scope = Scope::Shared;
+
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
         self.reported.clear();
         events.request("shared_watch", &[("prefix", prefix.into())]).map(drop)
@@ -41,8 +45,8 @@ impl View for SharedView {
         }
     }
 
-    fn needs_refresh(&self, _: Instant) -> bool {
-        self.is_ahead_of_events
+    fn next_refresh(&self, now: Instant) -> Option<Instant> {
+        self.is_ahead_of_events.then_some(now + RETRY_PAUSE)
     }
 
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
@@ -98,8 +102,8 @@ mod tests {
         let mut view = SharedView::default();
         view.observe(&json!({"change": "added", "key": "k", "value": 1}));
         view.update(entries("Ag=="));
-        assert!(view.needs_refresh(Instant::now()));
+        assert!(view.next_refresh(Instant::now()).is_some());
         view.update(entries("AQ=="));
-        assert!(!view.needs_refresh(Instant::now()));
+        assert!(view.next_refresh(Instant::now()).is_none());
     }
 }

@@ -11,6 +11,8 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::link::{RETRY_PAUSE, earliest};
+use crate::commands::scope::Scope;
 use crate::failure::Failure;
 use crate::protocol::{RESTORE_TIME, line};
 use crate::shell;
@@ -56,6 +58,8 @@ impl Snapshot {
 }
 
 impl View for MemberView {
+    const SCOPE: Scope = Scope::Members;
+
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
         events.request("events", &[("prefix", prefix.into())]).map(drop)
     }
@@ -87,13 +91,12 @@ impl View for MemberView {
         self.json.as_deref()
     }
 
-    /// Whether a refresh is due without any event: an entry has lingered long enough, or its
-    /// generation is still unknown. No event says that a restarted member has confirmed a value.
-    fn needs_refresh(&self, now: Instant) -> bool {
-        self.entries.values().any(|listed| match listed.lingers_until {
-            Some(end) => end <= now,
-            None => listed.generation.is_none(),
-        })
+    /// A refresh is due when an entry has lingered long enough, or while its generation is unknown.
+    /// No event says that a restarted member has confirmed a value.
+    fn next_refresh(&self, now: Instant) -> Option<Instant> {
+        earliest(self.entries.values().map(|listed| {
+            listed.lingers_until.or(listed.generation.is_none().then_some(now + RETRY_PAUSE))
+        }))
     }
 
     /// Records an event. If a member deletes a key and then leaves, the next snapshot alone can't
@@ -277,7 +280,7 @@ mod tests {
         view.update(&without_entry(member("alive", 2, 10)), now);
         view.update(&without_entry(member("alive", 3, 10)), now + LINGER / 2);
         assert_eq!(view.json(), FULL);
-        assert!(view.needs_refresh(now + LINGER));
+        assert!(view.next_refresh(now).is_some_and(|time| time <= now + LINGER));
         view.update(&without_entry(member("alive", 4, 10)), now + LINGER);
         assert_eq!(view.json(), EMPTY);
     }
@@ -290,6 +293,6 @@ mod tests {
         view.update(&without_entry(member("left", 1, 10)), now);
         view.update(&with_entry(7, member("alive", 2, 10)), now);
         assert_eq!(view.json(), FULL);
-        assert!(!view.needs_refresh(now + LINGER));
+        assert_eq!(view.next_refresh(now), None);
     }
 }

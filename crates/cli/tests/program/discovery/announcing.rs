@@ -141,6 +141,40 @@ fn key_follows_the_check() {
 }
 
 #[test]
+fn only_enough_failures_in_a_row_withdraw_the_key() {
+    let host = Host::running("web", None);
+    let check = "echo >> runs; n=$(($(wc -l < runs))); echo run $n
+        case $n in 2|5) ;; 9) exec sleep 120;; *) exit 1;; esac";
+    let options = ["--check-failures=3", "--check-interval=1ms", "--check-timeout=1h"];
+    let announcer = host.start(&[&["announce", "k", "v", "--check", check], &options[..]].concat());
+    says(&announcer, "run 8");
+    let log = announcer.errors().replace("grapevine: ", "");
+    let log = log.replace(" it ended with exit status: 1; stdout:", "");
+    let expected = [
+        "`k` is not announced, because the check failed: run 1",
+        "`k` is announced",
+        "the check failed (1 of 3): run 3",
+        "the check failed (2 of 3): run 4",
+        "the check failed (1 of 3): run 6",
+        "the check failed (2 of 3): run 7",
+        "`k` is not announced, because the check failed: run 8",
+    ];
+    assert_eq!(Vec::from_iter(log.lines()), expected);
+    host.finds("k", &[]);
+}
+
+#[test]
+fn both_ends_of_a_failed_checks_output_are_logged() {
+    let host = Host::new("web", None);
+    let check = "echo first; yes | head -c 9000000; echo last; echo refused >&2; exit 7";
+    let options = ["--check-interval=1h", "--check-timeout=1h"];
+    let announcer = host.start(&[&["announce", "k", "v", "--check", check], &options[..]].concat());
+    says(&announcer, "last; stderr: refused");
+    let log = announcer.errors();
+    assert!(log.contains("7; stdout: first") && log.len() < 2_000, "{log}");
+}
+
+#[test]
 fn key_ends_with_a_killed_command_although_a_process_from_its_check_lives_on() {
     let host = Host::running("web", None);
     let check = "if [ -e check ]; then touch again

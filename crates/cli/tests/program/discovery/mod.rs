@@ -4,6 +4,7 @@ mod announcing;
 mod exec;
 mod random;
 mod recipes;
+mod streams;
 
 use std::fs;
 use std::path::PathBuf;

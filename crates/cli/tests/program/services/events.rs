@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use super::{knows, listen, serving};
 use crate::harness::{Agent, all_alive, has, until};
 
-/// The events appear in standard output, in subscriptions and in `watch`.
+/// The events appear in standard output, in subscriptions and in `events`.
 #[test]
 fn changes_of_services_are_reported() {
     let mut agent = Agent::start(&[]);
@@ -14,7 +14,7 @@ fn changes_of_services_are_reported() {
     all_alive(&[&agent, &over_stdio]);
     let mut subscriber = agent.connect();
     subscriber.done(json!({"do": "events", "prefix": "no key begins so"}));
-    let watch = agent.start_command(&["watch"]);
+    let watch = agent.start_command(&["events"]);
     until("it watches", || {
         agent.run(&["set", "a", "1"]).done();
         agent.run(&["delete", "a"]).done();
@@ -55,12 +55,12 @@ fn changes_of_services_are_reported() {
         assert_eq!(event, wanted);
     }
     agent.run(&["leave"]).done();
-    let ended = watch.end();
-    assert_eq!(ended.status, Some(1), "{ended:?}");
-    let out = String::from_utf8(ended.out).unwrap();
+    let mut out = String::new();
+    while !out.ends_with("\nstopped\n") {
+        out += &(watch.next_line() + "\n");
+    }
     assert!(out.contains(&format!("service_offered  {peer}  at {addr}  a:1  b:2\n")), "{out}");
     assert!(out.contains(&format!("service_withdrawn {peer}  at {addr}  a:1  b:2\n")), "{out}");
-    assert!(out.ends_with("\nstopped\n"), "{out}");
 }
 
 /// A seed answers within a millisecond, and reports its services.

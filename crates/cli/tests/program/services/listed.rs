@@ -26,7 +26,7 @@ fn services_are_listed() {
     let (peer, addr) = (&server.peer, listen(&server));
     let width = |text: &str, heading: &str| " ".repeat(text.len() - heading.len());
     let heading =
-        format!("PEER{}  ADDRESS{}  PATTERN", width(peer, "PEER"), width(addr, "ADDRESS"));
+        format!("NAME{}  ADDRESS{}  PATTERN", width(peer, "NAME"), width(addr, "ADDRESS"));
     assert_eq!(
         caller.run(&["services"]).done(),
         format!("{heading}\n{peer}  {addr}  a:\"x y\"\n{peer}  {addr}  cmd:b,role:a\n")
@@ -36,7 +36,7 @@ fn services_are_listed() {
     // An agent without peers sees no services.
     let alone = Agent::start(&[]);
     assert_eq!(services(&alone), json!([]));
-    assert_eq!(alone.run(&["services"]).done(), "PEER  ADDRESS  PATTERN\n");
+    assert_eq!(alone.run(&["services"]).done(), "NAME  ADDRESS  PATTERN\n");
 }
 
 /// They have no peer.

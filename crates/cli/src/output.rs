@@ -13,17 +13,19 @@ use crate::shell::Started;
 
 /// The maximum size of a result, in bytes.
 pub const MAX_RESULT_BYTES: usize = 8 << 20;
-/// The number of bytes of standard error that are kept.
-const MAX_STDERR_BYTES: usize = 1_024;
+/// The number of bytes that are kept for an error message.
+const EXCERPT_BYTES: usize = 1_024;
+/// Marks the part that an excerpt leaves out.
+const GAP: &str = " [...] ";
 /// How often to check whether a command has exited. Its pipes don't reveal that while a background
 /// process holds them open.
 const LOOK: Duration = Duration::from_millis(20);
 
 /// The output of a command so far.
-#[derive(Default)]
 pub struct Output {
     stdout: Vec<u8>,
     stderr: Vec<u8>,
+    max_stdout_bytes: usize,
 }
 
 /// Why `collect` returned.
@@ -42,11 +44,21 @@ struct Pipe<R> {
 }
 
 impl Output {
+    /// Keeps all of standard output, and an excerpt of standard error.
+    pub fn for_result() -> Output {
+        Output { max_stdout_bytes: MAX_RESULT_BYTES + 1, ..Output::for_log() }
+    }
+
+    /// Keeps only excerpts, so the command may print any amount.
+    pub fn for_log() -> Output {
+        Output { stdout: Vec::new(), stderr: Vec::new(), max_stdout_bytes: EXCERPT_BYTES }
+    }
+
     /// Reads until the command exits. Background processes may hold its pipes open for longer.
     pub fn collect(&mut self, started: &Started, deadline: Instant) -> io::Result<Stopped> {
         let (stdout, stderr) = started.take_outputs();
-        let mut stdout = Pipe { reader: stdout, most: MAX_RESULT_BYTES + 1 };
-        let mut stderr = Pipe { reader: stderr, most: MAX_STDERR_BYTES };
+        let mut stdout = Pipe { reader: stdout, most: self.max_stdout_bytes };
+        let mut stderr = Pipe { reader: stderr, most: EXCERPT_BYTES };
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if stdout.reader.is_none() && stderr.reader.is_none() {
@@ -87,12 +99,14 @@ impl Output {
         }
     }
 
-    /// Returns the beginning of standard error after a colon, or nothing if it is empty.
+    /// Returns the excerpt of standard error after a colon, or nothing if it is empty.
     pub fn stderr_text(&self) -> String {
-        match String::from_utf8_lossy(&self.stderr).trim() {
-            "" => String::new(),
-            stderr => format!(": {stderr}"),
-        }
+        labeled(": ", &self.stderr)
+    }
+
+    /// Returns both outputs as clauses to append to a message.
+    pub fn summary(&self) -> String {
+        labeled("; stdout: ", &self.stdout) + &labeled("; stderr: ", &self.stderr)
     }
 }
 
@@ -101,20 +115,32 @@ impl<R: Read + AsFd> Pipe<R> {
         self.reader.as_ref().map(AsFd::as_fd)
     }
 
-    /// Reads what is available, and keeps up to `most` bytes in total.
+    /// Reads what is available, and keeps up to `most` bytes in total. It drops the middle, because
+    /// the reason for a failure usually comes first or last.
     fn read(&mut self, into: &mut Vec<u8>) -> io::Result<()> {
         let Some(reader) = &mut self.reader else { return Ok(()) };
         let mut buffer = [0; 8 << 10];
         match reader.read(&mut buffer) {
             Ok(0) => self.reader = None,
             Ok(count) => {
-                let room = self.most - into.len();
-                into.extend_from_slice(&buffer[..count.min(room)]);
+                into.extend_from_slice(&buffer[..count]);
+                if into.len() > self.most {
+                    let start = self.most / 2;
+                    let end = start + GAP.len() + into.len() - self.most;
+                    into.splice(start..end, GAP.bytes());
+                }
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+}
+
+fn labeled(label: &str, output: &[u8]) -> String {
+    match String::from_utf8_lossy(output).trim() {
+        "" => String::new(),
+        text => format!("{label}{text}"),
     }
 }
 

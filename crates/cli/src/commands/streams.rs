@@ -1,0 +1,151 @@
+//! The commands that print a stream: `events`, `watch`, `shared watch` and `subscribe`.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
+use std::thread;
+
+use serde_json::Value;
+
+use super::link::Link;
+use super::scope::Scope;
+use super::{PART_BYTES, json, note, plain_text};
+use crate::args::ClientArgs;
+use crate::client::{Client, accepted};
+use crate::failure::Failure;
+use crate::lines::wait_for_hang_up;
+use crate::plain;
+
+#[derive(Clone, Copy)]
+pub enum Stream<'a> {
+    Events,
+    Changes { scope: Scope, prefix: &'a str },
+    Messages { topic: &'a str },
+}
+
+/// Prints a stream, and resumes it whenever the agent restarts.
+pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
+    // If there is no agent to begin with, the socket is probably wrong, so fail instead of waiting.
+    let mut first = Client::connect(args.agent.control.as_deref())?;
+    exit_when_unread()?;
+    stream.explain_silence(&mut first)?;
+    let mut link = Link::new(Some(first.path().to_owned()))?;
+    drop(first);
+
+    let mut known = Known::default();
+    let mut resume = false;
+    loop {
+        let is_new = link.connect(|client| {
+            known.send(client)?;
+            stream.request(client, resume)
+        })?;
+        if is_new && resume {
+            link.report("reconnected to the agent");
+        }
+        resume |= is_new;
+        if let Some(line) = link.wait(None) {
+            known.record(&line);
+            stream.print_line(line, args)?;
+        }
+    }
+}
+
+impl Stream<'_> {
+    /// Tells the user if there is a reason to expect no output.
+    fn explain_silence(self, client: &mut Client) -> Result<(), Failure> {
+        if client.request("health", &[])?.get("health").is_some_and(|health| health == "joining") {
+            note("waiting for the agent to join; `grapevine wait-joined` shows the cause");
+        }
+        match self {
+            Stream::Changes { scope, prefix } => scope.explain_empty_watch(client, prefix),
+            Stream::Messages { topic } if topic.ends_with(['/', '#', '+', '>']) => {
+                note(&format!("topics have no prefixes or wildcards, so only `{topic}` matches"));
+            }
+            Stream::Messages { .. } | Stream::Events => {}
+        }
+        Ok(())
+    }
+
+    fn request(self, client: &mut Client, resume: bool) -> Result<(), Failure> {
+        let mut fields = vec![("resume", resume.into())];
+        let name = match self {
+            Stream::Events => "events",
+            Stream::Changes { scope, prefix } => {
+                fields.push(("prefix", prefix.into()));
+                scope.watch_request()
+            }
+            Stream::Messages { topic } => {
+                fields.push(("topic", topic.into()));
+                "subscribe"
+            }
+        };
+        // A subscription isn't confirmed until the agent has joined.
+        client.remove_timeout()?;
+        client.request(name, &fields).map(drop)
+    }
+
+    fn print_line(self, line: Value, args: &ClientArgs) -> io::Result<()> {
+        let text = match (self, line["count"].as_u64()) {
+            _ if args.json => json(line),
+            (Stream::Events | Stream::Changes { .. }, _) => plain::event(&line),
+            (Stream::Messages { .. }, None) => plain_text(&line["value"]),
+            (Stream::Messages { .. }, Some(count)) => {
+                note(&missed(count));
+                return Ok(());
+            }
+        };
+        let mut out = io::stdout().lock();
+        writeln!(out, "{text}")?;
+        out.flush()
+    }
+}
+
+/// The entries that a watch has printed, as JSON, by peer and key. A new agent compares them with
+/// its own, and reports only the differences.
+#[derive(Default)]
+struct Known(BTreeMap<[String; 2], String>);
+
+impl Known {
+    fn record(&mut self, line: &Value) {
+        let Some(change) = line["change"].as_str() else { return };
+        let place = ["peer", "key"].map(|field| line[field].to_string());
+        if change == "removed" {
+            self.0.remove(&place);
+        } else {
+            self.0.insert(place, line.to_string());
+        }
+    }
+
+    fn send(&self, client: &mut Client) -> Result<(), Failure> {
+        let mut entries = self.0.values().peekable();
+        while let Some(first) = entries.next() {
+            let mut request = format!(r#"{{"do":"known","entries":[{first}"#);
+            while let Some(entry) = entries.next_if(|next| request.len() + next.len() < PART_BYTES)
+            {
+                request.push(',');
+                request.push_str(entry);
+            }
+            accepted(client.exchange_text(&(request + "]}\n"))?)?;
+        }
+        Ok(())
+    }
+}
+
+fn missed(count: u64) -> String {
+    match count {
+        0 => "some messages may have been missed".into(),
+        1 => "missed 1 message".into(),
+        _ => format!("missed {count} messages"),
+    }
+}
+
+/// Exits once nothing is reading standard output. In `grapevine watch | head -1`, the shell waits
+/// for this process, too.
+fn exit_when_unread() -> io::Result<()> {
+    if !io::stdout().is_terminal() {
+        thread::Builder::new().name("hang-up".to_owned()).spawn(|| {
+            wait_for_hang_up(&io::stdout());
+            std::process::exit(0);
+        })?;
+    }
+    Ok(())
+}
