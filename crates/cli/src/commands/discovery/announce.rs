@@ -5,10 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::args::AnnounceArgs;
-use crate::client::Client;
+use crate::client::{Client, field_of, refused};
 use crate::commands::discovery::Stop;
 use crate::commands::discovery::check::{Check, Health};
 use crate::commands::link::{Link, earliest};
@@ -25,6 +25,7 @@ pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
         value: values::read(args.value)?,
         key: args.key,
         link: Link::new(args.agent.control)?,
+        stamp: None,
         name_check: None,
     };
     let stop = Stop::on_signal(&announcer.link)?;
@@ -45,6 +46,8 @@ struct Announcer {
     value: Value,
     /// The connection that holds the key.
     link: Link,
+    /// Identifies the current announcement to a restarted agent.
+    stamp: Option<u64>,
     /// When to ask whether the agent is a duplicate. `None` once it has joined under its own name.
     name_check: Option<Instant>,
 }
@@ -52,11 +55,23 @@ struct Announcer {
 impl Announcer {
     /// Announces the key unless the agent has it already. Fails only if a retry would not help.
     fn hold(&mut self) -> Result<(), Failure> {
+        let mut is_latest = true;
         let is_new = self.link.connect(|client| {
-            let fields = [("key", self.key.as_str().into()), ("value", self.value.clone())];
-            client.request("announce", &fields).map(drop)
+            match self.stamp {
+                Some(stamp) => is_latest = restore(client, &self.key, &self.value, stamp)?,
+                None => self.stamp = Some(announce(client, &self.key, &self.value)?),
+            }
+            Ok(())
         })?;
-        if is_new {
+        if !is_latest {
+            // If this command exited, its supervisor would restart it and undo the newer write.
+            self.name_check = None;
+            self.link.report(&format!(
+                "`{}` is not announced, because it was overwritten or deleted after the agent \
+                 restarted; restart this command to announce it again",
+                self.key
+            ));
+        } else if is_new {
             self.name_check = Some(Instant::now());
             self.link.report(&format!("`{}` is announced", self.key));
         }
@@ -90,16 +105,32 @@ impl Announcer {
 
     fn withdraw(&mut self, reason: &str) {
         self.link.close();
+        self.stamp = None;
         self.link.report(&format!("`{}` is not announced, because {reason}", self.key));
+    }
+}
+
+/// Returns the announcement's stamp.
+fn announce(client: &mut Client, key: &str, value: &Value) -> Result<u64, Failure> {
+    field_of(client.request("announce", &[("key", key.into()), ("value", value.clone())])?, "stamp")
+}
+
+/// Repeats an announcement. Returns `false` if someone has written the key since.
+fn restore(client: &mut Client, key: &str, value: &Value, stamp: u64) -> Result<bool, Failure> {
+    let entries = json!([{"key": key, "value": value, "stamp": stamp, "announced": true}]);
+    let reply = Value::Object(client.request("restore", &[("entries", entries)])?);
+    match reply.pointer("/failed/0/error") {
+        None => Ok(true),
+        Some(error) if error["code"] == "superseded" => Ok(false),
+        Some(error) => Err(refused(error)),
     }
 }
 
 /// Returns `None` if the agent can't tell yet.
 fn is_duplicate(client: &mut Client) -> Option<bool> {
-    if client.request("health", &[]).ok()?.get("health")? == "joining" {
+    let reply = client.request("health", &[]).ok()?;
+    if reply.get("health")? == "joining" {
         return None;
     }
-    let reply = client.request("members", &[]).ok()?;
-    let own = reply.get("members")?.as_array()?.iter().find(|member| member["self"] == true)?;
-    Some(own["duplicate"] == true)
+    reply.get("duplicate")?.as_bool()
 }

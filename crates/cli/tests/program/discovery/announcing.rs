@@ -81,6 +81,29 @@ fn only_its_announcer_can_write_an_announced_key() {
 }
 
 #[test]
+fn command_that_returns_late_replaces_no_newer_value() {
+    let mut host = Host::running("web", None);
+    let [overwritten, outdated] = ["a", "b"].map(|key| host.start(&["announce", key, "old"]));
+    for announcer in [&overwritten, &outdated] {
+        says(announcer, "is announced");
+        announcer.pause();
+    }
+    host.restart_agent(Signal::KILL);
+    let mut talk = host.connect();
+    talk.done(json!({"do": "set", "key": "a", "value": "draining"}));
+    announce(&mut talk, "b", "new");
+    overwritten.signal(Signal::CONT);
+    outdated.signal(Signal::CONT);
+    says(&overwritten, "overwritten or deleted");
+    // This never succeeds, but the reason changes once there is a second announcer.
+    let probe = json!({"do": "update", "set": {"b": "x".repeat(900)}});
+    until("it is back", || talk.ask(probe.clone())["error"]["code"] == "announced");
+    assert_eq!([value(&mut talk, "a"), value(&mut talk, "b")], ["draining", "new"]);
+    disconnect(talk);
+    host.finds("b", &["old"]);
+}
+
+#[test]
 fn reload_leaves_announced_keys_alone() {
     if skip_without(&["setsid", "true"]) {
         return;
