@@ -20,6 +20,9 @@ pub enum ActError {
         /// left out, because they may be secret.
         message: String,
     },
+    /// The call depends on other members, but the node didn't join its cluster in time. The text
+    /// says what happened with each seed. Nothing was run.
+    NotJoined(String),
     /// No result arrived in time. The action may have run, or may still be running.
     TimedOut {
         /// The call's timeout.
@@ -70,6 +73,7 @@ impl ActError {
     pub fn code(&self) -> &str {
         match self {
             ActError::NotFound { .. } => code::NOT_FOUND,
+            ActError::NotJoined(_) => "not_joined",
             ActError::TimedOut { .. } => code::TIMED_OUT,
             ActError::Failed(failure) => failure.code(),
             ActError::ConnectionLost { .. } => code::CONNECTION_LOST,
@@ -96,6 +100,7 @@ impl ActError {
             | ActError::ConnectionLost { .. }
             | ActError::InvalidResult(_) => false,
             ActError::NotFound { .. }
+            | ActError::NotJoined(_)
             | ActError::Unreachable { .. }
             | ActError::Overloaded { .. }
             | ActError::InvalidMessage(_)
@@ -105,7 +110,8 @@ impl ActError {
     }
 }
 
-pub(crate) const NOT_A_RESULT: &str = "it is not an object, an array or null";
+pub(crate) const NOT_A_RESULT: &str =
+    r#"it is not an object, an array or null; wrap the value, as in {"value": 5}"#;
 
 /// The error codes used on the wire.
 pub(crate) mod code {
@@ -131,6 +137,7 @@ impl fmt::Display for ActError {
             ActError::NotFound { message } => {
                 write!(f, "no action found for {message}; use `wait_for` to wait for one")
             }
+            ActError::NotJoined(problem) => f.write_str(problem),
             ActError::TimedOut { after } => {
                 // An inherited timeout has nanosecond precision, which is just noise here.
                 let after = Duration::from_millis(whole_milliseconds(*after));
@@ -194,8 +201,8 @@ impl Serialize for ActError {
 
 /// The error that a handler returns.
 ///
-/// The `?` operator converts any error into a `Failure`, and an [`ActError`] keeps its code. Use
-/// your own codes if callers need to tell failures apart.
+/// The `?` operator converts any error or string into a `Failure`, and an [`ActError`] keeps its
+/// code. Use your own codes if callers need to tell failures apart.
 ///
 /// ```
 /// use grapevine_service::Failure;
@@ -278,10 +285,11 @@ impl Failure {
     }
 }
 
-impl<E: std::error::Error + 'static> From<E> for Failure {
+impl<E: Into<Box<dyn std::error::Error>>> From<E> for Failure {
     fn from(error: E) -> Self {
+        let error: Box<dyn std::error::Error> = error.into();
         // A handler may pass on the error of a call that it made. The code stays the same.
-        match (&error as &dyn std::error::Error).downcast_ref::<ActError>() {
+        match error.downcast_ref::<ActError>() {
             // The called action has not run, but this handler has.
             Some(ActError::Failed(failure)) => {
                 Failure { not_run: false, was_refused: false, ..failure.clone() }

@@ -230,6 +230,9 @@ impl Service {
         // Unlock first, because the values that a handler owns may use the service when dropped.
         drop(publishing);
         drop(unused);
+        if published.is_ok() {
+            shared.warn_unless_listening();
+        }
         shared.directory.notify_changed();
         published
     }
@@ -250,6 +253,9 @@ impl Service {
     /// The most specific matching pattern wins, wherever it runs, and a local action is preferred
     /// in a tie. If several other nodes offer the action, the service picks two at random and calls
     /// the less busy one. To choose the node yourself, use [`Call::to`].
+    ///
+    /// While the node is joining, a call that depends on other members waits for the join, for up
+    /// to 10 seconds of its timeout.
     ///
     /// ```no_run
     /// # use grapevine_service::Service;
@@ -294,8 +300,7 @@ impl Service {
 
     /// Waits until the node has joined the cluster and the service knows the members' actions.
     ///
-    /// Prefer this to [`Node::wait_joined`]. The service discovers actions in the background, so a
-    /// call made right after that method returns may still fail with [`ActError::NotFound`].
+    /// Calls wait up to 10 seconds for this by themselves.
     ///
     /// # Errors
     /// Returns the same errors as [`Node::wait_joined`].
@@ -350,6 +355,10 @@ impl Service {
     /// Returns all known providers and their patterns, including this node, sorted by address.
     pub fn services(&self) -> Vec<ServiceInfo> {
         let shared = &self.inner.shared;
+        if shared.node.health().is_ready() {
+            // The directory may be a moment behind a join that has just finished.
+            let _ = shared.wait_joined(Duration::ZERO);
+        }
         let mut services = shared.directory.services();
         let patterns = shared.offered();
         if let Some(addr) = shared.advertised()

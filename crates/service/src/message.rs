@@ -86,11 +86,6 @@ impl CallMessage {
         self.directives.idempotent
     }
 
-    /// Returns whether the pattern sets `shard$`.
-    pub fn is_sharded(&self) -> bool {
-        self.directives.shard.is_some()
-    }
-
     pub(crate) fn merged(self) -> Message {
         if self.data.is_empty() {
             return self.pattern;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use grapevine::{Extension, Node};
+use grapevine::{Error, Extension, Node};
 
 use crate::actions::Actions;
 use crate::actions::group::Group;
@@ -54,6 +54,9 @@ pub(crate) struct Shared {
     pub(super) counters: Arc<Counters>,
     /// The number of outgoing calls and incoming requests in progress.
     pending: AtomicU64,
+    /// Whether the node has joined, and the directory has the actions that came with the join.
+    joined: AtomicBool,
+    has_warned_of_no_listener: AtomicBool,
     withdrawn: AtomicBool,
     /// Held while the actions are published, so that the latest list is published last.
     pub(super) publishing: Mutex<()>,
@@ -119,6 +122,8 @@ impl Shared {
             counters,
             config,
             pending: AtomicU64::new(0),
+            joined: AtomicBool::new(false),
+            has_warned_of_no_listener: AtomicBool::new(false),
             withdrawn: AtomicBool::new(false),
             publishing: Mutex::default(),
             closed: AtomicBool::new(false),
@@ -136,6 +141,28 @@ impl Shared {
             addr.set_ip(self.node.addr().socket_addr().ip());
         }
         Some(addr)
+    }
+
+    /// Waits until the node has joined and the members' actions are known. From then on, this only
+    /// reads a flag.
+    pub(super) fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
+        if !self.joined.load(Ordering::SeqCst) {
+            self.node.wait_joined(timeout)?;
+            self.directory.refresh_all(&self.node);
+            self.joined.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Local actions are useful without a listener, but it is more likely to have been forgotten.
+    pub(super) fn warn_unless_listening(&self) {
+        let listens = self.addr.is_some() || self.config.listen_plain.is_some();
+        if !listens && !self.has_warned_of_no_listener.swap(true, Ordering::SeqCst) {
+            log::warn!(
+                "other members cannot call this node's actions, because it is not listening for \
+                 calls; set `listen` (--listen for an agent)"
+            );
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {

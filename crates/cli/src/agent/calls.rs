@@ -7,7 +7,6 @@ use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Con
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::joining::JOIN_WAIT;
 use crate::agent::resume::SETTLE_TIME;
 use crate::agent::running::Agent;
 use crate::protocol::{Fields, Problem, RESTORE_TIME, Reply, fields_of};
@@ -107,20 +106,16 @@ impl Act {
         command.job.pause(|| self.send_when_ready(agent, Some(&command.context)))
     }
 
-    /// Waits for the join and, after a restart, for the action. The waits count toward the timeout.
+    /// After a restart, waits for the action. The wait counts toward the timeout.
     fn send_when_ready(self, agent: &Agent, context: Option<&Context>) -> Result<Reply, Problem> {
         let is_settling = self.is_resumed && agent.started.elapsed() < SETTLE_TIME;
-        let needs_join = !agent.has_joined() && self.needs_cluster(agent);
-        if !is_settling && !needs_join {
+        if !is_settling {
             return self.send(agent, context);
         }
         let timeout = self.timeout(agent, context);
         let start = Instant::now();
         let time_left = || timeout.saturating_sub(start.elapsed());
-        if needs_join {
-            self.wait_for_join(agent, timeout.min(JOIN_WAIT))?;
-        }
-        if is_settling && self.kind != CallKind::Act {
+        if self.kind != CallKind::Act {
             // A call to all handlers would miss the workers that haven't reconnected yet.
             let restoring = RESTORE_TIME.saturating_sub(agent.started.elapsed());
             thread::sleep(restoring.min(time_left() / 2));
@@ -134,7 +129,7 @@ impl Act {
                 &outcome,
                 Err(Problem { code, not_run: true, .. }) if code == "act_not_found"
             );
-            if !is_missing || !is_settling || self.options.prior {
+            if !is_missing || self.options.prior {
                 return outcome;
             }
             // `wait_for` returns immediately if the action is offered only by providers that this
@@ -157,34 +152,6 @@ impl Act {
             CallKind::ActAll => Ok(Reply::Answers { answers: call.act_all()? }),
             CallKind::TellAll => Ok(Reply::Sent { sent: call.tell_all()? }),
         }
-    }
-
-    /// Whether the outcome depends on members that a joining agent may not know yet. A call that
-    /// any provider can answer goes ahead if one is known, so that the workers of an agent can call
-    /// each other while its seeds are down.
-    fn needs_cluster(&self, agent: &Agent) -> bool {
-        self.selects_providers(agent)
-            || agent.service.wait_for(self.message.clone(), Duration::ZERO).is_err()
-    }
-
-    fn selects_providers(&self, agent: &Agent) -> bool {
-        let options = &self.options;
-        let is_sharded = options.shard.is_some() || self.message.is_sharded();
-        let is_for_peer = options.to.as_ref().is_some_and(|name| {
-            agent.node.member(name).is_none_or(|info| info.peer != agent.node.addr())
-        });
-        let is_for_all = self.kind != CallKind::Act;
-        is_for_all || options.prior || is_sharded || is_for_peer
-    }
-
-    /// Waits for the join, or until a worker of this agent offers a suitable action.
-    fn wait_for_join(&self, agent: &Agent, timeout: Duration) -> Result<(), Problem> {
-        if agent.node.wait_until(timeout, |_| agent.has_joined() || !self.needs_cluster(agent)) {
-            return Ok(());
-        }
-        agent
-            .wait_for_join(Duration::ZERO)
-            .map_err(|error| Problem { not_run: true, ..error.into() })
     }
 
     /// The time that the service would give this call.

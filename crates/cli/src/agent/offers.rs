@@ -135,7 +135,10 @@ impl Offers {
             (result, None) => {
                 let result = result.unwrap_or_else(|| RawValue::NULL.to_owned());
                 if !matches!(result.get().as_bytes().first(), Some(b'{' | b'[' | b'n')) {
-                    return Err(bad("`result` is neither an object, an array nor null"));
+                    return Err(bad(
+                        "`result` is neither an object, an array nor null; wrap the value, as in \
+                         {\"value\": 5}",
+                    ));
                 }
                 Ok(result)
             }

@@ -66,10 +66,6 @@ impl Commands {
         Ok(Commands { commands, jobs: args.serve_jobs, runner: Arc::new(runner) })
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.commands.is_empty()
-    }
-
     pub fn offer(&self, service: &Service) -> Result<(), Error> {
         for (pattern, command) in &self.commands {
             let runner = self.runner.clone();

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use grapevine::{Error, Node};
 use grapevine_service::{Service, ServiceConfig};
@@ -28,7 +29,8 @@ pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
 
 /// Starts the service on a node, and offers the `--serve` commands.
 pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<Service, Error> {
-    let listens = config.listen.is_some() || config.listen_plain.is_some();
+    // The agent marks its answers from before the join, so the library need not warn about them.
+    let _ = node.wait_joined(Duration::ZERO);
     let service = Service::start(config, node)?;
     commands.offer(&service).map_err(|error| {
         let problem = match error {
@@ -37,12 +39,6 @@ pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<
         };
         Error::Config { setting: "serve", problem }
     })?;
-    if !listens && !commands.is_empty() {
-        log::warn!(
-            "other members cannot call the --serve actions, because the agent is not listening \
-             for calls; set --listen"
-        );
-    }
     Ok(service)
 }
 

@@ -99,6 +99,7 @@ impl Attempt {
         }
         let _under_way = Pending::begin(shared);
         let fields = self.fields()?;
+        self.wait_for_join(&fields)?;
         match call(&fields) {
             // The service was closed during the call, and that caused the error.
             Err(

@@ -3,6 +3,7 @@
 mod all;
 mod attempt;
 mod forwarding;
+mod joining;
 
 use std::fmt;
 use std::sync::Arc;

@@ -33,6 +33,6 @@ fn service_publishes_the_new_address() {
 #[test]
 fn service_refuses_a_simulated_node() {
     let node = grapevine::sim::Sim::new(1).start(grapevine::Node::builder()).unwrap();
-    let error = server().node(&node).start().unwrap_err();
+    let error = Service::builder().node(&node).start().unwrap_err();
     assert!(error.to_string().contains("not simulated"), "{error}");
 }

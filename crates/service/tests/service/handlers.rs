@@ -363,3 +363,10 @@ fn services_that_call_each_other_do_not_deadlock() {
     // Each service has a handler that owns a handle to it.
     [orders, stock].iter().for_each(Service::close);
 }
+
+#[test]
+fn a_handler_can_fail_with_a_string() {
+    let service = grapevine_service::Service::builder().start().unwrap();
+    service.add("a:1", |message: Value| Ok([message["id"].as_u64().ok_or("no id")?])).unwrap();
+    assert_eq!(service.act::<Value>("a:1").unwrap_err().to_string(), "no id (act_execute)");
+}

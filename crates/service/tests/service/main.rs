@@ -18,6 +18,7 @@ mod ending;
 #[cfg(target_os = "linux")]
 mod event_loops;
 mod handlers;
+mod joining;
 mod key_changes;
 mod keyed;
 mod keyed_attacks;

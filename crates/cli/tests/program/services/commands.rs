@@ -302,7 +302,7 @@ fn commands_can_use_the_agent() {
 #[test]
 fn without_an_address_only_own_clients_can_call() {
     let agent = Agent::start(&["--serve", "cmd:echo=cat"]);
-    agent.logs("other members cannot call the --serve actions");
+    agent.logs("other members cannot call this node's actions");
     assert_eq!(result(&mut agent.connect(), "cmd:echo,a:1"), json!({"cmd": "echo", "a": 1}));
     assert_eq!(agent.ready.get("listen"), None);
     let other = Agent::join(&agent, &[]);

@@ -1,0 +1,54 @@
+//! Holds a call back until the node has joined. With only some of the members known, it would fail
+//! for lack of an action, miss handlers, or go to the wrong shard.
+
+use std::time::Duration;
+
+use grapevine::Error;
+
+use crate::call::attempt::Attempt;
+use crate::error::ActError;
+use crate::seneca::Mode;
+use crate::seneca::json::Fields;
+use crate::sync;
+
+/// The most of its timeout that a call spends waiting for the join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a waiting call checks whether it can go ahead without the join.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+impl Attempt {
+    /// Waits for the join, or until the call no longer needs it.
+    pub(super) fn wait_for_join(&self, fields: &Fields<'_>) -> Result<(), ActError> {
+        let mut joined = self.shared.wait_joined(Duration::ZERO);
+        if joined.is_ok() {
+            return Ok(());
+        }
+        let deadline = self.deadline.min(sync::now() + JOIN_TIMEOUT);
+        while let Err(error @ Error::NotJoined(_)) = &joined
+            && self.needs_cluster(fields)
+        {
+            if self.shared.is_closed() {
+                return Err(ActError::Stopped);
+            }
+            let time_left = deadline.saturating_duration_since(sync::now());
+            if time_left.is_zero() {
+                return Err(ActError::NotJoined(error.to_string()));
+            }
+            joined = self.wait(|| self.shared.wait_joined(time_left.min(CHECK_PERIOD)));
+        }
+        Ok(())
+    }
+
+    /// A call that any provider can answer goes ahead if one is known, so that local actions can
+    /// call each other while the seeds are down.
+    fn needs_cluster(&self, fields: &Fields<'_>) -> bool {
+        let shared = &self.shared;
+        let is_for_all = matches!(self.mode, Mode::ActAll | Mode::TellAll);
+        let is_prior = !self.metadata.passed_here.is_empty();
+        let is_peer = |name| shared.node.member(name).is_none_or(|member| !member.is_self);
+        let is_for_peer = self.to.as_ref().is_some_and(is_peer);
+        let is_here = || shared.actions.find(fields, &[]).is_some();
+        let is_offered = shared.directory.wait_for(fields, sync::now(), is_here);
+        is_for_all || is_prior || is_for_peer || self.shard.is_some() || !is_offered
+    }
+}
