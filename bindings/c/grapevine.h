@@ -26,6 +26,13 @@
  * Times are in milliseconds. Unless noted otherwise, a negative timeout waits indefinitely, and 0
  * doesn't wait.
  *
+ * Joining: Until the node has joined, a read or call that depends on other members waits up to 10
+ * seconds, and then fails with "not_joined". Once gv_is_ready returns 1, reads never wait.
+ *
+ * Signals: As with poll(), a signal handler that runs on a waiting thread ends the wait, with the
+ * code "interrupted". The exceptions all have a time limit: gv_act, gv_act_with, gv_act_all,
+ * gv_tell_all, gv_ping, gv_leave and gv_close. For a call that can be interrupted, use gv_act_soon.
+ *
  * Threads: Every handle is safe to use from several threads, even while one of them frees it. Using
  * a freed handle fails with the code "closed". The library never calls back into your code, and its
  * threads block all signals. pthread_cancel interrupts gv_next_*, gv_result, gv_wait_* and gv_join
@@ -165,8 +172,7 @@ void gv_free(void *result);
 /* --- The node --- */
 
 /*
- * Starts a node, which joins the cluster in the background. Stop it with gv_leave, and free it with
- * gv_close.
+ * Starts a node, which joins the cluster in the background. Free it with gv_close.
  *
  * `settings` is a NULL-terminated array of alternating names and values, or NULL for the defaults.
  * Repeat a name to give it several values. See docs/reference/SETTINGS.md.
@@ -193,7 +199,7 @@ int gv_wait_joined(gv_node *node, int timeout);
 /*
  * Joins a cluster through `seeds`, a NULL-terminated array of at least one HOST or HOST:PORT. The
  * return value is the same as for gv_wait_joined. If the node already has peers, the two clusters
- * merge. The seeds are contacted only until the call returns, but a late answer still takes effect.
+ * merge. The seeds are contacted only until the timeout, but a late answer still takes effect.
  */
 int gv_join(gv_node *node, const char *const *seeds, int timeout);
 
@@ -214,9 +220,13 @@ int gv_leave(gv_node *node, int timeout);
 /* Like gv_leave, but returns immediately. GV_STOPPED follows, and writes at risk are logged. */
 int gv_leave_soon(gv_node *node, int timeout);
 
+/* Stops the node without leaving, so that other members report it as failed. */
+int gv_stop(gv_node *node);
+
 /*
- * Frees the node. If it hasn't left, other members will report it as failed. Its port is released
- * once its event and call handles have been freed too.
+ * Frees the node. If it is still running, it first spends up to a second on leaving the cluster,
+ * without waiting for calls in progress. Its port is released once its event and call handles have
+ * been freed too.
  */
 void gv_close(gv_node *node);
 
@@ -281,10 +291,14 @@ int gv_update(gv_node *node, const char *const *changes);
 int gv_delete(gv_node *node, const char *key);
 
 /*
- * Reads a member's key. `member` is a name or address, or NULL for this node. Fails with
- * "not_found" if there is no such key.
+ * Returns the value of a member's key: a string without quotes, or any other value as JSON.
+ * `member` is a name or address, or NULL for this node. Fails with "not_found" if there is no such
+ * key or member.
  */
-gv_entry *gv_get(gv_node *node, const char *member, const char *key);
+char *gv_get(gv_node *node, const char *member, const char *key);
+
+/* Like gv_get, but returns the whole entry. */
+gv_entry *gv_get_entry(gv_node *node, const char *member, const char *key);
 
 /*
  * Lists every live member's entries under `prefix`. The list ends with an entry whose `peer` is
@@ -314,7 +328,8 @@ gv_member *gv_spread_owners(gv_node *node, const char *key, int count, const gv_
 
 /*
  * Returns the round-trip time to a member, given by its name or address, in milliseconds. Sends a
- * single datagram, and fails with "no_answer" after the timeout.
+ * single datagram, and fails with "no_answer" after the timeout. A negative timeout means two
+ * seconds.
  */
 double gv_ping(gv_node *node, const char *member, int timeout);
 
@@ -345,24 +360,15 @@ void gv_unwatch(gv_changes *changes);
 /* --- Shared keys: any member can write them, and they outlive their writer --- */
 
 /*
- * Waits until the node has received its cluster's shared keys. The return value is the same as for
- * gv_wait_joined.
- *
- * A node with a fixed port and no seeds could be the first node of an existing cluster, restarting.
- * It becomes ready once that cluster finds it, or three gossip intervals after it starts.
- */
-int gv_shared_wait_ready(gv_node *node, int timeout);
-
-/*
  * Sets a shared key to a string. It expires after `ttl`, or never if `ttl` is 0. The last write
  * wins. This is not consensus, and shared keys are lost if all members stop and none has a
  * `data_dir`; see docs/guide/SHARING.md.
  *
- * Within `timeout`, it waits like gv_shared_wait_ready, writes, and waits until another member has
+ * Within `timeout`, it waits like gv_wait_joined, writes, and waits until another member has
  * a copy and, with a `data_dir`, until the value is on disk. It returns
  *    1 if the value would survive a crash of this node, or if the node has no peers;
  *    0 if the value is written, but "not_replicated" or "not_saved" yet, which is normal with a
- *      timeout of 0;
+ *      timeout of 0, or if that wait was "interrupted";
  *   -1 if nothing was written, for example with the code "not_joined".
  */
 int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);
@@ -373,8 +379,11 @@ int gv_shared_set_json(gv_node *node, const char *key, const char *json, uint64_
 /* Deletes a shared key, which doesn't have to exist. Waits and returns like gv_shared_set. */
 int gv_shared_delete(gv_node *node, const char *key, int timeout);
 
-/* Reads a shared key, or fails with "not_found". Reads never wait; see gv_shared_wait_ready. */
-gv_entry *gv_shared_get(gv_node *node, const char *key);
+/* Returns the value of a shared key, as in gv_get, or fails with "not_found". */
+char *gv_shared_get(gv_node *node, const char *key);
+
+/* Like gv_shared_get, but returns the whole entry. */
+gv_entry *gv_shared_get_entry(gv_node *node, const char *key);
 
 /* Lists the shared keys that start with `prefix`. The list is terminated as in gv_find. */
 gv_entry *gv_shared_list(gv_node *node, const char *prefix);

@@ -8,7 +8,7 @@ const { PassThrough } = require('node:stream')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { attempt, describe } = require('./calls')
 const { runFor } = require('./context')
-const { GrapevineError, aborted, errorOf, refused } = require('./errors')
+const { GrapevineError, aborted, errorOf, refused, reported } = require('./errors')
 const { objectOf } = require('./values')
 const { onAbort, startTimer } = require('./waiting')
 
@@ -200,11 +200,6 @@ class Agent {
           onEffect(reply, sentAt)
           resolve(reply)
         }
-        request.reject = (error) => {
-          // A `delete` has reached its goal if there is no such key.
-          if (error.code === 'not_found') onEffect()
-          reject(error)
-        }
       }
       this.#pending.set(id, request)
       if (deadline) {
@@ -244,7 +239,7 @@ class Agent {
       const code = CALL_REQUESTS.has(request.name) ? 'action_timeout' : 'no_agent'
       const text = 'the Grapevine agent did not reply in time; it may be paused or overloaded'
       const notRun = this.#unsent.has(id)
-      this.#remove(id).reject(new GrapevineError(code, text, { notRun }))
+      this.#remove(id).reject(reported(code, text, { notRun }))
     })
   }
 

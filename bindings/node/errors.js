@@ -11,19 +11,33 @@ class GrapevineError extends Error {
 }
 GrapevineError.prototype.name = 'GrapevineError'
 
+// The `notRun` of these errors doesn't apply to a handler that lets one of them escape.
+const reports = new WeakSet()
+
+/** Creates an error that this package reports, as opposed to one that a handler creates. */
+function reported(code, message, options) {
+  const error = new GrapevineError(code, message, options)
+  reports.add(error)
+  return error
+}
+
+function isReported(error) {
+  return reports.has(error)
+}
+
 /** Converts a reply's `error` field. */
 function errorOf({ code, message, details, not_run }) {
-  return new GrapevineError(code, message, { details, notRun: not_run === true })
+  return reported(code, message, { details, notRun: not_run === true })
 }
 
 /** The error for a request that had no effect. */
 function refused(code, message, details) {
-  return new GrapevineError(code, message, { details, notRun: true })
+  return reported(code, message, { details, notRun: true })
 }
 
 /** The error for a wait that was aborted. It has the name and code that Node.js uses. */
 function aborted(signal, { notRun = true } = {}) {
-  const error = new GrapevineError('ABORT_ERR', 'the operation was aborted', { notRun })
+  const error = reported('ABORT_ERR', 'the operation was aborted', { notRun })
   return Object.assign(error, { name: 'AbortError', cause: signal.reason })
 }
 
@@ -45,11 +59,14 @@ async function traced(task) {
 
 /** An equal error with the current stack. Many requests can fail with the same object. */
 function copyOf(error) {
-  return Object.assign(new GrapevineError(error.code, error.message), error)
+  return Object.assign(reported(error.code, error.message), error)
 }
 
 /** Returns `options`. Throws a TypeError unless it is an object that has only these names. */
 function checkOptions(options, names) {
+  if (typeof options === 'function') {
+    throw new TypeError('this method takes no callback; use `await`, or `for await` for a stream')
+  }
   if (options === null || typeof options !== 'object' || Array.isArray(options)) {
     throw new TypeError(`the options must be an object with any of: ${names.join(', ')}`)
   }
@@ -95,8 +112,10 @@ module.exports = {
   checkString,
   copyOf,
   errorOf,
+  isReported,
   milliseconds,
   refused,
+  reported,
   signalOf,
   traced,
   unless,

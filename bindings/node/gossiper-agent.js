@@ -13,7 +13,7 @@ const { Agent, spawnAgent } = require('./agent')
 const { refused } = require('./errors')
 const { findProgram } = require('./locate')
 const { Mirror } = require('./mirror')
-const { argumentsOf, environment } = require('./settings')
+const { argumentsOf, environment, normalize } = require('./settings')
 
 // The original package stops immediately, and has no limit for values. The encoded form of a value
 // can be more than twice as long as its JSON.
@@ -134,7 +134,7 @@ class GossiperAgent {
     const { address } = await lookup(gossiper.address)
     const settings = {
       ...DEFAULTS,
-      ...this.#options.settings,
+      ...normalize(this.#options.settings ?? {}),
       bind: peerName(address, gossiper.port),
       seed: [...new Set([...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)])],
     }

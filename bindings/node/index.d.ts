@@ -12,7 +12,7 @@ declare namespace Gossip {
   function Gossip(seneca: object): SenecaMember
 
   /** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
-  function start(settings?: Settings & Abortable): Promise<Node>
+  function start(settings?: Settings & CamelCased<Settings> & Abortable): Promise<Node>
 
   /** Attaches to the agent running on this host. The node reconnects if the agent restarts. */
   function attach(options?: AttachOptions): Promise<Node>
@@ -64,12 +64,14 @@ declare namespace Gossip {
     announce(key: string, value: unknown, options?: Abortable): Promise<number>
     /**
      * Reads a key from this member, or from `member` (a name or address). Resolves to undefined if
-     * the key isn't set.
+     * there is no such key or member.
      */
     get<T = unknown>(key: string, options?: Abortable & { member?: string }): Promise<T | undefined>
+    /** Like `get`, but resolves to the whole entry, with its version and TTL. */
+    entry<T = unknown>(key: string, options?: Abortable & { member?: string }): Promise<Entry<T> | undefined>
     /** Sets and deletes small keys atomically, so that no member sees a partial update. */
     update(changes: { set?: Record<string, unknown>; delete?: string[] }, options?: Abortable): Promise<void>
-    /** Deletes one of this member's keys. */
+    /** Deletes one of this member's keys, which doesn't have to exist. */
     delete(key: string, options?: Abortable): Promise<void>
     /** Lists every live member's entries under a key prefix. */
     find<T = unknown>(prefix?: string, options?: Abortable): Promise<Entry<T>[]>
@@ -117,7 +119,9 @@ declare namespace Gossip {
     withdraw(pattern: Pattern, options?: WaitOptions): Promise<void>
 
     stats(options?: Abortable): Promise<Stats>
-    health(options?: Abortable): Promise<{ health: Health; ready: boolean }>
+    health(options?: Abortable): Promise<Health>
+    /** Whether the member has received the cluster's state and hasn't started leaving. */
+    isReady(options?: Abortable): Promise<boolean>
     /** Returns the metrics in the Prometheus text format. */
     metrics(options?: Abortable): Promise<string>
 
@@ -155,6 +159,8 @@ declare namespace Gossip {
     delete(key: string, options?: SharedWriteOptions): Promise<void>
     /** Reads the latest value known to this member, or undefined if the key isn't set. */
     get<T = unknown>(key: string, options?: Abortable): Promise<T | undefined>
+    /** Like `get`, but resolves to the whole entry, with its TTL, writer and time. */
+    entry<T = unknown>(key: string, options?: Abortable): Promise<SharedEntry<T> | undefined>
     /** Lists the shared keys under a prefix. */
     list<T = unknown>(prefix?: string, options?: Abortable): Promise<SharedEntry<T>[]>
     /** Yields what `list` returns, then every change. A slow reader skips to the latest value. */
@@ -271,7 +277,8 @@ declare namespace Gossip {
   }
 
   class GrapevineError extends Error {
-    private constructor()
+    /** Creates an error for a handler to throw. */
+    constructor(code: string, message: string, options?: { details?: unknown; notRun?: boolean })
     /** A code from the line protocol or a handler, or `no_agent`, `agent_ended` or `ABORT_ERR`. */
     code: string
     details: unknown
@@ -279,6 +286,13 @@ declare namespace Gossip {
     notRun: boolean
   }
 
+  type CamelCase<Name> = Name extends `${infer Head}.${infer Tail}`
+    ? CamelCase<`${Head}_${Tail}`>
+    : Name extends `${infer Head}_${infer Tail}`
+      ? `${Head}${Capitalize<CamelCase<Tail>>}`
+      : Name & string
+  /** Settings can be spelled like other options, as in `dataDir` and `serviceTimeout`. */
+  type CamelCased<T> = { [Name in keyof T as CamelCase<Name>]: T[Name] }
   type List<T> = T | readonly T[]
   /** Milliseconds, or a string such as `1h`. */
   type Duration = number | string
@@ -321,7 +335,7 @@ declare namespace Gossip {
     zone?: string
     /** The member must have these keys, with any value. */
     withKeys?: string[]
-    /** The member must have these values. `80` doesn't match `'80'`, and field order matters. */
+    /** The member must have these values. `80` doesn't match `'80'`; field order is ignored. */
     withValues?: Record<string, unknown>
     /** Leaves out this member, so that only its peers remain. */
     withoutSelf?: boolean

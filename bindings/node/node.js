@@ -23,8 +23,8 @@ const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram, givenControl } = require('./locate')
 const { parsePattern } = require('./pattern')
-const { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown } = require('./settings')
-const { SharedKeys, Topic } = require('./shared')
+const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
+const { SharedKeys, Topic, entryIn } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
 const { Json, callJsonOf, jsonOf, objectOf, parseLine } = require('./values')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
@@ -184,13 +184,16 @@ class Node extends EventEmitter {
 
   async delete(key, options = {}) {
     const forget = () => this.#keys?.delete(key)
-    await this.#request('delete', { key }, signalOf(options), forget).catch(unless('not_found'))
+    await this.#request('delete', { key }, signalOf(options), forget)
   }
 
-  async get(key, options = {}) {
+  async get(key, options) {
+    return (await this.entry(key, options))?.value
+  }
+
+  async entry(key, options = {}) {
     const { member, signal } = checkOptions(options, ['member', 'signal'])
-    const reply = this.#request('get', { key, peer: member }, signal)
-    return (await reply.catch(unless('not_found')))?.value
+    return entryIn(this.#request('get', { key, peer: member }, signal))
   }
 
   async find(prefix = '', options = {}) {
@@ -303,8 +306,11 @@ class Node extends EventEmitter {
   }
 
   async health(options = {}) {
-    const { health, ready } = await this.#request('health', {}, signalOf(options))
-    return { health, ready }
+    return (await this.#request('health', {}, signalOf(options))).health
+  }
+
+  async isReady(options = {}) {
+    return (await this.#request('health', {}, signalOf(options))).ready
   }
 
   async metrics(options = {}) {
@@ -467,8 +473,7 @@ class Node extends EventEmitter {
 /** Spawns a dedicated agent. Resolves once its sockets are bound; it may not have joined yet. */
 async function start(options = {}, ...extra) {
   checkNoMore(extra)
-  checkKeyOption(options, 'key_file')
-  const { program, signal, control, ...settings } = options
+  const { program, signal, control, ...settings } = normalize(options)
   signalOf({ signal })
   return traced(async () => {
     try {

@@ -41,8 +41,22 @@ function checkNoMore(extra) {
     throw new TypeError('unexpected argument; pass all options in one object, as the first argument')
 }
 
-function argumentsOf(settings, { presharedKey } = {}) {
+/** Returns the settings under their documented names, such as `data_dir` for `dataDir`. */
+function normalize(settings) {
   checkKeyOption(settings, 'key_file')
+  checkKeyOption(settings, 'keyFile')
+  const normal = new Map()
+  for (const [typed, value] of Object.entries(settings)) {
+    if (value === undefined) continue
+    const name = typed.replace(/\B[A-Z]/g, (big) => `_${big.toLowerCase()}`).replace(GROUP, '$1.')
+    if (normal.has(name)) throw refused('config', `${name} is given twice, in different spellings`)
+    normal.set(name, value)
+  }
+  return Object.fromEntries(normal)
+}
+
+/** Takes the result of `normalize`. */
+function argumentsOf(settings, { presharedKey } = {}) {
   if (!settings.key_file && !presharedKey && process.env.GRAPEVINE_KEY_FILE) {
     const advice = 'pass its value as key_file, or unset it to run without encryption'
     throw refused('config', `GRAPEVINE_KEY_FILE is set, but this node doesn't read it; ${advice}`)
@@ -126,4 +140,4 @@ function environment() {
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }
 }
 
-module.exports = { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown }
+module.exports = { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown, normalize }

@@ -27,9 +27,12 @@ class SharedKeys {
     await this.#node.write('shared_delete', { key, wait }, options)
   }
 
-  async get(key, options = {}) {
-    const reply = this.#node.request('shared_get', { key }, signalOf(options))
-    return (await reply.catch(unless('not_found')))?.value
+  async get(key, options) {
+    return (await this.entry(key, options))?.value
+  }
+
+  async entry(key, options = {}) {
+    return entryIn(this.#node.request('shared_get', { key }, signalOf(options)))
   }
 
   async list(prefix = '', options = {}) {
@@ -64,4 +67,9 @@ class Topic {
   }
 }
 
-module.exports = { SharedKeys, Topic }
+/** The entry in the reply to a `get` or `shared_get` request, if there is one. */
+function entryIn(request) {
+  return request.then(({ id, ok, ...entry }) => entry, unless('not_found'))
+}
+
+module.exports = { SharedKeys, Topic, entryIn }

@@ -95,6 +95,12 @@ impl MemberFilter {
         self
     }
 
+    /// Whether it looks for members with a certain zone or keys, rather than listing them.
+    pub(super) fn is_search(&self) -> bool {
+        use Condition::{HoldsItsName, IsPeer, State};
+        self.conditions.iter().any(|it| !matches!(it, State(_) | IsPeer | HoldsItsName))
+    }
+
     pub(super) fn selects(&self, core: &Core, now: Instant, peer: PeerAddr) -> bool {
         self.conditions.iter().all(|condition| condition.holds(core, now, peer))
     }

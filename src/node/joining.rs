@@ -75,6 +75,19 @@ impl Node {
         result
     }
 
+    /// Warns, once, if the application searches the cluster's state before it has arrived, without
+    /// ever having waited. Reads can't fail, so the incomplete result would go unnoticed.
+    pub(crate) fn warn_if_joining(&self) {
+        let is_first = self.inner.early_read_check.set(()).is_ok();
+        if is_first && !self.with_core(|core, _| core.has_joined(None)) {
+            log::warn!(
+                "node {} was read before it had joined its cluster, so members and keys may be \
+                 missing from the result; call `wait_joined` first",
+                self.addr()
+            );
+        }
+    }
+
     fn wait_for_join(&self, id: Option<JoinId>, timeout: Duration) -> Result<(), Error> {
         self.ensure_running()?;
         self.wait_until(timeout, |node| node.with_core(|core, _| core.has_joined(id)));

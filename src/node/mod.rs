@@ -117,6 +117,8 @@ struct Inner {
     claims: extension::Claims,
     /// The sockets of the services on this node.
     listeners: Mutex<Vec<std::sync::Weak<plaintext::Listener>>>,
+    /// Completed once there is no more reason to warn about reads before the join.
+    early_read_check: OnceLock<()>,
 }
 
 impl Node {
@@ -178,6 +180,7 @@ impl Node {
             keys: KeyringReader::new(backend.read(|core, _| core.keyring().cloned())),
             claims: extension::Claims::default(),
             listeners: Mutex::default(),
+            early_read_check: OnceLock::new(),
             backend: Arc::new(backend),
         };
         Node { inner: Arc::new(inner) }
@@ -254,6 +257,8 @@ impl Node {
     /// last time at the timeout. Changes that produce no event, such as a counter in
     /// [`Node::stats`] going up, don't trigger a check.
     pub fn wait_until(&self, timeout: Duration, mut condition: impl FnMut(&Node) -> bool) -> bool {
+        // An application that waits knows that the cluster's state takes time to arrive.
+        let _ = self.inner.early_read_check.set(());
         self.inner.backend.wait_until(timeout, &mut || condition(self))
     }
 

@@ -84,6 +84,7 @@ impl Node {
 
     /// The candidates in descending order of their weight for the key.
     fn ranked_for(&self, key: &[u8], filter: &MemberFilter) -> Vec<Candidate> {
+        self.warn_if_joining();
         let mut candidates = Vec::new();
         self.inner.backend.read_in_turn(|core, now| {
             let members = core.members();

@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::node::entry::{Entry, MemberSnapshot};
 use crate::node::filter::MemberFilter;
 use crate::protocol::Core;
-use crate::value::Value;
+use crate::value::{RESERVED_PREFIX, Value};
 
 /// # Reading
 ///
@@ -14,6 +14,9 @@ use crate::value::Value;
 /// you ask for a member by [`Name`] or address, you get its last known state, even if it has failed
 /// or left. If you search for keys, you only get results from live members. Either way, this node
 /// is treated like any other member.
+///
+/// The copy is incomplete until the node has joined. If you search it before then without having
+/// called [`Node::wait_joined`] or [`Node::wait_until`], the node logs a warning.
 ///
 /// You get a consistent snapshot of each member, but different members may be read at slightly
 /// different times, so that a large search doesn't block writers or gossip. Reserved keys, which
@@ -35,14 +38,14 @@ impl Node {
     /// disappear immediately, so use [`Builder::initial`](crate::node::builder::Builder::initial)
     /// for keys that must stay visible across a restart.
     pub fn get(&self, member: impl Into<Name>, key: &str) -> Option<Value> {
-        self.with_member(member.into(), |core, now, peer| {
+        self.read_map(member.into(), key, |core, now, peer| {
             core.map(peer)?.get(key)?.readable(now).cloned()
         })
     }
 
     /// Like [`Node::get`], but also returns the version and the TTL.
     pub fn entry(&self, member: impl Into<Name>, key: &str) -> Option<Entry> {
-        self.with_member(member.into(), |core, now, peer| Entry::read(core, now, peer, key))
+        self.read_map(member.into(), key, |core, now, peer| Entry::read(core, now, peer, key))
     }
 
     /// Returns all of a member's entries, ordered by key.
@@ -60,6 +63,9 @@ impl Node {
         let snapshot = self.inner.backend.read_in_turn(|core, now| {
             MemberSnapshot::of(core, now, core.members().select(&name)?, "")
         });
+        if snapshot.is_none() {
+            self.warn_if_joining();
+        }
         snapshot.iter().flat_map(MemberSnapshot::entries).collect()
     }
 
@@ -83,6 +89,7 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn find(&self, prefix: &str) -> Vec<Entry> {
+        self.warn_if_joining();
         Entry::find(&self.inner.backend, prefix)
     }
 
@@ -96,12 +103,14 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn find_key(&self, key: &str) -> Vec<Entry> {
+        self.warn_if_joining();
         self.inner.backend.read_each_alive(|core, now, peer| Entry::read(core, now, peer, key))
     }
 
     /// Returns the state of one member, or `None` if this node doesn't know it.
     pub fn member(&self, member: impl Into<Name>) -> Option<Member> {
-        self.with_member(member.into(), Core::peer)
+        let name = member.into();
+        self.with_core(|core, now| core.peer(now, core.members().select(&name)?))
     }
 
     /// Returns the members that match `filter`. This node comes first, followed by its peers in
@@ -154,6 +163,9 @@ impl Node {
         filter: &MemberFilter,
         read: impl Fn(&Core, Instant, PeerAddr) -> Option<R>,
     ) -> Vec<R> {
+        if filter.is_search() {
+            self.warn_if_joining();
+        }
         let backend = &self.inner.backend;
         let all: Vec<PeerAddr> = backend.read_in_turn(|core, _| {
             std::iter::once(core.me()).chain(core.peers().map(|(peer, _)| peer)).collect()
@@ -163,11 +175,22 @@ impl Node {
         })
     }
 
-    fn with_member<R>(
+    fn read_map<R>(
         &self,
         name: Name,
+        key: &str,
         read: impl FnOnce(&Core, Instant, PeerAddr) -> Option<R>,
     ) -> Option<R> {
-        self.with_core(|core, now| read(core, now, core.members().select(&name)?))
+        let mut is_own = false;
+        let found = self.with_core(|core, now| {
+            let peer = core.members().select(&name)?;
+            is_own = peer == core.me();
+            read(core, now, peer)
+        });
+        // Extensions read their reserved keys as the members arrive.
+        if found.is_none() && !is_own && !key.starts_with(RESERVED_PREFIX) {
+            self.warn_if_joining();
+        }
+        found
     }
 }

@@ -218,11 +218,13 @@ impl SharedKeys {
 
     /// Like [`SharedKeys::get`], but also returns the TTL, the writer and the time of the write.
     pub fn entry(&self, key: &str) -> Option<SharedEntry> {
+        self.node.warn_if_joining();
         self.node.with_core(|core, now| SharedEntry::read(core, now, key))
     }
 
     /// Returns the entries whose keys start with `prefix`, ordered by key.
     pub fn list(&self, prefix: &str) -> Vec<SharedEntry> {
+        self.node.warn_if_joining();
         SharedEntry::list(self.node.backend(), prefix)
     }
 

@@ -7,14 +7,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use grapevine::support::hide_keys;
-use grapevine::{Error, RecvTimeoutError};
+use grapevine::{Error, Pollable, RecvTimeoutError};
 use grapevine_service::ActError;
 
 use crate::nul;
-use crate::system::{cancellation_point, without_cancellation};
+use crate::system::{cancellation_point, wait_readable, without_cancellation};
 
 /// How often a waiting thread checks whether it was canceled or its handle was freed.
-const STEP: Duration = Duration::from_millis(200);
+pub(crate) const STEP: Duration = Duration::from_millis(200);
 
 /// Why a function failed.
 #[derive(Default)]
@@ -36,6 +36,14 @@ impl Problem {
             text: c_text(&hide_keys(text.as_ref())),
             ..Problem::default()
         }
+    }
+
+    pub(crate) fn interrupted() -> Problem {
+        Problem::new("interrupted", "a signal handler ran; call the function again to keep waiting")
+    }
+
+    pub(crate) fn is(&self, code: &str) -> bool {
+        self.code.as_bytes() == code.as_bytes()
     }
 }
 
@@ -153,6 +161,11 @@ pub(crate) fn wait<R: Returned>(
         }
         cancellation_point();
     }
+}
+
+/// Waits for `source` in a way that a signal interrupts. Returns the timeout for `recv_timeout`.
+pub(crate) fn poll<S>(source: &Pollable<S>, step: Duration) -> Result<Duration, Problem> {
+    wait_readable(source, step).ok_or_else(Problem::interrupted)
 }
 
 /// Converts the outcome of `recv_timeout` for a step of [`wait`].

@@ -9,7 +9,8 @@ use grapevine_embed::host::Task;
 use grapevine_service::{self as service, ActError, Answer, CallMessage, CallOptions, json};
 use serde_json::value::RawValue;
 
-use crate::boundary::{Problem, duration, optional, received, run, text, wait};
+use crate::blocking::{Job, wait_for_job};
+use crate::boundary::{Problem, STEP, duration, optional, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::node::{Started, gv_node};
 use crate::results::string;
@@ -137,11 +138,14 @@ pub extern "C" fn gv_pending_fd(pending: *const gv_pending) -> gv_fd {
 
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn gv_result(pending: *mut gv_pending, timeout: c_int) -> *mut c_char {
-    wait(timeout, ("result", null_mut()), |step| match borrow(pending)?.recv_timeout(step) {
-        Err(RecvTimeoutError::Disconnected) => {
-            Err(Problem::new("closed", "gv_result has already returned this result"))
+    wait(timeout, ("result", null_mut()), |step| {
+        let pending = borrow(pending)?;
+        match pending.recv_timeout(poll(&pending, step)?) {
+            Err(RecvTimeoutError::Disconnected) => {
+                Err(Problem::new("closed", "gv_result has already returned this result"))
+            }
+            outcome => received(outcome, |outcome| string(outcome?.get())),
         }
-        outcome => received(outcome, |outcome| string(outcome?.get())),
     })
 }
 
@@ -156,12 +160,18 @@ pub unsafe extern "C-unwind" fn gv_wait_for(
     message: *const c_char,
     timeout: c_int,
 ) -> c_int {
-    wait(timeout, ("offer", 0), |step| {
+    wait_for_job("timed_out", || {
+        let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        let (node, message) = (borrow(node)?, unsafe { text("message", message) }?);
-        match node.service.wait_for(service::message(&message, None)?, step) {
-            Err(ActError::NotFound { .. }) => Ok(None),
-            found => Ok(found.map(|()| Some(1))?),
-        }
+        let message = service::message(&unsafe { text("message", message) }?, None)?;
+        Job::start(duration(timeout), STEP, move |step| {
+            match node.service.wait_for(message.clone(), step) {
+                Err(ActError::NotFound { .. }) => {
+                    node.node().ensure_running()?;
+                    Err(Problem::new("timed_out", "timed out: no offer arrived"))
+                }
+                found => Ok(found?),
+            }
+        })
     })
 }

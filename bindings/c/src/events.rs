@@ -6,7 +6,7 @@ use std::ptr::{null, null_mut};
 use grapevine::{Event, EventFilter, EventKind, Pollable, Subscription};
 use grapevine_embed::whole_milliseconds;
 
-use crate::boundary::{received, run, text, wait};
+use crate::boundary::{poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::node::gv_node;
 use crate::results::{Texts, one};
@@ -69,7 +69,8 @@ pub extern "C" fn gv_events_fd(events: *const gv_events) -> gv_fd {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn gv_next_event(events: *mut gv_events, timeout: c_int) -> *mut gv_event {
     wait(timeout, ("event", null_mut()), |step| {
-        received(borrow(events)?.recv_timeout(step), |event| one(&event, event_of))
+        let events = borrow(events)?;
+        received(events.recv_timeout(poll(&events, step)?), |event| one(&event, event_of))
     })
 }
 

@@ -7,6 +7,7 @@
 // The names match the header.
 #![allow(non_camel_case_types, clippy::missing_safety_doc)]
 
+mod blocking;
 mod boundary;
 mod calls;
 mod events;

@@ -9,7 +9,7 @@ use grapevine::{Error, Pollable, Subscription};
 use grapevine_embed::host::{self, LogLine, Task};
 use log::LevelFilter;
 
-use crate::boundary::{Problem, received, run, wait};
+use crate::boundary::{Problem, poll, received, run, wait};
 use crate::guest;
 use crate::handles::{Handle, borrow, free, give};
 use crate::results::one;
@@ -84,7 +84,8 @@ pub extern "C" fn gv_log_fd(log: *const gv_log) -> gv_fd {
 pub extern "C-unwind" fn gv_next_line(log: *mut gv_log, timeout: c_int) -> *mut gv_line {
     use gv_level::*;
     wait(timeout, ("line", null_mut()), |step| {
-        received(borrow(log)?.recv_timeout(step), |line| {
+        let log = borrow(log)?;
+        received(log.recv_timeout(poll(&log, step)?), |line| {
             let levels = [GV_LOG_OFF, GV_LOG_ERROR, GV_LOG_WARNING, GV_LOG_INFO];
             let level = levels.get(line.level as usize).copied().unwrap_or(GV_LOG_DEBUG);
             one(&line, |line, texts| gv_line { level, text: texts.put(&line.text) })

@@ -7,13 +7,16 @@ use grapevine::{
     Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
     Update, Value,
 };
-use grapevine_embed::{unix_milliseconds, value_from_json, whole_milliseconds};
+use grapevine_embed::{Read, unix_milliseconds, value_from_json, whole_milliseconds};
 
 use crate::boundary::{Problem, duration, optional, run, text};
 use crate::filter::{gv_filter, read_filter};
 use crate::handles::borrow;
 use crate::node::gv_node;
-use crate::results::{Texts, list, one};
+use crate::results::{Texts, list, one, value_text};
+
+/// Bounds a ping that has no timeout, because its only datagram may be lost.
+const PING_TIME: Duration = Duration::from_secs(2);
 
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -124,19 +127,34 @@ pub unsafe extern "C" fn gv_get(
     node: *mut gv_node,
     member: *const c_char,
     key: *const c_char,
+) -> *mut c_char {
+    // SAFETY: the caller follows the contract in grapevine.h.
+    run(|| value_text(&unsafe { entry(node, member, key) }?.value))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_get_entry(
+    node: *mut gv_node,
+    member: *const c_char,
+    key: *const c_char,
 ) -> *mut gv_entry {
-    run(|| {
-        let node = borrow(node)?;
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let member = unsafe { optional("member", member) }?;
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let key = unsafe { text("key", key) }?;
-        let member = member.as_deref().map_or(node.node().addr().into(), Name::from);
-        let entry = node.node().entry(&member, &key);
-        let entry = entry
-            .ok_or_else(|| Problem::new("not_found", format!("{member} has no key {key:?}")))?;
-        one(&entry, entry_of)
-    })
+    // SAFETY: the caller follows the contract in grapevine.h.
+    run(|| one(&unsafe { entry(node, member, key) }?, entry_of))
+}
+
+unsafe fn entry(
+    node: *mut gv_node,
+    member: *const c_char,
+    key: *const c_char,
+) -> Result<Entry, Problem> {
+    let node = borrow(node)?;
+    // SAFETY: the caller follows the contract in grapevine.h.
+    let member = unsafe { optional("member", member) }?;
+    // SAFETY: the caller follows the contract in grapevine.h.
+    let key = unsafe { text("key", key) }?;
+    let member = member.as_deref().map_or(node.node().addr().into(), Name::from);
+    let entry = node.node_for(Read::Key(&member, &key))?.entry(&member, &key);
+    entry.ok_or_else(|| Problem::new("not_found", format!("{member} has no key {key:?}")))
 }
 
 #[unsafe(no_mangle)]
@@ -144,7 +162,7 @@ pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, prefix) = unsafe { (borrow(node)?, text("prefix", prefix)?) };
-        list(&node.node().find(&prefix), entry_of)
+        list(&node.node_for(Read::Cluster)?.find(&prefix), entry_of)
     })
 }
 
@@ -154,7 +172,7 @@ pub unsafe extern "C" fn gv_find_key(node: *mut gv_node, key: *const c_char) -> 
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        list(&node.node().find_key(&key), entry_of)
+        list(&node.node_for(Read::Cluster)?.find_key(&key), entry_of)
     })
 }
 
@@ -203,7 +221,7 @@ pub unsafe extern "C" fn gv_members(
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let filter = unsafe { read_filter(filter) }?;
-        list(&filter.members(node.node()), member_of)
+        list(&filter.members(node.node_for(Read::Members(&filter))?), member_of)
     })
 }
 
@@ -243,8 +261,9 @@ unsafe fn owners(
         // SAFETY: the caller follows the contract in grapevine.h.
         let filter = unsafe { read_filter(filter) }?;
         let count = count.try_into().map_err(|_| Problem::new("config", "`count` is negative"))?;
-        let owners = select(node.node(), key.into(), count, &filter.to_member_filter()).into_iter();
-        list(&owners.filter_map(|peer| node.node().member(peer)).collect::<Vec<_>>(), member_of)
+        let node = node.node_for(Read::Cluster)?;
+        let owners = select(node, key.into(), count, &filter.to_member_filter()).into_iter();
+        list(&owners.filter_map(|peer| node.member(peer)).collect::<Vec<_>>(), member_of)
     })
 }
 
@@ -253,8 +272,12 @@ pub unsafe extern "C" fn gv_ping(node: *mut gv_node, member: *const c_char, time
     run(|| {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        let member = unsafe { text("member", member) }?;
-        Ok(node.node().ping(&*member, duration(timeout))?.as_secs_f64() * 1e3)
+        let member = Name::from(&*unsafe { text("member", member) }?);
+        let timeout = if timeout < 0 { PING_TIME } else { duration(timeout) };
+        if Read::Member(&member).check(node.node()).is_err() {
+            node.wait_joined(timeout)?;
+        }
+        Ok(node.node().ping(member, timeout)?.as_secs_f64() * 1e3)
     })
 }
 

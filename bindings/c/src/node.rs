@@ -1,23 +1,28 @@
 //! Starting and stopping a node.
 
-use std::cell::RefCell;
 use std::ffi::{CString, c_char, c_int};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::{Error, KeyFileWatch, Node, Pollable};
+use grapevine::{Error, KeyFileWatch, Node};
+use grapevine_embed::Read;
 use grapevine_embed::host::Task;
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 
-use crate::boundary::{Problem, duration, keep, received, run, text, texts, wait};
+use crate::blocking::{Job, block, wait_for_job};
+use crate::boundary::{Problem, STEP, duration, run, text, texts};
 use crate::handles::{Handle, borrow, free, give};
 use crate::logging::prepare_with_log;
 
 /// Bounds a leave that has no timeout, because the other members may all have failed.
 const LEAVING_TIME: Duration = Duration::from_secs(60);
-
-type Joining = Pollable<Task<Result<(), Error>>>;
+/// How long `gv_close` waits for the other members to confirm the leave.
+const CLOSING_TIME: Duration = Duration::from_secs(1);
+/// How long a read waits for the join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// `gv_join` starts over with each step, so a step has to be long enough for a slow seed.
+const JOIN_STEP: Duration = Duration::from_secs(5);
 
 pub struct Started {
     pub(crate) service: Service,
@@ -32,6 +37,19 @@ pub type gv_node = Handle<Started>;
 impl Started {
     pub(crate) fn node(&self) -> &Node {
         self.service.node()
+    }
+
+    /// Returns the node as soon as it can answer `read`.
+    pub(crate) fn node_for(&self, read: Read<'_>) -> Result<&Node, Problem> {
+        if read.check(self.node()).is_err() {
+            self.wait_joined(JOIN_TIMEOUT)?;
+        }
+        Ok(self.node())
+    }
+
+    pub(crate) fn wait_joined(&self, timeout: Duration) -> Result<(), Problem> {
+        let node = self.node().clone();
+        block(timeout, move |step| node.wait_joined(step))
     }
 
     /// Returns a pointer to `text` that lives as long as the node.
@@ -78,9 +96,9 @@ pub extern "C" fn gv_name(node: *const gv_node) -> *const c_char {
 
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn gv_wait_joined(node: *mut gv_node, timeout: c_int) -> c_int {
-    wait_for_join(|| {
+    wait_for_job("not_joined", || {
         let node = borrow(node)?;
-        Ok(Task::start(move || node.node().wait_joined(duration(timeout)))?)
+        Job::start(duration(timeout), STEP, move |step| Ok(node.node().wait_joined(step)?))
     })
 }
 
@@ -90,7 +108,7 @@ pub unsafe extern "C-unwind" fn gv_join(
     seeds: *const *const c_char,
     timeout: c_int,
 ) -> c_int {
-    wait_for_join(|| {
+    wait_for_job("not_joined", || {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let seeds = unsafe { texts("seeds", seeds) }?;
@@ -99,30 +117,10 @@ pub unsafe extern "C-unwind" fn gv_join(
             return Err(Problem::new("config", text));
         }
         let seeds: Vec<_> = seeds.into_iter().map(String::from).collect();
-        Ok(Task::start(move || node.node().join(seeds, duration(timeout)))?)
-    })
-}
-
-/// Waits for the task that `start` returns, in a way that `pthread_cancel` can interrupt.
-pub(crate) fn wait_for_join(start: impl Copy + Fn() -> Result<Joining, Problem>) -> c_int {
-    thread_local! {
-        /// A join can't be split into steps. Storing it here frees it even on cancellation.
-        static JOINING: RefCell<Option<Joining>> = const { RefCell::new(None) };
-    }
-    wait(-1, ("join", 0), |step| {
-        let joining = match JOINING.take() {
-            Some(joining) => joining,
-            None => start()?,
-        };
-        let joined = received(joining.recv_timeout(step), |joined| match joined {
-            Err(error @ Error::NotJoined(_)) => {
-                keep(error.into());
-                Ok(0)
-            }
-            joined => Ok(joined.map(|()| 1)?),
-        })?;
-        JOINING.set(joined.is_none().then_some(joining));
-        Ok(joined)
+        Job::start(duration(timeout), JOIN_STEP, move |step| {
+            node.node().join(&seeds, step)?;
+            Ok(node.service.wait_joined(Duration::ZERO)?)
+        })
     })
 }
 
@@ -140,14 +138,17 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
         node.node().ensure_running()?;
-        Task::start(move || {
-            // There is no caller to tell.
-            if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) =
-                leave(&node, timeout)
-            {
-                log::warn!("while leaving: {error}");
-            }
-        })?;
+        Task::start(move || warn_of_lost_writes(leave(&node, timeout)))?;
+        Ok(0)
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn gv_stop(node: *mut gv_node) -> c_int {
+    run(|| {
+        let started = borrow(node)?;
+        started.service.close();
+        started.node().stop();
         Ok(0)
     })
 }
@@ -157,6 +158,14 @@ pub extern "C" fn gv_close(node: *mut gv_node) {
     // Offers and other threads' calls would otherwise keep the node running.
     free(node, |started| {
         started.service.close();
+        warn_of_lost_writes(started.node().leave(CLOSING_TIME));
         started.node().stop();
     });
+}
+
+/// For a leave whose caller gets no result.
+fn warn_of_lost_writes(left: Result<(), Error>) {
+    if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
+        log::warn!("while leaving: {error}");
+    }
 }

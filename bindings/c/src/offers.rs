@@ -8,7 +8,7 @@ use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Failure, Inbox, json};
 use serde_json::value::RawValue;
 
-use crate::boundary::{Problem, optional, received, run, text, wait};
+use crate::boundary::{Problem, optional, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::node::gv_node;
 use crate::results::one;
@@ -45,7 +45,8 @@ pub extern "C" fn gv_calls_fd(calls: *const gv_calls) -> gv_fd {
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn gv_next_call(calls: *mut gv_calls, timeout: c_int) -> *mut gv_call {
     wait(timeout, ("call", null_mut()), |step| {
-        received(borrow(calls)?.recv_timeout(step), |call| {
+        let calls = borrow(calls)?;
+        received(calls.recv_timeout(poll(&calls, step)?), |call| {
             let custom = serde_json::Value::Object(call.context.custom()).to_string();
             one(&call, |call, texts| gv_call {
                 id: call.context.id(),

@@ -69,6 +69,11 @@ pub(crate) fn string(text: &str) -> Result<*mut c_char, Problem> {
     list(&nul::encode(text), |byte, _| *byte).map(<*mut u8>::cast)
 }
 
+/// Returns a string without quotes, or any other value as JSON.
+pub(crate) fn value_text(value: &Value) -> Result<*mut c_char, Problem> {
+    value.as_str().map_or_else(|| string(&value.to_string()), string)
+}
+
 /// Returns a single item.
 pub(crate) fn one<I, T: Copy>(
     item: &I,

@@ -3,24 +3,16 @@
 use std::ffi::{c_char, c_int};
 use std::time::Instant;
 
-use grapevine::{Error, SharedKeys, SharedWrite, Value};
-use grapevine_embed::host::Task;
-use grapevine_embed::value_from_json;
+use grapevine::{Error, SharedEntry, SharedKeys, SharedWrite, Value};
+use grapevine_embed::{Read, value_from_json};
 
+use crate::blocking::block;
 use crate::boundary::{Problem, duration, keep, run, text};
 use crate::handles::{borrow, give};
 use crate::maps::{gv_entry, set_options, shared_entry_of};
-use crate::node::{gv_node, wait_for_join};
-use crate::results::{list, one};
+use crate::node::gv_node;
+use crate::results::{list, one, value_text};
 use crate::watch::{Changes, gv_changes};
-
-#[unsafe(no_mangle)]
-pub extern "C-unwind" fn gv_shared_wait_ready(node: *mut gv_node, timeout: c_int) -> c_int {
-    wait_for_join(|| {
-        let shared = shared_keys(node)?;
-        Ok(Task::start(move || shared.wait_ready(duration(timeout)))?)
-    })
-}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_shared_set(
@@ -70,15 +62,18 @@ pub unsafe extern "C" fn gv_shared_delete(
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_shared_get(node: *mut gv_node, key: *const c_char) -> *mut gv_entry {
-    run(|| {
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let key = unsafe { text("key", key) }?;
-        let Some(entry) = shared_keys(node)?.entry(&key) else {
-            return Err(Problem::new("not_found", format!("there is no shared key {key:?}")));
-        };
-        one(&entry, shared_entry_of)
-    })
+pub unsafe extern "C" fn gv_shared_get(node: *mut gv_node, key: *const c_char) -> *mut c_char {
+    // SAFETY: the caller follows the contract in grapevine.h.
+    run(|| value_text(&entry(node, &unsafe { text("key", key) }?)?.value))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_shared_get_entry(
+    node: *mut gv_node,
+    key: *const c_char,
+) -> *mut gv_entry {
+    // SAFETY: the caller follows the contract in grapevine.h.
+    run(|| one(&entry(node, &unsafe { text("key", key) }?)?, shared_entry_of))
 }
 
 #[unsafe(no_mangle)]
@@ -89,7 +84,7 @@ pub unsafe extern "C" fn gv_shared_list(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
-        list(&shared_keys(node)?.list(&prefix), shared_entry_of)
+        list(&complete_keys(node)?.list(&prefix), shared_entry_of)
     })
 }
 
@@ -110,6 +105,15 @@ fn shared_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
     Ok(SharedKeys::new(borrow(node)?.node())?)
 }
 
+fn complete_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
+    Ok(SharedKeys::new(borrow(node)?.node_for(Read::Cluster)?)?)
+}
+
+fn entry(node: *mut gv_node, key: &str) -> Result<SharedEntry, Problem> {
+    let missing = || Problem::new("not_found", format!("there is no shared key {key:?}"));
+    complete_keys(node)?.entry(key).ok_or_else(missing)
+}
+
 /// Waits for the join, writes, and waits for a copy on another member, all within `timeout`.
 fn write(
     node: *mut gv_node,
@@ -118,13 +122,14 @@ fn write(
 ) -> Result<c_int, Problem> {
     let begun = Instant::now();
     let shared = shared_keys(node)?;
-    shared.wait_ready(duration(timeout))?;
+    borrow(node)?.wait_joined(duration(timeout))?;
     let write = change(&shared)?;
-    match write.wait_replicated(duration(timeout).saturating_sub(begun.elapsed())) {
+    let left = duration(timeout).saturating_sub(begun.elapsed());
+    match block(left, move |step| write.wait_replicated(step)) {
         Ok(()) => Ok(1),
         // The write stands, so this must not look like a failure to write.
         Err(error) => {
-            keep(error.into());
+            keep(error);
             Ok(0)
         }
     }

@@ -7,11 +7,24 @@ mod inner {
     use std::ffi::c_int;
     use std::mem::MaybeUninit;
     use std::os::fd::{AsFd, AsRawFd};
+    use std::time::Duration;
 
     pub type gv_fd = c_int;
 
     pub(crate) fn descriptor(source: &impl AsFd) -> gv_fd {
         source.as_fd().as_raw_fd()
+    }
+
+    /// Waits up to `timeout` for `source` to become readable, and returns how long its reader
+    /// should still wait. Returns `None` if a signal handler has run, which only `poll` notices.
+    pub(crate) fn wait_readable(source: &impl AsFd, timeout: Duration) -> Option<Duration> {
+        let mut entry = libc::pollfd { fd: descriptor(source), events: libc::POLLIN, revents: 0 };
+        let milliseconds = timeout.as_micros().div_ceil(1_000).try_into().unwrap_or(c_int::MAX);
+        // SAFETY: the array has one entry.
+        if timeout.is_zero() || unsafe { libc::poll(&mut entry, 1, milliseconds) } >= 0 {
+            return Some(Duration::ZERO);
+        }
+        (std::io::Error::last_os_error().raw_os_error() != Some(libc::EINTR)).then_some(timeout)
     }
 
     const CANCEL_DISABLE: c_int = if cfg!(target_vendor = "apple") { 0 } else { 1 };
@@ -57,6 +70,7 @@ mod inner {
 mod inner {
     use std::ffi::c_void;
     use std::os::windows::io::{AsRawSocket, AsSocket};
+    use std::time::Duration;
 
     pub type gv_fd = isize;
 
@@ -66,6 +80,11 @@ mod inner {
 
     pub(crate) fn without_cancellation<R>(work: impl FnOnce() -> R) -> R {
         work()
+    }
+
+    /// There are no signals, so the reader does the waiting.
+    pub(crate) fn wait_readable(_: &impl AsSocket, timeout: Duration) -> Option<Duration> {
+        Some(timeout)
     }
 
     pub(crate) fn cancellation_point() {}

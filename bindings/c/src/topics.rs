@@ -6,7 +6,8 @@ use std::ptr::{null, null_mut};
 use grapevine::{Delivery, Pollable, Subscription, Topic, Value};
 use grapevine_embed::value_from_json;
 
-use crate::boundary::{Problem, duration, received, run, text, wait};
+use crate::blocking::block;
+use crate::boundary::{Problem, duration, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::node::gv_node;
 use crate::results::{Texts, one};
@@ -76,7 +77,10 @@ pub extern "C-unwind" fn gv_next_message(
     timeout: c_int,
 ) -> *mut gv_message {
     wait(timeout, ("message", null_mut()), |step| {
-        received(borrow(messages)?.recv_timeout(step), |delivery| one(&delivery, message_of))
+        let messages = borrow(messages)?;
+        received(messages.recv_timeout(poll(&messages, step)?), |delivery| {
+            one(&delivery, message_of)
+        })
     })
 }
 
@@ -88,7 +92,7 @@ pub extern "C" fn gv_unsubscribe_topic(messages: *mut gv_messages) {
 fn publish(node: *mut gv_node, name: &str, value: Value, timeout: c_int) -> Result<c_int, Problem> {
     let started = borrow(node)?;
     let topic = Topic::new(started.node(), name)?;
-    topic.publish_timeout(value, duration(timeout))?;
+    block(duration(timeout), move |step| topic.publish_timeout(value.clone(), step))?;
     Ok(0)
 }
 

@@ -5,7 +5,7 @@ use std::ptr::null_mut;
 
 use grapevine::{Change, Pollable, SharedEntry, Watch};
 
-use crate::boundary::{Problem, received, run, text, wait};
+use crate::boundary::{Problem, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::maps::{entry_of, gv_entry, shared_entry_of};
 use crate::node::gv_node;
@@ -59,11 +59,11 @@ pub extern "C-unwind" fn gv_next_change(
 ) -> *mut gv_change {
     wait(timeout, ("change", null_mut()), |step| match &*borrow(changes)? {
         Changes::Members(watch) => {
-            received(watch.recv_timeout(step), |change| change_of(change, entry_of))
+            received(watch.recv_timeout(poll(watch, step)?), |change| change_of(change, entry_of))
         }
-        Changes::Shared(watch) => {
-            received(watch.recv_timeout(step), |change| change_of(change, shared_entry_of))
-        }
+        Changes::Shared(watch) => received(watch.recv_timeout(poll(watch, step)?), |change| {
+            change_of(change, shared_entry_of)
+        }),
     })
 }
 

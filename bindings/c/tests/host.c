@@ -5,12 +5,14 @@
 #include <dlfcn.h>
 #include <poll.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "check.h"
@@ -95,6 +97,44 @@ static void waiting_threads_are_cancelled(void) {
         CHECK(pthread_join(threads[n], &result) == 0 && (result == PTHREAD_CANCELED || n == 6));
     }
     CHECK(gv_set(node, "a", "b", 0) == 0 && gv_leave(node, LONG) == 0);
+}
+
+static void ignore(int number) { (void)number; }
+
+static void handled_signals_end_waits(void) {
+    node = START(LISTEN);
+    gv_node *joining = START("seed", "127.0.0.1:1");
+    timer_t timer;
+    struct sigevent event = {.sigev_notify = SIGEV_SIGNAL, .sigev_signo = SIGTERM};
+    struct itimerspec often = {{0, 20000000}, {0, 20000000}};
+    CHECK(gv_offer(node, "cmd:slow") && signal(SIGTERM, ignore) != SIG_ERR);
+    CHECK(timer_create(CLOCK_MONOTONIC, &event, &timer) == 0 && timer_settime(timer, 0, &often, NULL) == 0);
+#define INTERRUPTED(failed) CHECK((failed) && fails_with("interrupted"))
+    INTERRUPTED(!gv_next_event(gv_subscribe(node, "none"), -1));
+    INTERRUPTED(!gv_next_call(gv_offer(node, "cmd:wait"), -1));
+    INTERRUPTED(!gv_next_change(gv_watch(node, "none"), -1));
+    INTERRUPTED(!gv_next_change(gv_shared_watch(node, "none"), LONG));
+    INTERRUPTED(!gv_next_message(gv_subscribe_topic(node, "none"), -1));
+    INTERRUPTED(!gv_next_line(gv_take_log(GV_LOG_OFF), -1));
+    INTERRUPTED(!gv_result(gv_act_soon(node, "cmd:slow", NULL, NULL, LONG), -1));
+    INTERRUPTED(gv_wait_for(node, "cmd:none", -1) == -1);
+    INTERRUPTED(gv_join(node, (const char *[]){"127.0.0.1:1", NULL}, -1) == -1);
+    INTERRUPTED(gv_wait_joined(joining, -1) == -1);
+    INTERRUPTED(gv_publish(joining, "deploys", "v1", -1) == -1);
+    INTERRUPTED(gv_shared_set(joining, "a", "b", 0, -1) == -1);
+    INTERRUPTED(!gv_find(joining, ""));
+}
+
+static void closing_leaves_the_cluster(void) {
+    node = START(LISTEN);
+    gv_node *other = START("seed", gv_addr(node));
+    CHECK(gv_wait_joined(other, LONG) == 1);
+    events = gv_subscribe(other, "none");
+    gv_close(node);
+    gv_event *event;
+    do {
+        CHECK((event = gv_next_event(events, LONG)));
+    } while (event->kind != GV_PEER_LEFT);
 }
 
 static void *reads(void *unused) {
@@ -238,6 +278,8 @@ int main(int argc, char **argv) {
     in_child(child_keeps_no_ports_or_connections);
     in_child(child_starts_a_node_after_the_parent_has_closed_its_own);
     in_child(waiting_threads_are_cancelled);
+    in_child(handled_signals_end_waits);
+    in_child(closing_leaves_the_cluster);
     in_child(handles_are_freed_while_others_use_them);
     in_child(plug_in_stays_loaded);
     in_child(key_file_is_followed_after_chdir);

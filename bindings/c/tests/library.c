@@ -92,7 +92,7 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     }
     gv_unwatch(changes);
 
-    gv_entry *entry = gv_get(second, gv_addr(first), "service/load");
+    gv_entry *entry = gv_get_entry(second, gv_addr(first), "service/load");
     CHECK(entry && strcmp(entry->json, "{\"now\":0.5}") == 0 && entry->ttl > 0 && entry->ttl <= 60000);
     gv_free(entry);
     gv_entry *found = gv_find(second, "service/w");
@@ -138,10 +138,11 @@ static void shared_keys_outlive_their_writer(void) {
     CHECK(gv_shared_set_json(writer, "config/rate", "{\"max\": 5}", 600000, LONG) == 1);
     char name[64];
     snprintf(name, sizeof name, "%s", gv_addr(writer));
+    gv_stop(writer);
     gv_close(writer);
     expect_change(changes, GV_UPDATED, "new");
 
-    gv_entry *entry = gv_shared_get(node, "config/rate");
+    gv_entry *entry = gv_shared_get_entry(node, "config/rate");
     CHECK(entry && strcmp(entry->json, "{\"max\":5}") == 0);
     CHECK(entry->ttl > 0 && entry->ttl <= 600000);
     CHECK(strcmp(entry->writer, name) == 0);
@@ -167,7 +168,6 @@ static void nothing_is_written_before_the_join(void) {
     gv_node *node = start("127.0.0.1:1");
     CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
     CHECK(gv_publish(node, "deploys", "v1", 20) == -1 && fails_with("not_joined"));
-    CHECK(!gv_shared_get(node, "a") && fails_with("not_found"));
     gv_close(node);
 }
 
@@ -178,12 +178,13 @@ static void node_without_seeds_waits_for_its_cluster(void) {
     gv_close(earlier);
     const char *settings[] = {"bind", address, "interval", "20s", NULL};
     gv_node *node = gv_start(settings);
-    CHECK(node && gv_shared_wait_ready(node, 0) == 0 && fails_with("not_joined"));
+    CHECK(node && gv_wait_joined(node, 0) == 0 && fails_with("not_joined"));
     time_t begun = time(NULL);
     CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
     CHECK(time(NULL) - begun < 8);
-    gv_node *other = start(address);
-    CHECK(gv_shared_wait_ready(node, LONG) == 1);
+    gv_node *other = start(NULL);
+    const char *seeds[] = {address, NULL};
+    CHECK(gv_join(other, seeds, LONG) == 1 && gv_wait_joined(node, LONG) == 1);
     gv_close(other);
     gv_close(node);
 }
@@ -235,7 +236,7 @@ static void extreme_values_are_read_unchanged(gv_node *node) {
                             "\"\\u001b[2J%n\"", "{\"__proto__\":{\"\\u0000\":[]}}", NULL};
     for (const char **json = values; *json; json++) {
         CHECK(gv_set_json(node, "extreme", *json, UINT64_MAX) == 0);
-        gv_entry *entry = gv_get(node, NULL, "extreme");
+        gv_entry *entry = gv_get_entry(node, NULL, "extreme");
         CHECK(entry && strcmp(entry->json, *json) == 0);
         gv_free(entry);
     }
@@ -268,11 +269,11 @@ static void members_are_selected_by_name_and_as_owners(gv_node *first) {
     CHECK(node && strcmp(gv_name(node), "web-1") == 0 && gv_update(node, changes) == 0);
     gv_events *events = gv_subscribe(first, "port");
     CHECK(gv_join(node, seeds, LONG) == 1);
-    gv_entry *entry = gv_get(node, gv_addr(first), "zone");
+    gv_entry *entry = gv_get_entry(node, gv_addr(first), "zone");
     CHECK(entry && strcmp(entry->name, gv_addr(first)) == 0);
     gv_free(entry);
     wait_for(events, GV_UPDATE, "port");
-    entry = gv_get(first, "web-1", "role");
+    entry = gv_get_entry(first, "web-1", "role");
     CHECK(entry && strcmp(entry->name, "web-1") == 0);
     gv_free(entry);
     gv_member *owners = gv_owners(node, "anna", 5, &web_servers);
@@ -300,6 +301,7 @@ static void zones_spread_owners_and_members_answer_pings(void) {
         gv_free(owners);
     }
     CHECK(gv_ping(node, "a-2", LONG) > 0);
+    gv_stop(two);
     gv_close(two);
     CHECK(gv_ping(node, "a-2", 20) == -1 && strcmp(gv_error_code(), "no_answer") == 0);
     gv_close(node);
@@ -562,7 +564,7 @@ static void keys_of_a_member_that_returns_are_reported_again(const char *peer) {
     gv_events *events = gv_subscribe(node, "zone");
     CHECK(gv_wait_joined(node, LONG) == 1);
     gv_entry *entry = NULL;
-    for (int waited = 0; !(entry = gv_get(node, peer, "zone")); waited += 10) {
+    for (int waited = 0; !(entry = gv_get_entry(node, peer, "zone")); waited += 10) {
         CHECK(waited < LONG);
         poll(NULL, 0, 10);
     }

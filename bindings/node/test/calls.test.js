@@ -211,7 +211,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
     test('puts the caller in the stack of an error', async (t) => {
       const node = await open(t)
       const placeOrder = () => node.act('cmd:none')
-      const readKey = () => node.get('k', { member: 'nobody' })
+      const readKey = () => node.get('k', { member: 7 })
       assert.match(
         await placeOrder().catch(({ stack }) => stack),
         /^GrapevineError: .*at placeOrder/s,

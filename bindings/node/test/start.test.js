@@ -33,18 +33,26 @@ test('settings take numbers, arrays and objects, and none comes from the environ
   assert.deepEqual([await node.get('a'), await node.get('b')], ['80', [1]])
   assert.equal(await node.get('n'), 1e21)
   await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })
-  await until('it has joined', async () => (await node.health()).health === 'joined')
+  await until('it has joined', async () => (await node.health()) === 'joined')
   for (const settings of [{ seeds: [] }, { help: 'x' }, { name: null }, { set: { 'a=b': 1 } }]) {
     await assert.rejects(start(t, settings), { code: 'config' })
   }
   await assert.rejects(start(t, { program: '/nowhere' }), { code: 'no_agent' })
 })
 
+test('settings can be spelled in camelCase', async (t) => {
+  const node = await start(t, { limitsValueBytes: 500, serviceTimeout: 5000 })
+  await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })
+  await assert.rejects(start(t, { keyFile: '/nowhere' }), /nowhere/)
+  await assert.rejects(start(t, { keyFile: undefined }), /keyFile is empty/)
+  await assert.rejects(start(t, { dataDir: 'a', data_dir: 'b' }), /given twice/)
+})
+
 test('an unknown setting is reported with a suggestion', async (t) => {
   for (const [settings, message] of [
     [{ workers: 4 }, 'unknown setting `workers`; did you mean `service.workers`?'],
     [{ seeds: ['127.0.0.1:1'] }, 'unknown setting `seeds`; did you mean `seed`?'],
-    [{ keyFile: 'keys' }, 'unknown setting `keyFile`; did you mean `key_file`?'],
+    [{ keyfile: 'keys' }, 'unknown setting `keyfile`; did you mean `key_file`?'],
     [{ nonsense: 1 }, /^unknown setting `nonsense`; the type `Settings`/],
   ]) {
     await assert.rejects(start(t, settings), { code: 'config', message })

@@ -8,8 +8,6 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyString, PyTuple};
 use serde::Serialize;
 
-pyo3::import_exception!(grapevine._types, Error);
-
 pub(crate) type Result<T> = std::result::Result<T, Problem>;
 
 /// Becomes a `grapevine.Error`. Library threads can create it without the interpreter.
@@ -64,8 +62,15 @@ impl From<std::io::Error> for Problem {
 
 impl From<Problem> for PyErr {
     fn from(Problem { code, text, details, not_run }: Problem) -> PyErr {
-        let details = details.and_then(|it| Python::attach(|py| loads(py, &it).ok()));
-        Error::new_err((code, text, details, not_run))
+        static REPORTED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        Python::attach(|py| {
+            let details = details.and_then(|it| loads(py, &it).ok());
+            let reported = REPORTED.import(py, "grapevine._types", "reported");
+            match reported.and_then(|create| create.call1((code, text, details, not_run))) {
+                Ok(error) => PyErr::from_value(error),
+                Err(error) => error,
+            }
+        })
     }
 }
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use grapevine::{
-    EventFilter, KeyFileWatch, Name, SetOptions, SharedKeys, SharedWrite, Topic, Update,
+    EventFilter, KeyFileWatch, MemberFilter, Name, SetOptions, SharedKeys, SharedWrite, Topic,
+    Update,
 };
 use grapevine_embed::settings::Settings;
-use grapevine_embed::{Filter, value_from_json};
+use grapevine_embed::{Filter, Read, value_from_json};
 use grapevine_service::{self as service, ActError, CallOptions, Service, ServiceInfo, json};
 use pyo3::prelude::*;
 use serde::Serialize;
@@ -29,6 +30,11 @@ pub(crate) struct Member(Owned<Started>);
 impl Member {
     fn with<R>(&self, work: impl FnOnce(&Service) -> R) -> Result<R> {
         Ok(work(&self.0.get()?.service))
+    }
+
+    /// Fails with `not_joined` if the read has to wait for the join. Python does that waiting.
+    fn read<R>(&self, read: Read<'_>, work: impl FnOnce(&Service) -> R) -> Result<R> {
+        Ok(self.with(|it| read.check(it.node()).map(|()| work(it)))??)
     }
 
     fn soon(
@@ -88,30 +94,31 @@ impl Member {
         Ok(self.with(|it| it.node().update(Update::from_iter(values)))?.map(drop)?)
     }
 
-    fn delete(&self, key: &str) -> Result<bool> {
-        Ok(self.with(|it| it.node().delete(key))??.is_some())
+    fn delete(&self, key: &str) -> Result<()> {
+        Ok(self.with(|it| it.node().delete(key))?.map(drop)?)
     }
 
     fn get(&self, py: Python<'_>, key: &str, member: Option<&str>) -> PyResult<Option<Py<PyAny>>> {
-        let entry = self.with(|it| {
-            it.node().entry(member.map_or_else(|| it.node().addr().into(), Name::from), key)
-        })?;
+        let entry = match member.map(Name::from) {
+            Some(name) => self.read(Read::Key(&name, key), |it| it.node().entry(&name, key))?,
+            None => self.with(|it| it.node().entry(it.node().addr(), key))?,
+        };
         entry.map(|entry| convert::entry(py, &entry)).transpose()
     }
 
     fn find(&self, py: Python<'_>, prefix: &str) -> PyResult<Vec<Py<PyAny>>> {
-        let entries = self.with(|it| it.node().find(prefix))?;
+        let entries = self.read(Read::Cluster, |it| it.node().find(prefix))?;
         entries.iter().map(|entry| convert::entry(py, entry)).collect()
     }
 
     fn find_key(&self, py: Python<'_>, key: &str) -> PyResult<Vec<Py<PyAny>>> {
-        let entries = self.with(|it| it.node().find_key(key))?;
+        let entries = self.read(Read::Cluster, |it| it.node().find_key(key))?;
         entries.iter().map(|entry| convert::entry(py, entry)).collect()
     }
 
     fn members(&self, py: Python<'_>, filter: &str) -> PyResult<Py<PyAny>> {
         let filter = parse_filter(filter)?;
-        plain(py, &self.with(|it| filter.members(it.node()))?)
+        plain(py, &self.read(Read::Members(&filter), |it| filter.members(it.node()))?)
     }
 
     fn owners(
@@ -123,7 +130,7 @@ impl Member {
         spread: bool,
     ) -> PyResult<Py<PyAny>> {
         let filter = parse_filter(filter)?.to_member_filter();
-        let owners: Vec<_> = self.with(|it| {
+        let owners: Vec<_> = self.read(Read::Cluster, |it| {
             let owners = if spread {
                 it.node().spread_owners(key, count, &filter)
             } else {
@@ -144,7 +151,8 @@ impl Member {
         }
         let own = self.with(|it| it.node().addr())?;
         let line = |info: ServiceInfo| Line { is_self: info.peer == Some(own), info };
-        plain(py, &self.with(Service::services)?.into_iter().map(line).collect::<Vec<_>>())
+        let services = self.read(Read::Cluster, Service::services)?;
+        plain(py, &services.into_iter().map(line).collect::<Vec<_>>())
     }
 
     fn stats(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -205,11 +213,11 @@ impl Member {
     }
 
     fn shared_get(&self, py: Python<'_>, key: &str) -> PyResult<Py<PyAny>> {
-        plain(py, &self.shared()?.entry(key))
+        plain(py, &self.shared_if_ready()?.entry(key))
     }
 
     fn shared_list(&self, py: Python<'_>, prefix: &str) -> PyResult<Py<PyAny>> {
-        plain(py, &self.shared()?.list(prefix))
+        plain(py, &self.shared_if_ready()?.list(prefix))
     }
 
     fn shared_watch(&self, prefix: &str) -> Result<Source> {
@@ -278,22 +286,27 @@ impl Member {
 
     fn wait_joined(&self, timeout: u64) -> Result<Source> {
         self.soon(move |service| {
-            service.node().wait_joined(Duration::from_millis(timeout))?;
-            Ok("{}".to_owned())
+            service.wait_joined(Duration::from_millis(timeout))?;
+            Ok(joined(service))
         })
     }
 
     fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Source> {
         self.soon(move |service| {
             service.node().join(seeds, Duration::from_millis(timeout))?;
-            Ok("{}".to_owned())
+            service.wait_joined(Duration::ZERO)?;
+            Ok(joined(service))
         })
     }
 
     fn ping(&self, member: &str, timeout: u64) -> Result<Source> {
         let member = Name::from(member);
         self.soon(move |service| {
-            let round_trip = service.node().ping(member, Duration::from_millis(timeout))?;
+            let timeout = Duration::from_millis(timeout);
+            if Read::Member(&member).check(service.node()).is_err() {
+                service.wait_joined(timeout)?;
+            }
+            let round_trip = service.node().ping(member, timeout)?;
             Ok(format!("{{\"round_trip_ms\":{}}}", round_trip.as_secs_f64() * 1e3))
         })
     }
@@ -312,6 +325,10 @@ impl Member {
             started.service.node().stop();
         });
     }
+}
+
+fn joined(service: &Service) -> String {
+    format!("{{\"alive\":{}}}", service.node().members(&MemberFilter::alive()).len())
 }
 
 /// Replies once another member has a copy of the write.

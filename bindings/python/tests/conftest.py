@@ -68,7 +68,7 @@ def other():
     """Another member of the cluster."""
     node = grapevine.Node(listen=LOCAL, name="other")
     yield node
-    node.close()
+    node.stop()
 
 
 @pytest.fixture
@@ -88,7 +88,7 @@ def node(request, other):
         node = grapevine.attach(request.getfixturevalue("agent").control, LONG)
     assert node.wait_joined(LONG)
     yield node
-    node.close()
+    node.stop()
 
 
 @pytest.fixture

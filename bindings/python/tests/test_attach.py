@@ -69,13 +69,13 @@ def test_answers_about_the_cluster_fail_while_the_agent_is_joining(agent):
     with attach(agent.control, 0.2) as node:
         node["own"] = 1
         assert node["own"] == 1 and node.name == "subject" and len(node.members()) == 1
-        assert not node.wait_joined(0.05)
+        assert code_of(node.wait_joined, 0.05) == "not_joined"
         for ask in [
             node.find,
             lambda: node.owners("a"),
             lambda: node.members(with_keys=["role"]),
             lambda: node.find_key("role"),
-            lambda: node.get("role", "other"),
+            lambda: node.get("role", member="other"),
             lambda: node.act("cmd:any", timeout=0.2),
         ]:
             with pytest.raises(Error, match="127.0.0.1:1") as raised:

@@ -15,14 +15,14 @@ KEYS = {entry["key"] for entry in ENTRIES}
 @pytest.mark.parametrize("kind", ["embedded", "attached"])
 def test_any_bytes_can_be_read(kind, agent, other):
     with grapevine.attach(agent.control, LONG) as attached, socket.socket(socket.AF_UNIX) as raw:
-        assert attached.shared.wait_ready(LONG)
+        assert attached.wait_joined(LONG)
         node = attached if kind == "attached" else other
         watch = node.shared.watch()
         raw.connect(agent.control)
         raw.sendall(json.dumps({"do": "shared_import", "entries": ENTRIES}).encode() + b"\n")
         assert {watch.next(LONG)[1].key for _ in KEYS} == KEYS
         assert {entry.key for entry in node.shared.list()} == KEYS
-        assert {node.shared.get(key).key for key in KEYS} == KEYS
+        assert {node.shared.entry(key).key for key in KEYS} == KEYS
 
 
 def test_extreme_entries_and_messages_arrive_unchanged(node, other):

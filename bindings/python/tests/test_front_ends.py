@@ -46,13 +46,14 @@ def test_values_and_calls(node):
 def test_c(other):
     c, texts = ctypes.CDLL("libgrapevine.so.0"), ctypes.c_char_p * 3
     c.gv_error.restype = c.gv_error_code.restype = c.gv_act_with.restype = ctypes.c_char_p
-    c.gv_start.restype, c.gv_get.restype = ctypes.c_void_p, ctypes.POINTER(ctypes.c_char_p)
+    c.gv_start.restype = ctypes.c_void_p
+    c.gv_get_entry.restype = ctypes.POINTER(ctypes.c_char_p)
 
     def start(name, text):
         return ctypes.c_void_p(c.gv_start(texts(name.encode(), text.encode())))
 
     def value(node):
-        return json.loads(c.gv_get(node, None, b"k")[3])
+        return json.loads(c.gv_get_entry(node, None, b"k")[3])
 
     for row in TABLE["settings"]:
         if node := start(row["name"], row["text"]):

@@ -17,7 +17,7 @@ START = "import grapevine, os, sys, threading, time\nnode = grapevine.Node(seed=
         "node.join(['127.0.0.1:1'])",
         "node.watch('none').next(None)",
         "peer = grapevine.Node(); writer = grapevine.Node(seed=peer.addr); writer.wait_joined(); "
-        "peer.close(); writer.shared.set('k', 1, wait=True, timeout=60)",
+        "peer.stop(); writer.shared.set('k', 1, wait=True, timeout=60)",
         "grapevine.Node(seed='127.0.0.1:1').topic('t').publish(1, timeout=60)",
     ],
 )
@@ -87,7 +87,7 @@ started, starts = os.pipe()
 if os.fork() == 0:
     os.close(_), os.write(starts, b"1"), os.read(wait, 1), os._exit(0)
 os.read(started, 1)
-node.close()
+node.stop()
 socket.socket(type=socket.SOCK_DGRAM).bind(address)
 """
     host = program(START + source, other.addr)

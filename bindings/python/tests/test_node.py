@@ -20,20 +20,18 @@ def test_keys(node, other):
     node.set("a", {"port": [80, None]}, ttl=60)
     node.update({"b": 1, "c": "text"})
     del node["b"]
-    entry = until(lambda: other.get("a", "subject"))
+    entry = until(lambda: other.entry("a", member="subject"))
     assert (entry.peer, entry.name, entry.value) == (node.addr, node.name, {"port": [80, None]})
-    assert 1 < node.get("a").ttl <= 60 and node.get("c").ttl is None
+    assert 1 < node.entry("a").ttl <= 60 and node.entry("c").ttl is None
     assert [(entry.key, entry.value) for entry in node.find("c")] == [("c", "text")]
-    assert "b" not in node and "c" in node and node.get("a", "nobody") is None
-    with pytest.raises(KeyError):
-        del node["b"]
+    assert "b" not in node and "c" in node and node.get("a", member="nobody") is None
     assert code_of(node.set, "grapevine/a", 1) == "reserved_key"
     assert code_of(node.update, {"a": "x" * 900, "b": 1}) == "update_too_large"
 
 
 def test_members_and_owners(node, other):
     other["role"] = "web"
-    until(lambda: node.get("role", "other") and len(other.owners("anna", 2)) == 2)
+    until(lambda: node.get("role", member="other") and len(other.owners("anna", 2)) == 2)
     assert [(it.name, it.is_self) for it in node.members()] == [("subject", True), ("other", False)]
     assert [it.name for it in node.owners("anna", 2, with_values={"role": "web"})] == ["other"]
     for key in "abcdef":
@@ -69,7 +67,7 @@ def test_find_key_ignores_longer_keys(node):
 def test_join_merges_two_clusters(node):
     with Node(name="apart", set={"role": "db"}) as apart:
         assert node.join([apart.addr], LONG)
-        assert node.get("role", member="apart").value == "db"
+        assert node.get("role", member="apart") == "db"
     with pytest.raises(ValueError, match="wait_joined"):
         node.join([])
 
@@ -141,7 +139,7 @@ def test_only_an_idempotent_call_runs_twice(node, other):
             assert calls.next(LONG)
             other.serve(pattern, lambda call: ["second"])
             until(lambda: is_offered_by_other(pattern))
-            third.close()
+            third.stop()
         if idempotent:
             assert pending.result(LONG) == ["second"]
         else:
@@ -163,7 +161,7 @@ def test_errors_of_handlers(node, other):
     node.serve("cmd:refuse", refuse)
     node.serve("cmd:fail", lambda call: 5)
     assert other.wait_for("cmd:fail", LONG) and not node.wait_for("cmd:none", 0.01)
-    assert code_of(other.act, "cmd:fail") == code_of(node.act, "cmd:fail") == "act_execute"
+    assert code_of(other.act, "cmd:fail") == code_of(node.act, "cmd:fail") == "result_not_objarr"
     for pattern, expected in [("cmd:refuse", ("sold_out", {"left": 0}, False)),
                               ("cmd:none", ("act_not_found", None, True))]:
         with pytest.raises(Error) as raised:
@@ -206,9 +204,30 @@ def test_node_is_closed_while_threads_use_it(node):
     with concurrent.futures.ThreadPoolExecutor() as threads:
         finding = [threads.submit(code_of, find) for _ in range(3)]
         watching = threads.submit(list, node.watch())
-        node.close()
+        node.stop()
         assert [it.result(LONG) for it in finding] == ["closed"] * 3
         assert watching.result(LONG) == []
+
+
+def test_keys_work_like_a_dict(node):
+    for keys in node, node.shared:
+        keys["flag"] = None
+        assert "flag" in keys and keys["flag"] is None and keys.get("flag", 1) is None
+        assert next(keys.watch("flag"))[0] == "added"
+        del keys["flag"]
+        assert "flag" not in keys and keys.get("flag", 1) == 1
+        with pytest.raises(KeyError):
+            keys["flag"]
+        with pytest.raises(TypeError, match="to iterate"):
+            list(keys)
+
+
+def test_closing_leaves_the_cluster(other):
+    node = Node(seed=other.addr)
+    assert node.wait_joined(LONG) == 2
+    address = node.addr
+    node.close()
+    until(lambda: states(other).get(address) == "left")
 
 
 def test_port_is_free_after_the_end():
@@ -252,7 +271,8 @@ def test_misspelled_names_are_caught(tmp_path):
 def test_library_uses_logging(caplog):
     with caplog.at_level(logging.WARNING), Node(seed="127.0.0.1:1", interval="50ms") as node:
         until(lambda: any(it.name == "grapevine" and "seed" in it.message for it in caplog.records))
-        assert not node.wait_joined(0.05) and "does not answer" in caplog.text
+        with pytest.raises(Error, match="does not answer"):
+            node.wait_joined(0.05)
 
 
 @pytest.mark.parametrize("empty", [None, [], {}, ""])

@@ -38,7 +38,6 @@ def test_handlers_may_raise_anything(node):
         (ValueError("\ud800" * 10_000_000), "act_execute"),
         (Error("sold_out", "text", details=object()), "sold_out"),
         (Error(404, None), "404"),
-        (Error("stopped", "of a nested call", not_run=True), "stopped"),
         (KeyboardInterrupt(), "act_execute"),
     ]
 
@@ -56,6 +55,12 @@ def test_handlers_may_raise_anything(node):
                 node.act(f"cmd:{kind}", {"n": n}, LONG)
             assert (failed.value.code, failed.value.not_run) == (code, False)
         assert node.act(f"cmd:{kind}") is None
+
+
+def test_serving_without_listen_warns(caplog):
+    with Node() as node:
+        node.serve({"cmd": "add"}, print)
+        until(lambda: "set `listen`" in caplog.text)
 
 
 def test_large_result_arrives_or_fails_at_once(node, other):

@@ -19,12 +19,12 @@ def test_shared_keys_outlive_their_writer(node, other):
     with Node(seed=other.addr, name="deploy") as writer:
         assert node.shared.list() == []
         writer.shared.set("limits/rate", {"max": 5}, wait=True, timeout=LONG)
-        writer.close()
-    entry = until(lambda: node.shared.get("limits/rate"))
+        writer.stop()
+    entry = until(lambda: node.shared.entry("limits/rate"))
     assert entry == ("limits/rate", {"max": 5}, None, "deploy", pytest.approx(time.time(), abs=600))
     node.shared.set("limits/none", None, ttl=60)
     node.shared.set("motd", "hello")
-    entry = node.shared.get("limits/none")
+    entry = node.shared.entry("limits/none")
     assert entry.value is None and 1 < entry.ttl <= 60
     assert [entry.key for entry in node.shared.list("limits/")] == ["limits/none", "limits/rate"]
     node.shared.delete("limits/rate")
@@ -49,16 +49,16 @@ def test_data_dir_keeps_shared_keys_and_reports_failures(tmp_path):
         node.shared.set("k", 1)
         assert code_of(Node, data_dir=tmp_path) == "data_dir"
     with Node(data_dir=tmp_path) as node:
-        assert node.shared.get("k").value == 1
+        assert node.shared.get("k") == 1
         (tmp_path / "shared-keys.new").mkdir()
         assert code_of(node.shared.set, "k", 2, wait=True, timeout=LONG) == "not_saved"
         assert code_of(node.leave) == "not_saved"
 
 
 def test_write_stands_although_no_member_confirms_it(node, other):
-    other.close()
+    other.stop()
     assert code_of(node.shared.set, "k", 1, wait=True, timeout=0.05) == "not_replicated"
-    assert node.shared.get("k").value == 1
+    assert node.shared.get("k") == 1
     assert code_of(node.shared.delete, "k", wait=True, timeout=0.05) == "not_replicated"
     assert node.shared.get("k") is None
 
@@ -78,7 +78,7 @@ def test_every_subscriber_gets_the_messages_in_order(node, other):
     assert own[0].next(LONG) == Message("deploys", other.addr, "other", None)
     assert code_of(node.topic("").publish, 1) == "invalid_topic"
     assert code_of(node.topic("").subscribe) == "invalid_topic"
-    node.close()
+    node.stop()
     assert list(own[0]) == []
 
 
@@ -123,16 +123,16 @@ def test_embedded_write_waits_for_the_join_without_blocking_the_loop():
     node = Node(seed=seed, interval=0.1)
     try:
         asyncio.run(main())
-        assert node.shared.get("k").value == 1
+        assert node.shared.get("k") == 1
     finally:
-        node.close()
+        node.stop()
 
 
 def test_embedded_node_keeps_shared_keys_without_using_them(other):
     with Node(seed=other.addr) as writer:
         writer.shared.set("k", 1, wait=True, timeout=LONG)
     with Node(seed=other.addr) as reader:
-        assert reader.shared.wait_ready(LONG) and reader.shared.get("k").value == 1
+        assert reader.shared.get("k") == 1
 
 
 def test_embedded_writes_that_wait_for_the_join_keep_their_order():
@@ -145,7 +145,7 @@ def test_embedded_writes_that_wait_for_the_join_keep_their_order():
         with Node(bind=seed):
             # This blocks the loop, so the earlier writes can't go ahead by themselves.
             topic.publish(10, timeout=LONG)
-            assert node.shared.get("k").value == 9
+            assert node.shared.get("k") == 9
             await writing
 
     seed = free_address()
@@ -156,28 +156,27 @@ def test_embedded_writes_that_wait_for_the_join_keep_their_order():
         asyncio.run(main())
         assert [messages.next(LONG).value for _ in range(11)] == list(range(11))
     finally:
-        node.close()
+        node.stop()
 
 
 def test_node_without_seeds_waits_for_its_cluster_without_blocking_the_loop(other):
     async def main():
         writing = asyncio.ensure_future(node.shared.delete_async("gone", timeout=None))
-        assert not await node.shared.wait_ready_async(0.05) and not writing.done()
+        await asyncio.sleep(0.05)
+        assert not writing.done()
         assert await other.join_async(node.addr, LONG)
         await writing
 
     other.shared.set("k", 1)
     node = Node(bind=free_address(), interval=20)
     try:
-        node.topic("deploys").publish(1, timeout=0)
         asyncio.run(main())
-        assert node.shared.get("k").value == 1
+        assert node.shared.get("k") == 1
     finally:
-        node.close()
+        node.stop()
 
 
 def test_no_timeout_and_a_ttl_of_zero(node):
-    assert node.shared.wait_ready()
     node.topic("deploys").publish(1, timeout=None)
     node.shared.set("k", 1, timeout=None)
     for keys in node, node.shared:
@@ -192,7 +191,7 @@ def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch)
     nodes = [Node(seed=peer.addr) for peer in peers]
     assert all(node.wait_joined(LONG) for node in nodes)
     for peer in peers:
-        peer.close()
+        peer.stop()
     nodes[0].shared.set("a", 1)
     assert code_of(nodes[0].leave, 0.05) == "not_replicated"
     nodes[0].close()
@@ -253,7 +252,7 @@ def test_write_under_way_is_not_sent_to_the_next_agent(agent, other, end):
 
     with attach(agent.control, LONG) as node:
         assert node.wait_joined(LONG)
-        other.close()
+        other.stop()
         asyncio.run(main())
 
 

@@ -62,6 +62,13 @@ impl Filter {
         self.narrow(MemberFilter::in_state(state))
     }
 
+    /// Whether it looks for members with a certain zone or keys, so that an incomplete list would
+    /// lead to the wrong conclusion.
+    pub fn is_search(&self) -> bool {
+        let Filter { zone, with_keys, with_values, with_text, .. } = self;
+        zone.is_some() || !with_keys.is_empty() || !with_values.is_empty() || !with_text.is_empty()
+    }
+
     fn allows(&self, state: MemberState) -> bool {
         self.states.is_empty() || self.states.contains(&state)
     }

@@ -22,7 +22,7 @@ int main(int argc, char **argv) {
     assert(gv_wait_for(node, "cmd:echo", 10000) == 1 && gv_set(node, "key", "10.0.0.7:80", 0) == 0);
     char text[20];
     void *result;
-    MEASURE(200000, assert(result = gv_get(node, NULL, "key")); gv_free(result));
+    MEASURE(200000, assert(result = gv_get_entry(node, NULL, "key")); gv_free(result));
     MEASURE(100000, sprintf(text, "%d", n); assert(gv_set_json(node, "key", text, 0) == 0));
     MEASURE(10000, assert(result = gv_act(node, "cmd:echo,n:1", -1)); gv_free(result));
     return gv_leave(node, 10000);

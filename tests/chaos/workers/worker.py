@@ -231,7 +231,7 @@ def share(loop):
     record("following", "-")
     follow("changed", node.shared.watch(), change_line)
     follow("delivered", node.topic("chaos").subscribe(), delivery_line)
-    node.wait_joined()
+    node.wait_joined(None)
     record("subscribed", "-")
     threading.Thread(target=operate, args=[loop], daemon=True).start()
 

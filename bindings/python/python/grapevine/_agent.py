@@ -20,7 +20,7 @@ from typing import Any, Callable, NamedTuple
 
 from . import _native
 from ._link import Connection, Link, Request, ended, fields, not_for_children
-from ._types import Entry, Error, entry_of, log, milliseconds
+from ._types import Entry, Error, entry_of, log, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
 
@@ -79,7 +79,7 @@ class CallRequest(Request):
 
     def timeout_error(self) -> Error:
         text = f"no result within {max(self._timeout, 0):.3g} s"
-        return Error("action_timeout", text, not_run=self.not_run)
+        return reported("action_timeout", text, not_run=self.not_run)
 
 
 class WriteRequest(Request):
@@ -348,8 +348,8 @@ class Agent:
         text = fields("update", {"set": "{" + values + "}"}, delete=deleted, restorable=True)
         self._write(text, changes)
 
-    def delete(self, key: str) -> bool:
-        return bool(_unless_missing(lambda: self._write(fields("delete", key=key), [(key, None)])))
+    def delete(self, key: str) -> None:
+        self._write(fields("delete", key=key), [(key, None)])
 
     def get(self, key: str, member: str | None) -> Entry | None:
         form = _unless_missing(lambda: self._query("get", key=key, peer=member))
@@ -475,7 +475,7 @@ class Agent:
             if self._is_closed or self._links[0] is not link:
                 link.close()
         if self._is_closed:
-            raise Error("closed", "the node was closed and can no longer be used", not_run=True)
+            raise reported("closed", "the node was closed and can no longer be used", not_run=True)
         return self._links[0]
 
     def _follow(self, kind: type[Feed], request: str) -> Feed:
@@ -505,7 +505,7 @@ class Agent:
         is_announced: bool = False,
     ) -> Any:
         def remember(reply: Any) -> None:
-            if "error" in reply and reply["error"]["code"] != "not_found":
+            if "error" in reply:
                 return
             # A busy process reads the reply late, which must not extend the TTL.
             expires = math.inf if ttl is None else request.sent_at + ttl / 1000
@@ -571,5 +571,5 @@ def _unless_missing(ask: Callable[[], Any]) -> Any:
     try:
         return ask()
     except Error as error:
-        if error.code not in ("not_found", "unknown_peer"):
+        if error.code != "not_found":
             raise

@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Iterable
 from typing import Any, Callable
 
-from ._types import Error, error_of, log
+from ._types import Error, error_of, log, reported
 from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
 
@@ -45,7 +45,7 @@ def fields(do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> s
 
 def ended(code: str, not_run: bool = True) -> Error:
     why = "belongs to the parent process" if code == "forked" else "was closed"
-    return Error(code, f"this object {why} and can no longer be used here", not_run=not_run)
+    return reported(code, f"this object {why} and can no longer be used here", not_run=not_run)
 
 
 class Request(Reply):
@@ -147,7 +147,7 @@ class Link:
     def submit(self, request: Request) -> Request:
         if len(self._requests) + len(self._submitted) >= MAX_REQUESTS:
             text = f"{MAX_REQUESTS} requests are already waiting for the agent; try again later"
-            request.finish(Error("overloaded", text, not_run=True))
+            request.finish(reported("overloaded", text, not_run=True))
             return request
         self._submitted.append(request)
         self._wake()
@@ -363,4 +363,4 @@ class Link:
         error = request.timeout_error() if self.connection else None
         advice = "start one with `grapevine agent`"
         text = f"cannot reach an agent at {self._locate()}: {self._problem}; {advice}"
-        request.finish(error or Error("no_agent", text, not_run=request.not_run))
+        request.finish(error or reported("no_agent", text, not_run=request.not_run))

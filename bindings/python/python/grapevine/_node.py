@@ -12,7 +12,7 @@ import sys
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Callable, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
 
 from . import _agent, _native
 from ._options import CallOptions, SendOptions, Settings
@@ -23,8 +23,8 @@ from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
 from ._types import answer_of, log, member_of, milliseconds, service_of
 from ._values import Encoder, dumps_with
-from ._waiting import Steps, has_joined, run, run_async, start_thread, suppress_end, take
-from ._waiting import wait_steps
+from ._waiting import TIMEOUT, Result, Steps, joined, run, run_async, start_thread, suppress_end
+from ._waiting import take, wait_steps
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -49,6 +49,9 @@ class Node:
     Values consist of None, bool, int, float, str, bytes, lists, and dicts with string keys. Other
     types are refused unless `encoder` converts them, like the `default` argument of `json.dumps`.
 
+    The node joins in the background. Until then, reads and calls that depend on other members wait
+    up to 10 seconds, and then fail with "not_joined".
+
     The node leaves the cluster at the end of a `with` or `async with` block, or when Python exits
     normally. In a forked child, using it or starting another node fails with "forked", so use
     `attach` there.
@@ -70,6 +73,16 @@ class Node:
         self._opened.add(opened)
         return opened
 
+    def _read(self, read: Callable[..., Result], *arguments: Any) -> Result:
+        """Waits for the join if the read depends on it. An agent does that by itself."""
+        try:
+            return read(*arguments)
+        except Error as error:
+            if error.code != "not_joined" or isinstance(self._member, _agent.Agent):
+                raise
+        self.wait_joined()
+        return read(*arguments)
+
     # Members
 
     @property
@@ -82,33 +95,34 @@ class Node:
         """This member's name, or its address if it has none."""
         return self._member.identity()[1]
 
-    def wait_joined(self, timeout: float | None = None) -> bool:
-        """Waits until this node has received the cluster's members and keys, and returns True.
+    def wait_joined(self, timeout: float | None = TIMEOUT) -> int:
+        """Waits until this node has received the cluster's members and keys.
 
-        On timeout, it logs what happened with each seed and returns False. The node keeps trying.
+        Returns the number of live members. After the timeout, it fails with "not_joined" and says
+        what happened with each seed, but the node keeps trying. A timeout of None means no limit.
         """
-        return run(has_joined(self._member.wait_joined, timeout))
+        return run(joined(self._member.wait_joined, timeout))
 
-    async def wait_joined_async(self, timeout: float | None = None) -> bool:
+    async def wait_joined_async(self, timeout: float | None = TIMEOUT) -> int:
         """`wait_joined` for asyncio."""
-        return await run_async(has_joined(self._member.wait_joined, timeout))
+        return await run_async(joined(self._member.wait_joined, timeout))
 
-    def join(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
-        """Joins a cluster through these seeds. Returns True or False like `wait_joined`.
+    def join(self, seeds: Sequence[str], timeout: float | None = TIMEOUT) -> int:
+        """Joins a cluster through these seeds, and waits like `wait_joined`.
 
         A seed is "HOST" or "HOST:PORT", and is contacted only until the call returns, although a
         late answer still takes effect. If this node already has peers, the two clusters merge.
         """
         return run(self._join(seeds, timeout))
 
-    async def join_async(self, seeds: Sequence[str], timeout: float | None = None) -> bool:
+    async def join_async(self, seeds: Sequence[str], timeout: float | None = TIMEOUT) -> int:
         """`join` for asyncio."""
         return await run_async(self._join(seeds, timeout))
 
-    def _join(self, seeds: Sequence[str], timeout: float | None) -> Steps[bool]:
+    def _join(self, seeds: Sequence[str], timeout: float | None) -> Steps[int]:
         if not seeds:
             raise ValueError("`seeds` is empty; to wait for the configured seeds, use wait_joined")
-        return has_joined(lambda step: self._member.join(_list(seeds), step), timeout)
+        return joined(lambda step: self._member.join(_list(seeds), step), timeout)
 
     def members(
         self,
@@ -134,7 +148,7 @@ class Node:
             with_values=dict(with_values or {}),
             without_self=without_self,
         )
-        return [member_of(form) for form in self._member.members(self._dumps(selected))]
+        return [member_of(form) for form in self._read(self._member.members, self._dumps(selected))]
 
     def owners(
         self,
@@ -159,7 +173,7 @@ class Node:
             with_values=dict(with_values or {}),
             without_self=without_self,
         )
-        owners = self._member.owners(key, count, self._dumps(selected), spread)
+        owners = self._read(self._member.owners, key, count, self._dumps(selected), spread)
         return [member_of(form) for form in owners]
 
     def ping(self, member: str, timeout: float = 2) -> float:
@@ -205,9 +219,21 @@ class Node:
         changes.update((key, self._dumps(values[key])) for key in values)
         self._member.update(list(changes.items()))
 
-    def get(self, key: str, member: str | None = None) -> Entry | None:
-        """Reads a key from this node or `member` (a name or address). Returns None if not set."""
-        return self._member.get(key, member)
+    def delete(self, key: str) -> None:
+        """Deletes one of this member's keys, like `del node[key]`. It doesn't have to exist."""
+        self._member.delete(key)
+
+    def get(self, key: str, default: Any = None, *, member: str | None = None) -> Any:
+        """Returns the value of a key of this node, or of `member` (a name or address).
+
+        Returns `default` if there is no such key or member.
+        """
+        entry = self.entry(key, member=member)
+        return default if entry is None else entry.value
+
+    def entry(self, key: str, *, member: str | None = None) -> Entry | None:
+        """Like `get`, but returns the whole entry, with its version and TTL, or None."""
+        return self._read(self._member.get, key, member)
 
     def __setitem__(self, key: str, value: Any) -> None:
         self._member.set(key, self._dumps(value), None)
@@ -222,16 +248,18 @@ class Node:
         return self._member.get(key, None) is not None
 
     def __delitem__(self, key: str) -> None:
-        if not self._member.delete(key):
-            raise KeyError(key)
+        self.delete(key)
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError("to iterate over a node, use `node.find()` or `node.members()`")
 
     def find(self, prefix: str = "") -> list[Entry]:
         """Lists every live member's entries under `prefix`."""
-        return self._member.find(prefix)
+        return self._read(self._member.find, prefix)
 
     def find_key(self, key: str) -> list[Entry]:
         """Like `find`, but for exactly this key, so it returns at most one entry per member."""
-        return self._member.find_key(key)
+        return self._read(self._member.find_key, key)
 
     def watch(self, prefix: str = "") -> Watch:
         """Yields the entries that `find` returns now, and then every change to them."""
@@ -351,7 +379,8 @@ class Node:
     ) -> Any:
         known = (CallOptions if kind == "act" else SendOptions).__annotations__
         for name in options.keys() - known.keys():
-            raise TypeError(f"{kind}() has no option `{name}`; its options are {', '.join(known)}")
+            advice = f"pass the message as a dict, or use one of {', '.join(known)}"
+            raise TypeError(f"{kind}() has no option `{name}`; {advice}")
         chosen = {name: value for name, value in options.items() if value is not None}
         if "shard" in chosen:
             chosen["shard"] = str(chosen["shard"])
@@ -372,11 +401,11 @@ class Node:
     def _pattern(self, pattern: Pattern) -> str:
         return pattern if isinstance(pattern, str) else self._dumps(pattern)
 
-    def wait_for(self, pattern: Pattern, timeout: float | None = None) -> bool:
+    def wait_for(self, pattern: Pattern, timeout: float | None = TIMEOUT) -> bool:
         """Waits until a live member offers an action. Returns False after the timeout."""
         return run(self._wait_for(pattern, timeout))
 
-    async def wait_for_async(self, pattern: Pattern, timeout: float | None = None) -> bool:
+    async def wait_for_async(self, pattern: Pattern, timeout: float | None = TIMEOUT) -> bool:
         """`wait_for` for asyncio."""
         return await run_async(self._wait_for(pattern, timeout))
 
@@ -389,19 +418,24 @@ class Node:
 
     def services(self) -> list[Service]:
         """Lists the patterns that each live member offers, including this one."""
-        return [service_of(form) for form in self._member.services()]
+        return [service_of(form) for form in self._read(self._member.services)]
 
-    def offer(self, pattern: str) -> Calls:
+    def offer(self, pattern: Pattern) -> Calls:
         """Offers an action, and returns a stream of calls for you to answer.
 
         Other members can call it if the node has the `listen` setting. If a pattern is offered
         several times, by one process or by several attached ones, each call goes to the least busy
         offer.
         """
-        return self._keep(Calls(self._member.offer(pattern), self._dumps))
+        return self._keep(Calls(self._member.offer(self._pattern(pattern)), self._dumps))
 
     def serve(
-        self, pattern: str, handler: Callable[[Call], Any], threads: int = 4, *, tasks: int = 100
+        self,
+        pattern: Pattern,
+        handler: Callable[[Call], Any],
+        threads: int = 4,
+        *,
+        tasks: int = 100,
     ) -> Calls:
         """Offers an action, and answers its calls with the results of `handler`.
 
@@ -465,12 +499,20 @@ class Node:
             while self._member.calls_under_way() and time.monotonic() < end:
                 yield DRAIN_STEP
         finally:
-            self.close()
+            self.stop()
 
     def _offers(self) -> list[Calls]:
         return [calls for calls in list(self._opened) if isinstance(calls, Calls)]
 
     def close(self) -> None:
+        """Leaves the cluster and closes the node's streams, like the end of a `with` block.
+
+        Unlike `leave`, it only logs a warning if a shared write is at risk.
+        """
+        with self._closing():
+            self.leave()
+
+    def stop(self) -> None:
         """Stops the node and closes its streams. Without `leave`, peers report it as failed."""
         for calls in self._offers():
             calls._close_now()
@@ -483,8 +525,7 @@ class Node:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._closing():
-            self.leave()
+        self.close()
 
     async def __aenter__(self) -> Node:
         return self
@@ -503,7 +544,7 @@ class Node:
             elif error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
         finally:
-            self.close()
+            self.stop()
 
 
 def attach(
@@ -519,10 +560,8 @@ def attach(
     and then fails with "no_agent". A call never waits longer than its own timeout. `Node` describes
     `encoder`.
 
-    While the agent is joining, `find`, `find_key`, `owners`, `members` with a filter, `get` for
-    another member, `shared.get`, `shared.list` and subscribing to a topic wait up to `timeout` as
-    well, and then fail with "not_joined". A call that needs other members waits up to 10 seconds of
-    its own timeout.
+    While the agent is joining, reads that depend on other members and subscribing to a topic wait
+    up to `timeout` as well, and then fail with "not_joined".
 
     When the agent restarts, offers resume immediately, and streams as soon as it has joined. Keys
     that this process has set are restored unless they were written since. A forked child can use
@@ -586,7 +625,7 @@ def _write_log(timeout: float | None) -> None:
 @atexit.register
 def _leave_all() -> None:
     for node in list(_open):
-        node.__exit__()
+        node.close()
     _write_log(0)
 
 

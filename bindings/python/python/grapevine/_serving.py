@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from typing import TYPE_CHECKING, Any, Callable
+from typing import TYPE_CHECKING, Any, Callable, NoReturn
 
 from ._streams import Stream
 from ._types import Error, log, milliseconds
@@ -47,16 +47,16 @@ class Call:
         self.custom: dict[str, Any] = form.get("custom", {})
         self.transaction: str = form["transaction"]
 
+    def __getitem__(self, key: str) -> NoReturn:
+        raise TypeError("a handler gets a Call; read the message with `call.message[...]`")
+
     def time_left(self) -> float:
         """Returns the seconds until the deadline, or 0 once it has passed."""
         return max(self.deadline - time.time(), 0)
 
     def answer(self, result: dict[str, Any] | list[Any] | None) -> None:
         """Sends the result. It is dropped if the caller has given up."""
-        text = self._calls._dumps(result)
-        if text[0] not in "{[n":
-            raise TypeError(f"a result must be a dict, a list or None, not {type(result).__name__}")
-        self._send(self._calls._source.answer, text)
+        self._send(self._calls._source.answer, self._calls._dumps(result))
 
     def refuse(self, code: str, text: str, details: Any = None, not_run: bool = False) -> None:
         """Answers with an error. With `not_run`, the call fails over to another provider."""
@@ -87,11 +87,12 @@ class Call:
         """Answers with whatever a handler has raised."""
         # Nothing about the exception can be trusted, down to its attributes.
         if isinstance(error, Error):
-            # Even if a nested call didn't run, the handler itself did.
             with contextlib.suppress(BaseException):
-                return self.refuse(error.code, error.text, error.details)
-            with contextlib.suppress(BaseException):
-                self.refuse(error.code, error.text)
+                # Even if a nested call didn't run, the handler itself did.
+                not_run = error.not_run and not error._is_reported
+                with contextlib.suppress(BaseException):
+                    return self.refuse(error.code, error.text, error.details, not_run)
+                self.refuse(error.code, error.text, None, not_run)
                 return log.warning("the details of the error %s are not JSON", error.code)
         with contextlib.suppress(BaseException):
             log.error("a call handler raised an exception", exc_info=error)

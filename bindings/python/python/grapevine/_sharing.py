@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import builtins
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from . import _native
 from ._order import Write
 from ._streams import Messages, SharedWatch
 from ._types import SharedEntry, milliseconds, shared_entry_of
-from ._waiting import Steps, has_joined, run, run_async
+from ._waiting import TIMEOUT, Steps, run, run_async
 
 if TYPE_CHECKING:
     from ._node import Node
-
-# The default timeout of a write, in seconds. None waits without a limit, or an hour with an agent.
-TIMEOUT = 10
 
 
 class SharedKeys:
@@ -29,20 +26,6 @@ class SharedKeys:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    def wait_ready(self, timeout: float | None = None) -> bool:
-        """Waits until this node has its cluster's shared keys, and returns like `wait_joined`.
-
-        A node with a fixed port and no seeds could be the first node of an existing cluster,
-        restarting. It is ready once that cluster has found it, or three gossip intervals after it
-        starts. An embedded node's reads never wait, so call this before you conclude that a key
-        doesn't exist.
-        """
-        return run(has_joined(self._node._member.wait_shared_keys, timeout))
-
-    async def wait_ready_async(self, timeout: float | None = None) -> bool:
-        """`wait_ready` for asyncio."""
-        return await run_async(has_joined(self._node._member.wait_shared_keys, timeout))
-
     def set(
         self,
         key: str,
@@ -54,7 +37,7 @@ class SharedKeys:
     ) -> None:
         """Sets a shared key, which expires after `ttl`. A `ttl` of 0 removes it immediately.
 
-        It first waits like `wait_ready`, and fails with "not_joined" after the timeout. With
+        It first waits for the join, and fails with "not_joined" after the timeout. With
         `wait`, it then waits until another member has a copy, so that the value survives a crash.
         If that takes too long, it fails with "not_replicated", but the write isn't rolled back.
         With a `data_dir`, it also waits for the disk, and can fail with "not_saved".
@@ -83,14 +66,38 @@ class SharedKeys:
         """`delete` for asyncio."""
         await run_async(self._delete(key, wait, timeout))
 
-    def get(self, key: str) -> SharedEntry | None:
-        """Reads a shared key, or returns None if it isn't set."""
-        form = self._node._member.shared_get(key)
+    def get(self, key: str, default: Any = None) -> Any:
+        """Returns the value of a shared key, or `default` if it isn't set."""
+        entry = self.entry(key)
+        return default if entry is None else entry.value
+
+    def entry(self, key: str) -> SharedEntry | None:
+        """Returns a shared key with its TTL, writer and time, or None if it isn't set."""
+        form = self._node._read(self._node._member.shared_get, key)
         return shared_entry_of(form) if form else None
+
+    def __getitem__(self, key: str) -> Any:
+        entry = self.entry(key)
+        if entry is None:
+            raise KeyError(key)
+        return entry.value
+
+    def __setitem__(self, key: str, value: Any) -> None:
+        self.set(key, value)
+
+    def __delitem__(self, key: str) -> None:
+        self.delete(key)
+
+    def __contains__(self, key: str) -> bool:
+        return self.entry(key) is not None
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError("to iterate over the shared keys, use `shared.list()`")
 
     def list(self, prefix: str = "") -> builtins.list[SharedEntry]:
         """Lists the shared keys that start with `prefix`."""
-        return [shared_entry_of(form) for form in self._node._member.shared_list(prefix)]
+        forms = self._node._read(self._node._member.shared_list, prefix)
+        return [shared_entry_of(form) for form in forms]
 
     def watch(self, prefix: str = "") -> SharedWatch:
         """Yields the entries that `list` returns now, and then every change to them."""

@@ -91,6 +91,9 @@ class Stream(Waitable, Generic[Item]):
             return None if form is None else self._convert(form)
         return None
 
+    def __next__(self) -> Item:
+        return next(iter(self))
+
     def __iter__(self) -> Iterator[Item]:
         while (item := self.next(None)) is not None:
             yield item

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import logging
 import math
 from typing import Any, NamedTuple
@@ -14,10 +15,12 @@ class Error(Exception):
     """An error from Grapevine or a handler. Raise it in a handler to control what the caller gets.
 
     `code` is a string to match on, such as "map_full" or "act_not_found". `details` holds any extra
-    data from the handler. If `not_run` is true, no action ran and the call is safe to retry.
+    data from the handler. If `not_run` is true, no action ran and the call is safe to retry. A
+    handler that has had no effect can set it, so that the call fails over to another provider.
     """
 
     __module__ = "grapevine"
+    _is_reported = False
 
     def __init__(self, code: str, text: str, details: Any = None, not_run: bool = False) -> None:
         super().__init__(code, text, details, not_run)
@@ -122,8 +125,15 @@ class Answer(NamedTuple):
     error: Error | None
 
 
+def reported(code: str, text: str, details: Any = None, not_run: bool = False) -> Error:
+    """Creates an error whose `not_run` doesn't apply to a handler that lets the error escape."""
+    error = Error(code, text, details, not_run)
+    error._is_reported = True
+    return error
+
+
 def error_of(form: Any) -> Error:
-    return Error(form["code"], form["message"], form.get("details"), form.get("not_run", False))
+    return reported(form["code"], form["message"], form.get("details"), form.get("not_run", False))
 
 
 def service_of(form: Any) -> Service:
@@ -170,7 +180,7 @@ def event_of(form: Any) -> Event:
 
 def milliseconds(seconds: float) -> int:
     """Rounds up, so that a short time does not become zero."""
-    if seconds is None or isinstance(seconds, str):
+    if seconds is None or isinstance(seconds, (str, datetime.timedelta)):
         raise TypeError(f"a duration must be a number of seconds, not {type(seconds).__name__}")
     if not seconds >= 0:
         raise ValueError(f"a duration must be 0 or more seconds, not {seconds}")

@@ -20,7 +20,7 @@ import time
 from collections.abc import Generator, Iterator
 from typing import Any, Callable, TypeVar
 
-from ._types import Error, log, milliseconds
+from ._types import Error, milliseconds
 
 Result = TypeVar("Result")
 Steps = Generator[Any, Any, Result]
@@ -29,6 +29,8 @@ Steps = Generator[Any, Any, Result]
 STEP = 1.0
 # Long waits are divided into steps of this many seconds, so that an abandoned one soon ends.
 WAIT_STEP = 5
+# The default timeout of a wait for the cluster, in seconds.
+TIMEOUT = 10
 ENDED = ("stopped", "closed")
 
 
@@ -163,19 +165,16 @@ async def run_async(steps: Steps[Result]) -> Result:
             return result
 
 
-def has_joined(start: Callable[[int], Any], timeout: float | None) -> Steps[bool]:
+def joined(start: Callable[[int], Any], timeout: float | None) -> Steps[int]:
     """Waits for a join. `start` begins one step of the wait, and takes its milliseconds."""
-    problem = None
     for step in wait_steps(timeout):
         try:
-            yield start(step)
-            return True
+            return int((yield start(step))["alive"])
         except Error as error:
             if error.code != "not_joined":
                 raise
-            problem = error.text
-    log.warning("%s", problem)
-    return False
+            problem = error
+    raise problem
 
 
 def wait_steps(timeout: float | None) -> Iterator[int]:

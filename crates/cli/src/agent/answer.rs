@@ -145,7 +145,9 @@ impl Query for Get {
     }
 
     fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
-        let peer = whose(&agent.node, self.peer)?;
+        // An unknown member has no keys, but the message helps with a misspelled name.
+        let peer = whose(&agent.node, self.peer)
+            .map_err(|unknown| Problem::new("not_found", unknown.message))?;
         agent
             .node
             .entry(peer, &self.key)
@@ -178,7 +180,7 @@ impl Query for Find {
 impl Query for Members {
     fn while_joining(&self, _: &Node) -> WhileJoining {
         // Operators list the members to find out why an agent doesn't join.
-        if self.is_search() { WhileJoining::Wait } else { WhileJoining::AnswerInPart }
+        if self.filter.is_search() { WhileJoining::Wait } else { WhileJoining::AnswerInPart }
     }
 
     fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
@@ -227,15 +229,6 @@ impl Find {
             (None, Some(key)) => Ok(Find::Key(key)),
             _ => Err(Problem::new("bad_request", "find: give either `prefix` or `key`")),
         }
-    }
-}
-
-impl Members {
-    /// Whether the client looks for members with a certain zone or entries, and so would draw the
-    /// wrong conclusion from an incomplete list.
-    fn is_search(&self) -> bool {
-        let Filter { zone, with_keys, with_values, with_text, .. } = &self.filter;
-        zone.is_some() || !with_keys.is_empty() || !with_values.is_empty() || !with_text.is_empty()
     }
 }
 
@@ -338,8 +331,7 @@ pub fn metrics(agent: &Agent) -> Reply {
 
 pub fn delete(agent: &Agent, client: Client, Delete { key }: Delete) -> Result<Reply, Problem> {
     let deleted = agent.own_keys.lock().delete(client, &key)?;
-    let version = deleted.ok_or_else(|| not_found(agent.node.addr(), &key))?;
-    Ok(Reply::Version { version })
+    Ok(deleted.map_or(Reply::Done {}, |version| Reply::Version { version }))
 }
 
 fn is_own(node: &Node, name: Option<Name>) -> bool {

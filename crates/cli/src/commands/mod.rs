@@ -30,7 +30,7 @@ use discovery::exec::{self, View};
 use discovery::view::MemberView;
 use grapevine_embed::{entry_from_text, whole_milliseconds};
 use link::RETRY_PAUSE;
-use scope::{Scope, is_missing};
+use scope::Scope;
 use streams::Stream;
 
 /// The size at which a list of entries is split into several requests. Every agent accepts twice as
@@ -273,9 +273,8 @@ fn find(prefix: Option<String>, key: Option<String>, args: &ClientArgs) -> Resul
 fn delete(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let mut reply = client.exchange("delete", &[("key", key.into())])?;
-    if is_missing(&reply) || (reply.contains_key("ok") && !reply.contains_key("version")) {
-        let done = Map::from_iter([("ok".to_owned(), true.into())]);
-        reply = Scope::Members.explain_delete(&mut client, key).unwrap_or(done);
+    if reply.contains_key("ok") && !reply.contains_key("version") {
+        reply = Scope::Members.explain_delete(&mut client, key).unwrap_or(reply);
     }
     print(args, reply, refused, version)
 }

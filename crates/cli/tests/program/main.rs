@@ -22,6 +22,7 @@ mod idle;
 mod joining;
 mod keys;
 mod many_agents;
+mod operations;
 mod outputs;
 mod refusals;
 mod requests;

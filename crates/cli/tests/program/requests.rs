@@ -262,7 +262,7 @@ fn failed_peers_can_be_read_and_forgotten() {
             let error = talk.refused("unknown_peer", json!({"do": request, "peer": peer}));
             assert_eq!(error, format!("unknown peer {peer}"));
         }
-        talk.refused("unknown_peer", json!({"do": "get", "peer": peer, "key": "a"}));
+        talk.refused("not_found", json!({"do": "get", "peer": peer, "key": "a"}));
     });
 }
 

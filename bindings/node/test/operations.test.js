@@ -1,0 +1,71 @@
+'use strict'
+// Runs the operations and handlers in tests/front_ends.json.
+
+const assert = require('node:assert/strict')
+const { test } = require('node:test')
+const { GrapevineError } = require('..')
+const { TIMEOUT_MS, attach, start, startAgent } = require('./support')
+const table = require('../../../tests/front_ends.json')
+
+const NOBODY = '127.0.0.1:1'
+const KINDS = {
+  started: (t) => start(t, { seed: NOBODY }),
+  attached: async (t) => attach(t, { control: (await startAgent(t, { args: ['--seed', NOBODY] })).control }),
+}
+
+const pair = (entry) => entry && [entry.key, entry.value]
+const values = (entries) => entries.map(({ value }) => value)
+const names = (members) => members.map(({ name }) => name)
+
+async function check(node, row) {
+  const { key, member, value } = row
+  const operations = {
+    set: () => node.set(key, value).then(() => {}),
+    delete: () => node.delete(key),
+    get: () => node.get(key, { member }),
+    entry: () => node.entry(key, { member }).then(pair),
+    find: () => node.find(key).then(values),
+    find_key: () => node.findKey(key).then(values),
+    members: () => node.members({ withKeys: [key] }).then(names),
+    owners: () => node.owners('job', { withKeys: [key] }).then(names),
+    shared_set: () => node.shared.set(key, value),
+    shared_delete: () => node.shared.delete(key),
+    shared_get: () => node.shared.get(key),
+    shared_entry: () => node.shared.entry(key).then(pair),
+    shared_list: () => node.shared.list(key).then(values),
+    publish: () => node.topic(key).publish(value),
+    ping: () => node.ping(key),
+    join: () => node.join(key, { timeout: 20 }),
+    act: () => node.act(key),
+    tell_all: () => node.tellAll(key),
+  }
+  const outcome = await operations[row.do]().then(
+    (result = null) => ({ result }),
+    ({ code }) => ({ error: code }),
+  )
+  assert.deepEqual({ ...row, ...outcome }, row)
+}
+
+for (const [kind, open] of Object.entries(KINDS)) {
+  test(`the operations of a node that was ${kind} agree with the other front ends`, async (t) => {
+    const other = await start(t, { name: 'other', listen: '127.0.0.1:0', set: { role: 'db' } })
+    await other.shared.set('mode', 'fast')
+    await other.serve('cmd:ok', () => [1])
+    const node = await open(t)
+    const early = table.early_operations.map((row) => check(node, row))
+    await Promise.all([...early, node.join(other.addr, { timeout: TIMEOUT_MS })])
+    for (const row of table.operations) await check(node, row)
+  })
+}
+
+test('handlers fail as in the other front ends', async (t) => {
+  const node = await start(t, { listen: '127.0.0.1:0' })
+  await node.serve('does:return_a_number', () => 5)
+  await node.serve('does:refuse', () => {
+    throw new GrapevineError('busy', 'try another', { notRun: true })
+  })
+  await node.serve('does:call_a_missing_action', () => node.act('cmd:none'))
+  for (const { does, error, says, not_run } of table.handlers) {
+    await assert.rejects(node.act({ does }), { code: error, message: RegExp(says), notRun: not_run })
+  }
+})

@@ -1,0 +1,204 @@
+//! Runs the operations and handlers in `tests/front_ends.json` through the library and the CLI.
+
+use std::thread;
+use std::time::Duration;
+
+use grapevine::{Error, MemberFilter, Name, SharedKeys, Topic};
+use grapevine_embed::settings::Settings;
+use grapevine_service::{ActError, Failure, Message, Service};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::harness::process::key_file;
+use crate::harness::{Agent, LONG, is_keyed};
+
+const NOBODY: &str = "127.0.0.1:1";
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Row {
+    #[serde(rename = "do", alias = "does")]
+    name: String,
+    key: String,
+    member: Option<String>,
+    value: Value,
+    result: Value,
+    error: Option<String>,
+    says: String,
+    not_run: bool,
+}
+
+#[derive(Debug, PartialEq)]
+struct Code(String);
+
+impl From<Error> for Code {
+    fn from(error: Error) -> Code {
+        Code(error.code().to_owned())
+    }
+}
+
+impl From<ActError> for Code {
+    fn from(error: ActError) -> Code {
+        Code(error.code().to_owned())
+    }
+}
+
+#[test]
+fn the_library_agrees_with_the_other_front_ends() {
+    let service = start(&[("seed", NOBODY)]);
+    let join = |seed: &str| service.node().join([seed], LONG).unwrap();
+    check_operations(|row| in_library(&service, row), join);
+}
+
+#[test]
+fn the_cli_agrees_with_the_other_front_ends() {
+    let agent = Agent::start(&["--seed", NOBODY]);
+    let control = agent.control.to_str().unwrap();
+    check_operations(|row| in_cli(control, row), |seed| drop(agent.run(&["join", seed]).done()));
+}
+
+#[test]
+fn handlers_fail_as_in_the_other_front_ends() {
+    let service = start(&[]);
+    let inner = service.clone();
+    let refuse = |_: Message| Err::<(), _>(Failure::new("busy", "try another").not_run());
+    let call = move |_: Message| Ok(inner.act::<Value>("cmd:none")?);
+    service.add("does:return_a_number", |_: Message| Ok(5)).unwrap();
+    service.add("does:refuse", refuse).unwrap();
+    service.add("does:call_a_missing_action", call).unwrap();
+    for row in rows("handlers") {
+        let error = service.act::<Value>(json!({"does": row.name})).unwrap_err();
+        assert_eq!((Some(error.code()), error.is_not_run()), (row.error.as_deref(), row.not_run));
+        assert!(error.to_string().contains(&row.says), "{error}");
+    }
+    service.close();
+}
+
+#[test]
+fn the_library_warns_once_about_reads_before_the_join() {
+    let log = grapevine_embed::host::take_log(log::LevelFilter::Warn);
+    for row in rows("early_operations").iter().filter(|row| !is_call(row)) {
+        let service = start(&[("seed", NOBODY)]);
+        perform(&service, row).unwrap();
+        perform(&service, row).unwrap();
+        let warning = format!("{} was read before it had joined", service.node().addr());
+        let lines = std::iter::from_fn(|| log.try_recv().ok());
+        assert_eq!(lines.filter(|line| line.text.contains(&warning)).count(), 1, "{row:?}");
+    }
+}
+
+fn rows(part: &str) -> Vec<Row> {
+    let table: Value = include_str!("../front_ends.json").parse().unwrap();
+    serde_json::from_value(table[part].clone()).unwrap()
+}
+
+fn start(pairs: &[(&str, &str)]) -> Service {
+    let mut settings = Settings::default();
+    let key = is_keyed().then(|| ("key_file", key_file().to_str().unwrap()));
+    for (name, text) in pairs.iter().chain(&key) {
+        settings.set(name, text).unwrap();
+    }
+    settings.start().unwrap().0
+}
+
+fn check_operations(perform: impl Fn(&Row) -> Result<Value, Code> + Sync, join: impl FnOnce(&str)) {
+    let other = start(&[("name", "other"), ("listen", "127.0.0.1:0"), ("set", "role=db")]);
+    SharedKeys::new(other.node()).unwrap().set("mode", "fast").unwrap();
+    other.add("cmd:ok", |_: Message| Ok([1])).unwrap();
+    let check = |row: Row| {
+        let expected = row.error.clone().map(Code).map_or(Ok(row.result.clone()), Err);
+        assert_eq!(perform(&row), expected, "{row:?}");
+    };
+    thread::scope(|scope| {
+        for row in rows("early_operations") {
+            scope.spawn(move || check(row));
+        }
+        thread::sleep(Duration::from_millis(200));
+        join(&other.node().addr().to_string());
+    });
+    for row in rows("operations") {
+        check(row);
+    }
+}
+
+fn is_call(row: &Row) -> bool {
+    matches!(&*row.name, "act" | "tell_all")
+}
+
+fn in_library(service: &Service, row: &Row) -> Result<Value, Code> {
+    // In Rust, only the application can make a read wait.
+    if !is_call(row) {
+        service.node().wait_joined(LONG)?;
+    }
+    perform(service, row)
+}
+
+fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
+    let node = service.node();
+    let shared = SharedKeys::new(node)?;
+    let key = &*row.key;
+    let member = row.member.as_deref().map_or(node.name(), Name::from);
+    let filter = MemberFilter::alive().with_key(key);
+    Ok(match &*row.name {
+        "set" => node.set(key, &row.value).map(|_| Value::Null)?,
+        "delete" => node.delete(key).map(|_| Value::Null)?,
+        "get" => json!(node.get(member, key)),
+        "entry" => json!(node.entry(member, key).map(|it| (it.key, it.value))),
+        "find" => each(&json!(node.find(key)), "value"),
+        "find_key" => each(&json!(node.find_key(key)), "value"),
+        "members" => each(&json!(node.members(&filter)), "name"),
+        "owners" => {
+            let owners = node.owners("job", 1, &filter).into_iter();
+            owners.map(|peer| json!(node.member(peer).unwrap().name)).collect()
+        }
+        "shared_set" => shared.set(key, &row.value).map(|_| Value::Null)?,
+        "shared_delete" => shared.delete(key).map(|_| Value::Null)?,
+        "shared_get" => json!(shared.get(key)),
+        "shared_entry" => json!(shared.entry(key).map(|it| (it.key, it.value))),
+        "shared_list" => each(&json!(shared.list(key)), "value"),
+        "publish" => Topic::new(node, key)?.publish(&row.value).map(|()| Value::Null)?,
+        "ping" => json!(node.ping(key, LONG)?),
+        "join" => node.join([key], Duration::from_millis(20)).map(|()| Value::Null)?,
+        "act" => service.act(key)?,
+        "tell_all" => json!(service.call(key).tell_all()?),
+        other => panic!("unknown operation {other}"),
+    })
+}
+
+/// With `--json`, a command prints the reply of the line protocol.
+fn in_cli(control: &str, row: &Row) -> Result<Value, Code> {
+    let command = match &*row.name {
+        "find_key" => "find --key".to_owned(),
+        "owners" => "owners job".to_owned(),
+        "join" => "join --timeout 20ms".to_owned(),
+        "tell_all" => "tell-all".to_owned(),
+        name => name.replace('_', " ").replace("entry", "get"),
+    };
+    let value = (!row.value.is_null()).then(|| row.value.to_string());
+    let mut args: Vec<&str> = command.split(' ').chain(row.member.as_deref()).collect();
+    args.push(&row.key);
+    args.extend(value.as_deref());
+    args.extend(["--json", "--control", control]);
+    let ended = crate::harness::run(&args);
+    let reply: Value = serde_json::from_slice(&ended.out).expect(&ended.err);
+    assert_eq!(ended.status == Some(0), reply["error"].is_null(), "{ended:?}");
+    match reply["error"]["code"].as_str() {
+        Some("not_found") if command.ends_with("get") => return Ok(Value::Null),
+        Some(code) => return Err(Code(code.to_owned())),
+        None => {}
+    }
+    Ok(match row.name.trim_start_matches("shared_") {
+        "get" => reply["value"].clone(),
+        "entry" => json!([reply["key"], reply["value"]]),
+        "find" | "find_key" => each(&reply["found"], "value"),
+        "list" => each(&reply["entries"], "value"),
+        "members" | "owners" => each(&reply["members"], "name"),
+        "act" => reply["result"].clone(),
+        "tell_all" => reply["sent"].clone(),
+        _ => Value::Null,
+    })
+}
+
+fn each(list: &Value, field: &str) -> Value {
+    list.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
+}
