@@ -1,6 +1,7 @@
 //! Wakes the reader of a subscription that waits in an event loop or in `select!`.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crate::runtime::pollable::Readiness;
@@ -10,14 +11,12 @@ use crate::sync::{Mutex, Receiver, unbounded};
 #[derive(Default)]
 pub(super) struct Wakeup {
     pub(super) descriptor: OnceLock<Arc<Readiness>>,
-    channel: Mutex<Channel>,
-}
-
-#[derive(Default)]
-struct Channel {
-    /// A closure, so that only applications that use the channel link its code.
-    signal: Option<Box<dyn Fn() + Send>>,
-    has_source_ended: bool,
+    /// Sends to the channel. It is a closure, so that only applications that use it link its code.
+    signal: Mutex<Option<Box<dyn Fn() + Send>>>,
+    /// Spares the publisher the lock. The flags aren't modeled for Shuttle, whose exhaustive search
+    /// of subscriptions would grow too large.
+    has_channel: AtomicBool,
+    has_source_ended: AtomicBool,
 }
 
 /// The publisher's side of a [`Wakeup`]. Dropping it wakes the reader, so that it notices the end.
@@ -28,17 +27,20 @@ impl Wakeup {
         if let Some(descriptor) = self.descriptor.get() {
             descriptor.set();
         }
-        if let Some(signal) = &self.channel.lock().signal {
+        if self.has_channel.load(Ordering::SeqCst)
+            && let Some(signal) = &*self.signal.lock()
+        {
             signal();
         }
     }
 
     /// Returns the receiver in `slot`, and creates it on the first call. It holds at most one signal.
     pub(super) fn channel<'a>(&self, slot: &'a OnceLock<Receiver<()>>) -> &'a Receiver<()> {
-        let mut channel = self.channel.lock();
+        let mut signal = self.signal.lock();
+        self.has_channel.store(true, Ordering::SeqCst);
         slot.get_or_init(|| {
             let (sender, receiver) = unbounded();
-            channel.signal = Some(Box::new(move || {
+            *signal = Some(Box::new(move || {
                 if sender.is_empty() {
                     let _ = sender.try_send(());
                 }
@@ -48,11 +50,11 @@ impl Wakeup {
     }
 
     pub(super) fn close_channel(&self) {
-        self.channel.lock().signal = None;
+        *self.signal.lock() = None;
     }
 
     pub(super) fn has_source_ended(&self) -> bool {
-        self.channel.lock().has_source_ended
+        self.has_source_ended.load(Ordering::SeqCst)
     }
 }
 
@@ -64,7 +66,7 @@ impl Waker {
 
 impl Drop for Waker {
     fn drop(&mut self) {
-        self.0.channel.lock().has_source_ended = true;
+        self.0.has_source_ended.store(true, Ordering::SeqCst);
         self.wake();
     }
 }
