@@ -13,30 +13,26 @@ use crate::sync;
 
 /// The most of its timeout that a call spends waiting for the join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a waiting call checks whether it can go ahead without the join.
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 impl Attempt {
     /// Waits for the join, or until the call no longer needs it.
     pub(super) fn wait_for_join(&self, fields: &Fields<'_>) -> Result<(), ActError> {
-        let mut joined = self.shared.wait_joined(Duration::ZERO);
-        if joined.is_ok() {
+        let obstacle = || match self.shared.wait_joined(Duration::ZERO) {
+            Err(error @ Error::NotJoined(_)) if self.needs_cluster(fields) => Some(error),
+            _ => None,
+        };
+        if obstacle().is_none() {
             return Ok(());
         }
-        let deadline = self.deadline.min(sync::now() + JOIN_TIMEOUT);
-        while let Err(error @ Error::NotJoined(_)) = &joined
-            && self.needs_cluster(fields)
-        {
-            if self.shared.is_closed() {
-                return Err(ActError::Stopped);
-            }
-            let time_left = deadline.saturating_duration_since(sync::now());
-            if time_left.is_zero() {
-                return Err(ActError::NotJoined(error.to_string()));
-            }
-            joined = self.wait(|| self.shared.wait_joined(time_left.min(CHECK_PERIOD)));
+        let timeout = self.deadline.saturating_duration_since(sync::now()).min(JOIN_TIMEOUT);
+        // The directory wakes this when an action is offered or the service is closed.
+        let is_over = || self.shared.is_closed() || obstacle().is_none();
+        self.wait(|| self.shared.node.wait_until(timeout, |_| is_over()));
+        match obstacle() {
+            None => Ok(()),
+            Some(_) if self.shared.is_closed() => Err(ActError::Stopped),
+            Some(error) => Err(ActError::NotJoined(error.to_string())),
         }
-        Ok(())
     }
 
     /// A call that any provider can answer goes ahead if one is known, so that local actions can
