@@ -158,13 +158,13 @@ pub fn has_hung_up(file: &impl AsFd) -> bool {
 
 /// Waits until [`has_hung_up`] is true.
 pub fn wait_for_hang_up(file: &impl AsFd) {
-    const LOOK: Duration = Duration::from_millis(500);
+    const CHECK_PERIOD: Duration = Duration::from_millis(500);
     while !has_hung_up(file) {
         // Only Linux is sure to end this wait on a hang-up. macOS cannot poll devices.
-        let timeout = if cfg!(target_os = "linux") { None } else { LOOK.try_into().ok() };
+        let timeout = if cfg!(target_os = "linux") { None } else { CHECK_PERIOD.try_into().ok() };
         let waited = poll(&mut [PollFd::new(file, PollFlags::empty())], timeout.as_ref());
         if waited != Ok(0) && !has_hung_up(file) {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(CHECK_PERIOD);
         }
     }
 }

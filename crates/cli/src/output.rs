@@ -19,7 +19,7 @@ const EXCERPT_BYTES: usize = 1_024;
 const GAP: &str = " [...] ";
 /// How often to check whether a command has exited. Its pipes don't reveal that while a background
 /// process holds them open.
-const LOOK: Duration = Duration::from_millis(20);
+const CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 /// The output of a command so far.
 pub struct Output {
@@ -69,7 +69,7 @@ impl Output {
             if left.is_zero() {
                 return Ok(Stopped::TooLate);
             }
-            let patience = if ended.is_some() { Duration::ZERO } else { left.min(LOOK) };
+            let patience = if ended.is_some() { Duration::ZERO } else { left.min(CHECK_PERIOD) };
             let [more_stdout, more_stderr] = readable([stdout.fd(), stderr.fd()], patience)?;
             if let (Some(status), false, false) = (ended, more_stdout, more_stderr) {
                 return Ok(Stopped::Ended(status));

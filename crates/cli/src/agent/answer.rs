@@ -15,7 +15,7 @@ use crate::agent::quota::Client;
 use crate::agent::running::Agent;
 use crate::agent::waits::{MAX_WAIT, Outcome};
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{Fields, MemberLine, Problem, Reply, fields_of};
+use crate::protocol::{Fields, MemberLine, Reply, ReplyError, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -144,10 +144,10 @@ impl Query for Get {
         }
     }
 
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         // An unknown member has no keys, but the message helps with a misspelled name.
         let peer = whose(&agent.node, self.peer)
-            .map_err(|unknown| Problem::new("not_found", unknown.message))?;
+            .map_err(|unknown| ReplyError::new("not_found", unknown.message))?;
         agent
             .node
             .entry(peer, &self.key)
@@ -161,14 +161,14 @@ impl Query for Keys {
         if is_own(node, self.peer.clone()) { WhileJoining::Answer } else { WhileJoining::Wait }
     }
 
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let entries = agent.node.entries(whose(&agent.node, self.peer)?);
         Ok(Reply::Keys { keys: entries.into_iter().map(|entry| entry.key).collect() })
     }
 }
 
 impl Query for Find {
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let found = match self {
             Find::Prefix(prefix) => agent.node.find(&prefix),
             Find::Key(key) => agent.node.find_key(&key),
@@ -183,7 +183,7 @@ impl Query for Members {
         if self.filter.is_search() { WhileJoining::Wait } else { WhileJoining::AnswerInPart }
     }
 
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let members = self.filter.members(&agent.node).into_iter();
         let line = |info| MemberLine::new(&agent.node, info, &self.keys);
         Ok(Reply::Members { members: members.map(line).collect() })
@@ -191,7 +191,7 @@ impl Query for Members {
 }
 
 impl Query for Owners {
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let node = &agent.node;
         let count = self.count.unwrap_or(1);
         let filter = self.filter.to_member_filter();
@@ -207,7 +207,7 @@ impl Query for Owners {
 }
 
 impl Query for Services {
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
         Ok(Reply::Services { services: agent.service.services().into_iter().map(line).collect() })
@@ -215,19 +215,19 @@ impl Query for Services {
 }
 
 impl Query for Forget {
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         agent.node.forget(self.peer)?;
         Ok(Reply::Done {})
     }
 }
 
 impl Find {
-    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Find, Problem> {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Find, ReplyError> {
         let FindFields { prefix, key } = fields_of(name, fields)?;
         match (prefix, key) {
             (Some(prefix), None) => Ok(Find::Prefix(prefix)),
             (None, Some(key)) => Ok(Find::Key(key)),
-            _ => Err(Problem::new("bad_request", "find: give either `prefix` or `key`")),
+            _ => Err(ReplyError::new("bad_request", "find: give either `prefix` or `key`")),
         }
     }
 }
@@ -236,7 +236,7 @@ pub fn set(
     agent: &Agent,
     client: Client,
     Set { key, value, ttl_ms, restorable }: Set,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, ReplyError> {
     let value = value_from_json(value.get())?;
     let ttl = ttl_ms.map(Duration::from_millis);
     let kind = if restorable { Kind::Set } else { Kind::Final };
@@ -249,7 +249,7 @@ pub fn announce(
     agent: &Agent,
     client: Client,
     Announce { key, value }: Announce,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, ReplyError> {
     let value = value_from_json(value.get())?;
     agent.own_keys.lock().announce(&agent.quotas.held_bytes, client, &key, value)
 }
@@ -258,7 +258,7 @@ pub fn update(
     agent: &Agent,
     client: Client,
     Update { set, delete, restorable }: Update,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, ReplyError> {
     let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     let changes = delete.iter().map(|key| (&**key, None)).chain(values).collect();
@@ -329,7 +329,7 @@ pub fn metrics(agent: &Agent) -> Reply {
     Reply::Metrics { metrics: agent.node.metrics() + &agent.service.metrics() }
 }
 
-pub fn delete(agent: &Agent, client: Client, Delete { key }: Delete) -> Result<Reply, Problem> {
+pub fn delete(agent: &Agent, client: Client, Delete { key }: Delete) -> Result<Reply, ReplyError> {
     let deleted = agent.own_keys.lock().delete(client, &key)?;
     Ok(deleted.map_or(Reply::Done {}, |version| Reply::Version { version }))
 }
@@ -339,11 +339,11 @@ fn is_own(node: &Node, name: Option<Name>) -> bool {
 }
 
 /// Returns the peer with this name or address, or this node if no name is given.
-fn whose(node: &Node, name: Option<Name>) -> Result<PeerAddr, Problem> {
+fn whose(node: &Node, name: Option<Name>) -> Result<PeerAddr, ReplyError> {
     let Some(name) = name else { return Ok(node.addr()) };
     Ok(node.member(&name).ok_or(Error::UnknownPeer(name))?.peer)
 }
 
-fn not_found(peer: PeerAddr, key: &str) -> Problem {
-    Problem::new("not_found", format!("{peer} has no key `{key}`"))
+fn not_found(peer: PeerAddr, key: &str) -> ReplyError {
+    ReplyError::new("not_found", format!("{peer} has no key `{key}`"))
 }

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::resume::SETTLE_TIME;
 use crate::agent::running::Agent;
-use crate::protocol::{Fields, Problem, RESTORE_TIME, Reply, fields_of};
+use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -47,7 +47,7 @@ struct Subject {
 }
 
 impl Act {
-    pub fn parse(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, Problem> {
+    pub fn parse(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, ReplyError> {
         let bytes = fields.values().map(|value| value.get().len()).sum();
         let is_subject =
             |(name, _): &(String, _)| ["message", "data", "deadline_ms"].contains(&&**name);
@@ -82,7 +82,7 @@ impl Act {
     }
 
     /// Makes the call, and waits for its outcome.
-    pub fn call(mut self, agent: &Agent) -> Result<Reply, Problem> {
+    pub fn call(mut self, agent: &Agent) -> Result<Reply, ReplyError> {
         // A relative timeout would start now, even if the request sat waiting for a paused agent,
         // so cap it with the deadline.
         if let Some(deadline) = self.deadline {
@@ -90,7 +90,10 @@ impl Act {
             let time_left = deadline.saturating_sub(now);
             if time_left.is_zero() {
                 let text = "the call's deadline passed before the agent read the request";
-                return Err(Problem { not_run: true, ..Problem::new("action_timeout", text) });
+                return Err(ReplyError {
+                    not_run: true,
+                    ..ReplyError::new("action_timeout", text)
+                });
             }
             self.options.timeout = Some(self.own_timeout(agent).min(time_left));
         }
@@ -107,7 +110,11 @@ impl Act {
     }
 
     /// After a restart, waits for the action. The wait counts toward the timeout.
-    fn send_when_ready(self, agent: &Agent, context: Option<&Context>) -> Result<Reply, Problem> {
+    fn send_when_ready(
+        self,
+        agent: &Agent,
+        context: Option<&Context>,
+    ) -> Result<Reply, ReplyError> {
         let is_settling = self.is_resumed && agent.started.elapsed() < SETTLE_TIME;
         if !is_settling {
             return self.send(agent, context);
@@ -127,7 +134,7 @@ impl Act {
             let outcome = attempt.send(agent, context);
             let is_missing = matches!(
                 &outcome,
-                Err(Problem { code, not_run: true, .. }) if code == "act_not_found"
+                Err(ReplyError { code, not_run: true, .. }) if code == "act_not_found"
             );
             if !is_missing || self.options.prior {
                 return outcome;
@@ -142,7 +149,7 @@ impl Act {
         }
     }
 
-    fn send(self, agent: &Agent, context: Option<&Context>) -> Result<Reply, Problem> {
+    fn send(self, agent: &Agent, context: Option<&Context>) -> Result<Reply, ReplyError> {
         let mut call = agent.service.call(self.message).options(self.options);
         if let Some(context) = context {
             call = call.context(context);

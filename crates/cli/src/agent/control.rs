@@ -17,7 +17,7 @@ use crate::agent::quota::Client;
 use crate::agent::running::Agent;
 use crate::agent::{session, system};
 use crate::failure::Failure;
-use crate::protocol::{Problem, reply_line};
+use crate::protocol::{ReplyError, reply_line};
 
 /// How long to wait for a lock held by another starting agent, and how often to retry.
 const LOCK_TIME: Duration = Duration::from_secs(2);
@@ -232,7 +232,7 @@ fn accept(listener: &UnixListener, agent: &Arc<Agent>) {
 
 fn refuse(mut stream: UnixStream) -> io::Result<()> {
     let text = "this process has used up its share of the agent's connections; close one";
-    let error = Problem { not_run: true, ..Problem::new("too_many_connections", text) };
+    let error = ReplyError { not_run: true, ..ReplyError::new("too_many_connections", text) };
     // A client that does not read must not delay the others.
     stream.set_nonblocking(true)?;
     let _ = stream.write_all(reply_line(serde_json::value::RawValue::NULL, Err(error)).as_bytes());

@@ -7,7 +7,7 @@ use grapevine::{Error, SharedKeys, SharedWrite};
 use serde::Deserialize;
 
 use crate::agent::quota::{Client, Quota, Share};
-use crate::protocol::Problem;
+use crate::protocol::ReplyError;
 use crate::protocol::shared::ImportedEntry;
 
 /// The fields of `shared_import`.
@@ -40,7 +40,7 @@ impl PendingImport {
         mut part: Import,
         memory: &Quota,
         client: Client,
-    ) -> Result<Option<Import>, Problem> {
+    ) -> Result<Option<Import>, ReplyError> {
         if part.offset == 0 {
             *self = PendingImport::default();
         }
@@ -51,10 +51,10 @@ impl PendingImport {
                 part.offset,
                 pending.entries.len()
             );
-            return Err(Problem::new("bad_request", text));
+            return Err(ReplyError::new("bad_request", text));
         }
         let share = memory.take(client, part.bytes()).map_err(|_| {
-            Problem::overloaded(
+            ReplyError::overloaded(
                 "the agent has no memory left for this import; split it into smaller ones",
             )
         })?;
@@ -75,12 +75,12 @@ impl Import {
     }
 
     /// Writes all entries, or none.
-    pub fn write(&self, shared: &SharedKeys) -> Result<SharedWrite, Problem> {
+    pub fn write(&self, shared: &SharedKeys) -> Result<SharedWrite, ReplyError> {
         let writes = self.entries.iter().map(|entry| {
             (&entry.key, entry.msgpack.0.clone(), entry.ttl_ms.map(Duration::from_millis))
         });
         shared.import(writes).map_err(|error| {
-            Problem::new(error.code(), format!("nothing was imported: {}", self.explain(&error)))
+            ReplyError::new(error.code(), format!("nothing was imported: {}", self.explain(&error)))
         })
     }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use crate::agent::running::Agent;
 use crate::agent::waits::{MAX_WAIT, Outcome};
-use crate::protocol::{Fields, Problem, Reply, fields_of};
+use crate::protocol::{Fields, Reply, ReplyError, fields_of};
 
 /// How long a request waits for the join by default. The CLI waits longer than this for a reply.
 pub const JOIN_WAIT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub trait Query: Send + 'static {
         WhileJoining::Wait
     }
 
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem>;
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError>;
 }
 
 /// A request, along with the fields that control its wait for the join.
@@ -45,7 +45,7 @@ pub struct WhenJoined<T> {
 }
 
 impl<T> WhenJoined<T> {
-    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Self, Problem>
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Self, ReplyError>
     where
         T: DeserializeOwned,
     {
@@ -56,8 +56,8 @@ impl<T> WhenJoined<T> {
     pub fn parse_with(
         name: &str,
         mut fields: Fields<'_>,
-        parse: fn(&str, Fields<'_>) -> Result<T, Problem>,
-    ) -> Result<Self, Problem> {
+        parse: fn(&str, Fields<'_>) -> Result<T, ReplyError>,
+    ) -> Result<Self, ReplyError> {
         let timeout_ms = take_field(name, &mut fields, "timeout_ms", "a whole number")?;
         let partial = take_field(name, &mut fields, "partial", "true or false")?.unwrap_or(false);
         Ok(WhenJoined { request: parse(name, fields)?, timeout_ms, partial })
@@ -66,7 +66,7 @@ impl<T> WhenJoined<T> {
 
 impl<Q: Query> WhenJoined<Q> {
     /// Answers the query, or defers it if the agent is joining and the answer would be misleading.
-    pub fn answer(self, agent: &Agent) -> Result<Outcome, Problem> {
+    pub fn answer(self, agent: &Agent) -> Result<Outcome, ReplyError> {
         let WhenJoined { request, timeout_ms, partial } = self;
         if agent.has_joined() {
             return request.answer(agent).map(Outcome::Reply);
@@ -96,8 +96,10 @@ fn take_field<T: FromStr>(
     fields: &mut Fields<'_>,
     field: &str,
     expected: &str,
-) -> Result<Option<T>, Problem> {
+) -> Result<Option<T>, ReplyError> {
     let value = fields.remove(field).filter(|value| value.get() != "null");
     let parsed = value.map(|value| value.get().parse()).transpose();
-    parsed.map_err(|_| Problem::new("bad_request", format!("{name}: `{field}` must be {expected}")))
+    parsed.map_err(|_| {
+        ReplyError::new("bad_request", format!("{name}: `{field}` must be {expected}"))
+    })
 }

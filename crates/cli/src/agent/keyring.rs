@@ -16,7 +16,7 @@ use crate::agent::joining::{Query, WhileJoining};
 use crate::agent::running::Agent;
 use crate::failure::Failure;
 use crate::protocol::Fields;
-use crate::protocol::{Problem, Reply};
+use crate::protocol::{Reply, ReplyError};
 
 /// How often the key file is checked for changes.
 const EVERY: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ impl Keys {
     }
 
     /// Changes the node's encryption keys, and saves them to the key file if there is one.
-    fn change(&self, node: &Node, Change { edit, is_forced }: Change) -> Result<Reply, Problem> {
+    fn change(&self, node: &Node, Change { edit, is_forced }: Change) -> Result<Reply, ReplyError> {
         let change = |keyring: &mut Option<Keyring>| {
             edit(keyring)?;
             if is_forced { Ok(()) } else { node.security().check_keyring(keyring.as_ref()) }
@@ -108,36 +108,36 @@ impl Keys {
 }
 
 impl List {
-    pub fn parse(name: &str, fields: Fields<'_>) -> Result<List, Problem> {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<List, ReplyError> {
         only_force(name, fields).map(|_| List)
     }
 }
 
 impl Query for List {
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         Ok(Reply::keyring(&agent.node, agent.keys.file(), None))
     }
 }
 
 impl Change {
-    pub fn add_keys(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+    pub fn add_keys(name: &str, mut fields: Fields<'_>) -> Result<Change, ReplyError> {
         let added = secret_keys(name, take(name, &mut fields, "secret_keys")?)?;
         let change = Change::new(name, fields, Box::new(|held| add(held, added)))?;
         // Adding a key can't cut anyone off.
         Ok(Change { is_forced: true, ..change })
     }
 
-    pub fn use_key(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+    pub fn use_key(name: &str, mut fields: Fields<'_>) -> Result<Change, ReplyError> {
         let id = key_id(name, take(name, &mut fields, "key_id")?)?;
         Change::new(name, fields, Box::new(move |held| of_node(held)?.use_key(id).map(drop)))
     }
 
-    pub fn remove_key(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+    pub fn remove_key(name: &str, mut fields: Fields<'_>) -> Result<Change, ReplyError> {
         let id = key_id(name, take(name, &mut fields, "key_id")?)?;
         Change::new(name, fields, Box::new(move |held| of_node(held)?.remove(id)))
     }
 
-    pub fn encryption(name: &str, mut fields: Fields<'_>) -> Result<Change, Problem> {
+    pub fn encryption(name: &str, mut fields: Fields<'_>) -> Result<Change, ReplyError> {
         let step = text(take(name, &mut fields, "encryption")?).and_then(|step| step.parse().ok());
         let step = step.ok_or_else(|| bad(name, "`encryption` must be accept, send or require"))?;
         let edit: Edit = Box::new(move |held| {
@@ -148,11 +148,11 @@ impl Change {
         Change::new(name, fields, edit)
     }
 
-    pub fn off(name: &str, fields: Fields<'_>) -> Result<Change, Problem> {
+    pub fn off(name: &str, fields: Fields<'_>) -> Result<Change, ReplyError> {
         Change::new(name, fields, Box::new(off))
     }
 
-    fn new(name: &str, other_fields: Fields<'_>, edit: Edit) -> Result<Change, Problem> {
+    fn new(name: &str, other_fields: Fields<'_>, edit: Edit) -> Result<Change, ReplyError> {
         Ok(Change { edit, is_forced: only_force(name, other_fields)? })
     }
 }
@@ -164,21 +164,21 @@ impl Query for Change {
         if self.is_forced { WhileJoining::AnswerInPart } else { WhileJoining::Wait }
     }
 
-    fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         agent.keys.change(&agent.node, self)
     }
 }
 
-fn bad(name: &str, problem: &str) -> Problem {
-    Problem::new("bad_request", format!("{name}: {problem}"))
+fn bad(name: &str, problem: &str) -> ReplyError {
+    ReplyError::new("bad_request", format!("{name}: {problem}"))
 }
 
-fn take<'a>(name: &str, fields: &mut Fields<'a>, field: &str) -> Result<&'a RawValue, Problem> {
+fn take<'a>(name: &str, fields: &mut Fields<'a>, field: &str) -> Result<&'a RawValue, ReplyError> {
     fields.remove(field).ok_or_else(|| bad(name, &format!("missing field `{field}`")))
 }
 
 /// Reads `force`, and rejects any other field.
-fn only_force(name: &str, mut fields: Fields<'_>) -> Result<bool, Problem> {
+fn only_force(name: &str, mut fields: Fields<'_>) -> Result<bool, ReplyError> {
     let force = fields.remove("force").map_or(Some(false), other_than_text);
     if !fields.is_empty() {
         return Err(bad(name, "the request contains an unknown field"));
@@ -197,12 +197,12 @@ fn other_than_text<T: DeserializeOwned>(value: &RawValue) -> Option<T> {
     serde_json::from_str(Some(value.get()).filter(|json| !json.starts_with('"'))?).ok()
 }
 
-fn key_id(name: &str, value: &RawValue) -> Result<KeyId, Problem> {
+fn key_id(name: &str, value: &RawValue) -> Result<KeyId, ReplyError> {
     let id = text(value).and_then(|id| id.parse().ok());
     id.ok_or_else(|| bad(name, "`key_id` must be eight hexadecimal digits, like 0a1b2c3d"))
 }
 
-fn secret_keys(name: &str, value: &RawValue) -> Result<Vec<SecretKey>, Problem> {
+fn secret_keys(name: &str, value: &RawValue) -> Result<Vec<SecretKey>, ReplyError> {
     let texts: Option<Vec<Zeroizing<String>>> = other_than_text(value);
     let texts = texts
         .filter(|texts| !texts.is_empty())

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use crate::agent::running::Agent;
 use crate::agent::waits::{MAX_WAIT, Outcome};
 use crate::lines::Writer;
-use crate::protocol::{EventLine, Problem, Reply, line};
+use crate::protocol::{EventLine, Reply, ReplyError, line};
 
 /// The maximum number of calls that can wait for one client.
 const CALLS: usize = 128;
@@ -84,11 +84,11 @@ impl Offers {
     pub fn serve(
         &mut self,
         Serve { pattern, timeout_ms, worker }: Serve,
-    ) -> Result<Reply, Problem> {
+    ) -> Result<Reply, ReplyError> {
         let worker = worker.unwrap_or(self.worker);
         if self.inbox.is_some() && worker != self.worker {
             let text = "serve: `worker` must be the same as in the first `serve` of a connection";
-            return Err(Problem::new("bad_request", text));
+            return Err(ReplyError::new("bad_request", text));
         }
         let timeout = timeout_ms.map(Duration::from_millis);
         if let Some(timeout) = timeout.filter(|timeout| !TIMEOUT.contains(timeout)) {
@@ -96,7 +96,7 @@ impl Offers {
                 "serve: timeout_ms is {}; the range is 1 to 86400000",
                 whole_milliseconds(timeout)
             );
-            return Err(Problem::new("bad_request", text));
+            return Err(ReplyError::new("bad_request", text));
         }
         let inbox = match &self.inbox {
             Some(inbox) => inbox,
@@ -108,17 +108,17 @@ impl Offers {
                 thread::Builder::new()
                     .name("calls".to_owned())
                     .spawn(move || write_calls(&calls, &writer))
-                    .map_err(|error| Problem::no_thread(&error))?;
+                    .map_err(|error| ReplyError::no_thread(&error))?;
                 self.inbox.insert(inbox)
             }
         };
-        inbox.add(pattern, timeout).map_err(Problem::of_serving)?;
+        inbox.add(pattern, timeout).map_err(ReplyError::of_serving)?;
         Ok(Reply::Done {})
     }
 
     /// Forwards the client's reply to the caller.
-    pub fn reply(&self, CallReply { call, result, error }: CallReply) -> Result<Reply, Problem> {
-        let bad = |text: &str| Problem::new("bad_request", format!("reply: {text}"));
+    pub fn reply(&self, CallReply { call, result, error }: CallReply) -> Result<Reply, ReplyError> {
+        let bad = |text: &str| ReplyError::new("bad_request", format!("reply: {text}"));
         let answer = match (result, error) {
             (Some(_), Some(_)) => return Err(bad("send a `result` or an `error`, not both")),
             (None, Some(ErrorFields { code, message, details, not_run })) => {
@@ -147,13 +147,13 @@ impl Offers {
             let text = format!(
                 "call {call} is not waiting for a reply; it was already answered or timed out"
             );
-            return Err(Problem::new("unknown_call", text));
+            return Err(ReplyError::new("unknown_call", text));
         }
         Ok(Reply::Done {})
     }
 
     /// Fails a call whose reply is unusable, so that its caller doesn't wait for the timeout.
-    pub fn reject_reply(&self, call: u64, problem: &Problem) {
+    pub fn reject_reply(&self, call: u64, problem: &ReplyError) {
         if let Some(inbox) = &self.inbox {
             let text = format!("the handler's reply cannot be used: {}", problem.message);
             inbox.answer(call, Err(Failure::new("result_not_objarr", text)));

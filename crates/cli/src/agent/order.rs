@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::protocol::Problem;
+use crate::protocol::ReplyError;
 
 /// The requests of one connection that have not taken effect yet. The quota of waiting requests
 /// bounds their number.
@@ -40,13 +40,13 @@ impl Order {
 
 impl Ticket {
     /// Waits until all earlier tickets are dropped.
-    pub fn wait_for_turn(&self, deadline: Instant) -> Result<(), Problem> {
+    pub fn wait_for_turn(&self, deadline: Instant) -> Result<(), ReplyError> {
         let mut tickets = self.order.tickets.lock();
         while tickets.keys().next() != Some(&self.number) {
             if self.turn.wait_until(&mut tickets, deadline).timed_out() {
                 let text = "earlier requests on this connection are still waiting; publish more \
                             slowly, or use a longer timeout";
-                return Err(Problem::overloaded(text.to_owned()));
+                return Err(ReplyError::overloaded(text.to_owned()));
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::ledger::{Kind, Ledger, Verdict};
 use crate::agent::quota::{Client, Quota, Share};
-use crate::protocol::{FailedKey, Problem, Reply};
+use crate::protocol::{FailedKey, Reply, ReplyError};
 
 /// An estimate of the memory that an announcement takes besides its key and value.
 const OVERHEAD_BYTES: usize = 256;
@@ -70,7 +70,7 @@ impl OwnKeys {
         client: Client,
         keys: &[(&str, Kind)],
         write: impl FnOnce(&Node) -> Result<T, Error>,
-    ) -> Result<(T, u64), Problem> {
+    ) -> Result<(T, u64), ReplyError> {
         self.ensure_open()?;
         for (key, _) in keys {
             let mut announcements = self.announcements.get(*key).into_iter().flatten();
@@ -101,7 +101,7 @@ impl OwnKeys {
         client: Client,
         key: &str,
         value: Value,
-    ) -> Result<Reply, Problem> {
+    ) -> Result<Reply, ReplyError> {
         self.ensure_open()?;
         let memory = memory.take(client, announcement_bytes(key, &value))?;
         let version = self.node.set(key, value.clone())?;
@@ -112,7 +112,7 @@ impl OwnKeys {
 
     /// Ends this client's announcement of a key, or else deletes the key. Returns the version of
     /// the change, or `None` if there was no such key.
-    pub fn delete(&mut self, client: Client, key: &str) -> Result<Option<u64>, Problem> {
+    pub fn delete(&mut self, client: Client, key: &str) -> Result<Option<u64>, ReplyError> {
         match self.announcements.get_mut(key) {
             Some(announcements) if has(announcements, client) => {
                 let version = withdraw(&self.node, client, key, announcements);
@@ -143,7 +143,7 @@ impl OwnKeys {
         memory: &Quota,
         client: Client,
         Restore { entries }: Restore,
-    ) -> Result<Reply, Problem> {
+    ) -> Result<Reply, ReplyError> {
         self.ensure_open()?;
         let mut writes: BTreeMap<u64, Vec<&Restored>> = BTreeMap::new();
         let mut failed = Vec::new();
@@ -191,7 +191,7 @@ impl OwnKeys {
         memory: &Quota,
         client: Client,
         entries: &[&Restored],
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ReplyError> {
         match entries {
             [Restored { key, value, stamp, ttl_ms: None, announced: true }] => {
                 let value = value_from_json(value.get())?;
@@ -213,7 +213,7 @@ impl OwnKeys {
             }
             _ => {
                 let text = "restore: `announced`, `ttl_ms` and a shared `stamp` exclude each other";
-                return Err(Problem::new("bad_request", text));
+                return Err(ReplyError::new("bad_request", text));
             }
         }
         Ok(())
@@ -232,7 +232,7 @@ impl Restored {
         if self.announced { Kind::Announced } else { Kind::Set }
     }
 
-    fn failure(&self, error: Problem) -> FailedKey {
+    fn failure(&self, error: ReplyError) -> FailedKey {
         FailedKey { key: self.key.clone(), error }
     }
 }
@@ -270,23 +270,23 @@ fn withdraw(
     }
 }
 
-fn announced_by(client: Client, key: &str) -> Problem {
+fn announced_by(client: Client, key: &str) -> ReplyError {
     let who = match client.process_id() {
         Some(id) => format!("process {id}"),
         None => "another client".to_owned(),
     };
     let text = format!("`{key}` is announced by {who}; stop that first, or use another key");
-    Problem::new("announced", text)
+    ReplyError::new("announced", text)
 }
 
-fn superseded() -> Problem {
+fn superseded() -> ReplyError {
     let text = "it was overwritten or deleted after the agent restarted; announce it again if you \
                 still need it";
-    Problem::new("superseded", text)
+    ReplyError::new("superseded", text)
 }
 
-fn unknown_write() -> Problem {
+fn unknown_write() -> ReplyError {
     let text = "the value may be out of date, because the `.writes` file next to the control socket \
                 was lost; set the key again, and give the agent a --data-dir to keep a copy";
-    Problem::new("unknown_write", text)
+    ReplyError::new("unknown_write", text)
 }

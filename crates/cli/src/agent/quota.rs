@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::protocol::Problem;
+use crate::protocol::ReplyError;
 
 /// Lines, messages and results up to this size don't count as memory. The other limits bound their
 /// number, and a client that has used up its memory can still make ordinary requests.
@@ -106,18 +106,18 @@ impl Quota {
     }
 
     /// Reserves an amount for a client, or fails as `overloaded`.
-    pub fn take(&self, client: Client, amount: usize) -> Result<Share, Problem> {
+    pub fn take(&self, client: Client, amount: usize) -> Result<Share, ReplyError> {
         let Quota { unit, total, .. } = self;
         let mut usage = self.usage.lock();
         let of_connection = usage.by_connection.get(&client.connection).copied().unwrap_or(0);
         if of_connection + amount > self.per_connection {
-            return Err(Problem::overloaded(format!(
+            return Err(ReplyError::overloaded(format!(
                 "this connection already has {of_connection} {unit}; wait for some to finish"
             )));
         }
         let of_process = usage.by_process.get(&client.process).copied().unwrap_or(0);
         if of_process + amount > total - usage.total {
-            return Err(Problem::overloaded(format!(
+            return Err(ReplyError::overloaded(format!(
                 "this process already has {of_process} {unit}, and the rest of the agent's \
                  {total} is in use or reserved for other clients; wait for some to finish"
             )));
@@ -129,7 +129,7 @@ impl Quota {
     }
 
     /// Reserves memory, unless the amount is small.
-    pub fn take_if_large(&self, client: Client, bytes: usize) -> Result<Option<Share>, Problem> {
+    pub fn take_if_large(&self, client: Client, bytes: usize) -> Result<Option<Share>, ReplyError> {
         (bytes > SMALL_BYTES).then(|| self.take(client, bytes)).transpose()
     }
 

@@ -14,7 +14,7 @@ use crate::agent::joining::WhenJoined;
 use crate::agent::keyring::{self, Change};
 use crate::agent::{answer, offers, own_keys, resume, shared, streams};
 use crate::lines::Line;
-use crate::protocol::{Fields, Problem, fields_of};
+use crate::protocol::{Fields, ReplyError, fields_of};
 
 /// Everything that a client can ask for. The `do` field holds the variant's name in snake case.
 ///
@@ -81,7 +81,7 @@ pub struct RequestLine {
     pub is_call: bool,
     /// The call that a `reply` is for.
     pub replies_to: Option<u64>,
-    pub request: Result<Request, Problem>,
+    pub request: Result<Request, ReplyError>,
 }
 
 #[derive(Deserialize)]
@@ -89,7 +89,7 @@ pub struct RequestLine {
 struct NoFields {}
 
 impl Request {
-    fn parse(kind: Kind, fields: Fields<'_>) -> Result<Request, Problem> {
+    fn parse(kind: Kind, fields: Fields<'_>) -> Result<Request, ReplyError> {
         let name: &str = kind.into();
         let call = |kind, fields| Act::parse(kind, name, fields).map(Box::new);
         let change = |fields, parse| WhenJoined::parse_with(name, fields, parse);
@@ -149,7 +149,7 @@ impl Request {
 
 impl RequestLine {
     /// Parses a line. If it was cut off, `too_long` gets a suitable error code and explains why.
-    pub fn parse(line: Line<'_>, too_long: impl FnOnce(&'static str) -> Problem) -> RequestLine {
+    pub fn parse(line: Line<'_>, too_long: impl FnOnce(&'static str) -> ReplyError) -> RequestLine {
         let bytes = match line {
             Line::Bytes(bytes) => bytes,
             Line::TooLong { start } => {
@@ -196,10 +196,10 @@ impl RequestLine {
     }
 }
 
-fn unknown(name: &str) -> Problem {
+fn unknown(name: &str) -> ReplyError {
     // A long name may be a misplaced encryption key.
     let shown = if name.len() <= 32 { format!("`{name}`") } else { "name".to_owned() };
-    Problem::new("unknown_command", format!("unknown request {shown}; {}", list_requests()))
+    ReplyError::new("unknown_command", format!("unknown request {shown}; {}", list_requests()))
 }
 
 fn list_requests() -> String {
@@ -219,7 +219,7 @@ fn first_fields(start: &[u8]) -> Fields<'_> {
     fields
 }
 
-fn object(bytes: &[u8]) -> Result<Fields<'_>, Problem> {
+fn object(bytes: &[u8]) -> Result<Fields<'_>, ReplyError> {
     let no_object = |why: &dyn Display| bad(format!("the line is not a JSON object: {why}"));
     // For valid JSON of another type, the error would show the value. A string may be an encryption
     // key.
@@ -230,8 +230,8 @@ fn object(bytes: &[u8]) -> Result<Fields<'_>, Problem> {
         .map_err(|error| no_object(if error.is_data() { &"it is another type" } else { &error }))
 }
 
-fn bad(text: impl Into<String>) -> Problem {
-    Problem::new("bad_request", text)
+fn bad(text: impl Into<String>) -> ReplyError {
+    ReplyError::new("bad_request", text)
 }
 
 /// Collects the fields of an object up to the first error.

@@ -13,7 +13,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::agent::quota::Share;
-use crate::protocol::{Problem, line};
+use crate::protocol::{ReplyError, line};
 
 /// For this long after startup, calls on resumed connections wait for their action to be offered.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -86,14 +86,14 @@ impl Known {
 }
 
 impl KnownView {
-    pub fn add(&mut self, known: Known, memory: Share) -> Result<(), Problem> {
+    pub fn add(&mut self, known: Known, memory: Share) -> Result<(), ReplyError> {
         self.memory.push(memory);
         for entry in known.entries {
             let place = serde_json::from_str(entry.get()).ok();
             let Some(place) = place.filter(|_| entry.get().starts_with('{')) else {
                 let text = "known: each entry must be an object with a `key`, and a `peer` unless \
                             the key is shared";
-                return Err(Problem::new("bad_request", text));
+                return Err(ReplyError::new("bad_request", text));
             };
             self.entries.insert(place, entry);
         }

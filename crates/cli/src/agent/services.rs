@@ -12,7 +12,7 @@ use grapevine_service::{Service, ServiceConfig};
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
 use crate::failure::Failure;
-use crate::protocol::Problem;
+use crate::protocol::ReplyError;
 
 pub struct HttpSettings {
     pub listen: SocketAddr,
@@ -35,7 +35,7 @@ pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<
     commands.offer(&service).map_err(|error| {
         let problem = match error {
             Error::Config { problem, .. } => problem,
-            error => Problem::of_serving(error).message,
+            error => ReplyError::of_serving(error).message,
         };
         Error::Config { setting: "serve", problem }
     })?;

@@ -29,7 +29,7 @@ use crate::agent::streams::{Stream, Subscribe};
 use crate::agent::waits::{Outcome, Wait};
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
-use crate::protocol::{Problem, Reply, line, partial_reply_line, reply_line};
+use crate::protocol::{Reply, ReplyError, line, partial_reply_line, reply_line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
@@ -194,7 +194,8 @@ impl Session {
         };
         let Some(line) = lines.next_within(has_room)? else { return Ok(false) };
         let limit = self.agent.max_line_bytes;
-        let too_long = |code| Problem::new(code, format!("the line is longer than {limit} bytes"));
+        let too_long =
+            |code| ReplyError::new(code, format!("the line is longer than {limit} bytes"));
         let line = RequestLine::parse(line, |code| refusal.unwrap_or_else(|| too_long(code)));
         match self.answer(line) {
             Err(error) if !has_disconnected(&error) => Err(error),
@@ -232,7 +233,7 @@ impl Session {
         }
     }
 
-    fn dispatch(&mut self, id: &RawValue, request: Request) -> Result<Outcome, Problem> {
+    fn dispatch(&mut self, id: &RawValue, request: Request) -> Result<Outcome, ReplyError> {
         let agent = &*self.agent;
         let client = self.client;
         Ok(match request {
@@ -297,7 +298,7 @@ impl Session {
         Outcome::DONE
     }
 
-    fn add_known(&mut self, known: Known) -> Result<Outcome, Problem> {
+    fn add_known(&mut self, known: Known) -> Result<Outcome, ReplyError> {
         let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes())?;
         self.known.add(known, memory)?;
         Ok(Outcome::DONE)
@@ -305,14 +306,17 @@ impl Session {
 
     /// Starts a call. Calls beyond the limits are refused rather than left unread, because the
     /// client may answer calls over the same connection.
-    fn call(&self, id: &RawValue, mut act: Act) -> Result<Outcome, Problem> {
+    fn call(&self, id: &RawValue, mut act: Act) -> Result<Outcome, ReplyError> {
         let quotas = &self.agent.quotas;
         let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
         // This comes before the check below, so that a leave either waits for the call or stops it.
         let share = quota.take(self.client, 1)?;
         let may_be_of_handler = || act.is_nested() || self.offers.waiting() > 0;
         if self.agent.is_leaving.load(Ordering::SeqCst) && !may_be_of_handler() {
-            return Err(Problem::new("stopped", "the agent is leaving and accepts no new calls"));
+            return Err(ReplyError::new(
+                "stopped",
+                "the agent is leaving and accepts no new calls",
+            ));
         }
         let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
         act.is_resumed = self.is_resumed;
@@ -324,14 +328,14 @@ impl Session {
         })
     }
 
-    fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), Problem> {
+    fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), ReplyError> {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
         let requester = self.interest.requester();
         self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
     }
 
     /// Runs a task after all earlier ones on this connection.
-    fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, Problem> {
+    fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, ReplyError> {
         if task.is_partial && !self.agent.has_joined() {
             return task.answer(&self.agent).map(Outcome::Partial);
         }
@@ -356,10 +360,10 @@ impl Session {
             let _memory = memory;
             wait(agent, &requester)
         });
-        waiting.map_err(|problem| Problem { not_run: false, ..problem })
+        waiting.map_err(|problem| ReplyError { not_run: false, ..problem })
     }
 
-    fn import(&mut self, id: &RawValue, part: Import) -> Result<Outcome, Problem> {
+    fn import(&mut self, id: &RawValue, part: Import) -> Result<Outcome, ReplyError> {
         match self.import.add(part, &self.agent.quotas.held_bytes, self.client)? {
             Some(import) => self.in_order(id, Task::import(import)),
             None => Ok(Outcome::DONE),
@@ -367,7 +371,7 @@ impl Session {
     }
 
     /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
-    fn leave(&self, id: &RawValue) -> Result<Outcome, Problem> {
+    fn leave(&self, id: &RawValue) -> Result<Outcome, ReplyError> {
         // The first request always gets through, however many others are waiting.
         let is_repeated = self.agent.is_leaving.swap(true, Ordering::SeqCst);
         let share = is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1));
@@ -385,8 +389,8 @@ impl Session {
         thread_name: &str,
         id: &RawValue,
         share: Option<Share>,
-        work: impl FnOnce(&Agent) -> Result<Reply, Problem> + Send + 'static,
-    ) -> Result<Outcome, Problem> {
+        work: impl FnOnce(&Agent) -> Result<Reply, ReplyError> + Send + 'static,
+    ) -> Result<Outcome, ReplyError> {
         let agent = self.agent.clone();
         let client = self.client;
         let writer = self.writer.clone();
@@ -400,16 +404,16 @@ impl Session {
             let memory = agent.quotas.held_bytes.take_if_large(client, text.len());
             if let Err(problem) = &memory {
                 let why = format!("the result was dropped, because {}", problem.message);
-                text = reply_line(&id, Err(Problem::new("result_too_large", why)));
+                text = reply_line(&id, Err(ReplyError::new("result_too_large", why)));
             }
             // The client may have closed the connection.
             let _ = writer.write_releasing(&text, share);
         };
         let started = thread::Builder::new().name(thread_name.to_owned()).spawn(reply);
-        started.map(|_| Outcome::Started).map_err(|error| Problem::no_thread(&error))
+        started.map(|_| Outcome::Started).map_err(|error| ReplyError::no_thread(&error))
     }
 
-    fn subscribe(&mut self, id: &RawValue, request: &Subscribe) -> Result<Outcome, Problem> {
+    fn subscribe(&mut self, id: &RawValue, request: &Subscribe) -> Result<Outcome, ReplyError> {
         self.agent.node.ensure_running()?;
         let topic = Topic::new(&self.agent.node, &request.topic)?;
         // If the old and the new stream overlapped, a message could be written twice.

@@ -16,7 +16,7 @@ use crate::agent::joining::{WhenJoined, wait_time};
 use crate::agent::order::Order;
 use crate::agent::running::Agent;
 use crate::agent::waits::Wait;
-use crate::protocol::{Problem, Reply};
+use crate::protocol::{Reply, ReplyError};
 
 /// A read or write of shared keys, or a message to publish.
 pub struct Task {
@@ -97,7 +97,7 @@ pub struct Publish {
 }
 
 impl Task {
-    pub fn set(Set { key, value, ttl_ms, wait, timeout_ms }: Set) -> Result<Task, Problem> {
+    pub fn set(Set { key, value, ttl_ms, wait, timeout_ms }: Set) -> Result<Task, ReplyError> {
         let value = value_from_json(value.get())?;
         let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis) };
         Ok(Task { awaits_copy: wait == Some(true), ..Task::new(operation, timeout_ms) })
@@ -127,7 +127,7 @@ impl Task {
         Task::new(Operation::Export { prefix: prefix.unwrap_or_default() }, timeout_ms)
     }
 
-    pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, Problem> {
+    pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, ReplyError> {
         let topic = Topic::new(&agent.node, &publish.topic)?;
         let value = value_from_json(publish.value.get())?;
         Ok(Task::new(Operation::Publish { topic, value }, publish.timeout_ms))
@@ -149,7 +149,7 @@ impl Task {
     }
 
     /// Carries out the request if that takes no waiting.
-    pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, Problem> {
+    pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, ReplyError> {
         if self.awaits_copy || !order.is_empty() || !agent.has_joined() {
             return Ok(Attempt::HasToWait(self));
         }
@@ -168,7 +168,7 @@ impl Task {
     }
 
     /// Carries out the request without waiting for the join or for a copy.
-    pub fn answer(self, agent: &Agent) -> Result<Reply, Problem> {
+    pub fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         match self.operation.apply(agent)? {
             Progress::Done(reply) => Ok(reply),
             Progress::Written(_) => Ok(Reply::Done {}),
@@ -177,7 +177,7 @@ impl Task {
 
     /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
     /// order. Returns what is left to do on another thread.
-    pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, Problem> {
+    pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, ReplyError> {
         let can_start = self.awaits_copy && order.is_empty() && agent.has_joined();
         let Task { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
@@ -213,7 +213,7 @@ impl Task {
 }
 
 impl Operation {
-    fn apply(self, agent: &Agent) -> Result<Progress, Problem> {
+    fn apply(self, agent: &Agent) -> Result<Progress, ReplyError> {
         let shared = &agent.shared;
         Ok(match self {
             Operation::Set { key, value, ttl } => {
@@ -223,7 +223,7 @@ impl Operation {
             Operation::Import(import) => Progress::Written(import.write(shared)?),
             Operation::Get { key } => {
                 let missing =
-                    || Problem::new("not_found", format!("there is no shared key `{key}`"));
+                    || ReplyError::new("not_found", format!("there is no shared key `{key}`"));
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
             Operation::Export { prefix } => {

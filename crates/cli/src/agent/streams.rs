@@ -13,7 +13,7 @@ use crate::agent::resume::{KnownView, Watched, change_line};
 use crate::agent::running::Agent;
 use crate::events;
 use crate::lines::Writer;
-use crate::protocol::{EventLine, Problem, RESTORE_TIME, Reply, line, reply_line};
+use crate::protocol::{EventLine, RESTORE_TIME, Reply, ReplyError, line, reply_line};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +74,7 @@ impl Stream {
 }
 
 impl Events {
-    pub fn open(self, agent: &Agent) -> Result<Stream, Problem> {
+    pub fn open(self, agent: &Agent) -> Result<Stream, ReplyError> {
         agent.node.ensure_running()?;
         if !self.resume {
             // Subscribe before the earlier stream ends. A few events may then be written twice, but
@@ -102,13 +102,13 @@ impl Events {
 }
 
 impl Watch {
-    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, Problem> {
+    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
         watch(agent, self.resume.then_some(known), move |agent| agent.node.watch(&self.prefix))
     }
 }
 
 impl SharedWatch {
-    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, Problem> {
+    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
         let prefix = self.prefix.unwrap_or_default();
         watch(agent, self.resume.then_some(known), move |agent| agent.shared.watch(&prefix))
     }
@@ -124,7 +124,7 @@ impl Subscribe {
             let joined = client.wait_for_join(agent, Duration::MAX);
             let has_joined = joined.is_ok();
             if let Some(id) = unconfirmed {
-                let reply = joined.map(|()| Reply::Done {}).map_err(Problem::from);
+                let reply = joined.map(|()| Reply::Done {}).map_err(ReplyError::from);
                 writer.write(&reply_line(&id, reply))?;
             }
             if !has_joined {
@@ -147,7 +147,7 @@ fn watch<E: Watched + Send + 'static>(
     agent: &Agent,
     known: Option<KnownView>,
     start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
-) -> Result<Stream, Problem> {
+) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;
     let Some(known) = known else {
         let watch = start(agent);

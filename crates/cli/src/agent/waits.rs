@@ -5,13 +5,13 @@ use std::time::Duration;
 use crate::agent::requester::Requester;
 use crate::agent::running::Agent;
 use crate::agent::streams::Stream;
-use crate::protocol::{Problem, Reply};
+use crate::protocol::{Reply, ReplyError};
 
 /// The maximum timeout for a waiting request.
 pub const MAX_WAIT: Duration = Duration::from_secs(3_600);
 
 /// A request that takes time.
-pub type Wait = Box<dyn FnOnce(&Agent, &Requester) -> Result<Reply, Problem> + Send>;
+pub type Wait = Box<dyn FnOnce(&Agent, &Requester) -> Result<Reply, ReplyError> + Send>;
 
 /// How the session responds to a request that it has accepted.
 pub enum Outcome {
@@ -30,7 +30,7 @@ impl Outcome {
     pub const DONE: Outcome = Outcome::Reply(Reply::Done {});
 
     pub fn wait(
-        wait: impl FnOnce(&Agent, &Requester) -> Result<Reply, Problem> + Send + 'static,
+        wait: impl FnOnce(&Agent, &Requester) -> Result<Reply, ReplyError> + Send + 'static,
     ) -> Outcome {
         Outcome::Wait(Box::new(wait))
     }

@@ -30,9 +30,9 @@ pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Reads the fields of the request with this name.
-pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, Problem> {
+pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, ReplyError> {
     let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
-    parsed.map_err(|error| Problem::new("bad_request", format!("{name}: {}", describe(&error))))
+    parsed.map_err(|error| ReplyError::new("bad_request", format!("{name}: {}", describe(&error))))
 }
 
 /// Describes an error in a request or a backup. It may name a field, but doesn't quote a string
@@ -44,7 +44,7 @@ pub fn describe(error: &serde_json::Error) -> String {
 
 /// The error in a reply.
 #[derive(Clone, Debug, Serialize)]
-pub struct Problem {
+pub struct ReplyError {
     /// The error code, which comes from [`Error`], from the agent or from a failed call.
     pub code: Cow<'static, str>,
     pub message: String,
@@ -56,9 +56,9 @@ pub struct Problem {
     pub not_run: bool,
 }
 
-impl Problem {
-    pub fn new(code: &'static str, message: impl Into<String>) -> Problem {
-        Problem {
+impl ReplyError {
+    pub fn new(code: &'static str, message: impl Into<String>) -> ReplyError {
+        ReplyError {
             code: code.into(),
             message: hide_keys(&message.into()),
             details: None,
@@ -67,23 +67,23 @@ impl Problem {
     }
 
     /// The error for a request that the agent has no capacity for.
-    pub fn overloaded(message: impl Into<String>) -> Problem {
-        Problem { not_run: true, ..Problem::new("overloaded", message) }
+    pub fn overloaded(message: impl Into<String>) -> ReplyError {
+        ReplyError { not_run: true, ..ReplyError::new("overloaded", message) }
     }
 
-    pub fn no_thread(error: &std::io::Error) -> Problem {
-        Problem::overloaded(format!("cannot start a thread: {error}"))
+    pub fn no_thread(error: &std::io::Error) -> ReplyError {
+        ReplyError::overloaded(format!("cannot start a thread: {error}"))
     }
 }
 
-impl From<Error> for Problem {
-    fn from(error: Error) -> Problem {
+impl From<Error> for ReplyError {
+    fn from(error: Error) -> ReplyError {
         let option = match error {
             Error::LeaveUnconfirmed(_) => ": --leave-timeout",
             Error::CutOff(_) => ", or use --force",
             _ => "",
         };
-        Problem::new(error.code(), format!("{error}{option}"))
+        ReplyError::new(error.code(), format!("{error}{option}"))
     }
 }
 
@@ -175,7 +175,7 @@ pub enum Reply {
 #[derive(Debug, Serialize)]
 pub struct FailedKey {
     pub key: String,
-    pub error: Problem,
+    pub error: ReplyError,
 }
 
 /// A member, with its values for whichever of the requested keys it has.
@@ -195,7 +195,7 @@ impl MemberLine {
 }
 
 /// Formats the reply to the request with this ID.
-pub fn reply_line(id: &RawValue, carried_out: Result<Reply, Problem>) -> String {
+pub fn reply_line(id: &RawValue, outcome: Result<Reply, ReplyError>) -> String {
     #[derive(Serialize)]
     #[serde(untagged)]
     enum Line<'a> {
@@ -207,10 +207,10 @@ pub fn reply_line(id: &RawValue, carried_out: Result<Reply, Problem>) -> String 
         },
         Error {
             id: &'a RawValue,
-            error: Problem,
+            error: ReplyError,
         },
     }
-    line(&match carried_out {
+    line(&match outcome {
         Ok(reply) => Line::Ok { id, ok: true, reply },
         Err(error) => Line::Error { id, error },
     })

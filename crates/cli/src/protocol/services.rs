@@ -4,7 +4,7 @@ use grapevine::Error;
 use grapevine_service::{ActError, ServiceInfo};
 use serde::Serialize;
 
-use super::Problem;
+use super::ReplyError;
 
 /// The names of events about other members' services.
 pub const SERVICE_EVENTS: [&str; 3] = ["service_offered", "service_changed", "service_withdrawn"];
@@ -18,8 +18,8 @@ pub struct ServiceLine {
     pub is_self: bool,
 }
 
-impl From<ActError> for Problem {
-    fn from(error: ActError) -> Problem {
+impl From<ActError> for ReplyError {
+    fn from(error: ActError) -> ReplyError {
         let message = match &error {
             ActError::NotFound { message } => format!("no action found for {message}"),
             ActError::Failed(failure) => failure.message().to_owned(),
@@ -27,23 +27,23 @@ impl From<ActError> for Problem {
         };
         let details = error.details().cloned().map(Box::new);
         let (code, not_run) = (error.code().to_owned().into(), error.is_not_run());
-        Problem { code, message, details, not_run }
+        ReplyError { code, message, details, not_run }
     }
 }
 
-impl Problem {
+impl ReplyError {
     /// Converts the error for a pattern that cannot be served.
-    pub fn of_serving(error: Error) -> Problem {
+    pub fn of_serving(error: Error) -> ReplyError {
         match error {
             Error::Config { problem, .. } => {
-                Problem::new("bad_request", format!("serve: {problem}"))
+                ReplyError::new("bad_request", format!("serve: {problem}"))
             }
             Error::ValueTooLarge { len, limit } => {
                 let text = format!(
                     "the patterns that this agent offers would take {len} bytes; the maximum is \
                      {limit}"
                 );
-                Problem::new("value_too_large", text)
+                ReplyError::new("value_too_large", text)
             }
             error => error.into(),
         }
