@@ -278,6 +278,19 @@ class Plan:
             for other in self.random.sample(others, 3):
                 calls.append(Call(name, "canary", other, timeout=8000, at=round.signal_at + 0.3))
             round.calls += calls
+        if round.signal in ("kill", "exit", "kill-agent"):
+            round.calls += self.failovers(round)
+
+    def failovers(self, round):
+        """Returns idempotent calls to the victim's pool, so many that it dies with some of them."""
+        pool = next(w.half for w in WORKERS.values() if round.unit in (w.name, w.agent))
+        outsiders = [name for name in WORKERS if name not in POOLS[pool]]
+        at = round.signal_at - 0.2
+        return [
+            Call(caller, "canary", pool, "sleep", 500, 8000, option=option, at=at)
+            for caller in outsiders * 2
+            for option in self.allowed(["idempotent"])
+        ]
 
     def bulk(self):
         """Megabytes keep an unoptimized build busy for seconds, so they get their own round."""

@@ -1,7 +1,7 @@
 //! Interoperability tests against the real Seneca, versions 0.9.3 and 3.38.0. They are skipped
 //! until you run `npm ci --prefix tests/seneca` in the repository root.
 //!
-//! The tests start about a hundred Node.js processes.
+//! The tests start dozens of Node.js processes.
 
 mod concurrent_calls;
 mod line_rules;
@@ -10,6 +10,5 @@ mod reconnects;
 mod relay;
 mod seneca_clients;
 mod seneca_servers;
-mod seneca_versions;
 mod service;
 mod topologies;

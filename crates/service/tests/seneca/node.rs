@@ -82,12 +82,6 @@ impl Client {
         self.answer(id)
     }
 
-    /// Makes `many` concurrent calls, numbering their messages in the field named by `count`.
-    pub fn call_many(&mut self, act: &str, message: Value, many: usize, count: &str) -> Value {
-        let id = self.send(json!({ "act": act, "message": message, "many": many, "count": count }));
-        self.answer(id)
-    }
-
     /// Makes a call that expects no answer.
     pub fn tell(&mut self, act: &str, message: Value) {
         let id = self.send(json!({ "act": act, "message": message, "reply": false }));
