@@ -7,13 +7,14 @@
 //! cargo run --example configuration -- 127.0.0.1:9001 127.0.0.1:9000
 //! ```
 
-use std::{env, error::Error, io, thread};
+use std::{env, error::Error, io, thread, time::Duration};
 
 use grapevine::{Change, Node, SharedKeys};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
+    // Add `.data_dir(...)` to keep the settings even if every member stops.
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
     let settings = SharedKeys::new(&node)?;
 
@@ -24,8 +25,9 @@ fn main() -> Result<(), Box<dyn Error>> {
                 Some((name, value)) => settings.set(&format!("config/{name}"), value),
                 None => settings.delete(&format!("config/{line}")),
             };
-            if let Err(error) = written {
-                eprintln!("cannot change the setting: {error}");
+            let timeout = Duration::from_secs(10);
+            if let Err(error) = written.and_then(|write| write.wait_replicated(timeout)) {
+                eprintln!("{error}");
             }
         }
     });

@@ -7,16 +7,16 @@
 //! cargo run --example discovery -- 127.0.0.1:9001 127.0.0.1:8081 127.0.0.1:9000
 //! ```
 
-use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error::Error, thread};
 
-use grapevine::{Change, Node, SetOptions};
+use grapevine::{Node, SetOptions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+const KEY: &str = "service/web";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -24,45 +24,37 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [bind, service, seeds @ ..] = &args[..] else {
         return Err("usage: BIND SERVICE [SEED]".into());
     };
-    let node = Node::builder().bind(bind).seeds(seeds).start()?;
-    let watch = node.watch("service/web");
-    let leaving = node.clone();
+    let addr = service.parse()?;
     let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;
     }
-    thread::spawn(move || {
-        while !is_ending.load(Ordering::SeqCst) {
-            thread::sleep(Duration::from_millis(50));
-        }
-        leaving.leave(Duration::from_secs(5))
-    });
+    let node = Node::builder().bind(bind).seeds(seeds).start()?;
+    let follower = node.clone();
+    thread::spawn(move || follow(&follower));
 
-    let addr = service.parse()?;
-    thread::spawn(move || -> Result<(), grapevine::Error> {
-        loop {
-            match TcpStream::connect_timeout(&addr, CHECK_INTERVAL) {
-                // The TTL removes the entry if these checks ever stop running.
-                Ok(_) => drop(node.set_with(
-                    "service/web",
-                    &addr,
-                    SetOptions::new().ttl(3 * CHECK_INTERVAL),
-                )?),
-                Err(_) => drop(node.delete("service/web")?),
-            }
-            thread::sleep(CHECK_INTERVAL);
+    while !is_ending.load(Ordering::SeqCst) {
+        if TcpStream::connect_timeout(&addr, CHECK_INTERVAL).is_ok() {
+            // The TTL removes the entry if these checks ever stop running.
+            node.set_with(KEY, service, SetOptions::new().ttl(3 * CHECK_INTERVAL))?;
+        } else {
+            node.delete(KEY)?;
         }
-    });
-
-    let mut healthy = BTreeMap::new();
-    for change in watch.iter() {
-        match change {
-            Change::Added(entry) | Change::Updated(entry) => {
-                drop(healthy.insert(entry.peer, entry.value))
-            }
-            Change::Removed(entry) => drop(healthy.remove(&entry.peer)),
-        }
-        println!("healthy: {:?}", healthy.values().collect::<Vec<_>>());
+        thread::sleep(CHECK_INTERVAL);
     }
-    Ok(())
+    Ok(node.leave(Duration::from_secs(5))?)
+}
+
+fn follow(node: &Node) {
+    // A watch takes a prefix, which `service/webhooks` matches too, so look up the exact key.
+    for _ in node.watch(KEY).iter() {
+        let mut healthy = Vec::new();
+        for entry in node.find_key(KEY) {
+            match entry.decode::<String>() {
+                Ok(addr) if addr.parse::<SocketAddr>().is_ok() => healthy.push(addr),
+                _ => eprintln!("skipping {}: its {KEY} is not IP:PORT", entry.name),
+            }
+        }
+        println!("healthy: {healthy:?}");
+    }
 }

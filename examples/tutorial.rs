@@ -39,8 +39,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let changes = settings.watch("config/");
     thread::spawn(move || {
         for change in changes.iter() {
-            if let Change::Added(entry) | Change::Updated(entry) = change {
-                println!("{} is {}", entry.key, entry.value);
+            match change {
+                Change::Added(it) | Change::Updated(it) => println!("{} is {}", it.key, it.value),
+                Change::Removed(it) => println!("{} is not set", it.key),
             }
         }
     });

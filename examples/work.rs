@@ -1,4 +1,4 @@
-//! Spreads work across the live members by assigning each job to one of them.
+//! Spreads work across the live workers by assigning each job to one of them.
 //!
 //! ```sh
 //! cargo run --example work -- 127.0.0.1:9000
@@ -7,28 +7,31 @@
 
 use std::{env, error::Error, time::Duration};
 
-use grapevine::{EventFilter, EventKind, MemberFilter, Node};
+use grapevine::{EventFilter, MemberFilter, Node};
 
 const JOBS: u32 = 12;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
-    let node = Node::builder().bind(bind).seeds(seeds).start()?;
+    let node = Node::builder().bind(bind).seeds(seeds).initial("role", "worker").start()?;
     // Until it has joined, this node would think that it owns every job.
-    node.wait_joined(Duration::from_secs(30))?;
+    while let Err(error) = node.wait_joined(Duration::from_secs(10)) {
+        node.ensure_running()?;
+        eprintln!("{error}");
+    }
 
-    use EventKind::{PeerAlive, PeerFailed, PeerLeft};
-    let events = node.subscribe(EventFilter::all().kinds([PeerAlive, PeerFailed, PeerLeft]));
+    // Other members, such as an operator's agent, don't run jobs.
+    let workers = MemberFilter::alive().with_value("role", "worker");
+    // This reports every change in the membership, and in a member's role.
+    let events = node.subscribe(EventFilter::all().key_prefix("role"));
     loop {
-        // If a member fails, only its jobs move. Members may disagree for a few seconds, during
+        // If a worker fails, only its jobs move. Workers may disagree for a few seconds, during
         // which a job can have two owners or none.
-        let mine = (1..=JOBS)
-            .filter(|job| node.owners(job.to_string(), 1, &MemberFilter::alive()) == [node.addr()]);
-        let members = node.members(&MemberFilter::alive()).len();
-        println!("{members} members, my jobs: {:?}", mine.collect::<Vec<_>>());
-        if events.recv().is_none() {
-            return Ok(());
-        }
+        let is_mine = |job: &u32| node.owners(job.to_string(), 1, &workers) == [node.addr()];
+        let mine: Vec<u32> = (1..=JOBS).filter(is_mine).collect();
+        println!("{} workers, my jobs: {mine:?}", node.members(&workers).len());
+        events.recv();
+        node.ensure_running()?;
     }
 }

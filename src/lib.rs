@@ -58,7 +58,10 @@
 //! ```
 //! # let node = grapevine::Node::builder().initial("service/web", "10.0.0.7:80").start()?;
 //! for entry in node.find_key("service/web") {
-//!     println!("{} listens on {}", entry.name, entry.decode::<String>()?);
+//!     match entry.decode::<String>() {
+//!         Ok(address) => println!("{} listens on {address}", entry.name),
+//!         Err(error) => eprintln!("skipping {}: {error}", entry.name),
+//!     }
 //! }
 //! # Ok::<(), grapevine::Error>(())
 //! ```
@@ -72,8 +75,10 @@
 //!
 //! for change in node.watch("service/").iter() {
 //!     match change {
-//!         Change::Added(entry) | Change::Updated(entry) => println!("use {}", entry.value),
-//!         Change::Removed(entry) => println!("stop using {}", entry.value),
+//!         Change::Added(entry) | Change::Updated(entry) => {
+//!             println!("{} offers {} at {}", entry.name, entry.key, entry.value);
+//!         }
+//!         Change::Removed(entry) => println!("{} no longer offers {}", entry.name, entry.key),
 //!     }
 //! }
 //! # Ok::<(), grapevine::Error>(())
@@ -104,12 +109,15 @@
 //! ```
 //!
 //! # 9. Divide work among the members
-//! All members pick the same owner for a key, as long as they agree on who is alive.
+//! All members pick the same owner for a key, as long as they agree on who is alive. Select them by
+//! role, so that no work goes to other members, such as an operator's agent.
 //! ```
-//! use grapevine::MemberFilter;
-//! # let node = grapevine::Node::builder().start()?;
+//! use grapevine::{MemberFilter, Node};
 //!
-//! if node.owners("job/import", 1, &MemberFilter::alive()) == [node.addr()] {
+//! let node = Node::builder().initial("role", "worker").start()?;
+//! node.wait_joined(std::time::Duration::from_secs(10))?;
+//! let workers = MemberFilter::alive().with_value("role", "worker");
+//! if node.owners("job/import", 1, &workers) == [node.addr()] {
 //!     println!("this job is mine");
 //! }
 //! # Ok::<(), grapevine::Error>(())

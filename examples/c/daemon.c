@@ -1,6 +1,6 @@
 /*
  * A single-threaded daemon with a poll loop. It announces its address to the cluster, answers
- * `role:time` calls, and reports other daemons as they come and go.
+ * `role:time` calls, and reports services as they come and go.
  *
  *     cc daemon.c -o daemon $(pkg-config --cflags --libs grapevine)
  *     ./daemon 10.0.0.7:80 10.0.0.7:9000 10.0.0.8:9000    # service, bind and seed
@@ -9,6 +9,7 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <string.h>
 #include <time.h>
 
 static volatile sig_atomic_t ending;
@@ -19,8 +20,8 @@ int main(int argc, char **argv) {
     const char *settings[] = {"bind", address, "listen", address,
                               argc > 3 ? "seed" : NULL, argc > 3 ? argv[3] : NULL, NULL};
     gv_node *node = gv_start(settings);
-    gv_events *events = node ? gv_subscribe(node, "service/") : NULL;
-    gv_calls *calls = events ? gv_offer(node, "role:time") : NULL;
+    gv_changes *changes = node ? gv_watch(node, "service/") : NULL;
+    gv_calls *calls = changes ? gv_offer(node, "role:time") : NULL;
     if (!calls || gv_set(node, "service/web", argc > 1 ? argv[1] : "10.0.0.7:80", 0) == -1) {
         fprintf(stderr, "%s\n", gv_error());
         return 1;
@@ -30,18 +31,21 @@ int main(int argc, char **argv) {
     setvbuf(stdout, NULL, _IOLBF, 0);
     printf("%s is up\n", gv_addr(node));
 
-    struct pollfd ready[] = {{gv_events_fd(events), POLLIN, 0}, {gv_calls_fd(calls), POLLIN, 0}};
+    struct pollfd ready[] = {{gv_changes_fd(changes), POLLIN, 0}, {gv_calls_fd(calls), POLLIN, 0}};
     while (!ending) {
         poll(ready, 2, 1000); /* a signal may arrive just before this call */
-        gv_event *event;
-        while ((event = gv_next_event(events, 0))) {
-            if (event->kind == GV_UPDATE)
-                printf("%s has %s at %s\n", event->peer, event->key, event->value);
-            else if (event->kind == GV_PEER_FAILED || event->kind == GV_PEER_LEFT)
-                printf("%s has failed or left\n", event->peer);
-            else if (event->kind == GV_STOPPED)
-                ending = 1;
-            gv_free(event);
+        gv_change *change;
+        while ((change = gv_next_change(changes, 0))) {
+            const gv_entry *entry = &change->entry;
+            if (change->kind == GV_REMOVED)
+                printf("%s no longer has %s\n", entry->peer, entry->key);
+            else
+                printf("%s has %s at %s\n", entry->peer, entry->key, entry->value);
+            gv_free(change);
+        }
+        if (strcmp(gv_error_code(), "stopped") == 0) {
+            fprintf(stderr, "%s\n", gv_error());
+            return 1;
         }
         gv_call *call;
         while ((call = gv_next_call(calls, 0))) {
@@ -52,7 +56,7 @@ int main(int argc, char **argv) {
         }
     }
     gv_withdraw(calls);
-    gv_unsubscribe(events);
+    gv_unwatch(changes);
     gv_leave(node, 5000);
     gv_close(node);
     return 0;

@@ -16,18 +16,21 @@ public class Daemon {
         Pointer gv_start(String[] settings);
         String gv_addr(Pointer node);
         String gv_error();
+        String gv_error_code();
         int gv_set(Pointer node, String key, String value, long ttl);
-        Pointer gv_subscribe(Pointer node, String prefix);
-        Event gv_next_event(Pointer events, int timeout);
+        Pointer gv_watch(Pointer node, String prefix);
+        Change gv_next_change(Pointer changes, int timeout);
         int gv_leave(Pointer node, int timeout);
         void gv_free(Pointer result);
     }
 
-    @Structure.FieldOrder({"kind", "kindName", "peer", "key", "value", "json", "number"})
-    public static class Event extends Structure {
+    static final int GV_REMOVED = 2;
+
+    /** A gv_change, up to the last field that we need from its gv_entry, on a 64-bit system. */
+    @Structure.FieldOrder({"kind", "peer", "key", "value"})
+    public static class Change extends Structure {
         public int kind;
-        public String kindName, peer, key, value, json;
-        public long number;
+        public String peer, key, value;
     }
 
     public static void main(String[] args) {
@@ -37,19 +40,25 @@ public class Daemon {
         // JNA terminates the array with NULL.
         Pointer node = lib.gv_start(
                 args.length > 2 ? new String[] {"bind", bind, "seed", args[2]} : new String[] {"bind", bind});
-        Pointer events = node == null ? null : lib.gv_subscribe(node, "service/");
-        if (events == null || lib.gv_set(node, "service/web", args.length > 0 ? args[0] : "10.0.0.7:80", 0) < 0) {
+        Pointer changes = node == null ? null : lib.gv_watch(node, "service/");
+        if (changes == null || lib.gv_set(node, "service/web", args.length > 0 ? args[0] : "10.0.0.7:80", 0) < 0) {
             System.err.println(lib.gv_error());
             System.exit(1);
         }
         Runtime.getRuntime().addShutdownHook(new Thread(() -> lib.gv_leave(node, 5000)));
         System.out.println(lib.gv_addr(node) + " is up");
-        for (Event event; (event = lib.gv_next_event(events, -1)) != null; lib.gv_free(event.getPointer())) {
-            if (event.kindName.equals("update")) {
-                System.out.println(event.peer + " has " + event.key + " at " + event.value);
-            } else if (event.kindName.equals("peer_failed") || event.kindName.equals("peer_left")) {
-                System.out.println(event.peer + " has failed or left");
+        while (true) {
+            Change change = lib.gv_next_change(changes, -1);
+            if (change == null) {
+                if (lib.gv_error_code().equals("interrupted")) continue;
+                return;
             }
+            if (change.kind == GV_REMOVED) {
+                System.out.println(change.peer + " no longer has " + change.key);
+            } else {
+                System.out.println(change.peer + " has " + change.key + " at " + change.value);
+            }
+            lib.gv_free(change.getPointer());
         }
     }
 }

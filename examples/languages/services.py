@@ -4,14 +4,11 @@
     ./services.py web 10.0.0.7:80 --bind 127.0.0.1:9000
     ./services.py mail 10.0.0.8:25 --bind 127.0.0.1:9001 --seed 127.0.0.1:9000
 
-Extra arguments are passed to `grapevine agent`. The script leaves the cluster on EOF, Ctrl-C or
-SIGTERM. If the CLI isn't on your PATH, set GRAPEVINE to its location.
+Extra arguments are passed to `grapevine agent`. The script leaves the cluster on Ctrl-C or SIGTERM.
+If the CLI isn't on your PATH, set GRAPEVINE to its location.
 """
-import contextlib, itertools, json, os, select, signal, subprocess, sys, threading
+import contextlib, itertools, json, os, signal, subprocess, sys, threading
 from concurrent.futures import Future
-
-TTL = 10  # seconds: a service expires after this time unless it is renewed
-REMOVALS = {"delete", "expire", "peer_failed", "peer_left", "missed"}
 
 
 class Agent:
@@ -26,7 +23,7 @@ class Agent:
             hint = "install it, or set GRAPEVINE to its path"
             sys.exit(f"cannot run {program}: {error.strerror}; {hint}")
         self._ids, self._replies = itertools.count(1), {}
-        self.ended, self._end = os.pipe()  # `ended` is readable once the agent has exited
+        self.ended = threading.Event()
         self._reader = threading.Thread(target=self._read, args=[on_event], daemon=True)
         self._reader.start()
 
@@ -62,34 +59,16 @@ class Agent:
         self._process.wait()
         for reply in list(self._replies.values()):
             reply.set_exception(BrokenPipeError("the agent has exited"))
-        os.close(self._end)
-
-
-services = {}  # (peer, key) -> address
+        self.ended.set()
 
 
 def print_event(event):
-    name, peer, key = event["event"], event.get("peer"), event.get("key")
-    if name == "ready":
-        print(f"{peer} is up", flush=True)
-    elif name == "update" and key.startswith("service/") and services.get((peer, key)) != event["value"]:
-        services[peer, key] = event["value"]
-        print(f"{peer} has {key} at {event['value']}", flush=True)
-    elif name in REMOVALS:
-        # An event without a key affects all of its peer's services, and one without a peer affects
-        # every service. Services that still exist reappear at their next renewal.
-        for entry in [entry for entry in services if peer in (None, entry[0]) and key in (None, entry[1])]:
-            del services[entry]
-            print(f"{entry[0]} no longer has {entry[1]}", flush=True)
-
-
-def register(agent, key, address):
-    """Renews the service until standard input closes or the agent exits."""
-    ended = False
-    while not ended:
-        agent.request("set", key=key, value=address, ttl_ms=TTL * 1000)
-        readable, _, _ = select.select([sys.stdin, agent.ended], [], [], TTL / 3)
-        ended = agent.ended in readable or (sys.stdin in readable and not os.read(sys.stdin.fileno(), 4096))
+    if event["event"] == "ready":
+        print(event["peer"], "is up", flush=True)
+    elif event.get("change") == "removed":
+        print(event["peer"], "no longer has", event["key"], flush=True)
+    elif event["event"] == "change":
+        print(event["peer"], "has", event["key"], "at", event["value"], flush=True)
 
 
 def interrupt(number, _):
@@ -107,7 +86,9 @@ def main():
     try:
         agent = Agent(options, print_event)
         try:
-            register(agent, f"service/{name}", address)
+            agent.request("set", key=f"service/{name}", value=address)
+            agent.request("watch", prefix="service/")
+            agent.ended.wait()
         finally:
             status = agent.leave()
     except KeyboardInterrupt:

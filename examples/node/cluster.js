@@ -16,20 +16,38 @@ const { attach } = require('grapevine-cluster')
 const WORKERS = 4
 
 async function primary() {
+  let isStopping = false
+  // Resolves once the worker listens. It is replaced if it crashes, or can't reach the agent yet.
+  const startWorker = () =>
+    new Promise((resolve) => {
+      if (isStopping) return
+      const worker = cluster.fork().once('listening', resolve)
+      worker.once('exit', () => {
+        if (!worker.exitedAfterDisconnect) resolve(sleep(1000).then(startWorker))
+      })
+    })
   // The old workers stop only when the new ones are ready.
   const replaceWorkers = async () => {
     const old = Object.values(cluster.workers)
-    const started = Array.from({ length: WORKERS }, () => once(cluster.fork(), 'listening'))
-    const [[{ port }]] = await Promise.all(started)
-    await Promise.all(old.map((worker) => once(worker.disconnect(), 'exit')))
+    const [{ port }] = await Promise.all(Array.from({ length: WORKERS }, startWorker))
+    const running = old.filter((worker) => worker.isConnected())
+    await Promise.all(running.map((worker) => once(worker.disconnect(), 'exit')))
     console.log(`${WORKERS} workers listen on port ${port}`)
   }
   let replaced = replaceWorkers()
   process.on('SIGHUP', () => (replaced = replaced.then(replaceWorkers)))
-  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => cluster.disconnect())
+  for (const signal of ['SIGINT', 'SIGTERM']) {
+    process.once(signal, () => {
+      isStopping = true
+      cluster.disconnect()
+    })
+  }
 }
 
 async function worker() {
+  // Signals from Ctrl-C and systemd reach every process, but the primary stops the workers.
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
+  const disconnected = once(cluster.worker, 'disconnect')
   const node = await attach()
   await node.serve('role:web,cmd:hello', async () => {
     await sleep(30) // A stand-in for real work, such as a database query.
@@ -46,9 +64,8 @@ async function worker() {
   })
   server.listen(Number(process.argv[2] ?? 8080), '127.0.0.1')
   // This event follows the last HTTP response. `close` then finishes any pending calls.
-  cluster.worker.on('disconnect', () => node.close())
-  // Ctrl-C reaches every process, but stopping the workers is the primary's job.
-  process.on('SIGINT', () => {})
+  await disconnected
+  await node.close()
 }
 
 if (cluster.isPrimary) primary()

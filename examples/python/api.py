@@ -1,7 +1,7 @@
 """A FastAPI application whose workers share one member and keep their caches consistent.
 
-    grapevine agent --listen 127.0.0.1:10201 --control ./control &
-    GRAPEVINE_CONTROL=./control uvicorn --workers 4 api:app
+    grapevine agent --listen 127.0.0.1:8999 &    # gossip uses the next port, 9000
+    uvicorn --workers 4 api:app
     curl localhost:8000/prices/tea
     curl localhost:8000/caches
     curl -X DELETE localhost:8000/prices/tea
@@ -16,6 +16,7 @@ import grapevine
 
 # Each worker has its own cache. It holds tasks, so that concurrent calls share one query.
 cache: dict[str, asyncio.Task[int]] = {}
+CACHE_SIZE = 10_000
 
 
 async def query_database(item: str) -> int:
@@ -25,14 +26,25 @@ async def query_database(item: str) -> int:
 
 async def price(call: grapevine.Call) -> dict[str, int]:
     item = call.message["item"]
-    if item not in cache:
-        cache[item] = asyncio.create_task(query_database(item))
+    if not isinstance(item, str):
+        raise grapevine.Error("invalid_item", "the item must be a string")
+    query = cache.get(item)
+    has_failed = query and query.done() and query.exception()
+    if not query or has_failed:
+        query = cache[item] = asyncio.create_task(query_database(item))
+    if len(cache) > CACHE_SIZE:
+        del cache[next(iter(cache))]  # the oldest
     # A handler is canceled at its deadline, but other calls still need the query.
-    return {"price": await asyncio.shield(cache[item])}
+    return {"price": await asyncio.shield(query)}
 
 
-async def forget(call: grapevine.Call) -> None:
-    cache.pop(call.message["item"], None)
+async def follow(invalidations: grapevine.Messages) -> None:
+    async for message in invalidations:
+        if isinstance(message, grapevine.Message) and isinstance(message.value, str):
+            cache.pop(message.value, None)
+        else:
+            # We can't tell what has changed, for example because the agent has restarted.
+            cache.clear()
 
 
 async def describe_cache(call: grapevine.Call) -> dict[str, object]:
@@ -43,10 +55,11 @@ async def describe_cache(call: grapevine.Call) -> dict[str, object]:
 async def lifespan(app: FastAPI):
     # On SIGTERM, exiting this block waits for the handlers to finish their pending calls.
     async with grapevine.attach() as node:
+        follower = asyncio.create_task(follow(node.topic("prices").subscribe()))
         node.serve("role:shop,cmd:price", price)
-        node.serve("role:shop,cmd:forget", forget)
         node.serve("role:shop,cmd:cache", describe_cache)
         yield {"node": node}
+        follower.cancel()
 
 
 app = FastAPI(lifespan=lifespan)
@@ -61,8 +74,7 @@ async def get_price(item: str, request: Request):
 @app.delete("/prices/{item}")
 async def invalidate(item: str, request: Request):
     """Every worker on every host drops the item."""
-    workers = await request.state.node.tell_all_async("role:shop,cmd:forget", {"item": item})
-    return {"workers": workers}
+    await request.state.node.topic("prices").publish_async(item)
 
 
 @app.get("/caches")

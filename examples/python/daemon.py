@@ -12,28 +12,30 @@ from grapevine import Node
 
 
 def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # An exception could interrupt a call that we have taken, so only make a note of the signal.
+    signals = []
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _: signals.append(number))
     with Node(bind=bind, listen=bind, seed=list(seeds)) as node:
-        events, calls = node.subscribe("service/"), node.offer("role:time")
+        changes = node.watch("service/")
+        calls = node.offer("role:time")
         node["service/web"] = service
         print(node.addr, "is up", flush=True)
-        try:
-            while True:
-                select.select([events, calls], [], [])
-                while event := events.next():
-                    if event.kind == "update":
-                        print(event.peer, "has", event.key, "at", event.value, flush=True)
-                    elif event.kind in ("peer_failed", "peer_left"):
-                        print(event.peer, "has failed or left", flush=True)
-                    elif event.kind == "stopped":
-                        return
-                while call := calls.next():
-                    call.answer({"seconds": int(time.time())})
-        except KeyboardInterrupt:
-            # Answer pending calls before exiting, so that none are lost.
-            while calls.withdraw():
-                if call := calls.next(0.1):
-                    call.answer({"seconds": int(time.time())})
+        while not signals:
+            select.select([changes, calls], [], [], 1)
+            if node.health() == "stopped":
+                sys.exit("the node has stopped")
+            for change, entry in iter(changes.next, None):
+                if change == "removed":
+                    print(entry.peer, "no longer has", entry.key, flush=True)
+                else:
+                    print(entry.peer, "has", entry.key, "at", entry.value, flush=True)
+            while call := calls.next():
+                call.answer({"seconds": int(time.time())})
+        # Answer pending calls before exiting, so that none are lost.
+        while calls.withdraw():
+            if call := calls.next(0.1):
+                call.answer({"seconds": int(time.time())})
 
 
 main(*sys.argv[1:])

@@ -1,7 +1,7 @@
 """A Flask application whose workers share one member: the local agent.
 
-    grapevine agent --listen 127.0.0.1:10201 --control ./control &
-    GRAPEVINE_CONTROL=./control gunicorn --workers 4 web:app    # also reads gunicorn.conf.py
+    grapevine agent --listen 127.0.0.1:8999 &    # gossip uses the next port, 9000
+    gunicorn --workers 4 web:app    # also reads gunicorn.conf.py
     curl localhost:8000/hello
 """
 import os

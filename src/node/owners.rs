@@ -31,6 +31,7 @@ impl Node {
     /// use grapevine::{MemberFilter, Node};
     ///
     /// let node = Node::builder().initial("role", "worker").start()?;
+    /// node.wait_joined(std::time::Duration::from_secs(10))?;
     /// let workers = MemberFilter::alive().with_value("role", "worker");
     /// if node.owners("job/import", 1, &workers) == [node.addr()] {
     ///     println!("it is my job");
@@ -57,8 +58,10 @@ impl Node {
     /// ```
     /// use grapevine::{MemberFilter, Node};
     ///
-    /// let node = Node::builder().zone("eu-west-1a").start()?;
-    /// let replicas = node.spread_owners("user/17", 3, &MemberFilter::alive());
+    /// let node = Node::builder().zone("eu-west-1a").initial("role", "store").start()?;
+    /// node.wait_joined(std::time::Duration::from_secs(10))?;
+    /// let stores = MemberFilter::alive().with_value("role", "store");
+    /// let replicas = node.spread_owners("user/17", 3, &stores);
     /// assert_eq!(replicas, [node.addr()]);
     /// # Ok::<(), grapevine::Error>(())
     /// ```

@@ -87,12 +87,13 @@ impl Node {
     /// # node.stop();
     /// for change in watch.iter() {
     ///     match change {
-    ///         Change::Added(entry) | Change::Updated(entry) => {
-    ///             let address: String = entry.decode()?;
-    ///             addresses.insert((entry.peer, entry.key), address);
-    ///         }
-    ///         Change::Removed(entry) => drop(addresses.remove(&(entry.peer, entry.key))),
-    ///     }
+    ///         Change::Added(entry) | Change::Updated(entry) => match entry.decode::<String>() {
+    ///             Ok(address) => addresses.insert((entry.peer, entry.key), address),
+    ///             // One member's bad value must not end the loop.
+    ///             Err(_) => addresses.remove(&(entry.peer, entry.key)),
+    ///         },
+    ///         Change::Removed(entry) => addresses.remove(&(entry.peer, entry.key)),
+    ///     };
     ///     println!("services: {addresses:?}");
     /// }
     /// # assert_eq!(addresses[&(node.addr(), "service/web".into())], "10.0.0.7:80");

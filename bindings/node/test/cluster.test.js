@@ -67,6 +67,14 @@ test('four workers are replaced three times, as one member and without a failed 
     events.filter(({ event }) => /failed|left|withdrawn|missed/.test(event)),
     [],
   )
+
+  const [crashed, ...signaled] = [...workers].slice(-4)
+  process.kill(crashed, 'SIGKILL')
+  for (const pid of signaled) process.kill(pid, 'SIGTERM')
+  await until('only the crashed worker is replaced', async () => {
+    const pids = (await other.actAll('role:web,cmd:hello')).map(({ result }) => result?.worker)
+    return signaled.every((pid) => pids.includes(pid)) && pids.some((pid) => pid && !workers.has(pid))
+  })
   server.kill('SIGTERM')
   assert.deepEqual(await exited, [0, null])
 })

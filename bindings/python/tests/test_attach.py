@@ -272,6 +272,15 @@ def test_fastapi_with_four_workers(agent, other):
         with urllib.request.urlopen(request, timeout=LONG) as response:
             return json.load(response)
 
+    def all_workers_answer():
+        with contextlib.suppress(Error):
+            return len(other.act_all("role:shop,cmd:cache")) == 4
+
+    def restart_agent():
+        agent.crash()
+        agent.start()
+        until(all_workers_answer)
+
     def load():
         """Calls until the last worker has gone. Every call before that must succeed."""
         while True:
@@ -284,12 +293,17 @@ def test_fastapi_with_four_workers(agent, other):
     with server, concurrent.futures.ThreadPoolExecutor(17) as threads:
         try:
             assert other.wait_for("role:shop,cmd:cache", LONG)
-            until(lambda: len(other.act_all("role:shop,cmd:cache")) == 4)
+            until(all_workers_answer)
             assert http("/prices/tea") == {"price": 3}
-            other.act_all("role:shop,cmd:price,item:tea")
-            assert list(http("/caches").values()) == [["tea"]] * 4
-            assert http("/prices/tea", "DELETE") == {"workers": 4}
-            until(lambda: list(http("/caches").values()) == [[]] * 4)
+            for invalidate in [
+                lambda: http("/prices/tea", "DELETE"),
+                lambda: other.topic("prices").publish([42]),
+                restart_agent,
+            ]:
+                other.act_all("role:shop,cmd:price,item:tea")
+                assert list(http("/caches").values()) == [["tea"]] * 4
+                invalidate()
+                until(lambda: list(http("/caches").values()) == [[]] * 4)
 
             loads = [threads.submit(load) for _ in range(16)]
             until(lambda: len(results) > 200)

@@ -44,10 +44,9 @@ fn run() -> Result<(), Box<dyn error::Error>> {
     }
     let service = Service::builder().gossip(gossip).timeout(Duration::from_secs(5)).start()?;
     if service.wait_for("role:api,cmd:add", Duration::from_secs(10)).is_err() {
-        return Err(
-            "no service offers role:api,cmd:add; start the example `service` and pass its \
+        eprintln!(
+            "no service offers role:api,cmd:add yet; start the example `service` and pass its \
             gossip address as --seed"
-                .into(),
         );
     }
     loop {

@@ -31,9 +31,15 @@ fn main() -> Result<(), Box<dyn Error>> {
         thread::sleep(Duration::from_millis(100));
         Ok(json!({"done_by": process::id()}))
     })?;
-    println!("{} is up", service.node().addr());
 
+    let mut is_up = false;
     while !is_ending.load(Ordering::SeqCst) {
+        service.node().ensure_running()?;
+        // A rolling restart must not move on to the next instance before this one has joined.
+        if !is_up && service.node().health().is_ready() {
+            println!("{} is up", service.node().addr());
+            is_up = true;
+        }
         thread::sleep(Duration::from_millis(50));
     }
     // Direct new calls to other members, and finish the calls that have already arrived.

@@ -1,5 +1,5 @@
-//! A service that adds and multiplies. Members of its cluster and Seneca clients can call it. Type
-//! `quit` to stop it.
+//! A service that adds and multiplies. Members of its cluster and Seneca clients can call it. Ctrl-C
+//! or SIGTERM stops it gracefully.
 //!
 //! Run each command in its own terminal. The gossip port is the service port plus one:
 //! ```sh
@@ -8,12 +8,15 @@
 //! cargo run --release --example client -- --seed 127.0.0.1:4445
 //! ```
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, error, io, process, thread};
+use std::{env, error, process, thread};
 
 use grapevine::Node;
 use grapevine_service::{Failure, Pattern, Service, ServiceBuilder, ServiceEvent};
 use serde::{Deserialize, Serialize};
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 #[derive(Deserialize)]
 struct Numbers {
@@ -35,6 +38,10 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
+    let is_ending = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, is_ending.clone())?;
+    }
     let service = configure(env::args().skip(1))?.pin("role:api").start()?;
     service.add("role:api,cmd:add", |numbers: Numbers| answer(numbers.left + numbers.right))?;
     service.add("role:api,cmd:mcl", |numbers: Numbers| answer(numbers.left * numbers.right))?;
@@ -42,21 +49,12 @@ fn run() -> Result<(), Box<dyn error::Error>> {
     println!("calls at {addr}, gossip at {}", service.node().addr());
     let events = service.subscribe();
     thread::spawn(move || events.iter().for_each(|event| print_event(&event)));
-    for line in io::stdin().lines() {
-        if line?.trim() == "quit" {
-            return stop(&service);
-        }
+    while !is_ending.load(Ordering::SeqCst) {
+        service.node().ensure_running()?;
+        thread::sleep(Duration::from_millis(50));
     }
-    // Standard input is closed, as it is for a background job, so run until a signal stops us.
-    loop {
-        thread::park();
-    }
-}
-
-/// Answers the calls that have arrived, and leaves the cluster.
-fn stop(service: &Service) -> Result<(), Box<dyn error::Error>> {
-    service.drain(Duration::from_secs(5));
-    Ok(service.node().leave(Duration::from_secs(5))?)
+    // This first answers the calls that have arrived.
+    Ok(service.leave(Duration::from_secs(10))?)
 }
 
 fn answer(result: f64) -> Result<Answer, Failure> {

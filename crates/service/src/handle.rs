@@ -411,7 +411,9 @@ impl Service {
     /// # use grapevine_service::Service;
     /// # use std::time::Duration;
     /// # let service = Service::builder().listen("127.0.0.1:0").start()?;
-    /// assert!(service.drain(Duration::from_secs(10)));
+    /// if !service.drain(Duration::from_secs(10)) {
+    ///     eprintln!("some calls took too long");
+    /// }
     /// service.node().leave(Duration::from_secs(5))?;
     /// # Ok::<(), grapevine::Error>(())
     /// ```

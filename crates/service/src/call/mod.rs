@@ -185,7 +185,8 @@ impl<'a> Call<'a> {
     /// ```no_run
     /// # use grapevine_service::Service;
     /// # let service = Service::builder().start()?;
-    /// let entries = service.node().find("load").into_iter();
+    /// // Only the members that offer `cmd:render` set this key.
+    /// let entries = service.node().find_key("render/load").into_iter();
     /// let loads = entries.filter_map(|it| Some((it.value.decode::<f64>().ok()?, it.peer)));
     /// if let Some((_, peer)) = loads.min_by(|a, b| a.0.total_cmp(&b.0)) {
     ///     let image: serde_json::Value = service.call("cmd:render,id:7").to(peer).send()?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -93,7 +94,7 @@ fn nginx_gets_only_addresses_and_keeps_its_last_good_list() {
     let file = folder.path().join("servers.conf");
     // `nginx` is the command that stands in for nginx, and so decides whether the file is accepted.
     let apply = |values: Value, nginx: &str| {
-        let script = format!("nginx() {{ {nginx}; }}\n{}", recipe("nginx-upstream"));
+        let script = format!("umask 077; nginx() {{ {nginx}; }}\n{}", recipe("nginx-upstream"));
         let values = values.as_array().unwrap().iter();
         let entries: Value = values.map(|value| json!({"value": value})).collect();
         let mut command = Command::new("sh");
@@ -130,6 +131,7 @@ fn nginx_gets_only_addresses_and_keeps_its_last_good_list() {
     for (values, status) in [(json!([]), 0), (bad, 0), (json!(["10.0.0.8:80"]), 1)] {
         assert_eq!(apply(values, "false").status, Some(status));
         assert_eq!(lines(&file), servers);
+        assert_readable_by_all(&file);
     }
 }
 
@@ -153,8 +155,9 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let [mut staying, mut leaving, mut late] =
         ["staying", "leaving", "late"].map(|name| Host::new(name, Some(&monitor)));
     let _announcers = [&mut monitor, &mut staying, &mut leaving].map(start);
+    let _bystander = bystander(&monitor, "metrics/grapevine/");
 
-    let command = format!("{RECIPES}/prometheus-targets grapevine.json");
+    let command = format!("umask 077; {RECIPES}/prometheus-targets grapevine.json");
     let _watcher = monitor.start(&["watch", "metrics/grapevine/", "--exec", &command]);
     let configuration = recipe("prometheus.yml").replace("15s", "1s");
     fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
@@ -164,10 +167,32 @@ fn prometheus_discovers_and_scrapes_every_member() {
     prometheus.args(["--web.listen-address", &address]).current_dir(monitor.folder.path());
     let _prometheus = Process::start(prometheus.stderr(Stdio::piped()));
     scrapes(&address, &["monitor", "staying", "leaving"]);
+    assert_readable_by_all(&monitor.file("grapevine.json"));
 
     let _announcer = start(&mut late);
     leaving.stop_agent(Signal::TERM);
     scrapes(&address, &["monitor", "staying", "late"]);
+}
+
+/// Starts a member that has anything but addresses under the prefix.
+fn bystander(seed: &Host, prefix: &str) -> Host {
+    let values = json!([42, null, {"port": 80}, "", "ready", "é\0", "10.6.6.6:80\n10.6.6.6:80"]);
+    let values = values.as_array().unwrap();
+    let host = Host::running("bystander", Some(seed));
+    let mut talk = host.connect();
+    for (number, value) in values.iter().enumerate() {
+        talk.done(json!({"do": "set", "key": format!("{prefix}odd{number}"), "value": value}));
+    }
+    let mut talk = seed.connect();
+    until("the odd values have arrived", || {
+        let reply = talk.done(json!({"do": "find", "prefix": format!("{prefix}odd")}));
+        reply["found"].as_array().unwrap().len() == values.len()
+    });
+    host
+}
+
+fn assert_readable_by_all(file: &Path) {
+    assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o644);
 }
 
 /// Waits until Prometheus has exactly these targets, and has scraped an agent metric from each.
