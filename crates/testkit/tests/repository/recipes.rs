@@ -1,4 +1,5 @@
-//! The CLI's tests run the files in `examples/recipes`, so the docs have to show exactly those.
+//! CI runs the files in `examples/recipes` and `examples/tokio`, so the docs have to show exactly
+//! those.
 
 use std::fs;
 use std::path::Path;
@@ -12,4 +13,13 @@ fn docs_show_the_recipes_that_are_tested() {
         let text = fs::read_to_string(&path).unwrap();
         assert!(docs.contains(&text), "docs/guide/DISCOVERY.md differs from {}", path.display());
     }
+}
+
+#[test]
+fn docs_show_the_tokio_program_that_is_tested() {
+    let root = Path::new(crate::ROOT);
+    let docs = fs::read_to_string(root.join("docs/guide/RECIPES.md")).unwrap();
+    let program = fs::read_to_string(root.join("examples/tokio/src/main.rs")).unwrap();
+    let code = &program[program.find("use std").unwrap()..];
+    assert!(docs.contains(code), "docs/guide/RECIPES.md differs from examples/tokio");
 }

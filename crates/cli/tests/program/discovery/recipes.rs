@@ -1,4 +1,4 @@
-//! The recipes in docs/guide/DISCOVERY.md, run against real nginx and Prometheus.
+//! The recipes in docs/guide/DISCOVERY.md, run against real nginx, dnsmasq and Prometheus.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Host, is_same_set};
+use super::{Host, is_same_set, says};
 use crate::harness::{LONG, Process, lines, skip_without, until};
 
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes");
@@ -172,6 +172,64 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let _announcer = start(&mut late);
     leaving.stop_agent(Signal::TERM);
     scrapes(&address, &["monitor", "staying", "late"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn dnsmasq_resolves_exactly_the_announced_addresses() {
+    if skip_without(&["dnsmasq", "-v"])
+        || skip_without(&["jq", "-V"])
+        || skip_without(&["dig", "-v"])
+    {
+        return;
+    }
+    let mut host = Host::running("resolver", None);
+    let _bystander = bystander(&host, "service/web/");
+    let [first, second, _ipv6, _other, _bad_address, _bad_name] = [
+        ("service/web/80", "10.0.0.7:80"),
+        ("service/web", "10.0.0.8"),
+        ("service/web/81", "[fd00::7]:81"),
+        ("service/webhooks/80", "10.0.0.9:80"),
+        ("service/web/typo", "10.0.0.256:80"),
+        ("service/example.org web/80", "10.6.6.6:80"),
+    ]
+    .map(|(key, value)| host.start(&["announce", key, value]));
+
+    let folder = TempDir::new().unwrap();
+    crate::keys::set_mode(folder.path(), 0o755);
+    let directory = folder.path().to_str().unwrap();
+    let configuration = recipe("dnsmasq.conf").replace("/var/lib/grapevine-dns", directory);
+    fs::write(host.file("dnsmasq.conf"), configuration).unwrap();
+    let address = free_tcp_address();
+    let (_, port) = address.split_once(':').unwrap();
+    // If root starts dnsmasq, it switches to the user `nobody`.
+    let mut dnsmasq = Command::new("dnsmasq");
+    dnsmasq.args(["--keep-in-foreground", "--pid-file", "--log-facility=-", "--no-resolv"]);
+    dnsmasq.args(["--bind-interfaces", "--listen-address=127.0.0.1", "--port", port]);
+    dnsmasq.arg("-C").arg(host.file("dnsmasq.conf"));
+    let _dnsmasq = Process::start(dnsmasq.stderr(Stdio::piped()));
+    let resolves = |kind: &str, addresses: &[&str]| {
+        until(&format!("the name resolves to {addresses:?}"), || {
+            thread::sleep(Duration::from_millis(50));
+            let query = ["@127.0.0.1", "-p", port, "+short", "web.service.internal", kind];
+            let answer = Command::new("dig").args(query).output().unwrap().stdout;
+            let found: Vec<&str> = str::from_utf8(&answer).unwrap().lines().collect();
+            is_same_set(&found, addresses)
+        });
+    };
+
+    let command = format!("umask 077; {RECIPES}/dnsmasq-hosts {directory}");
+    let watcher = host.start(&["watch", "service/", "--exec", &command]);
+    says(&watcher, "skipping service/example.org");
+    resolves("A", &["10.0.0.7", "10.0.0.8"]);
+    resolves("AAAA", &["fd00::7"]);
+    assert_readable_by_all(&folder.path().join("hosts"));
+
+    host.restart_agent(Signal::KILL);
+    drop(first);
+    resolves("A", &["10.0.0.8"]);
+    drop(second);
+    resolves("A", &[]);
 }
 
 /// Starts a member that has anything but addresses under the prefix.
