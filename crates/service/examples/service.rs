@@ -1,5 +1,5 @@
-//! A service that adds and multiplies. Members of its cluster and Seneca clients can call it. Ctrl-C
-//! or SIGTERM stops it gracefully.
+//! A service that adds and multiplies. Members of its cluster and Seneca clients can call it.
+//! Ctrl-C or SIGTERM stops it gracefully.
 //!
 //! Run each command in its own terminal. The gossip port is the service port plus one:
 //! ```sh
