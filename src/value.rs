@@ -144,6 +144,7 @@ impl Value {
 
 /// Anything you can store under a key: a reference to a type that implements [`Serialize`], or a
 /// [`Value`], which is already encoded.
+#[diagnostic::on_unimplemented(note = "pass a reference to the value, such as `&42` or `&config`")]
 pub trait IntoValue {
     /// Encodes the value, unless it is already encoded.
     ///

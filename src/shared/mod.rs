@@ -112,14 +112,6 @@ impl SharedKeys {
         Ok(SharedKeys { node: node.clone() })
     }
 
-    /// Blocks until this node has received the cluster's shared keys or `timeout` elapses.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Node::wait_joined`].
-    pub fn wait_ready(&self, timeout: Duration) -> Result<(), Error> {
-        self.node.wait_joined(timeout)
-    }
-
     /// Sets a key for the whole cluster.
     ///
     /// This returns before the other members have the value. [`Node::leave`] hands it over before
@@ -210,7 +202,7 @@ impl SharedKeys {
 
     /// Returns the latest value that this node has seen for `key`.
     ///
-    /// Reads never wait, so call [`SharedKeys::wait_ready`] before you conclude that a key doesn't
+    /// Reads never wait, so call [`Node::wait_joined`] before you conclude that a key doesn't
     /// exist.
     pub fn get(&self, key: &str) -> Option<Value> {
         self.entry(key).map(|entry| entry.value)

@@ -55,9 +55,8 @@ impl Member {
 
     /// Fails where the library would block until the node is ready. Python does that waiting.
     fn shared_if_ready(&self) -> Result<SharedKeys> {
-        let shared = self.shared()?;
-        shared.wait_ready(Duration::ZERO)?;
-        Ok(shared)
+        self.with(|it| it.node().wait_joined(Duration::ZERO))??;
+        self.shared()
     }
 }
 
@@ -179,18 +178,6 @@ impl Member {
         let filter = EventFilter::all().key_prefix(prefix);
         let events = self.with(|it| it.node().subscribe(filter.with_current_state()))?;
         Ok(Source::new(Kind::Events(events.pollable()?)))
-    }
-
-    fn has_shared_keys(&self) -> bool {
-        self.shared_if_ready().is_ok()
-    }
-
-    fn wait_shared_keys(&self, timeout: u64) -> Result<Source> {
-        let shared = self.shared()?;
-        Source::reply(move || {
-            shared.wait_ready(Duration::from_millis(timeout))?;
-            Ok("{}".to_owned())
-        })
     }
 
     fn shared_set(

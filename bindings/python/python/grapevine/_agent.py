@@ -387,10 +387,6 @@ class Agent:
     def subscribe(self, prefix: str) -> Feed:
         return self._follow(EventFeed, fields("events", prefix=prefix))
 
-    def wait_shared_keys(self, timeout: int) -> Reply:
-        # Every read waits for them, and this one has next to nothing to return.
-        return self._soon(fields("shared_list", prefix="\0", timeout_ms=timeout), timeout)
-
     def shared_set(self, key: str, value: str, ttl: int | None, wait: bool, timeout: int) -> Reply:
         text = fields("shared_set", {"value": value}, key=key, ttl_ms=ttl, wait=wait)
         return self._once(text, timeout)

@@ -24,12 +24,9 @@ PAUSE_PER_WAITER = 0.0005
 class Write:
     """`start` takes the milliseconds that are left, and returns what to wait for, if anything."""
 
-    def __init__(
-        self, start: Callable[[int], Any], timeout: float | None, *, needs_keys: bool
-    ) -> None:
+    def __init__(self, start: Callable[[int], Any], timeout: float | None) -> None:
         self.timeout = milliseconds(math.inf if timeout is None else timeout)
         self.start = start
-        self.needs_keys = needs_keys
         self.reply: Any = None
         self.error: Exception | None = None
         self._end = time.monotonic() + self.timeout / 1000
@@ -60,12 +57,9 @@ class Order:
         # This fails in a forked child, where the lock may be held forever.
         member.health()
         with self._lock:
-            # A message doesn't need the shared keys, but it must not overtake a write that does.
-            if self._waiting:
-                write.needs_keys |= next(reversed(self._waiting)).needs_keys
             self._waiting[write] = None
         try:
-            yield from _wait_until_possible(member, write)
+            yield from _wait_for_join(member, write)
             while not self._advance_to(write):
                 if not write.time_left():
                     raise Error("overloaded", "earlier messages are still waiting; publish less")
@@ -102,14 +96,10 @@ class Order:
             return is_waiting
 
 
-def _wait_until_possible(member: _native.Member, write: Write) -> Steps[None]:
-    def is_possible() -> bool:
-        return member.has_shared_keys() if write.needs_keys else member.health()[0] != "joining"
-
-    wait = member.wait_shared_keys if write.needs_keys else member.wait_joined
-    while not is_possible():
+def _wait_for_join(member: _native.Member, write: Write) -> Steps[None]:
+    while member.health()[0] == "joining":
         try:
-            yield wait(milliseconds(min(write.time_left(), WAIT_STEP)))
+            yield member.wait_joined(milliseconds(min(write.time_left(), WAIT_STEP)))
         except Error as error:
             if error.code != "not_joined" or not write.time_left():
                 raise

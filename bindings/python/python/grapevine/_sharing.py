@@ -110,11 +110,11 @@ class SharedKeys:
         text = self._node._dumps(value)
         expiry = None if ttl is None else milliseconds(ttl)
         start = partial(member.shared_set, key, text, expiry, wait)
-        return _write(self._node, Write(start, timeout, needs_keys=True))
+        return _write(self._node, Write(start, timeout))
 
     def _delete(self, key: str, wait: bool, timeout: float | None) -> Steps[None]:
         start = partial(self._node._member.shared_delete, key, wait)
-        return _write(self._node, Write(start, timeout, needs_keys=True))
+        return _write(self._node, Write(start, timeout))
 
 
 class Topic:
@@ -142,7 +142,7 @@ class Topic:
 
     def _publish(self, value: Any, timeout: float | None) -> Steps[None]:
         start = partial(self._node._member.publish, self.name, self._node._dumps(value))
-        return _write(self._node, Write(start, timeout, needs_keys=False))
+        return _write(self._node, Write(start, timeout))
 
 
 def _write(node: Node, write: Write) -> Steps[None]:

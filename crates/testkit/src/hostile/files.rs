@@ -46,7 +46,7 @@ pub fn check(input: &[u8]) -> Option<usize> {
     // NTP corrects a clock that is behind.
     let corrected_ms = clock_ms.max(0);
     sim.engine().set_wall_clock(addr(0).into(), corrected_ms);
-    shared.wait_ready(secs(60)).unwrap();
+    node.wait_joined(secs(60)).unwrap();
     let was_written = shared.set("mode", "new").is_ok();
     sim.run_for(secs(2));
     with_core(&node, invariants::of_the_state);

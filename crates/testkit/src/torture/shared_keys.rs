@@ -105,7 +105,7 @@ impl Run<'_> {
         let number = self.writes.len();
         let process = &self.processes[id];
         let Some(user) = &process.shared else { return };
-        if user.handle.wait_ready(Duration::ZERO).is_err() {
+        if process.node.wait_joined(Duration::ZERO).is_err() {
             // The write would let time pass.
             return;
         }

@@ -30,7 +30,7 @@ fn keys_survive_a_power_cut_of_a_second_or_a_month() {
             sim.run_for(outage);
             let members = [3, 2, 1, 0].map(|it| Member::start(sim, host(it).seeds(seed.map(addr))));
             for member in &members {
-                member.shared.wait_ready(secs(10)).unwrap();
+                member.node.wait_joined(secs(10)).unwrap();
                 assert_eq!(member.get("mode").as_deref(), Some("fast"));
                 assert_eq!(member.get("short"), None);
                 assert_ttl(member, "long", DAY * 40 - outage);
@@ -322,7 +322,7 @@ fn alone(sim: &Sim) -> Member {
 
 fn start_with_clock(sim: &Sim, offset_ms: i64) -> Member {
     let member = Member::new(sim.start_with_clock(host(0), offset_ms).unwrap());
-    member.shared.wait_ready(TIMEOUT).unwrap();
+    member.node.wait_joined(TIMEOUT).unwrap();
     member
 }
 

@@ -354,9 +354,9 @@ fn restarted_seed_is_not_ready_with_a_part_of_the_table() {
         let first = Member::start(sim, restarted);
         assert!(sim.run_until(TIMEOUT, || first.node.stats().shared_keys > 0));
         sim.isolate(first.node.addr());
-        assert!(first.shared.wait_ready(secs(20)).is_err());
+        assert!(first.node.wait_joined(secs(20)).is_err());
         sim.heal();
-        first.shared.wait_ready(TIMEOUT).unwrap();
+        first.node.wait_joined(TIMEOUT).unwrap();
         assert_eq!(first.shared.list("").len(), 30);
     }
 }
