@@ -59,7 +59,7 @@ fn node_of(
     in_between: fn(&mut Engine, PeerAddr),
 ) -> (Node, Arc<Lock>) {
     let lock = Arc::new(Lock { engine: engine.into(), me, most_bytes: 0.into(), in_between });
-    (Node::new(Backend::Simulated(lock.clone()), me.socket_addr(), false), lock)
+    (Node::new(Backend::Simulated(lock.clone()), me.socket_addr()), lock)
 }
 
 fn with_keys(keys: usize) -> Config {
