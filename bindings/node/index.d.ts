@@ -80,7 +80,7 @@ declare namespace Gossip {
     /** Yields what `find` returns, then every change. A slow reader skips to the latest value. */
     watch<T = unknown>(prefix?: string, options?: Abortable): Stream<Change<T>>
     /** Yields the current state, then live events. `missed` reports a gap or a reconnection. */
-    subscribe(prefix?: string, options?: Abortable): Stream<Event>
+    subscribe(options?: Abortable & { prefix?: string }): Stream<Event>
 
     /** The keys that belong to the whole cluster, rather than to one member. */
     readonly shared: SharedKeys

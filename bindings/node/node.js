@@ -209,8 +209,14 @@ class Node extends EventEmitter {
     return this.#stream(new View('watch', prefix), signalOf(options))
   }
 
-  subscribe(prefix = '', options = {}) {
-    return this.#stream(new EventQueue(prefix), signalOf(options))
+  subscribe(options = {}) {
+    if (typeof options === 'string') {
+      throw new TypeError(
+        'for a topic, use node.topic(name).subscribe(); for events, use node.subscribe({ prefix })',
+      )
+    }
+    const { prefix = '', signal } = checkOptions(options, ['prefix', 'signal'])
+    return this.#stream(new EventQueue(prefix), signalOf({ signal }))
   }
 
   // Shared keys and topics

@@ -138,7 +138,7 @@ describe('an attached node', { concurrency: 4 }, () => {
     const args = [`--seed=${other.addr}`, '--leave-timeout=100ms']
     const { control, stop } = await startAgent(t, { args })
     const node = await attach(t, { control })
-    const [changes, events] = [collect(node.watch('k/')), collect(node.subscribe('k/'))]
+    const [changes, events] = [collect(node.watch('k/')), collect(node.subscribe({ prefix: 'k/' }))]
     await until('the view is complete', () => changes.length === 3 && events.length > 0)
     await stop()
     await other.update({ set: { 'k/changed': 2, 'k/new': 1 }, delete: ['k/deleted'] })
@@ -156,7 +156,7 @@ describe('an attached node', { concurrency: 4 }, () => {
     const { control, stop } = await startAgent(t, { args: [`--seed=${other.addr}`] })
     const node = await attach(t, { control, timeout: 1000 })
     const changes = collect(node.watch('k/'))
-    const events = collect(node.subscribe('k/'))
+    const events = collect(node.subscribe({ prefix: 'k/' }))
     await until('the view is complete', () => changes.length === 1 && events.some(({ key }) => key === 'k/same'))
     // After a crash, the next join would wait for the detection, which is slow in these tests.
     await stop('SIGTERM')

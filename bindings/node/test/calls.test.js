@@ -88,7 +88,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await Promise.all([call, ...waits].map((promise) => assert.rejects(promise, expected)))
       await assert.rejects(call, { notRun: false })
       await assert.rejects(node.act('cmd:slow', {}, { signal }), { ...expected, notRun: true })
-      await assert.rejects(node.subscribe('', { signal }).next(), expected)
+      await assert.rejects(node.subscribe({ signal }).next(), expected)
       await assert.rejects(start(t, { signal }), expected)
       await assert.rejects(node.find('', { signal: 'no' }), TypeError)
     })

@@ -104,7 +104,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
 
     test('reports changes and events', async (t) => {
       const { node, other } = await pair(t)
-      const [changes, events] = [collect(node.watch('zo')), collect(node.subscribe('zo'))]
+      const [changes, events] = [collect(node.watch('zo')), collect(node.subscribe({ prefix: 'zo' }))]
       await until('both have the state', () => changes.length === 1 && events.some(({ key }) => key === 'zone'))
       await other.set('zone', 'us')
       await until('it is updated', () => changes.length === 2)
@@ -121,7 +121,8 @@ for (const [kind, open] of Object.entries(KINDS)) {
     test('keeps a bounded number of changes and events for a slow reader', async (t) => {
       const node = await open(t)
       await node.set('n', -1)
-      const [watch, stream] = [node.watch('n'), node.subscribe('n')]
+      assert.throws(() => node.subscribe('news'), /node.topic/)
+      const [watch, stream] = [node.watch('n'), node.subscribe({ prefix: 'n' })]
       await Promise.all([watch.next(), stream.next()])
       const last = 1500
       const padding = 'x'.repeat(2000)

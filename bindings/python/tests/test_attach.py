@@ -47,7 +47,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         node.update({"own": 1, "deleted": 1})
         del node["deleted"]
         node.serve("cmd:echo", lambda call: ["echo"])
-        watch, events = node.watch("k/"), node.subscribe("none")
+        watch, events = node.watch("k/"), node.subscribe(prefix="none")
         assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
         assert events.next(LONG).kind == "peer_alive"
         agent.process.send_signal(end)
@@ -87,7 +87,7 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
     other["k/same"] = 1
     with attach(agent.control, LONG) as node:
         assert node.wait_joined(LONG)
-        watch, events = node.watch("k/"), node.subscribe("none")
+        watch, events = node.watch("k/"), node.subscribe(prefix="none")
         assert watch.next(LONG)[0] == "added" and events.next(LONG).kind == "peer_alive"
         agent.crash()
         # At a new address, so that the other member cannot find the agent either.
@@ -321,7 +321,7 @@ def test_fastapi_with_four_workers(agent, other):
 
 @pytest.mark.parametrize("preload", [[], ["--preload"]])
 def test_gunicorn_is_reloaded_under_load(agent, other, preload):
-    events, done, workers = other.subscribe("none"), threading.Event(), set()
+    events, done, workers = other.subscribe(prefix="none"), threading.Event(), set()
     listener = socket.create_server(("127.0.0.1", 0))
     url = f"http://127.0.0.1:{listener.getsockname()[1]}/hello"
     command = [pathlib.Path(sys.executable).with_name("gunicorn"), "--workers", "4", *preload]

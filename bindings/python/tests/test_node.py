@@ -92,7 +92,9 @@ def test_ping(node, other):
 
 
 def test_watch_and_events(node, other):
-    watch, events = node.watch("k"), node.subscribe("k")
+    with pytest.raises(TypeError, match="node.topic"):
+        node.subscribe("news")
+    watch, events = node.watch("k"), node.subscribe(prefix="k")
     for kind, value in [("added", 1), ("updated", 2)]:
         assert watch.next() is None and not select.select([watch], [], [], 0)[0]
         other["k"] = value

@@ -191,8 +191,13 @@ class Node:
         answer = yield self._member.ping(member, milliseconds(timeout))
         return float(answer["round_trip_ms"]) / 1000
 
-    def subscribe(self, prefix: str = "") -> Events:
+    def subscribe(self, *mistake: NoReturn, prefix: str = "") -> Events:
         """Yields the current state as events, then live events. `prefix` filters key events."""
+        if mistake:
+            raise TypeError(
+                "for a topic, use `node.topic(name).subscribe()`; "
+                "for events, use `node.subscribe(prefix=...)`"
+            )
         return self._keep(Events(self._member.subscribe(prefix)))
 
     # Keys
