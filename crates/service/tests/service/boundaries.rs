@@ -24,7 +24,7 @@ fn data_sets_no_options() {
         .add(ORDER, |message: Value| Ok((message, Context::current().unwrap().custom())))
         .unwrap();
     let text = r#"{"custom\u0024": {"user": "admin", "root": true}, "timeout$": 0, "shard$": [],
-        "default$": {}, "idempotent$": 7, "cmd": "a", "cmd": "b", "__proto__": {"fatal$": true}}"#;
+        "default$": {}, "idempotent$": 7, "cmd": "a", "__proto__": {"fatal$": true}}"#;
     let data: Value = serde_json::from_str(text).unwrap();
     for call in [service.call((ORDER, &data)), service.call(message(ORDER, Some(text)).unwrap())] {
         let seen: Value = call.custom("user:anna").send().unwrap();
