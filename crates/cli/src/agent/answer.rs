@@ -322,7 +322,9 @@ pub fn health(agent: &Agent) -> Reply {
     let peer = agent.node.addr();
     let name = agent.node.name();
     let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
-    Reply::Health { health, ready: health.is_ready(), peer, name, duplicate, call_timeout_ms }
+    let ready = health.is_ready();
+    let restoring = agent.is_restoring();
+    Reply::Health { health, ready, peer, name, duplicate, restoring, call_timeout_ms }
 }
 
 pub fn metrics(agent: &Agent) -> Reply {

@@ -105,13 +105,15 @@ impl Configuration {
         self.file.locate(failure)
     }
 
-    /// Reads the file again: sets its keys, deletes those that are no longer in it, and sets the
-    /// log level. Announced keys are left alone. On error, nothing changes.
+    /// Reads the file again: applies the changes to its keys, and sets the log level. Announced
+    /// keys are left alone. On error, nothing changes.
     pub fn reload(&mut self, own_keys: &mut OwnKeys) -> Result<(), Failure> {
         let new = Configuration::load()?;
-        let keys: BTreeMap<&str, &Value> =
-            new.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect();
-        let changed = self.file.keys().chain(new.file.keys());
+        let old_keys = self.keys();
+        let keys = new.keys();
+        // An application may have replaced a configured value, which must not come back.
+        let is_changed = |key: &&str| old_keys.get(key) != keys.get(key);
+        let changed = self.file.keys().chain(new.file.keys()).filter(is_changed);
         own_keys.configure(changed.map(|key| (key, keys.get(key).copied().cloned())).collect())?;
         for key in new.file.keys().filter(|key| own_keys.is_announced(key)) {
             log::warn!("ignoring `{key}` in {}, because a client announces it", new.file.path);
@@ -125,7 +127,12 @@ impl Configuration {
             log::warn!("these changed settings need a restart: {}", waiting.join(", "));
         }
         self.file = new.file;
+        self.settings.node.initial = new.settings.node.initial;
         Ok(())
+    }
+
+    fn keys(&self) -> BTreeMap<&str, &Value> {
+        self.settings.node.initial.iter().map(|(key, value)| (&**key, value)).collect()
     }
 }
 

@@ -18,6 +18,7 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
+use crate::agent::quota::Client;
 use crate::protocol::line;
 
 /// The minimum number of writes between compactions.
@@ -68,6 +69,10 @@ struct Record {
     stamp: u64,
     /// The latest stamp at a time when the key was in use.
     used: u64,
+    /// The stamp of the current value, while its client is connected. The next agent waits for it.
+    held: Option<u64>,
+    #[serde(skip)]
+    client: Option<Client>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -107,22 +112,35 @@ impl Ledger {
 
     /// Records one write to any number of keys, and returns its stamp. `exists` tells whether a key
     /// is in the map.
-    pub fn record(&mut self, keys: &[(&str, Kind)], exists: impl Fn(&str) -> bool) -> u64 {
+    pub fn record(
+        &mut self,
+        client: Option<Client>,
+        keys: &[(&str, Kind)],
+        exists: impl Fn(&str) -> bool,
+    ) -> u64 {
         self.latest = self.latest.saturating_add(1);
-        self.record_as(self.latest, keys, exists);
+        self.record_as(self.latest, client, keys, exists);
         self.latest
     }
 
     /// Records a write that already has a stamp.
-    pub fn record_as(&mut self, stamp: u64, keys: &[(&str, Kind)], exists: impl Fn(&str) -> bool) {
+    pub fn record_as(
+        &mut self,
+        stamp: u64,
+        client: Option<Client>,
+        keys: &[(&str, Kind)],
+        exists: impl Fn(&str) -> bool,
+    ) {
         let mut lines = String::new();
         for &(key, kind) in keys {
-            let mut record = Record { kind, stamp, used: self.latest };
+            let held = (kind != Kind::Final).then_some(stamp);
+            let mut record = Record { kind, stamp, used: self.latest, held, client };
             let earlier = self.records.get(key).filter(|earlier| earlier.kind != Kind::Final);
-            if let Some(Record { kind: Kind::Announced, stamp: first, .. }) = earlier
+            if let Some(Record { kind: Kind::Announced, stamp: first, held: other, .. }) = earlier
                 && kind == Kind::Announced
             {
                 record.stamp = stamp.min(*first);
+                record.held = held.max(*other);
             }
             if kind != Kind::Final || earlier.is_some() {
                 lines += &line(&(key, record));
@@ -140,6 +158,43 @@ impl Ledger {
             }
         } else if !lines.is_empty() {
             self.append(&lines);
+        }
+    }
+
+    /// Returns the keys whose clients are connected, or were when the previous agent stopped, with
+    /// the stamps of their values.
+    pub fn held(&self) -> HashMap<String, u64> {
+        self.records.iter().filter_map(|(key, record)| Some((key.clone(), record.held?))).collect()
+    }
+
+    /// Returns the keys whose latest write is this client's `set`.
+    pub fn keys_set_by(&self, client: Client) -> Vec<String> {
+        let is_its = |record: &Record| record.kind == Kind::Set && record.client == Some(client);
+        self.records
+            .iter()
+            .filter(|(_, record)| is_its(record))
+            .map(|(key, _)| key.clone())
+            .collect()
+    }
+
+    /// Notes that a key's client has gone, and which announcement takes its place, if any.
+    pub fn release(&mut self, key: &str, successor: Option<u64>) {
+        if let Some(record) = self.records.get_mut(key)
+            && record.held != successor
+        {
+            record.held = successor;
+            let text = line(&(key, record));
+            match self.files {
+                Some(_) => self.append(&text),
+                None => self.rewrite(),
+            }
+        }
+    }
+
+    /// Replaces any file that has missed a write, in case its disk works again.
+    pub fn close(&mut self) {
+        if self.has_warned {
+            self.rewrite();
         }
     }
 
@@ -211,8 +266,9 @@ impl Ledger {
 }
 
 /// Returns `None` if the file is missing or damaged, or if another user could have planted it.
+/// A read-only file is no use either, because this agent's writes wouldn't be in it.
 fn read(path: &Path) -> Option<(Header, HashMap<String, Record>)> {
-    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
     let metadata = file.metadata().ok()?;
     if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() {

@@ -42,6 +42,8 @@ use signal_hook::iterator::Signals;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
 use crate::agent::hook::Hook;
+use crate::agent::ledger::Ledger;
+use crate::agent::own_keys::Awaited;
 use crate::agent::running::{Agent, End, Parts, Setup};
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
@@ -124,6 +126,9 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;
+    let ledger = Ledger::open(path.as_deref(), config.data_dir.as_deref(), config.limits.keys);
+    let (waiting, restored) = bounded(0);
+    let awaited = Awaited::new(&ledger, &mut config.initial, waiting);
 
     let (node, (parts, subscriptions)) = Builder::from(config).start_with(|node| {
         let parts = Parts::start(node, settings, commands, http)?;
@@ -131,7 +136,8 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         Ok((parts, subscriptions))
     })?;
     let Subscriptions { events, hook_events, stopped } = subscriptions;
-    let setup = Setup { control: path, leave_timeout, end, parent_was_signaled };
+    let setup =
+        Setup { ledger, awaited, restored, control: path, leave_timeout, end, parent_was_signaled };
     let agent = Arc::new(Agent::new(node, parts, configuration, setup));
     let running = match hook.zip(hook_events) {
         Some((hook, events)) => {
@@ -148,12 +154,14 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     };
     output.map_err(thread_failed)?;
     system::notify(system::READY);
+    let restore_timer = agent.restore_timer();
     // This loop does not depend on the threads that write events, because a reader may block them.
     let end = loop {
         select! {
             recv(ends) -> end => break end.unwrap_or(End::Stopped),
             recv(stopped.readable()) -> _ => break End::Stopped,
             recv(reloads) -> _ => agent.reload(configuration),
+            recv(restore_timer) -> _ => agent.own_keys.lock().stop_waiting(),
         }
     };
     system::notify(system::STOPPING);

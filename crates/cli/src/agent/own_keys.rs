@@ -5,10 +5,14 @@
 //! its value from the latest announcement that is still in effect, and is deleted when the last one
 //! ends. Until then no other client can write it, because an announcer would never learn that its
 //! key was replaced.
+//!
+//! After a restart, a key stays unset for a few seconds until its latest writer is back. Otherwise
+//! the cluster would briefly see the configured value, or an earlier announcement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use crossbeam_channel::Sender;
 use grapevine::{Error, Node, SetOptions, Value};
 use grapevine_embed::value_from_json;
 use serde::Deserialize;
@@ -27,7 +31,45 @@ pub struct OwnKeys {
     /// The announcements for each key, oldest first. The lists are never empty.
     announcements: BTreeMap<String, Vec<Announcement>>,
     ledger: Ledger,
+    awaited: Awaited,
     is_closed: bool,
+}
+
+/// The writes that the previous agent's clients have yet to restore.
+pub struct Awaited {
+    stamps: HashMap<String, u64>,
+    /// The configured values that are held back meanwhile.
+    configured: HashMap<String, Value>,
+    /// Dropped when the wait is over.
+    waiting: Option<Sender<()>>,
+}
+
+impl Awaited {
+    /// Takes the keys that have to wait out of `initial`.
+    pub fn new(
+        ledger: &Ledger,
+        initial: &mut Vec<(String, Value)>,
+        waiting: Sender<()>,
+    ) -> Awaited {
+        let stamps = ledger.held();
+        let configured = initial.extract_if(.., |(key, _)| stamps.contains_key(key)).collect();
+        Awaited { waiting: (!stamps.is_empty()).then_some(waiting), stamps, configured }
+    }
+
+    fn has_later_write(&self, key: &str, stamp: u64) -> bool {
+        self.stamps.get(key).is_some_and(|awaited| *awaited > stamp)
+    }
+
+    fn note_write(&mut self, keys: &[(&str, Kind)], stamp: u64) {
+        for (key, _) in keys {
+            if !self.has_later_write(key, stamp) {
+                self.stamps.remove(*key);
+            }
+        }
+        if self.stamps.is_empty() {
+            self.waiting = None;
+        }
+    }
 }
 
 struct Announcement {
@@ -55,8 +97,8 @@ struct Restored {
 }
 
 impl OwnKeys {
-    pub fn new(node: Node, ledger: Ledger) -> OwnKeys {
-        OwnKeys { node, announcements: BTreeMap::new(), ledger, is_closed: false }
+    pub fn new(node: Node, ledger: Ledger, awaited: Awaited) -> OwnKeys {
+        OwnKeys { node, announcements: BTreeMap::new(), ledger, awaited, is_closed: false }
     }
 
     pub fn is_announced(&self, key: &str) -> bool {
@@ -82,7 +124,7 @@ impl OwnKeys {
         for (key, _) in keys {
             self.announcements.remove(*key);
         }
-        Ok((written, self.ledger.record(keys, exists_on(&self.node))))
+        Ok((written, self.record(Some(client), keys)))
     }
 
     /// Sets and deletes keys from the configuration file, except for those that are announced.
@@ -90,7 +132,7 @@ impl OwnKeys {
         changes.retain(|(key, _)| !self.is_announced(key));
         let keys: Vec<_> = changes.iter().map(|(key, _)| (*key, Kind::Final)).collect();
         self.node.set_many(changes)?;
-        self.ledger.record(&keys, exists_on(&self.node));
+        self.record(None, &keys);
         Ok(())
     }
 
@@ -105,7 +147,7 @@ impl OwnKeys {
         self.ensure_open()?;
         let memory = memory.take(client, announcement_bytes(key, &value))?;
         let version = self.node.set(key, value.clone())?;
-        let stamp = self.ledger.record(&[(key, Kind::Announced)], exists_on(&self.node));
+        let stamp = self.record(Some(client), &[(key, Kind::Announced)]);
         self.insert(key, Announcement { client, value, stamp, _memory: memory });
         Ok(Reply::Written { version: Some(version), stamp: Some(stamp) })
     }
@@ -113,14 +155,8 @@ impl OwnKeys {
     /// Ends this client's announcement of a key, or else deletes the key. Returns the version of
     /// the change, or `None` if there was no such key.
     pub fn delete(&mut self, client: Client, key: &str) -> Result<Option<u64>, ReplyError> {
-        match self.announcements.get_mut(key) {
-            Some(announcements) if has(announcements, client) => {
-                let version = withdraw(&self.node, client, key, announcements);
-                if announcements.is_empty() {
-                    self.announcements.remove(key);
-                }
-                Ok(version?)
-            }
+        match self.announcements.get(key) {
+            Some(announcements) if has(announcements, client) => Ok(self.withdraw(client, key)?),
             // This counts even if the key is missing, because its client may be about to restore it.
             _ => Ok(self.overwrite(client, &[(key, Kind::Final)], |node| node.delete(key))?.0),
         }
@@ -128,13 +164,30 @@ impl OwnKeys {
 
     /// Withdraws the announcements of a client that has disconnected.
     pub fn withdraw_all(&mut self, client: Client) {
-        self.announcements.retain(|key, announcements| {
-            if has(announcements, client) {
-                // This fails only if the node has stopped, which removes its keys as well.
-                let _ = withdraw(&self.node, client, key, announcements);
+        let announced = self.announcements.iter().filter(|(_, list)| has(list, client));
+        let keys: Vec<String> = announced.map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            // This fails only if the node has stopped, which removes its keys as well.
+            let _ = self.withdraw(client, &key);
+        }
+        for key in self.ledger.keys_set_by(client) {
+            self.release(&key);
+        }
+    }
+
+    /// Stops waiting for the previous agent's clients, and sets the values that were held back.
+    pub fn stop_waiting(&mut self) {
+        let mut configured = std::mem::take(&mut self.awaited.configured);
+        for key in std::mem::take(&mut self.awaited.stamps).into_keys() {
+            let announced = self.latest_announcement(&key).map(|latest| latest.value.clone());
+            if let Some(value) = announced.or(configured.remove(&key))
+                && let Err(error) = self.node.set(&key, value)
+            {
+                log::warn!("cannot set `{key}`: {error}");
             }
-            !announcements.is_empty()
-        });
+            self.release(&key);
+        }
+        self.awaited.waiting = None;
     }
 
     /// Repeats a client's writes to an earlier agent, as far as they are still the latest.
@@ -171,7 +224,8 @@ impl OwnKeys {
                 continue;
             }
             let keys: Vec<_> = entries.iter().map(|entry| (&*entry.key, entry.kind())).collect();
-            self.ledger.record_as(stamp, &keys, exists_on(&self.node));
+            self.ledger.record_as(stamp, Some(client), &keys, exists_on(&self.node));
+            self.awaited.note_write(&keys, stamp);
         }
         Ok(Reply::Restored { failed, dropped })
     }
@@ -179,6 +233,45 @@ impl OwnKeys {
     /// Refuses further writes, because the next agent may now read the ledger.
     pub fn close(&mut self) {
         self.is_closed = true;
+        self.ledger.close();
+    }
+
+    fn record(&mut self, client: Option<Client>, keys: &[(&str, Kind)]) -> u64 {
+        let stamp = self.ledger.record(client, keys, exists_on(&self.node));
+        self.awaited.note_write(keys, stamp);
+        stamp
+    }
+
+    /// Notes that a key has lost a client. Clients of an agent that is stopping will be back.
+    fn release(&mut self, key: &str) {
+        if !self.is_closed && self.node.ensure_running().is_ok() {
+            self.ledger.release(key, self.latest_announcement(key).map(|latest| latest.stamp));
+        }
+    }
+
+    fn latest_announcement(&self, key: &str) -> Option<&Announcement> {
+        self.announcements.get(key)?.last()
+    }
+
+    /// Removes one client's announcement, and falls back to the most recent remaining one.
+    fn withdraw(&mut self, client: Client, key: &str) -> Result<Option<u64>, Error> {
+        let mut remaining = self.announcements.remove(key).unwrap_or_default();
+        remaining.retain(|announcement| announcement.client != client);
+        if !remaining.is_empty() {
+            self.announcements.insert(key.to_owned(), remaining);
+        }
+        if self.awaited.stamps.contains_key(key) {
+            return Ok(None);
+        }
+        self.release(key);
+        let node = &self.node;
+        let Some(latest) = self.latest_announcement(key) else { return node.delete(key) };
+        node.set(key, latest.value.clone()).map(Some).or_else(|error| {
+            node.ensure_running()?;
+            // It's better to have no value than to keep the address of a process that has exited.
+            log::warn!("deleting `{key}`, because its earlier value can't be restored: {error}");
+            node.delete(key)
+        })
     }
 
     fn ensure_open(&self) -> Result<(), Error> {
@@ -197,7 +290,8 @@ impl OwnKeys {
                 let value = value_from_json(value.get())?;
                 let memory = memory.take(client, announcement_bytes(key, &value))?;
                 let mut others = self.announcements.get(key).into_iter().flatten();
-                if others.all(|other| other.stamp <= *stamp) {
+                let is_latest = others.all(|other| other.stamp <= *stamp);
+                if is_latest && !self.awaited.has_later_write(key, *stamp) {
                     self.node.set(key, value.clone())?;
                 }
                 self.insert(key, Announcement { client, value, stamp: *stamp, _memory: memory });
@@ -250,26 +344,6 @@ fn has(announcements: &[Announcement], client: Client) -> bool {
     announcements.iter().any(|announcement| announcement.client == client)
 }
 
-/// Removes one client's announcement, and falls back to the most recent remaining one.
-fn withdraw(
-    node: &Node,
-    client: Client,
-    key: &str,
-    announcements: &mut Vec<Announcement>,
-) -> Result<Option<u64>, Error> {
-    announcements.retain(|announcement| announcement.client != client);
-    let Some(latest) = announcements.last() else { return node.delete(key) };
-    match node.set(key, latest.value.clone()) {
-        Ok(version) => Ok(Some(version)),
-        Err(error) => {
-            node.ensure_running()?;
-            // It's better to have no value than to keep the address of a process that has exited.
-            log::warn!("deleting `{key}`, because its earlier value can't be restored: {error}");
-            node.delete(key)
-        }
-    }
-}
-
 fn announced_by(client: Client, key: &str) -> ReplyError {
     let who = match client.process_id() {
         Some(id) => format!("process {id}"),
@@ -287,6 +361,6 @@ fn superseded() -> ReplyError {
 
 fn unknown_write() -> ReplyError {
     let text = "the value may be out of date, because the `.writes` file next to the control socket \
-                was lost; set the key again, and give the agent a --data-dir to keep a copy";
+                was lost; set the key again, and give the agent a writable --data-dir";
     ReplyError::new("unknown_write", text)
 }

@@ -15,7 +15,8 @@ use serde_json::value::RawValue;
 use crate::agent::quota::Share;
 use crate::protocol::{ReplyError, line};
 
-/// For this long after startup, calls on resumed connections wait for their action to be offered.
+/// For this long after startup, keys wait for their clients to restore them, and calls on resumed
+/// connections wait for their action to be offered.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, after, bounded, never};
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
@@ -14,8 +14,9 @@ use grapevine_service::Service;
 use crate::agent::configuration::Configuration;
 use crate::agent::keyring::Keys;
 use crate::agent::ledger::Ledger;
-use crate::agent::own_keys::OwnKeys;
+use crate::agent::own_keys::{Awaited, OwnKeys};
 use crate::agent::quota::Quotas;
+use crate::agent::resume::SETTLE_TIME;
 use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
 use crate::failure::Failure;
@@ -55,6 +56,8 @@ pub struct Agent {
     pub max_line_bytes: usize,
     pub quotas: Quotas,
     pub own_keys: parking_lot::Mutex<OwnKeys>,
+    /// Disconnects once the previous agent's clients have restored their keys, or are overdue.
+    pub restored: Receiver<()>,
     /// Set once the agent stops accepting new calls from its clients.
     pub is_leaving: AtomicBool,
     finishing: Once,
@@ -80,6 +83,9 @@ pub enum End {
 
 /// What the process has prepared before it starts the node.
 pub struct Setup {
+    pub ledger: Ledger,
+    pub awaited: Awaited,
+    pub restored: Receiver<()>,
     pub control: Option<PathBuf>,
     pub leave_timeout: Duration,
     pub end: Sender<End>,
@@ -118,9 +124,8 @@ impl Agent {
         let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(6).max(MIN_LINE_BYTES);
         let max_line_bytes = settings.service.message_bytes.max(min_line_bytes) + LINE_SLACK;
         let (writing, written) = bounded(0);
-        let data_dir = settings.node.data_dir.as_deref();
-        let ledger = Ledger::open(setup.control.as_deref(), data_dir, settings.node.limits.keys);
-        let own_keys = parking_lot::Mutex::new(OwnKeys::new(node.clone(), ledger));
+        let own_keys =
+            parking_lot::Mutex::new(OwnKeys::new(node.clone(), setup.ledger, setup.awaited));
         Agent {
             node,
             service: parts.service,
@@ -138,12 +143,22 @@ impl Agent {
             max_line_bytes,
             quotas: Quotas::new(max_line_bytes),
             own_keys,
+            restored: setup.restored,
             is_leaving: AtomicBool::new(false),
             finishing: Once::new(),
             parent_was_signaled: setup.parent_was_signaled,
             commands: parts.commands,
             keys: parts.keys,
         }
+    }
+
+    pub fn is_restoring(&self) -> bool {
+        self.restored.try_recv().is_err_and(|error| error.is_empty())
+    }
+
+    /// Returns a timer for the end of the wait for the previous agent's clients.
+    pub fn restore_timer(&self) -> Receiver<Instant> {
+        if self.is_restoring() { after(SETTLE_TIME) } else { never() }
     }
 
     /// Whether the agent has the cluster state. Once it does, this only reads a flag.

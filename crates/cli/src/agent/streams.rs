@@ -175,6 +175,10 @@ fn watch<E: Watched + Send + 'static>(
 fn wait_until_settled(agent: &Agent, client: &Requester) -> bool {
     client.wait_for_join(agent, Duration::MAX).is_ok()
         && client.gone().recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
+        && select_biased! {
+            recv(client.gone()) -> _ => false,
+            recv(agent.restored) -> _ => true,
+        }
 }
 
 /// Writes events until the client is gone, and then those that are still queued.

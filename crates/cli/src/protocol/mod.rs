@@ -149,6 +149,9 @@ pub enum Reply {
         name: Name,
         /// Whether another member holds this agent's name.
         duplicate: bool,
+        /// Whether keys are still waiting for the previous agent's clients.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        restoring: bool,
         /// Lets a client time out a call even if the agent hangs.
         call_timeout_ms: u64,
     },

@@ -60,6 +60,34 @@ fn restore_repeats_only_the_latest_writes() {
 }
 
 #[test]
+fn older_values_wait_for_the_latest_writer() {
+    let agent = Agent::start(&[]);
+    let mut talks = [agent.connect(), agent.connect()];
+    let announce = |talk: &mut Conversation, value: &str| {
+        let reply = talk.done(json!({"do": "announce", "key": "color", "value": value}));
+        json!({"key": "color", "value": value, "stamp": reply["stamp"], "announced": true})
+    };
+    let blue = announce(&mut talks[0], "blue");
+    announce(&mut talks[1], "green");
+    set(&mut talks[1], "state");
+    let mut script = agent.connect();
+    set(&mut script, "role");
+    announce(&mut script, "red");
+    drop(script);
+    agent.reads(&agent.peer, "color", &json!("green"));
+    // Writes wait until the disconnection is recorded.
+    talks[0].done(json!({"do": "delete", "key": "other"}));
+
+    let agent = restart(agent, &["--set", "state=configured", "--set", "role=configured"]);
+    let mut talk = agent.connect();
+    talk.done(json!({"do": "restore", "entries": [blue]}));
+    assert_eq!(talk.done(json!({"do": "keys"}))["keys"], json!(["role"]));
+    // The second client never comes back.
+    agent.reads(&agent.peer, "color", &json!("blue"));
+    agent.reads(&agent.peer, "state", &json!("configured"));
+}
+
+#[test]
 fn update_is_restored_as_a_whole_or_not_at_all() {
     let agent = Agent::start(&[]);
     let values = json!({"a": 1, "b": "x".repeat(600)});
@@ -78,12 +106,12 @@ fn reload_supersedes_earlier_writes() {
         return;
     }
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "[set]\nremoved = 1\n").unwrap();
+    fs::write(&file, "[set]\nremoved = 1\nkept = 0\n").unwrap();
     let args = ["--config", file.path().to_str().unwrap()];
     let agent = Agent::start_within(&["setsid"], &args, |_| ());
     let mut talk = agent.connect();
     let entries = ["added", "removed", "kept"].map(|key| set(&mut talk, key));
-    fs::write(&file, "[set]\nadded = 2\n").unwrap();
+    fs::write(&file, "[set]\nadded = 2\nkept = 0\n").unwrap();
     agent.process.signal(Signal::HUP);
     agent.reads(&agent.peer, "added", &json!(2));
     // Writes wait until the reload is complete.

@@ -64,14 +64,13 @@ impl Announcer {
             Ok(())
         })?;
         if !is_latest {
-            // If this command exited, its supervisor would restart it and undo the newer write.
-            self.name_check = None;
-            self.link.report(&format!(
-                "`{}` is not announced, because it was overwritten or deleted after the agent \
-                 restarted; restart this command to announce it again",
+            return Err(Failure::Failed(format!(
+                "`{}` was overwritten or deleted after the agent restarted; restart this command \
+                 to announce it again",
                 self.key
-            ));
-        } else if is_new {
+            )));
+        }
+        if is_new {
             self.name_check = Some(Instant::now());
             self.link.report(&format!("`{}` is announced", self.key));
         }

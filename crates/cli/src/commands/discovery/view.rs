@@ -68,6 +68,9 @@ impl View for MemberView {
         if let Some(state) = unready_state(requests)? {
             return Ok(Refresh::Unready(state));
         }
+        if requests.request("health", &[])?.contains_key("restoring") {
+            return Ok(Refresh::Unready("starting".to_owned()));
+        }
         let start = Instant::now();
         let snapshot = Snapshot {
             entries: list(requests, "find", &[("prefix", prefix.into())], "found")?,

@@ -95,6 +95,7 @@ fn command_that_returns_late_replaces_no_newer_value() {
     overwritten.signal(Signal::CONT);
     outdated.signal(Signal::CONT);
     says(&overwritten, "overwritten or deleted");
+    assert_eq!(overwritten.end().status, Some(1));
     // This never succeeds, but the reason changes once there is a second announcer.
     let probe = json!({"do": "update", "set": {"b": "x".repeat(900)}});
     until("it is back", || talk.ask(probe.clone())["error"]["code"] == "announced");
