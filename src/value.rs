@@ -22,6 +22,9 @@ pub(crate) const RESERVED_PREFIX: &str = "grapevine/";
 /// The reserved key that holds a member's name.
 pub(crate) const NAME_KEY: &str = "grapevine/name";
 
+/// The reserved key of a member that has no seeds, and so has to be found after a restart.
+pub(crate) const SEED_KEY: &str = "grapevine/seed";
+
 /// The reserved key under which a node publishes the IDs of its encryption keys.
 #[cfg(feature = "encryption")]
 pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";

@@ -9,7 +9,7 @@ use crate::sync::Mutex;
 use crate::value::{IntoValue, RESERVED_PREFIX};
 
 /// The node itself uses these reserved keys and everything under them.
-const USED_BY_THE_NODE: [&str; 5] = ["keyring", "message", "name", "restoring", "shared"];
+const USED_BY_THE_NODE: [&str; 6] = ["keyring", "message", "name", "restoring", "seed", "shared"];
 
 /// Exclusive write access to one of a node's reserved keys, returned by [`Node::extension`].
 ///

@@ -46,7 +46,7 @@ use crate::protocol::transfer::{Server, Transfers};
 use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
 use crate::protocol::{listing, maps, witness};
 use crate::stats::Refusal;
-use crate::value::{NAME_KEY, Value};
+use crate::value::{NAME_KEY, SEED_KEY, Value};
 use crate::zone::Zone;
 
 /// Unknown members in a comparison are spread as rumors only if there are at most this many. Any
@@ -133,6 +133,9 @@ impl Core {
         if let Some(name) = core.cx.config.name.clone() {
             core.cx.members.set_name(me, Name::from(&*name));
             core.set_any(now, NAME_KEY, Value::encode(&name)?, None, &mut Output::new())?;
+        }
+        if core.config().seeds.is_empty() && !core.has_joined(None) {
+            core.set_any(now, SEED_KEY, Value::encode(&true)?, None, &mut Output::new())?;
         }
         for (key, value) in core.cx.config.initial.clone() {
             core.set(now, &key, value, None, &mut Output::new())?;

@@ -22,6 +22,7 @@ use crate::protocol::listing;
 use crate::protocol::state::{Member, Members};
 use crate::protocol::wire::{Heartbeat, name_hash};
 use crate::stats::Refusal;
+use crate::value::SEED_KEY;
 
 use contacts::{Contact, Contacts};
 use progress::Join;
@@ -461,12 +462,32 @@ impl Joiner {
                 self.contact_seed(cx, index);
             }
         }
+        if is_searcher {
+            self.look_for_peers_without_seeds(cx);
+        }
         let needs_stand_ins = are_all_lost || peers == 0;
         if needs_stand_ins
             && is_searcher
             && let Some(remembered) = &mut self.remembered
         {
             remembered.contact(cx, &mut self.contacts, 1);
+        }
+    }
+
+    /// Contacts the latest departed peers that have no seeds. They depend on being found like a
+    /// seed, even if they aren't in anyone's list.
+    fn look_for_peers_without_seeds(&self, cx: &mut Context) {
+        for state in [MemberState::Failed, MemberState::Left] {
+            let is_wanted = |peer: &PeerAddr| {
+                let has_key = |member: &Member| member.map().get(SEED_KEY).is_some();
+                let is_listed = || self.initial.seeds.iter().any(|seed| seed.includes(*peer));
+                cx.members.get(*peer).is_some_and(has_key) && !is_listed()
+            };
+            let departed = cx.members.in_state(state).iter().rev().copied();
+            let wanted: Vec<PeerAddr> = departed.filter(is_wanted).take(MAX_LOST_SEEDS).collect();
+            for peer in wanted {
+                cx.notify(Notice::Compare(peer));
+            }
         }
     }
 

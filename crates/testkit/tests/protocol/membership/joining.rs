@@ -57,6 +57,30 @@ fn restarted_node_without_seeds_is_ready_only_with_its_cluster() {
 }
 
 #[test]
+fn restarted_node_without_seeds_is_found_although_it_is_nobodys_seed() {
+    for (leaves, away) in [(true, 0), (true, 100), (false, 0), (false, 100)] {
+        each_seed(|sim| {
+            let start = |number| sim.start(at(number).name(format!("m{number}"))).unwrap();
+            let mut nodes = [0, 1, 2].map(start);
+            for node in &nodes[1..] {
+                node.join([addr(0)], MINUTE).unwrap();
+            }
+            for (number, node) in (0..).zip(&mut nodes) {
+                sim.run_for(secs(10));
+                if leaves {
+                    node.leave(MINUTE).unwrap();
+                }
+                node.stop();
+                sim.run_for(secs(away));
+                *node = start(number);
+                node.wait_joined(secs(5)).unwrap();
+                assert_eq!(listed(node), ["m0 alive", "m1 alive", "m2 alive"]);
+            }
+        });
+    }
+}
+
+#[test]
 fn new_cluster_is_ready_after_three_intervals_even_if_a_visitor_leaves_early() {
     for visit in [None, Some(ms(10)), Some(ms(100)), Some(secs(2))] {
         each_seed(|sim| {
