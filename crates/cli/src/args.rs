@@ -482,7 +482,7 @@ pub struct AnnounceArgs {
     pub value: ValueArgs,
     /// A shell command to run repeatedly as a health check. The key is announced once it exits
     /// with status 0, and withdrawn when it fails. The output of a failed check is logged.
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = shell_command)]
     pub check: Option<String>,
     /// How many checks in a row must fail before the key is withdrawn.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -511,7 +511,7 @@ pub struct WatchArgs {
     /// all matching entries on standard input, as a JSON array of objects with key and value, plus
     /// name and peer (or writer and written_ms for shared keys). Runs never overlap, and a failed
     /// run is retried.
-    #[arg(long, value_name = "COMMAND", conflicts_with = "json")]
+    #[arg(long, value_name = "COMMAND", conflicts_with = "json", value_parser = shell_command)]
     pub exec: Option<String>,
     /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
@@ -590,6 +590,14 @@ fn prefix(text: &str) -> Result<String, String> {
 fn topic(text: &str) -> Result<String, &'static str> {
     if text.contains('*') {
         return Err("wildcards aren't supported; use the exact name of one topic");
+    }
+    Ok(text.to_owned())
+}
+
+/// Refuses an empty command, which would always succeed.
+fn shell_command(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() {
+        return Err("the command is empty; check for an unset shell variable");
     }
     Ok(text.to_owned())
 }

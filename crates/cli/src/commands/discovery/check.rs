@@ -91,7 +91,11 @@ fn run(groups: &Groups, mut command: Command, timeout: Duration) -> Result<(), S
     let deadline = Instant::now() + timeout;
     let ended =
         groups.start(command, "").and_then(|started| match output.collect(&started, deadline)? {
-            Stopped::Ended(status) => Ok(Some(status)),
+            Stopped::Ended(status) => {
+                // Its background processes would pile up.
+                started.kill();
+                Ok(Some(status))
+            }
             Stopped::TooLate | Stopped::TooMuch => started.ended(),
         });
     verdict(ended, timeout).map_err(|why| why + &output.summary())

@@ -156,7 +156,10 @@ impl<V: View> Follower<'_, V> {
         match self.view.refresh(requests, self.prefix) {
             Ok(Refresh::Done) => {
                 self.refresh_at = self.view.next_refresh(Instant::now());
-                self.link.report(&format!("watching all keys that start with `{}`", self.prefix));
+                self.link.report(&match self.prefix {
+                    "" => "watching all keys".to_owned(),
+                    prefix => format!("watching all keys that start with `{prefix}`"),
+                });
                 if is_first {
                     V::SCOPE.explain_empty_watch(requests, self.prefix);
                 }

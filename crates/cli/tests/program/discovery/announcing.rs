@@ -243,3 +243,11 @@ fn command_stops_although_its_agent_is_suspended() {
     assert_eq!(ended.status, Some(0));
     assert!(ended.err.contains("stopping without an answer from the agent"), "{ended:?}");
 }
+
+#[test]
+fn empty_commands_are_refused() {
+    let host = Host::new("web", None);
+    for args in [&["announce", "k", "v", "--check", ""][..], &["watch", "k", "--exec", " "]] {
+        assert!(host.start(args).end().err.contains("the command is empty"));
+    }
+}
