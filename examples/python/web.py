@@ -10,13 +10,22 @@ from flask import Flask
 
 import grapevine
 
+
+def or_exit(step, *arguments):
+    """gunicorn replaces a worker that exits while it boots, but shuts down if one raises."""
+    try:
+        return step(*arguments)
+    except grapevine.Error as error:
+        raise SystemExit(error)
+
+
 app = Flask(__name__)
-node = grapevine.attach()  # this also works before a fork, with --preload
+node = or_exit(grapevine.attach)  # this also works before a fork, with --preload
 
 
 def start_worker():
     """Starts answering calls. This runs in each worker, because threads don't survive a fork."""
-    node.serve("role:web,cmd:hello", lambda call: {"worker": os.getpid()})
+    or_exit(node.serve, "role:web,cmd:hello", lambda call: {"worker": os.getpid()})
 
 
 @app.get("/hello")
