@@ -6,11 +6,14 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::backend::Backend;
+use crate::protocol::Core;
 use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
 
 /// How long a write through a layer waits for the node to join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node that is dropped waits for its last writes to spread.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node that wants to leave asks its layers whether they are ready.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
@@ -48,17 +51,30 @@ impl Node {
     pub(crate) fn backend(&self) -> &Arc<Backend> {
         &self.inner.backend
     }
+}
 
+impl Backend {
     /// Waits up to `timeout` for the layers to be ready to leave, and returns how long that took.
     pub(super) fn hand_over(&self, timeout: Duration) -> Duration {
-        let now = || self.with_core(|_, now| now);
+        let now = || self.read(|_, now| now);
         let start = now();
-        let is_ready = || self.with_core(|core, now| core.is_ready_to_leave(now, now - start));
-        self.inner.backend.act(|core, now, out| core.begin_handover(now, out));
+        let is_ready = || self.read(|core, now| core.is_ready_to_leave(now, now - start));
+        self.act(|core, now, out| core.begin_handover(now, out));
         // Not everything that makes a layer ready is an event, so this has to poll.
-        while self.ensure_running().is_ok() && now() - start < timeout && !is_ready() {
-            self.wait_until(HANDOVER_POLL.min(timeout), |_| false);
+        while self.check_running().is_ok() && now() - start < timeout && !is_ready() {
+            self.wait_until(HANDOVER_POLL.min(timeout), &mut || false);
         }
         now() - start
+    }
+
+    /// Lets shared writes and messages spread, because the application may be returning from
+    /// `main` right after making them.
+    pub(super) fn finish_writes(&self) {
+        if self.check_running().is_ok() && self.read(Core::has_writes_in_flight) {
+            self.hand_over(FINISH_TIMEOUT);
+            if let Err(error) = self.read(|core, _| core.check_handover()) {
+                log::warn!("while stopping: {error}");
+            }
+        }
     }
 }

@@ -62,8 +62,9 @@ use crate::sync::{self, Mutex};
 /// failures.
 ///
 /// `Node` is cheap to clone and can be shared between threads; all clones refer to the same node.
-/// When the last handle is dropped, the node stops and its peers report it as failed. To shut down
-/// gracefully, call [`Node::leave`] first.
+/// When the last handle is dropped, the node waits up to two seconds for its shared writes and
+/// messages to spread. It then stops, and its peers report it as failed. To shut down gracefully,
+/// call [`Node::leave`] first.
 ///
 /// ```
 /// use grapevine::Node;
@@ -315,7 +316,7 @@ impl Node {
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
         self.ensure_running()?;
-        let remaining = timeout.saturating_sub(self.hand_over(timeout / 2));
+        let remaining = timeout.saturating_sub(self.inner.backend.hand_over(timeout / 2));
         let handed_over = self.write(|core, now, out| {
             let handed_over = core.check_handover();
             core.warn_if_keys_end_here(out);
@@ -369,15 +370,17 @@ impl std::fmt::Debug for Node {
 }
 
 impl Inner {
+    /// A transport or a logger runs on the node's threads, which must not wait for themselves.
+    fn is_on_own_thread(&self) -> bool {
+        self.thread_ids.get().is_some_and(|ids| ids.contains(&thread::current().id()))
+    }
+
     fn stop(&self) {
         if self.backend.threads().is_some_and(|threads| threads.is_forked()) {
             return;
         }
         self.backend.stop();
-        // A transport or a logger may call this on one of the node's threads, which must not join
-        // itself.
-        let me = thread::current().id();
-        if self.thread_ids.get().is_some_and(|ids| ids.contains(&me)) {
+        if self.is_on_own_thread() {
             return;
         }
         for thread in self.threads.lock().drain(..) {
@@ -388,6 +391,10 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        let has_threads = self.thread_ids.get().is_some();
+        if has_threads && !self.is_on_own_thread() && !std::thread::panicking() {
+            self.backend.finish_writes();
+        }
         self.stop();
     }
 }

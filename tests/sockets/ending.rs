@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use grapevine::{
-    Config, Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, SharedKeys,
+    Config, Delivery, Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node,
+    SharedKeys, Topic,
 };
 
 use crate::common::{secs, skip};
@@ -147,4 +148,18 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
         "{:?}",
         seed.members(&MemberFilter::all().without_self())
     );
+}
+
+#[test]
+fn dropped_node_delivers_its_last_shared_writes_and_messages() {
+    let reader = Node::builder().start().unwrap();
+    let messages = Topic::new(&reader, "news").unwrap().subscribe();
+    let writer = Node::builder().seed(reader.addr()).start().unwrap();
+    for number in 0..20 {
+        SharedKeys::new(&writer).unwrap().set(&format!("k{number}"), &number).unwrap();
+    }
+    Topic::new(&writer, "news").unwrap().publish("last").unwrap();
+    drop(writer);
+    assert!(matches!(messages.recv_timeout(LONG), Ok(Delivery::Message(_))));
+    assert!(reader.wait_until(LONG, |node| node.stats().shared_keys == 20));
 }
