@@ -248,10 +248,7 @@ impl<E: Published> Subscription<E> {
     /// # Errors
     /// Returns `Empty` if no event is ready, or `Disconnected` after the last event.
     pub fn try_recv(&self) -> Result<E, TryRecvError> {
-        if let Some(run_until) = &self.virtual_time {
-            // This takes no time, but lets the simulation check which thread is reading.
-            run_until(Duration::ZERO, &mut || true);
-        }
+        self.check_thread();
         let mut found = self.next(|| self.receiver.try_recv());
         if matches!(found, Err(TryRecvError::Empty))
             && let Some(readiness) = self.wakeup.descriptor.get()
@@ -271,6 +268,13 @@ impl<E: Published> Subscription<E> {
             }
         }
         found
+    }
+
+    /// Lets a simulation check which thread is reading. This takes no virtual time.
+    fn check_thread(&self) {
+        if let Some(run_until) = &self.virtual_time {
+            run_until(Duration::ZERO, &mut || true);
+        }
     }
 
     pub(crate) fn wake_if_pending(&self) {
@@ -389,6 +393,7 @@ impl<E: Published> Subscription<E> {
     /// have read everything. See [`Watch::readable`](crate::node::Watch::readable) for an example.
     #[doc(alias = "receiver", alias = "select")]
     pub fn readable(&self) -> &Receiver<()> {
+        self.check_thread();
         let readable = self.wakeup.channel(&self.readable);
         self.wake_if_pending();
         readable

@@ -53,7 +53,8 @@ fn broken_invariant_fails_a_scenario() {
 
 #[test]
 fn second_thread_fails_the_test_with_advice() {
-    let uses: [fn(&Node, &Watch); 4] = [
+    let uses: [fn(&Node, &Watch); 5] = [
+        |_, watch| assert!(watch.readable().is_empty()),
         |_, watch| drop(watch.recv_timeout(secs(1))),
         |_, watch| drop(watch.try_recv()),
         |node, _| drop(node.set("key", &1)),
