@@ -220,12 +220,14 @@ fn unprintable(why: &str) -> Failure {
 
 fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
     let is_socket = std::fs::metadata(path).is_ok_and(|is| is.file_type().is_socket());
+    let example = place::other_control(path)
+        .map_or(String::new(), |other| format!(", such as {}", other.display()));
     let path = path.display();
     Failure::Failed(match error.kind() {
         ErrorKind::NotFound => {
             format!(
                 "there is no control socket {path}; start an agent with `grapevine agent`, or set \
-                 --control to the socket of a running one"
+                 --control to the socket of a running one{example}"
             )
         }
         ErrorKind::ConnectionRefused if is_socket => {

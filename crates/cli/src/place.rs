@@ -44,6 +44,16 @@ fn running_control(port: Option<u16>) -> PathBuf {
     [&default, &others[0], &others[1]].into_iter().find(is_running).unwrap_or(&default).clone()
 }
 
+/// Returns the default socket of an agent on another port, next to a socket that is missing.
+pub fn other_control(missing: &Path) -> Option<PathBuf> {
+    let is_default = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("grapevine-") && name.ends_with(".sock")
+    };
+    let paths = fs::read_dir(missing.parent()?).ok()?.flatten().map(|entry| entry.path());
+    paths.filter(is_default).min()
+}
+
 fn socket_name(port: Option<u16>) -> String {
     format!("grapevine-{}.sock", port.unwrap_or(DEFAULT_PORT))
 }

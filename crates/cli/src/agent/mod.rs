@@ -135,6 +135,12 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref());
         Ok((parts, subscriptions))
     })?;
+    if path.is_none() && !args.stdio && settings.node.bind.port() == 0 {
+        log::warn!(
+            "there is no control socket, because the gossip port isn't fixed; for the CLI and \
+             attached applications, set --bind to an address with a port, or set --control"
+        );
+    }
     let Subscriptions { events, hook_events, stopped } = subscriptions;
     let setup =
         Setup { ledger, awaited, restored, control: path, leave_timeout, end, parent_was_signaled };

@@ -1,6 +1,7 @@
 //! Reads a value from the command line or standard input, and prints one.
 
 use std::io::{self, Read, Write};
+use std::path::Path;
 
 use grapevine_embed::value_from_text;
 use serde::Deserialize;
@@ -18,6 +19,9 @@ const MAX_INPUT_BYTES: usize = 16 << 20;
 const KEPT_AS_TEXT: &str = "the value is a string, because as a number it wouldn't print the way \
                             you typed it; write a number like 0.5 or 1000, or add --raw to confirm \
                             the string";
+const NOT_A_BOOLEAN: &str = "the value is a string; write true or false in lowercase for a boolean, \
+                             or add --raw to confirm the string";
+const NAMES_A_FILE: &str = "storing the name of the file; for its contents, use `- < FILE`";
 const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; to store the file \
                             exactly, add --raw";
 
@@ -26,7 +30,12 @@ pub fn read(args: ValueArgs) -> Result<Value, Failure> {
     match (args.value.as_str(), args.raw) {
         ("-", true) => exact(standard_input()?),
         ("-", false) => piped(standard_input()?),
-        (text, true) => Ok(text.into()),
+        (text, true) => {
+            if Path::new(text).is_file() {
+                note(NAMES_A_FILE);
+            }
+            Ok(text.into())
+        }
         (text, false) => typed(text),
     }
 }
@@ -64,6 +73,10 @@ fn exact(bytes: Vec<u8>) -> Result<Value, Failure> {
 
 /// A single line loses the newline that `echo` and `get` add, but a longer text is left as it is.
 fn piped(bytes: Vec<u8>) -> Result<Value, Failure> {
+    if bytes.is_empty() {
+        // The command that feeds the pipe has probably failed.
+        return Err(Failure::failed("standard input is empty; add --raw to store an empty value"));
+    }
     let text = String::from_utf8(bytes).map_err(|_| {
         Failure::failed("standard input is not UTF-8 text; add --raw to store it as bytes")
     })?;
@@ -82,6 +95,9 @@ fn typed(text: &str) -> Result<Value, Failure> {
     let value = to_json(value_from_text(text)?);
     if value.is_string() && text.parse::<serde_json::Number>().is_ok() {
         note(KEPT_AS_TEXT);
+    }
+    if value.is_string() && text.to_ascii_lowercase().parse::<bool>().is_ok() {
+        note(NOT_A_BOOLEAN);
     }
     Ok(value)
 }

@@ -117,3 +117,11 @@ fn set_reads_standard_input() {
     }
     assert!(set_from_input(&agent, b"\xff").failed().contains("--raw"));
 }
+
+#[test]
+fn likely_mistakes_in_a_value_are_pointed_out() {
+    let agent = Agent::start(&[]);
+    assert!(agent.run(&["set", "k", "False"]).err.contains("lowercase"));
+    assert!(agent.run(&["set", "--raw", "k", "/bin/sh"]).err.contains("- < FILE"));
+    assert!(agent.run(&["set", "k", "-"]).failed().contains("standard input is empty"));
+}
