@@ -180,7 +180,7 @@ declare namespace Gossip {
      * arrive at most once and in their sender's order. Most losses are reported as missed;
      * docs/guide/SHARING.md lists the exceptions. `signal` ends both the wait and the stream.
      */
-    subscribe(options?: Abortable): Promise<Stream<Delivery<T>>>
+    subscribe(options?: Abortable): Promise<Stream<Delivery<T>>> & AsyncIterable<Delivery<T>>
   }
 
   /**

@@ -41,6 +41,12 @@ const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'cont
 const ACT_OPTIONS = [...ALL_OPTIONS, 'shard', 'to']
 // The events that don't come from the agent, and so need no subscription.
 const LOCAL_EVENTS = new Set(['close', 'error', 'newListener', 'removeListener'])
+const AGENT_EVENTS = [
+  ...['new_peer', 'peer_alive', 'peer_failed', 'peer_left', 'peer_forgotten'],
+  ...['update', 'delete', 'expire', 'service_offered', 'service_changed', 'service_withdrawn'],
+  ...['isolated', 'reconnected', 'paused', 'address_conflict', 'name_conflict', 'wrong_cluster'],
+  ...['missed', 'stopped'],
+]
 
 /** The directories that hold the control sockets of spawned agents. */
 const folders = new Set()
@@ -330,6 +336,7 @@ class Node extends EventEmitter {
     const adding = ['on', 'addListener', 'prependListener']
     for (const name of [...adding, 'off', 'removeListener', 'removeAllListeners']) {
       this.prototype[name] = function (...args) {
+        if (adding.includes(name)) checkEventName(args[0])
         EventEmitter.prototype[name].apply(this, args)
         // A loop around `once` adds its next listener a moment later, and keeps the subscription.
         if (adding.includes(name)) this.#updateSubscription()
@@ -528,6 +535,12 @@ async function attach(options = {}, ...extra) {
   }
   node = await traced(() => Node.open({ open, connect: open, signal, timeout, isAttached: true }))
   return node
+}
+
+function checkEventName(name) {
+  if (typeof name === 'string' && !LOCAL_EVENTS.has(name) && !AGENT_EVENTS.includes(name)) {
+    throw new TypeError(`there is no event ${name}; use close, ${AGENT_EVENTS.join(', ')}`)
+  }
 }
 
 /** The deadline in the options of a request that waits in the agent. */

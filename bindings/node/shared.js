@@ -60,7 +60,16 @@ class Topic {
 
   // A subscription has its own connection, so it would race with a `publish` that follows it if
   // the caller could not wait for the agent's confirmation.
-  async subscribe(options = {}) {
+  subscribe(options = {}) {
+    const subscribed = this.#subscribe(options)
+    // `for await` accepts the promise too, as it does a watch.
+    subscribed[Symbol.asyncIterator] = async function* () {
+      yield* await subscribed
+    }
+    return subscribed
+  }
+
+  async #subscribe(options) {
     const stream = this.#node.stream(new MessageQueue(this.name), signalOf(options))
     await stream.confirmed()
     return stream

@@ -121,6 +121,9 @@ for (const [kind, open] of Object.entries(KINDS)) {
     test('keeps a bounded number of changes and events for a slow reader', async (t) => {
       const node = await open(t)
       await node.set('n', -1)
+      assert.throws(() => node.on('peer_joined', () => {}), /peer_alive/)
+      const messages = node.topic('').subscribe()[Symbol.asyncIterator]()
+      await assert.rejects(messages.next(), { code: 'invalid_topic' })
       assert.throws(() => node.subscribe('news'), /node.topic/)
       const [watch, stream] = [node.watch('n'), node.subscribe({ prefix: 'n' })]
       await Promise.all([watch.next(), stream.next()])
