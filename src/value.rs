@@ -103,14 +103,14 @@ impl Value {
         })
     }
 
-    /// Returns the MessagePack bytes.
-    pub fn as_bytes(&self) -> &[u8] {
+    /// Returns the MessagePack encoding. For stored binary data, use `decode::<Vec<u8>>()`.
+    pub fn as_msgpack(&self) -> &[u8] {
         &self.0
     }
 
     /// Creates a value from MessagePack bytes, without checking them. To store binary data, use
     /// [`Value::encode`] instead.
-    pub fn from_bytes(bytes: impl Into<Arc<[u8]>>) -> Value {
+    pub fn from_msgpack(bytes: impl Into<Arc<[u8]>>) -> Value {
         Value(bytes.into())
     }
 
@@ -484,11 +484,11 @@ mod tests {
     fn deeply_nested_keys_are_shortened() {
         let pairs = BTreeMap::from([((1, "a"), 2)]);
         assert_eq!(
-            Value::from_bytes(rmp_serde::to_vec(&pairs).unwrap()).to_string(),
+            Value::from_msgpack(rmp_serde::to_vec(&pairs).unwrap()).to_string(),
             r#"{"[1,\"a\"]":2}"#
         );
         let nested = |depth| {
-            Value::from_bytes([vec![0x81; depth], vec![0xa1, b'"'], vec![0; depth]].concat())
+            Value::from_msgpack([vec![0x81; depth], vec![0xa1, b'"'], vec![0; depth]].concat())
         };
         assert_eq!(nested(1).to_string(), r#"{"\"":0}"#);
         assert_eq!(nested(2).to_string(), r#"{"{\"\\\"\":0}":0}"#);
@@ -537,7 +537,7 @@ mod tests {
             r#"{"addr":"10.0.0.7:80","by_ip":{"10.0.0.7":1},"token":{"$bytes":"Af8="}}"#
         );
         assert_eq!(value.decode::<Service>().unwrap(), service);
-        assert!(value.as_bytes().ends_with(&[0xc4, 2, 1, 0xff]), "bytes stay bytes");
+        assert!(value.as_msgpack().ends_with(&[0xc4, 2, 1, 0xff]), "bytes stay bytes");
     }
 
     #[test]
@@ -566,13 +566,13 @@ mod tests {
 
     #[test]
     fn invalid_messagepack_can_be_printed_but_not_decoded() {
-        let value = Value::from_bytes(vec![0xc1, 1, 2]);
+        let value = Value::from_msgpack(vec![0xc1, 1, 2]);
         assert_eq!(value.to_string(), "\"<3 bytes that cannot be decoded>\"");
         assert!(matches!(
             value.decode::<u8>(),
             Err(Error::Decode { found: "not MessagePack", .. })
         ));
-        let deep = Value::from_bytes(vec![0x91; 5000]);
+        let deep = Value::from_msgpack(vec![0x91; 5000]);
         assert!(deep.to_string().contains("cannot be decoded"));
         assert!(matches!(
             Value::encode("x").unwrap().decode::<u8>(),

@@ -112,7 +112,7 @@ impl Maps<'_> {
 
     /// Checks the size of a value that the application has passed in.
     pub(crate) fn check_size(&self, value: &Value) -> Result<(), Error> {
-        maps::check_value(&self.config().limits, value.as_bytes().len())
+        maps::check_value(&self.config().limits, value.as_msgpack().len())
     }
 
     /// Sets one of this node's reserved keys. The caller must have checked the key and value sizes.

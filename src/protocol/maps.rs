@@ -22,7 +22,7 @@ pub(super) fn set(
     value: Value,
     deadline: Option<Instant>,
 ) -> Result<u64, Error> {
-    check_entry(&cx.config.limits, key, value.as_bytes().len())?;
+    check_entry(&cx.config.limits, key, value.as_msgpack().len())?;
     store(cx, key, value, deadline)
 }
 
@@ -35,7 +35,7 @@ pub(super) fn store(
 ) -> Result<u64, Error> {
     expire(cx);
     let limits = cx.config.limits;
-    let len = value.as_bytes().len();
+    let len = value.as_msgpack().len();
     let map = cx.members.own().map();
     if map.live_size_with(key, len).exceeds(&limits) {
         return Err(map_full(map));
@@ -81,7 +81,7 @@ pub(super) fn update(
 ) -> Result<(), Error> {
     let mut len = 0;
     for (key, value) in &changes {
-        let value_len = value.as_ref().map_or(0, |value| value.as_bytes().len());
+        let value_len = value.as_ref().map_or(0, |value| value.as_msgpack().len());
         len += key.len() + value_len + UPDATE_ENTRY_BYTES;
     }
     if len > UPDATE_BYTES && changes.len() > 1 {
@@ -116,7 +116,7 @@ pub(super) fn set_many(
     let mut shrinking = Vec::new();
     let mut growing = Vec::new();
     for (key, new) in changes {
-        let bytes_of = |value: &Value| key.len() + value.as_bytes().len() + Entry::OVERHEAD;
+        let bytes_of = |value: &Value| key.len() + value.as_msgpack().len() + Entry::OVERHEAD;
         let old_bytes = map.get(key).and_then(|entry| entry.readable(cx.now)).map(bytes_of);
         if let Some(old_bytes) = old_bytes {
             size.remove_entry(old_bytes);
@@ -125,7 +125,7 @@ pub(super) fn set_many(
             deletions.push(key);
             continue;
         };
-        check_entry(&limits, key, value.as_bytes().len())?;
+        check_entry(&limits, key, value.as_msgpack().len())?;
         let new_bytes = bytes_of(&value);
         size.add_entry(new_bytes);
         if new_bytes > old_bytes.unwrap_or(0) {

@@ -322,7 +322,7 @@ impl SharedEntry {
         let since_epoch = Duration::from_micros(stamp.written());
         Some(SharedEntry {
             key,
-            value: Value::from_bytes(record.value(now)?),
+            value: Value::from_msgpack(record.value(now)?),
             ttl: record.ttl(now),
             writer: stamp.writer.into(),
             written: SystemTime::UNIX_EPOCH + since_epoch,

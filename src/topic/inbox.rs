@@ -154,7 +154,7 @@ impl Inbox {
     /// Takes the record under a key, unless it has just been removed.
     fn receive(&mut self, maps: &mut Maps<'_>, sender: PeerAddr, key: &str) {
         let Some((entry, value)) = maps.read(sender, key) else { return };
-        let (Ok(record), Some(deadline)) = (Record::decode(value.as_bytes()), entry.deadline)
+        let (Ok(record), Some(deadline)) = (Record::decode(value.as_msgpack()), entry.deadline)
         else {
             return maps.refuse(Refusal::Malformed, sender);
         };

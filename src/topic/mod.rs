@@ -225,7 +225,7 @@ impl Published for Delivery {
 
     fn bytes(&self) -> usize {
         match self {
-            Delivery::Message(message) => message.value.as_bytes().len(),
+            Delivery::Message(message) => message.value.as_msgpack().len(),
             Delivery::Missed { .. } => 0,
         }
     }

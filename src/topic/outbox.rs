@@ -66,7 +66,7 @@ impl Outbox {
         let gap_ms = u32::try_from((now - self.last_published).as_millis()).unwrap_or(u32::MAX);
         let body = Body { gap_ms, topic: topic.clone(), payload: payload.clone() };
         let encoded = self.encode(Some(body));
-        let wire_bytes = MESSAGE_PREFIX.len() + encoded.as_bytes().len();
+        let wire_bytes = MESSAGE_PREFIX.len() + encoded.as_msgpack().len();
         let bytes = wire_bytes + Entry::OVERHEAD;
         self.check_pace(maps, bytes)?;
 

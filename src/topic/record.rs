@@ -37,7 +37,7 @@ impl Record {
             bytes.put_array(6);
             bytes.put_uints(&[MESSAGE, self.stream.into(), self.sequence, (*gap_ms).into()]);
             bytes.put_str(topic);
-            bytes.put_bin(payload.as_bytes());
+            bytes.put_bin(payload.as_msgpack());
         } else {
             bytes.put_array(3);
             bytes.put_uints(&[COUNT, self.stream.into()]);
@@ -45,7 +45,7 @@ impl Record {
             // can't fail.
             let _ = rmp::encode::write_u64(&mut bytes, self.sequence);
         }
-        Value::from_bytes(bytes)
+        Value::from_msgpack(bytes)
     }
 
     /// Ignores what later versions may add: further fields, and other types, which yield `None`.
@@ -61,7 +61,7 @@ impl Record {
             record.body = Some(Body {
                 gap_ms: reader.uint()?,
                 topic: reader.str()?.into(),
-                payload: Value::from_bytes(reader.bin()?),
+                payload: Value::from_msgpack(reader.bin()?),
             });
         }
         Ok(Some(record))
@@ -76,7 +76,7 @@ mod tests {
 
     fn largest() -> Record {
         let topic = "t".repeat(MAX_TOPIC_BYTES).into();
-        let payload = Value::from_bytes(vec![0; Limits::default().value_bytes]);
+        let payload = Value::from_msgpack(vec![0; Limits::default().value_bytes]);
         let body = Some(Body { gap_ms: u32::MAX, topic, payload });
         Record { stream: u32::MAX, sequence: u64::MAX, body }
     }
@@ -84,13 +84,13 @@ mod tests {
     #[test]
     fn largest_message_fits_in_an_entry() {
         let limit = Limits::default().largest_value_of(MESSAGE_PREFIX);
-        assert!(largest().encode().as_bytes().len() <= limit);
+        assert!(largest().encode().as_msgpack().len() <= limit);
     }
 
     #[test]
     fn fields_and_types_of_later_versions_are_ignored() {
         for record in [largest(), Record { body: None, ..largest() }] {
-            let mut bytes = record.encode().as_bytes().to_vec();
+            let mut bytes = record.encode().as_msgpack().to_vec();
             bytes[0] += 1;
             bytes.put_array(0);
             assert_eq!(Record::decode(&bytes), Ok(Some(record)));
@@ -108,7 +108,7 @@ mod tests {
             [("The message", 2, Some(body)), ("The count after it", 3, None)]
         {
             let record = Record { stream: 0x1122_3344, sequence, body };
-            crate::test_support::assert_specified(name, record.encode().as_bytes());
+            crate::test_support::assert_specified(name, record.encode().as_msgpack());
         }
     }
 }

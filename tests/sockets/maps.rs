@@ -16,11 +16,11 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
     all_alive(&[&first, &second]);
     let limit = Limits::default().value_bytes;
     let bytes: Vec<u8> = (0..limit).map(|n| (n * 7 + n / 251) as u8).collect();
-    let value = Value::from_bytes(bytes);
+    let value = Value::from_msgpack(bytes);
     first.set("large", value.clone()).unwrap();
     assert!(second.wait_until(LONG, |node| node.get(first.addr(), "large").is_some()));
     assert_eq!(second.get(first.addr(), "large"), Some(value));
-    let larger = Value::from_bytes(vec![0; limit + 1]);
+    let larger = Value::from_msgpack(vec![0; limit + 1]);
     let refused = first.set("larger", larger);
     assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most })
             if len == limit + 1 && most == limit));

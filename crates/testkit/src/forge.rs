@@ -179,7 +179,7 @@ pub fn entries_of(datagram: &[u8], owner: PeerAddr) -> Vec<(String, u64, String)
     let parts = deltas.map(Result::unwrap).filter(|part| part.owner == owner);
     let entries = parts.flat_map(|part| part.entries.map(Result::unwrap).collect::<Vec<_>>());
     let shown = |content: WireContent<'_>| match content {
-        WireContent::Value(bytes) => Value::from_bytes(bytes).to_string(),
+        WireContent::Value(bytes) => Value::from_msgpack(bytes).to_string(),
         other => format!("{other:?}"),
     };
     entries.map(|entry| (entry.key.to_owned(), entry.version, shown(entry.content))).collect()

@@ -315,11 +315,11 @@ impl Liar {
             // It ends with the number of messages. Subscribers skip any with a lower number.
             count.truncate(count.len().saturating_sub(8));
             count.extend(self.number().to_be_bytes());
-            let content = Content::Value(Value::from_bytes(count));
+            let content = Content::Value(Value::from_msgpack(count));
             let deadline = Instant::ZERO + Duration::from_secs(3_600);
             return (COUNT_KEY.into(), Entry::new(version, content, Some(deadline)));
         }
-        let value = Value::from_bytes(*b"\xa4lies");
+        let value = Value::from_msgpack(*b"\xa4lies");
         let content = if self.rng.u8(0..4) > 0 { Content::Value(value) } else { Content::Deleted };
         let keys = ["a", "b", "c", "forged", "grapevine/message/0", "grapevine/name"];
         (self.rng.choice(keys).unwrap_or("a").into(), Entry::new(version, content, None))

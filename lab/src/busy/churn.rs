@@ -14,7 +14,8 @@ pub fn run(settings: Settings) {
     let n = settings.number("n", 200) as usize;
     let entry = |key| (format!("key{key}"), Value::encode(&"x".repeat(32)).unwrap());
     let initial: Vec<_> = (0..settings.number("keys", 10)).map(entry).collect();
-    let member = RECORD + initial.iter().map(|(k, v)| k.len() + v.as_bytes().len()).sum::<usize>();
+    let member =
+        RECORD + initial.iter().map(|(k, v)| k.len() + v.as_msgpack().len()).sum::<usize>();
     let mut config = Config::default();
     config.initial = initial;
     let steps = settings.number("steps", 10) as usize;

@@ -89,7 +89,7 @@ impl<'a> Run<'a> {
         let content = if settings.has("same") { 0 } else { count };
         let width = settings.number("size", 8) as usize;
         let value = Value::encode(&format!("{content:0width$}")).unwrap();
-        let size = key.len() + value.as_bytes().len() + OWNER_AND_VERSION;
+        let size = key.len() + value.as_msgpack().len() + OWNER_AND_VERSION;
         let ttl = Some(Duration::from_millis(settings.number("ttl", 0))).filter(|t| !t.is_zero());
         let version = self.cluster.call(node, |core, now, out| {
             if settings.has("try") {

@@ -284,7 +284,7 @@ fn compare(nodes: &[Node]) -> Result<usize, String> {
         }
     }
     let entries = own.values().flatten();
-    let bytes: usize = entries.map(|(key, _, value)| key.len() + value.as_bytes().len()).sum();
+    let bytes: usize = entries.map(|(key, _, value)| key.len() + value.as_msgpack().len()).sum();
     Ok(bytes * nodes.len())
 }
 

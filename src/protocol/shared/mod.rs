@@ -68,7 +68,7 @@ pub(super) fn write(
     let mut after = before;
     let mut records = Vec::with_capacity(changes.len());
     for change in changes {
-        let len = change.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        let len = change.value.as_ref().map_or(0, |value| value.as_msgpack().len());
         // Whatever another member has stored can be deleted.
         let deletes_known_key = change.value.is_none() && cx.table.get(&change.key).is_some();
         if !deletes_known_key {
@@ -112,7 +112,7 @@ fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64
         Some(_) => change.ttl.map(|ttl| cx.now + ttl),
         None => spreading_deadline(cx),
     };
-    SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_bytes)), deadline)
+    SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_msgpack)), deadline)
 }
 
 /// The timestamp and lead for a write that follows `old`.

@@ -43,7 +43,7 @@ impl Content {
     /// The size of the value in bytes, or 0 if there is no value.
     pub fn size(&self) -> usize {
         match self {
-            Content::Value(value) => value.as_bytes().len(),
+            Content::Value(value) => value.as_msgpack().len(),
             Content::Awaited(id) => id.size,
             Content::Deleted | Content::Expired => 0,
         }
@@ -79,7 +79,7 @@ impl Entry {
     /// Creates a confirmed entry.
     pub fn new(version: u64, content: Content, deadline: Option<Instant>) -> Self {
         let value_hash = match &content {
-            Content::Value(value) => ValueId::of(value.as_bytes()).hash,
+            Content::Value(value) => ValueId::of(value.as_msgpack()).hash,
             Content::Awaited(id) => id.hash,
             Content::Deleted | Content::Expired => 0,
         };

@@ -580,7 +580,7 @@ mod tests {
             map.insert(&Key::from(key), Entry::new(5, content, deadline));
             map.sum()
         };
-        let value = |bytes: &[u8]| Content::Value(Value::from_bytes(bytes));
+        let value = |bytes: &[u8]| Content::Value(Value::from_msgpack(bytes));
         assert_ne!(sum("k", value(&[0]), None), sum("k\u{1}", Content::Deleted, None));
         assert_ne!(sum("k", value(&[2]), None), sum("k\u{1}", value(&[9]), Some(Instant::ZERO)));
         assert_ne!(sum("k", value(b"\x01v"), None), sum("k\u{1}", value(b"v"), None));
@@ -601,7 +601,7 @@ mod tests {
                 4 => drop(map.remove(&key)),
                 5 => drop(map.expire_next(Instant::from_micros(version))),
                 7 | 8 => {
-                    let value = Content::Value(Value::from_bytes([rng.u8(..)]));
+                    let value = Content::Value(Value::from_msgpack([rng.u8(..)]));
                     map.insert_interim(&key, Entry::new(version, value, None));
                 }
                 6 => {
@@ -620,7 +620,7 @@ mod tests {
                     let content = match rng.u8(..4) {
                         0 => Content::Deleted,
                         1 => Content::Expired,
-                        _ => Content::Value(Value::from_bytes([rng.u8(..)])),
+                        _ => Content::Value(Value::from_msgpack([rng.u8(..)])),
                     };
                     let deadline =
                         rng.bool().then(|| Instant::from_micros(version + rng.u64(..10)));

@@ -402,7 +402,7 @@ fn send_pieces(cx: &mut Context, request: &Request, entry: &Entry, mut ranges: V
     let room = answer.room;
     let split = |range: Range<usize>| {
         let offsets = range.clone().step_by(room);
-        offsets.zip(bytes.as_bytes()[range].chunks(room))
+        offsets.zip(bytes.as_msgpack()[range].chunks(room))
     };
     let mut pieces = ranges.into_iter().flat_map(split).peekable();
     while answer.left > 0

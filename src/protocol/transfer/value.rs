@@ -91,7 +91,7 @@ impl ValueTransfer {
         if !is_due || !self.assembly.is_complete() {
             return false;
         }
-        let value = Content::Value(Value::from_bytes(self.assembly.take_bytes()));
+        let value = Content::Value(Value::from_msgpack(self.assembly.take_bytes()));
         let entry = Entry::new(self.version, value, self.deadline);
         maps::store_value(cx, from, self.name.owner, &self.name.key, entry);
         true

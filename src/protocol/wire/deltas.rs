@@ -60,7 +60,7 @@ pub fn put_entry(
         Content::Deleted => WireContent::Deleted,
         Content::Expired => WireContent::Expired,
         _ if entry.deadline.is_some_and(|deadline| deadline <= now) => WireContent::Expired,
-        Content::Value(value) if is_whole => WireContent::Value(value.as_bytes()),
+        Content::Value(value) if is_whole => WireContent::Value(value.as_msgpack()),
         _ => WireContent::Awaited(entry.value_id()),
     };
     let step = entry.version.saturating_sub(previous);
@@ -163,7 +163,7 @@ impl WireEntry<'_> {
     /// Copies the entry out of its datagram, which arrived `age` ago.
     pub fn to_entry(self, age: Duration, keys: &mut KeyCache) -> DeltaEntry {
         let content = match self.content {
-            WireContent::Value(bytes) => Content::Value(Value::from_bytes(bytes)),
+            WireContent::Value(bytes) => Content::Value(Value::from_msgpack(bytes)),
             WireContent::Awaited(id) => Content::Awaited(id),
             WireContent::Deleted => Content::Deleted,
             WireContent::Expired => Content::Expired,

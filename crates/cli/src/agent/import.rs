@@ -97,7 +97,7 @@ impl Import {
         }
         let is_cause = |entry: &ImportedEntry| match error {
             Error::KeyTooLong { limit, .. } => entry.key.len() > *limit,
-            Error::ValueTooLarge { limit, .. } => entry.msgpack.0.as_bytes().len() > *limit,
+            Error::ValueTooLarge { limit, .. } => entry.msgpack.0.as_msgpack().len() > *limit,
             _ => false,
         };
         match self.entries.iter().position(is_cause) {
@@ -109,6 +109,6 @@ impl Import {
     }
 
     fn data_bytes(&self) -> usize {
-        self.entries.iter().map(|entry| entry.key.len() + entry.msgpack.0.as_bytes().len()).sum()
+        self.entries.iter().map(|entry| entry.key.len() + entry.msgpack.0.as_msgpack().len()).sum()
     }
 }

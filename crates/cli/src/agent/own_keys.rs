@@ -337,7 +337,7 @@ fn exists_on(node: &Node) -> impl Fn(&str) -> bool {
 }
 
 fn announcement_bytes(key: &str, value: &Value) -> usize {
-    key.len() + value.as_bytes().len() + OVERHEAD_BYTES
+    key.len() + value.as_msgpack().len() + OVERHEAD_BYTES
 }
 
 fn has(announcements: &[Announcement], client: Client) -> bool {

@@ -140,11 +140,11 @@ impl Task {
     /// Estimates the memory that the task holds while it waits.
     pub fn bytes(&self) -> usize {
         match &self.operation {
-            Operation::Set { key, value, .. } => key.len() + value.as_bytes().len(),
+            Operation::Set { key, value, .. } => key.len() + value.as_msgpack().len(),
             Operation::Delete { key } | Operation::Get { key } => key.len(),
             Operation::List { prefix } | Operation::Export { prefix } => prefix.len(),
             Operation::Import(import) => import.bytes(),
-            Operation::Publish { value, .. } => value.as_bytes().len(),
+            Operation::Publish { value, .. } => value.as_msgpack().len(),
         }
     }
 

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     fn backup_of(key: &str, bytes: &[u8], ttl_ms: Option<u64>) -> String {
-        let msgpack = Encoded(Value::from_bytes(bytes));
+        let msgpack = Encoded(Value::from_msgpack(bytes));
         let entry =
             ExportedEntry { key: key.into(), msgpack, ttl_ms, writer: "a".into(), written_ms: 1 };
         let mut text = Vec::new();
@@ -126,7 +126,7 @@ mod tests {
     }
 
     fn encode(value: impl Serialize) -> Vec<u8> {
-        Value::encode(&value).unwrap().as_bytes().to_vec()
+        Value::encode(&value).unwrap().as_msgpack().to_vec()
     }
 
     /// Every type of MessagePack, including encodings that are longer than necessary.
@@ -182,7 +182,7 @@ mod tests {
             ttl_ms in any::<Option<u64>>(),
         ) {
             let restored = parse(backup_of(&key, &bytes, ttl_ms).as_bytes());
-            let msgpack = Encoded(Value::from_bytes(bytes));
+            let msgpack = Encoded(Value::from_msgpack(bytes));
             prop_assert_eq!(restored, Ok(vec![ImportedEntry { key, msgpack, ttl_ms }]));
         }
     }

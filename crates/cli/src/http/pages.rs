@@ -292,5 +292,5 @@ fn as_text(text: &str, chars: usize) -> Value {
     if start.len() < text.len() {
         start.push('…');
     }
-    Value::encode(&start).unwrap_or_else(|_| Value::from_bytes([]))
+    Value::encode(&start).unwrap_or_else(|_| Value::from_msgpack([]))
 }

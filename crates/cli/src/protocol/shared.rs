@@ -55,7 +55,7 @@ impl Encoded {
 
 impl Serialize for Encoded {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&Base64::encode_string(self.0.as_bytes()))
+        serializer.serialize_str(&Base64::encode_string(self.0.as_msgpack()))
     }
 }
 
@@ -63,6 +63,6 @@ impl<'de> Deserialize<'de> for Encoded {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Error> {
         let bytes = Base64::decode_vec(&String::deserialize(deserializer)?)
             .map_err(|_| de::Error::custom("`msgpack` is not valid Base64"))?;
-        Ok(Encoded(Value::from_bytes(bytes)))
+        Ok(Encoded(Value::from_msgpack(bytes)))
     }
 }

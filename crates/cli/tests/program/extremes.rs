@@ -47,7 +47,7 @@ fn extreme_result_or_error_does_not_hide_other_answers() {
     let raw = |text: String| Ok(RawValue::from_string(format!("[{text}]")).unwrap());
     let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
     let failure = |details| Err(Failure::new(ESCAPES, texts().concat()).with_details(details));
-    let values = Vec::from_iter(small_values().into_iter().map(Value::from_bytes));
+    let values = Vec::from_iter(small_values().into_iter().map(Value::from_msgpack));
     let mut outcomes =
         vec![failure(json!({"__proto__": texts()})), raw(json!(texts()).to_string())];
     outcomes.push(raw(json!(values).to_string()));
@@ -177,7 +177,7 @@ fn write(member: &Service, values: Vec<Vec<u8>>, rng: &mut Rng) -> Vec<String> {
     let shared = SharedKeys::new(node).unwrap();
     let topic = Topic::new(node, ESCAPES).unwrap();
     let write = |key: &str, bytes: Vec<u8>, ttl: Option<Duration>| {
-        let value = Value::from_bytes(bytes);
+        let value = Value::from_msgpack(bytes);
         node.set_with(key, value.clone(), SetOptions::new().ttl(ttl)).unwrap();
         shared.set_with(key, value.clone(), SetOptions::new().ttl(ttl)).unwrap();
         topic.publish_timeout(value, LONG).unwrap();
@@ -277,7 +277,7 @@ fn texts() -> Vec<String> {
 }
 
 fn encode(value: &impl serde::Serialize) -> Vec<u8> {
-    Value::encode(value).unwrap().as_bytes().to_vec()
+    Value::encode(value).unwrap().as_msgpack().to_vec()
 }
 
 fn small_values() -> Vec<Vec<u8>> {

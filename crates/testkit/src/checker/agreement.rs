@@ -67,8 +67,9 @@ fn wrong_map(
         };
         if !is_same {
             let outline = |entry: Option<(&Key, &Entry, &Value)>| {
-                entry
-                    .map(|(key, entry, value)| (key.clone(), entry.version, value.as_bytes().len()))
+                entry.map(|(key, entry, value)| {
+                    (key.clone(), entry.version, value.as_msgpack().len())
+                })
             };
             let held = outline(held);
             let written = outline(written);

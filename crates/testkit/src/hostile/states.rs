@@ -202,7 +202,7 @@ impl Stage {
     /// Writes entries of every type at all nodes.
     fn write(&mut self) {
         // Too large for one datagram.
-        self.set(self.me, "all", Value::from_bytes(vec![0xc3; 1_000]));
+        self.set(self.me, "all", Value::from_msgpack(vec![0xc3; 1_000]));
         for at in self.others.clone().into_iter().chain([self.me]) {
             self.set(at, "text", encoded("some words"));
             self.set(at, "list", encoded(&(1, -2.5, [true; 3], "é")));
@@ -217,7 +217,7 @@ impl Stage {
     fn begin_transfer(&mut self) {
         let owner = self.start(3);
         self.set(owner, "text", encoded("other words"));
-        self.set(owner, "large", Value::from_bytes(vec![0xc0; 3_900]));
+        self.set(owner, "large", Value::from_msgpack(vec![0xc0; 3_900]));
         let me = self.me;
         let is_half_way = |net: &Net| {
             let member = net.core(me).members().get(owner);
@@ -279,20 +279,20 @@ impl Stage {
         let other = self.others[1];
         self.act(other, Act::Publish(encoded("hello")));
         self.net.run_for(ms(100));
-        self.set(other, "large", Value::from_bytes(vec![0xc3; 3_000]));
+        self.set(other, "large", Value::from_msgpack(vec![0xc3; 3_000]));
         self.act(other, Act::Delete("list".to_owned()));
         self.set_with_ttl(other, "brief", 9, secs(1));
         self.act(other, Act::Share("flag", Some(encoded(&true))));
         self.act(other, Act::Share("gone", None));
         for (at, key) in [(other, "theirs"), (self.me, "mine")] {
-            self.act(at, Act::Share(key, Some(Value::from_bytes(vec![0xc3; 1_000]))));
+            self.act(at, Act::Share(key, Some(Value::from_msgpack(vec![0xc3; 1_000]))));
         }
         for key in ["mine", "too"] {
-            self.set(self.me, key, Value::from_bytes(vec![0xc2; 3_800]));
+            self.set(self.me, key, Value::from_msgpack(vec![0xc2; 3_800]));
         }
         // More changes than fit into one rumor.
         for n in 0..8 {
-            self.set(self.me, &format!("many{n}"), Value::from_bytes(vec![0xc2; 100]));
+            self.set(self.me, &format!("many{n}"), Value::from_msgpack(vec![0xc2; 100]));
         }
         self.net.run_for(secs(2));
         self.send_rare_kinds(other);

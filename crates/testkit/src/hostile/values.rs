@@ -9,7 +9,7 @@ const MOST_PER_BYTE: usize = 32;
 
 /// Decodes and prints a value of these bytes. Panics if the text is too long or isn't JSON.
 pub fn check(bytes: &[u8]) {
-    let value = Value::from_bytes(bytes);
+    let value = Value::from_msgpack(bytes);
     let text = value.to_string();
     assert!(
         text.len() <= 64 + MOST_PER_BYTE * bytes.len(),

@@ -223,7 +223,7 @@ impl Run<'_> {
             0 => Value::encode("junk"),
             // This message would never expire.
             1 => Value::encode(&(0, 1, 5, 0, TOPICS[0], "junk")),
-            _ => Ok(Value::from_bytes([0x93, 0xcf])),
+            _ => Ok(Value::from_msgpack([0x93, 0xcf])),
         };
         let Ok(junk) = junk else { return };
         let peer = self.processes[id].peer;

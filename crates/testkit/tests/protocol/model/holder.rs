@@ -38,7 +38,7 @@ pub struct Holder {
 }
 
 pub fn write_of(value: &Value) -> Write {
-    value.as_bytes()[0]
+    value.as_msgpack()[0]
 }
 
 impl Holder {

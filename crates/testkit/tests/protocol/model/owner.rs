@@ -168,7 +168,7 @@ impl Owner {
     fn set(&mut self, key: usize, deadline: Option<Instant>, rules: &Rules) {
         self.writes += 1;
         let value =
-            Value::from_bytes(vec![self.writes; if rules.is_big(KEYS[key]) { 2 } else { 1 }]);
+            Value::from_msgpack(vec![self.writes; if rules.is_big(KEYS[key]) { 2 } else { 1 }]);
         let change = self.own.set(&Key::from(KEYS[key]), value.clone(), deadline);
         self.last[key] = self.own.progress().max_version;
         let expected =

@@ -190,14 +190,14 @@ fn value_above_the_limit_is_refused_by_set() {
     net.settle();
     let limit = net.core(peers[0]).config().limits.value_bytes;
     for len in [limit + 1, 20_000_000] {
-        let value = Value::from_bytes(vec![0; len]);
+        let value = Value::from_msgpack(vec![0; len]);
         let result = net.act(peers[0], |node, now, out| node.set(now, "large", value, None, out));
         assert!(matches!(result, Err(Error::ValueTooLarge { len: size, limit: most })
                 if (size, most) == (len, limit)));
     }
     assert_eq!(net.get(peers[0], peers[0], "large"), None);
     for len in [65_441, 65_442, limit] {
-        let value = Value::from_bytes(vec![len as u8; len]);
+        let value = Value::from_msgpack(vec![len as u8; len]);
         net.act(peers[0], |node, now, out| node.set(now, "large", value.clone(), None, out))
             .unwrap();
         net.set(peers[0], "after", &len);

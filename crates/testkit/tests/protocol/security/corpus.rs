@@ -95,13 +95,13 @@ fn make_the_seeds_of_the_corpus() {
         Value::encode(&std::collections::BTreeMap::from([("a", Some(1)), ("b", None)])),
         Value::encode(&std::collections::BTreeMap::from([((1, 2), 'x')])),
         Value::encode(&serde_json::json!({"a": [{"b": null}], "c": {}})),
-        Ok(Value::from_bytes([0xc4, 3, 1, 2, 3])),
-        Ok(Value::from_bytes([0xd6, 0xff, 1, 2, 3, 4])),
-        Ok(Value::from_bytes([vec![0x91; 62], vec![0x90]].concat())),
+        Ok(Value::from_msgpack([0xc4, 3, 1, 2, 3])),
+        Ok(Value::from_msgpack([0xd6, 0xff, 1, 2, 3, 4])),
+        Ok(Value::from_msgpack([vec![0x91; 62], vec![0x90]].concat())),
     ];
     write(
         &seeds("values"),
-        values.into_iter().map(|value| value.unwrap().as_bytes().to_vec()).collect(),
+        values.into_iter().map(|value| value.unwrap().as_msgpack().to_vec()).collect(),
     );
 }
 

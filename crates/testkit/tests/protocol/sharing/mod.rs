@@ -118,6 +118,6 @@ fn changes(watch: &Watch<SharedEntry>) -> Vec<String> {
 /// A string whose encoding is exactly this long, from 260 bytes to just over 64 KiB.
 fn value_of_size(bytes: usize) -> Value {
     let value = Value::encode(&"x".repeat(bytes - 3)).unwrap();
-    assert_eq!(value.as_bytes().len(), bytes);
+    assert_eq!(value.as_msgpack().len(), bytes);
     value
 }

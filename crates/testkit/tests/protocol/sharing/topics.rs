@@ -409,7 +409,9 @@ fn large_and_small_messages_arrive_in_order() {
         for subscription in &subscriptions {
             for size in sizes {
                 match subscription.recv_timeout(TIMEOUT).unwrap() {
-                    Delivery::Message(message) => assert_eq!(message.value.as_bytes().len(), size),
+                    Delivery::Message(message) => {
+                        assert_eq!(message.value.as_msgpack().len(), size)
+                    }
                     other => panic!("{other:?}"),
                 }
             }

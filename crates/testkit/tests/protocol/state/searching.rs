@@ -51,7 +51,7 @@ fn failed_member_can_be_read_by_name_but_is_not_found() {
 #[test]
 fn encoded_value_is_stored_byte_for_byte() {
     let node = checked_sim(1).start(member("m0", 0)).unwrap();
-    let binary = Value::from_bytes([0xc4, 2, 0, 255]);
+    let binary = Value::from_msgpack([0xc4, 2, 0, 255]);
     node.set("binary", binary.clone()).unwrap();
     assert_eq!(node.get("m0", "binary"), Some(binary));
 }

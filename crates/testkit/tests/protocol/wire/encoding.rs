@@ -135,7 +135,7 @@ proptest! {
             let (mut bytes, mut previous, mut written) = (Vec::new(), from, Vec::new());
             for (key, step, content, ttl, value) in entries {
                 let content = match content {
-                    0 => Content::Value(Value::from_bytes(value.clone())),
+                    0 => Content::Value(Value::from_msgpack(value.clone())),
                     1 => Content::Deleted,
                     2 => Content::Awaited(ValueId { size: value.len() + 1, hash: step }),
                     _ => Content::Expired,
@@ -159,7 +159,7 @@ proptest! {
             let entries: Vec<_> = part.entries.map(|entry| {
                 let entry = entry.unwrap();
                 let content = match entry.content {
-                    WireContent::Value(bytes) => Content::Value(Value::from_bytes(bytes)),
+                    WireContent::Value(bytes) => Content::Value(Value::from_msgpack(bytes)),
                     WireContent::Deleted => Content::Deleted,
                     WireContent::Expired => Content::Expired,
                     WireContent::Awaited(size) => Content::Awaited(size),

@@ -113,5 +113,5 @@ fn node_publishes_the_documented_keyring() {
     let sim = checked_sim(1);
     let node = sim.start(Node::builder().keyring(keyring())).unwrap();
     let entry = node.entry(node.addr(), "grapevine/keyring").unwrap();
-    check("`grapevine/keyring` with the key above", entry.value.as_bytes());
+    check("`grapevine/keyring` with the key above", entry.value.as_msgpack());
 }

@@ -38,7 +38,7 @@ proptest! {
             let key = format!("{n:k<key_len$}");
             let key = &key[..*key_len.max(&1)];
             net.act(addr(n as u16 % nodes), |node, now, out| {
-                node.set(now, key, Value::from_bytes(vec![n as u8; *value_len]), None, out)
+                node.set(now, key, Value::from_msgpack(vec![n as u8; *value_len]), None, out)
                     .map(drop)
             }).unwrap();
         }
