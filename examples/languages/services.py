@@ -63,7 +63,7 @@ class Agent:
 
 
 def print_event(event):
-    if event["event"] == "ready":
+    if event["event"] == "started":
         print(event["peer"], "is up", flush=True)
     elif event.get("change") == "removed":
         print(event["peer"], "no longer has", event["key"], flush=True)

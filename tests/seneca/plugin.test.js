@@ -444,7 +444,7 @@ test('invalid output of an agent does not end the process', async () => {
     '{"event":"call"}',
     '{"event":"call","call":{},"pattern":7,"message":1}',
     '{"event":"call","call":1,"pattern":"}{","message":{"role":"api"}}',
-    '{"event":"ready"}',
+    '{"event":"started"}',
     '{"event":"missed"}',
     '{"id":99,"ok":true}',
     '{"id":1,"ok":true}',

@@ -257,13 +257,13 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
 
 /// Prints events on a separate thread, because standard output may block.
 fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()> {
-    let ready = agent.ready();
+    let started = agent.started_event();
     let writing = agent.writing();
     thread::Builder::new().name("printer".to_owned()).spawn(move || {
         let _writing = writing;
         let mut is_open = true;
         let mut has_warned = false;
-        let mut event = Some(ready);
+        let mut event = Some(started);
         while let Some(next) = event {
             if is_open && let Err(error) = print(&next, json) {
                 // A full disk may have space again, but a closed pipe stays closed.

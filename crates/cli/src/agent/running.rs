@@ -21,7 +21,7 @@ use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
 use crate::failure::Failure;
 use crate::http::HttpServer;
-use crate::protocol::{EventLine, Ready};
+use crate::protocol::{EventLine, Started};
 use crate::shell::FINISH_TIME;
 
 /// How long to wait at shutdown for output that is still being written.
@@ -175,14 +175,14 @@ impl Agent {
         Ok(())
     }
 
-    /// Returns the `ready` event, which always comes first and means that the sockets are bound.
-    pub fn ready(&self) -> EventLine {
+    /// Returns the `started` event, which always comes first and means that the sockets are bound.
+    pub fn started_event(&self) -> EventLine {
         let [listen, plain] = self.listens();
         let http = self.http.as_ref().map(HttpServer::local_addr);
         let addrs = [("listen", listen), ("listen_plain", plain), ("http", http)].into_iter();
         let addrs = addrs.filter_map(|(name, addr)| Some((name, addr?.to_string())));
         let control = self.control.iter().map(|path| ("control", path.display().to_string()));
-        EventLine::Ready(Ready {
+        EventLine::Started(Started {
             peer: self.node.addr(),
             name: self.node.name(),
             generation: self.node.generation(),

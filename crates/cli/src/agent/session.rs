@@ -117,8 +117,8 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
     })?;
     thread::Builder::new().name("stdio".to_owned()).spawn(move || {
         let mut session = Session::new(&agent, Client::new(None), Writer::new(io::stdout()));
-        let ready = session.write(&line(&agent.ready()));
-        let talked = ready
+        let greeted = session.write(&line(&agent.started_event()));
+        let talked = greeted
             .and_then(|()| session.follow(writing, Stream::of_events(events)))
             .and_then(|()| session.run(io::stdin()));
         if let Err(error) = talked {

@@ -236,7 +236,7 @@ pub fn partial_reply_line(id: &RawValue, reply: Reply) -> String {
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventLine {
-    Ready(Ready),
+    Started(Started),
     /// A call for a client that serves its pattern.
     Call(IncomingCall),
     /// The number of node and service events that a slow reader missed.
@@ -251,7 +251,7 @@ pub enum EventLine {
 
 /// An agent's first event, which lists its sockets.
 #[derive(Debug, Serialize)]
-pub struct Ready {
+pub struct Started {
     pub peer: PeerAddr,
     pub name: Name,
     pub generation: u64,
@@ -265,7 +265,7 @@ impl EventLine {
     pub fn name(&self) -> &'static str {
         let [offered, changed, withdrawn] = SERVICE_EVENTS;
         match self {
-            EventLine::Ready(_) => "ready",
+            EventLine::Started(_) => "started",
             EventLine::Call(_) => "call",
             EventLine::Node(event) => event.kind().as_str(),
             EventLine::Service(ServiceEvent::Offered(_)) => offered,

@@ -284,7 +284,7 @@ fn crash_is_detected_while_the_input_stays_open() {
     watching.sees(joined["peer"].as_str().unwrap(), json!({"state": "failed"}));
 }
 
-/// Not even the `ready` event can be written.
+/// Not even the `started` event can be written.
 #[test]
 fn signal_ends_an_agent_with_full_output() {
     let folder = tempfile::TempDir::new().unwrap();

@@ -22,7 +22,7 @@ fn followed(agent: &Agent) -> Conversation {
 fn ready_comes_first() {
     let agent = Agent::start(&["--cluster", "blue"]);
     let ready = json!({
-        "event": "ready", "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "cluster": "blue",
+        "event": "started", "peer": agent.peer, "name": agent.peer, "generation": agent.generation(), "cluster": "blue",
         "control": agent.control
     });
     assert_eq!(agent.ready, ready);

@@ -50,7 +50,7 @@ fn agent_is_configured_by_the_environment() {
     let mut stdio = Conversation::over_stdio(&mut process);
     let ready = stdio.next_event().unwrap();
     let wanted =
-        json!({"event": "ready", "peer": advertise, "cluster": "blue", "control": control});
+        json!({"event": "started", "peer": advertise, "cluster": "blue", "control": control});
     assert!(has(&ready, &wanted), "{ready}");
     stdio.event(json!({"event": "peer_alive", "peer": seed.peer}));
     until("a command was run", || process.errors().contains("seen peer_alive"));

@@ -228,7 +228,7 @@ fn unread_output_does_not_delay_clients() {
     let mut lines = BufReader::new(reader)
         .lines()
         .map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
-    assert_eq!(lines.next().unwrap()["event"], "ready");
+    assert_eq!(lines.next().unwrap()["event"], "started");
     let (mut received, mut missed) = (0, 0);
     for event in lines.by_ref() {
         match event["event"].as_str().unwrap() {

@@ -112,7 +112,7 @@ impl Agent {
         let mut stdio = Conversation::over_stdio(&mut process);
         let ready =
             stdio.next_event().unwrap_or_else(|| panic!("it does not start: {}", process.errors()));
-        assert_eq!(ready["event"], "ready", "{ready}");
+        assert_eq!(ready["event"], "started", "{ready}");
         let peer = ready["peer"].as_str().unwrap().to_owned();
         Agent { process, stdio, peer, ready, control, folder, _commands: commands }
     }
