@@ -88,7 +88,7 @@ fn a_broken_action_of_the_caller_itself_loses_its_preference() {
     let provider = join(&caller, server());
     let own = Handler::add(&caller, "a:1", false);
     echo(&provider, "a:1", "");
-    finds_offers(&caller, "a:1", 1);
+    finds_offers(&caller, "a:1", 2);
     assert_eq!((failures(&caller, "a:1", 100), own.take_calls()), (0, 100));
     own.is_broken.store(true, Ordering::SeqCst);
     assert!(failures(&caller, "a:1", 400) < 60);
