@@ -35,16 +35,25 @@ tests:
               description: "Check the agent's log for the cause and how to fix it."
   - interval: 1m
     input_series:
-      - {series: 'grapevine_member_failures_total{peer="flaps", instance="a"}', values: "_ _ 1+1x20"}
-      - {series: 'grapevine_member_restarts_total{peer="loops", instance="a"}', values: "_ _ 1+1x20"}
-      # An upgrade, and then one crash.
+      - {series: 'grapevine_member_failures_total{peer="flaps", instance="a"}', values: "_ _ 1 2 3x20"}
+      - {series: 'grapevine_member_restarts_total{peer="loops", instance="a"}', values: "_ _ 1 2 3x20"}
+      # Two crashes, of which only one was noticed as a failure.
       - {series: 'grapevine_member_failures_total{peer="fine", instance="a"}', values: "_ _ 0 0 1x20"}
       - {series: 'grapevine_member_restarts_total{peer="fine", instance="a"}', values: "_ _ 1 1 2x20"}
       - {series: 'grapevine_name_conflicts_total{instance="a"}', values: "0 0 0 0+1x20"}
       - {series: 'grapevine_name_conflicts_total{instance="b"}', values: "0x23"}
       - {series: 'grapevine_save_failing{instance="a"}', values: "0 0 0 1x20"}
       - {series: 'grapevine_save_failing{instance="b"}', values: "0 0 1 0x20"}
+      - {series: 'grapevine_isolated{instance="a"}', values: "0 0 0 1x20"}
+      - {series: 'grapevine_isolated{instance="b"}', values: "0 0 1 0x20"}
     alert_rule_test:
+      - eval_time: 10m
+        alertname: GrapevineIsolated
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: a cannot reach any other member
+              description: "Check its network and firewall, and whether the other members are running."
       - eval_time: 10m
         alertname: GrapevineCannotSave
         exp_alerts:

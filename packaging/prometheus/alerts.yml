@@ -13,15 +13,22 @@ groups:
           summary: "{{ $value }} Grapevine member(s) failed"
           description: "List them with `grapevine members`, then restart them or remove them with `grapevine forget`."
       - alert: GrapevineMemberFlapping
-        # A flapping member is never down long enough to trigger GrapevineMemberFailed.
-        expr: max by (job, peer) (increase(grapevine_member_failures_total[30m])) > 2.5
+        # A flapping member is never down long enough to trigger GrapevineMemberFailed. Its series
+        # begins with its first failure, which `increase` alone would miss.
+        expr: >
+          max by (job, peer) (
+          (grapevine_member_failures_total unless grapevine_member_failures_total offset 30m)
+          or increase(grapevine_member_failures_total[30m])) > 2.5
         labels: {severity: warning}
         annotations:
           summary: "Grapevine member {{ $labels.peer }} keeps failing"
           description: "Check its log, CPU load and network."
       - alert: GrapevineMemberCrashLooping
         # A member that is back within a second or two is never reported as failed.
-        expr: max by (job, peer) (increase(grapevine_member_restarts_total[30m])) > 2.5
+        expr: >
+          max by (job, peer) (
+          (grapevine_member_restarts_total unless grapevine_member_restarts_total offset 30m)
+          or increase(grapevine_member_restarts_total[30m])) > 2.5
         labels: {severity: warning}
         annotations:
           summary: "Grapevine member {{ $labels.peer }} keeps restarting"
@@ -32,6 +39,13 @@ groups:
         annotations:
           summary: "Another member is using the same name as {{ $labels.instance }}"
           description: "Find the duplicate with `grapevine members` and give it a different `name`."
+      - alert: GrapevineIsolated
+        expr: grapevine_isolated == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach any other member"
+          description: "Check its network and firewall, and whether the other members are running."
       - alert: GrapevineCannotSave
         expr: grapevine_save_failing == 1
         for: 2m

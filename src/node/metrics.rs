@@ -112,7 +112,7 @@ fn write(node: &Node) -> String {
     });
     let help = "Failures per member, for members that failed or restarted in the last hour.";
     text.family("member_failures_total", "counter", help, failures);
-    let help = "Restarts per member, for members that failed or restarted in the last hour.";
+    let help = "Restarts without a leave, for members that failed or crashed in the last hour.";
     text.family("member_restarts_total", "counter", help, restarts);
     if let Some(dropped) = stats.dropped_by_kernel {
         let help = "Datagrams that the kernel dropped because the receive buffer was full.";

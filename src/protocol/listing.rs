@@ -31,7 +31,10 @@ pub(super) fn begin_generation(
 ) {
     events.push(Event::NewPeer { peer, generation });
     let listed = if members.is_listed_alive(peer) { Listed::Restarting } else { Listed::Joining };
-    members.change(peer, |member| member.listed = listed);
+    members.change(peer, |member| {
+        member.had_left = member.listed == Listed::Left;
+        member.listed = listed;
+    });
 }
 
 /// Brings a peer's listing up to date with its state. `phi` goes into a failure event.
@@ -81,7 +84,7 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
         name = peer.into();
     }
     if listed == Listed::Failed {
-        count_incident(cx, peer, &name, Incident::Failure);
+        count_failure(cx, peer, &name);
     }
     let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },
@@ -103,18 +106,22 @@ fn forget(cx: &mut Context, peer: PeerAddr) {
     update(cx, peer, None);
 }
 
-fn count_incident(cx: &mut Context, peer: PeerAddr, name: &Name, incident: Incident) {
-    match incident {
-        Incident::Failure => cx.stats.failures += 1,
-        Incident::Restart => cx.stats.restarts += 1,
-    }
+fn count_failure(cx: &mut Context, peer: PeerAddr, name: &Name) {
+    cx.stats.failures += 1;
     // A node that loses all its peers at the same time is probably at fault itself.
     let peers = cx.members.alive().len() + cx.members.in_state(MemberState::Failed).len();
     let was_isolated = cx.members.is_out_of_reach(peer) && peers > 1;
-    if incident == Incident::Failure && was_isolated {
-        return;
+    if !was_isolated {
+        cx.incidents.count(cx.now, name, Incident::Failure, &mut cx.out);
     }
-    cx.incidents.count(cx.now, name, incident, &mut cx.out);
+}
+
+/// A restart after a leave is no incident, or a few rollouts would look like a crash loop.
+fn count_restart(cx: &mut Context, name: &Name, had_left: bool) {
+    cx.stats.restarts += 1;
+    if !had_left {
+        cx.incidents.count(cx.now, name, Incident::Restart, &mut cx.out);
+    }
 }
 
 fn has_ended(member: &Member) -> bool {
@@ -144,6 +151,7 @@ pub(super) fn review_changes(
     }
     let Some(member) = cx.members.get(peer) else { return };
     let named_in = member.named_in;
+    let had_left = member.had_left;
     let generation = member.generation();
     if named_in == generation && !is_name_affected {
         return;
@@ -153,7 +161,7 @@ pub(super) fn review_changes(
     let was_named = named_in != 0;
     if name == cx.members.name(peer) {
         if was_named && named_in != generation {
-            count_incident(cx, peer, &name, Incident::Restart);
+            count_restart(cx, &name, had_left);
         }
         return;
     }
@@ -183,7 +191,7 @@ fn rename(cx: &mut Context, peer: PeerAddr, name: Name) {
 fn end_name(cx: &mut Context, peer: PeerAddr, generation: u64) {
     let name = cx.members.name(peer);
     if cx.members.is_listed_alive(peer) {
-        count_incident(cx, peer, &name, Incident::Failure);
+        count_failure(cx, peer, &name);
         cx.out.events.push(Event::PeerFailed { peer, name, generation, phi: None });
     }
     if !cx.members.is_duplicate(peer) {
@@ -344,7 +352,8 @@ fn is_handover_due(cx: &Context, holder: PeerAddr, best: PeerAddr) -> bool {
 fn hand_over(cx: &mut Context, name: &Name, holder: PeerAddr, successor: PeerAddr) {
     if cx.members.get(holder).is_some_and(has_ended) {
         if successor != cx.me() {
-            count_incident(cx, successor, name, Incident::Restart);
+            let had_left = cx.members.get(holder).map(Member::state) == Some(MemberState::Left);
+            count_restart(cx, name, had_left);
         }
         // This settles the name once more, without the holder.
         forget(cx, holder);

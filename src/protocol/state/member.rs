@@ -62,6 +62,8 @@ pub struct Member {
     pub listed: Listed,
     /// The generation in which the peer's name was learned, or 0 if the name is unknown.
     pub named_in: u64,
+    /// Whether the peer's previous generation ended with a leave.
+    pub(crate) had_left: bool,
     /// Whether there has ever been more than hearsay about the peer.
     pub was_confirmed: bool,
 }
@@ -81,6 +83,7 @@ impl Member {
             contact: Contact::default(),
             listed: Listed::Joining,
             named_in: 0,
+            had_left: false,
             was_confirmed: false,
         };
         member.restart(now, record, |_| ());

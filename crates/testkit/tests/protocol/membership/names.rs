@@ -308,6 +308,23 @@ fn newcomer_gets_to_know_a_member_that_it_reaches_only_through_others() {
 }
 
 #[test]
+fn only_restarts_without_a_leave_count_against_a_member() {
+    let sim = checked_sim(1);
+    let mut nodes = cluster(&sim, 3);
+    for (leaves, number) in [(true, 2), (true, 10), (true, 10), (false, 10)] {
+        assert!(!nodes[0].metrics().contains("_total{peer="));
+        if leaves {
+            nodes[2].leave(secs(5)).unwrap();
+        }
+        nodes[2].stop();
+        nodes[2] = sim.start(member("m2", number)).unwrap();
+        sim.run_for(secs(5));
+    }
+    assert_eq!(nodes[0].stats().restarts, 4);
+    assert!(nodes[0].metrics().contains("member_restarts_total{peer=\"m2\"} 1\n"));
+}
+
+#[test]
 #[ignore = "slow"]
 fn metrics_show_which_member_flaps_and_which_crash_loops() {
     let sim = checked_sim(1);
