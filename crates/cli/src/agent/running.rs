@@ -112,7 +112,7 @@ impl Parts {
         let keys = Keys::start(settings.key_file.as_ref(), node)?;
         let shared = SharedKeys::new(node)?;
         let service = services::start(settings.service.clone(), &commands, node)?;
-        let http = http.map(|http| HttpServer::start(http.listen, http.token, &service));
+        let http = http.map(|http| HttpServer::start(http.listen, http.token_file, &service));
         Ok(Parts { http: http.transpose()?, service, shared, keys, commands })
     }
 }

@@ -1,9 +1,7 @@
 //! Starts the agent's service and HTTP server with the settings in its options.
 
-use std::fs;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use grapevine::{Error, Node};
@@ -12,11 +10,12 @@ use grapevine_service::{Service, ServiceConfig};
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
 use crate::failure::Failure;
+use crate::http::read_token;
 use crate::protocol::ReplyError;
 
 pub struct HttpSettings {
     pub listen: SocketAddr,
-    pub token: Option<String>,
+    pub token_file: Option<PathBuf>,
 }
 
 /// Reports an address that is in use, before other members learn of this node.
@@ -49,27 +48,13 @@ pub fn http_settings(args: &AgentArgs) -> Result<Option<HttpSettings>, Failure> 
     let listen = listen.ok_or_else(|| {
         Failure::Usage(format!("--http {addr}: expected ADDRESS:PORT, like 127.0.0.1:9100"))
     })?;
-    let token = args.http_token_file.as_deref().map(read_token);
-    if token.is_none() && !listen.ip().is_loopback() {
+    let token_file = args.http_token_file.clone();
+    if let Some(path) = &token_file {
+        read_token(path).map_err(Failure::Usage)?;
+    } else if !listen.ip().is_loopback() {
         return Err(Failure::Usage(format!(
             "--http {listen}: other hosts can reach this address; set --http-token-file as well"
         )));
     }
-    Ok(Some(HttpSettings { listen, token: token.transpose()? }))
-}
-
-fn read_token(path: &Path) -> Result<String, Failure> {
-    // Errors leave out the path, in case the token itself was given.
-    let refused = |problem: &str| Failure::Usage(format!("--http-token-file: {problem}"));
-    let unreadable = |error| refused(&format!("cannot read the file: {error}"));
-    let text = fs::read_to_string(path).map_err(unreadable)?;
-    if fs::metadata(path).map_err(unreadable)?.permissions().mode() & 0o006 != 0 {
-        return Err(refused(
-            "every user on this host has access to the file; run `chmod o=` on it",
-        ));
-    }
-    if text.trim().len() < 16 {
-        return Err(refused("the token is under 16 bytes"));
-    }
-    Ok(text.trim().to_owned())
+    Ok(Some(HttpSettings { listen, token_file }))
 }

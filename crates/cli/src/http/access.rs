@@ -1,9 +1,32 @@
 //! Access control: by a token, or by the name in the `Host` header.
 
+use std::fs;
 use std::net::IpAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 
 use base64ct::{Base64, Encoding};
 use subtle::ConstantTimeEq;
+
+/// Reads the token. Errors leave out the path, in case the token itself was given.
+pub fn read_token(path: &Path) -> Result<String, String> {
+    let refused = |problem: &str| format!("--http-token-file: {problem}");
+    let unreadable = |error| refused(&format!("cannot read the file: {error}"));
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(refused("use a regular file, because it is read again for each request"));
+    }
+    if metadata.permissions().mode() & 0o006 != 0 {
+        return Err(refused(
+            "every user on this host has access to the file; run `chmod o=` on it",
+        ));
+    }
+    let text = fs::read_to_string(path).map_err(unreadable)?;
+    if text.trim().len() < 16 {
+        return Err(refused("the token is under 16 bytes"));
+    }
+    Ok(text.trim().to_owned())
+}
 
 /// Returns whether a request may be answered. `host` and `authorization` are its headers.
 ///

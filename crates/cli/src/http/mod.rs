@@ -9,6 +9,7 @@ mod history;
 mod pages;
 mod server;
 
+pub use access::read_token;
 pub use server::HttpServer;
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,16 +38,16 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Starts a server for a service and its node. Clients need the `token`, if there is one.
+    /// Starts a server for a service and its node. Clients need the token, if there is a file.
     pub fn start(
         addr: SocketAddr,
-        token: Option<String>,
+        token_file: Option<PathBuf>,
         service: &Service,
     ) -> Result<Self, Error> {
         let listener = TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
         let bound = listener.local_addr().map_err(|cause| Error::Bind { addr, cause })?;
         let pages = Arc::new(Pages::new(service).map_err(Error::Thread)?);
-        spawn("http", move || accept(&listener, &pages, token.map(Arc::from)))
+        spawn("http", move || accept(&listener, &pages, token_file.map(Arc::from)))
             .map_err(Error::Thread)?;
         Ok(HttpServer { bound })
     }
@@ -56,7 +57,7 @@ impl HttpServer {
     }
 }
 
-fn accept(listener: &TcpListener, pages: &Arc<Pages>, token: Option<Arc<str>>) {
+fn accept(listener: &TcpListener, pages: &Arc<Pages>, token_file: Option<Arc<Path>>) {
     let connections = Arc::new(Connections::default());
     for number in 0.. {
         let stream = match listener.accept() {
@@ -69,11 +70,12 @@ fn accept(listener: &TcpListener, pages: &Arc<Pages>, token: Option<Arc<str>>) {
             }
         };
         let Some(place) = connections.add(number, &stream) else { continue };
-        let (pages, token) = (pages.clone(), token.clone());
+        let pages = pages.clone();
+        let token_file = token_file.clone();
         // If no thread can be started, the connection is closed.
         let _ = spawn("http-client", move || {
             // Errors are ignored: the client has closed the connection, or is too slow.
-            let _ = answer(&stream, &place, &pages, token.as_deref());
+            let _ = answer(&stream, &place, &pages, token_file.as_deref());
         });
     }
 }
@@ -122,7 +124,12 @@ impl Drop for Place {
     }
 }
 
-fn answer(stream: &TcpStream, place: &Place, pages: &Pages, token: Option<&str>) -> io::Result<()> {
+fn answer(
+    stream: &TcpStream,
+    place: &Place,
+    pages: &Pages,
+    token_file: Option<&Path>,
+) -> io::Result<()> {
     let request = read_head(stream, Instant::now() + TIMEOUT)?;
     place.request_received();
     let mut headers = [httparse::EMPTY_HEADER; HEADERS];
@@ -132,19 +139,21 @@ fn answer(stream: &TcpStream, place: &Place, pages: &Pages, token: Option<&str>)
         let found = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
         found.map(|header| std::str::from_utf8(header.value).unwrap_or_default())
     };
-    let response = match (parsed.method, parsed.path) {
+    // Probes have no token, and the answer says nothing about the cluster.
+    let is_probe = parsed.path.and_then(|it| it.split('?').next()) == Some("/health");
+    // Reading the file each time makes a rotation take effect immediately.
+    let token = token_file.filter(|_| !is_probe).map(access::read_token).transpose();
+    let is_allowed = |token: Option<&str>| {
+        is_probe || access::is_allowed(token, header("host"), header("authorization"))
+    };
+    let response = match (parsed.method, parsed.path, token) {
         _ if !is_whole => Response::error(
             "400 Bad Request",
             "this is not an HTTP request, or it exceeds 64 headers or 8 KiB",
         ),
-        // Probes have no token, and the answer says nothing about the cluster.
-        (_, path)
-            if path.and_then(|it| it.split('?').next()) != Some("/health")
-                && !access::is_allowed(token, header("host"), header("authorization")) =>
-        {
-            Response::forbidden(token.is_some())
-        }
-        (Some("GET" | "HEAD"), Some(path)) => pages.get(path),
+        (.., Err(problem)) => Response::error("503 Service Unavailable", &problem),
+        (.., Ok(token)) if !is_allowed(token.as_deref()) => Response::forbidden(token.is_some()),
+        (Some("GET" | "HEAD"), Some(path), _) => pages.get(path),
         _ => Response::error("405 Method Not Allowed", "everything here is read-only; use GET"),
     };
     write(stream, &response, parsed.method != Some("HEAD"), Instant::now() + TIMEOUT)

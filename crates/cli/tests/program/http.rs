@@ -140,7 +140,16 @@ fn only_this_host_can_read_without_a_token() {
     for path in ["/", "/metrics", "/state?/health", "/health/../state"] {
         assert_eq!(get(addr, path, "").0, 401, "{path}");
     }
-    assert_eq!(get(addr, "/metrics", "Authorization: Bearer a token of some length\r\n").0, 200);
+    let status = |token| get(addr, "/metrics", &format!("Authorization: Bearer {token}\r\n")).0;
+    assert_eq!(status("a token of some length"), 200);
+    crate::keys::set_mode(file.path(), 0o600);
+    std::fs::write(&file, "the token after a rotation").unwrap();
+    assert_eq!(
+        [status("a token of some length"), status("the token after a rotation")],
+        [401, 200]
+    );
+    std::fs::write(&file, "").unwrap();
+    assert_eq!([status(""), get(addr, "/health", "").0], [503, 200]);
     assert!(!agent.terminate().err.contains("some length"), "the token is not logged");
 }
 
