@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use env_logger::{Builder, Target};
 use grapevine::support::hide_keys;
-use log::{LevelFilter, Metadata, Record};
+use log::{Level, LevelFilter, Metadata, Record};
 
 use crate::plain::printable;
 
@@ -86,6 +86,21 @@ fn write(lines: &Receiver<Message>, dropped: &AtomicU64) {
     }
 }
 
+/// Whether standard error goes to systemd's journal. The variable alone may have been inherited.
+fn is_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
+    rustix::fs::fstat(io::stderr()).is_ok_and(|it| stream == format!("{}:{}", it.st_dev, it.st_ino))
+}
+
+fn priority(level: Level) -> u8 {
+    match level {
+        Level::Error => 3,
+        Level::Warn => 4,
+        Level::Info => 6,
+        Level::Debug | Level::Trace => 7,
+    }
+}
+
 impl Log {
     /// Waits up to `timeout` for all queued messages to be written, and returns whether they were.
     pub fn flush(&self, timeout: Duration) -> bool {
@@ -118,6 +133,12 @@ impl Lines {
             }
             None => of_environment("info"),
         };
+        if is_journal() {
+            // The journal adds the time, and takes the priority from this prefix (sd-daemon(3)).
+            builder.format(|out, record| {
+                writeln!(out, "<{}>{}", priority(record.level()), record.args())
+            });
+        }
         builder.target(Target::Pipe(Box::new(self.clone()))).build()
     }
 }

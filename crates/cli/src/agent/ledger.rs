@@ -83,7 +83,7 @@ struct Header {
 
 impl Ledger {
     /// Continues the previous agent's ledger, which is next to the control socket. The data
-    /// directory has a copy, because systemd deletes the socket's directory on every restart.
+    /// directory has a copy, because a supervisor may delete the socket's directory.
     pub fn open(control: Option<&Path>, data_dir: Option<&Path>, max_keys: usize) -> Ledger {
         let mut paths = Vec::new();
         if let Some(control) = control {

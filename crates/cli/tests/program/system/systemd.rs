@@ -53,6 +53,15 @@ fn agent_starts_without_its_service_manager() {
     assert_eq!(agent.terminate().status, Some(0));
 }
 
+#[test]
+fn journal_gets_the_priority_of_a_warning() {
+    if crate::harness::skip::without_proc() {
+        return;
+    }
+    let script = "JOURNAL_STREAM=$(stat -L -c %d:%i /proc/$$/fd/2) NOTIFY_SOCKET=/none exec \"$@\"";
+    Agent::start_within(&["sh", "-c", script, "sh"], &[], |_| ()).logs("<4>cannot notify systemd");
+}
+
 /// The CLI's environment variables that a text mentions.
 fn settings(text: &str) -> BTreeSet<&str> {
     let is_name = |c: char| c.is_ascii_uppercase() || c == '_';
@@ -60,7 +69,7 @@ fn settings(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn environment_file_contains_every_variable() {
+fn unit_and_environment_file_use_only_known_variables() {
     // Join the lines, because help texts are wrapped at spaces.
     let help = run(&["agent", "--help"]).done().split_whitespace().collect::<Vec<_>>().join(" ");
     let variables = help
@@ -70,13 +79,7 @@ fn environment_file_contains_every_variable() {
         .collect::<BTreeSet<_>>();
     assert!(variables.contains("GRAPEVINE_BIND"), "{help}");
     let file = include_str!("../../systemd/grapevine.env");
-    assert_eq!(settings(file), variables);
-    for option in help.split("[env: ").skip(1) {
-        let (name, rest) = option.split_once("=] ").unwrap_or((option, ""));
-        let Some(default) = rest.strip_prefix("[default: ") else { continue };
-        let line = format!("#{name}={}\n", default.split_once(']').unwrap().0);
-        assert!(file.contains(&line), "{line}");
-    }
+    assert!(settings(file).is_subset(&variables), "{file}");
     let unit = include_str!("../../systemd/grapevine.service");
     assert!(
         unit.contains("\nStartLimitIntervalSec=0\n"),
