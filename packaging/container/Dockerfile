@@ -26,7 +26,12 @@ RUN cargo install --path crates/cli --profile small --locked --root /grapevine
 
 FROM debian:bookworm-slim
 COPY --from=build /grapevine/bin/grapevine /usr/local/bin/
+RUN install -d -o nobody -g nogroup /run/grapevine /var/lib/grapevine
 USER nobody
+# Volumes stay writable if the root is read-only. To keep the shared keys when you replace the
+# container, name the second one: --volume web-1:/var/lib/grapevine
+VOLUME /run/grapevine /var/lib/grapevine
+ENV GRAPEVINE_CONTROL=/run/grapevine/control.sock GRAPEVINE_DATA_DIR=/var/lib/grapevine
 # The node advertises the container's own address. Set GRAPEVINE_ADVERTISE only if other members
 # can't reach that address, for example behind a published port.
 ENV GRAPEVINE_BIND=0.0.0.0:9000

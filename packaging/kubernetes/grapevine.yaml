@@ -55,6 +55,13 @@ spec:
         app.kubernetes.io/name: grapevine
     spec:
       automountServiceAccountToken: false
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: grapevine
       # On SIGTERM the agent leaves the cluster, which takes up to 30 s.
       terminationGracePeriodSeconds: 40
       securityContext:
@@ -73,6 +80,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Choose your own name before the first start.
+            - name: GRAPEVINE_CLUSTER
+              value: example
+            - name: GRAPEVINE_DATA_DIR
+              value: /var/lib/grapevine
             # If the pods have only IPv6 addresses, use "[::]" here and in GRAPEVINE_HTTP.
             - name: GRAPEVINE_BIND
               value: "0.0.0.0"
@@ -95,16 +107,26 @@ spec:
               containerPort: 9000
             - name: http
               containerPort: 9100
+          # A new pod must meet a peer, so a rollout stalls if it can't talk to the old pods. If you
+          # run a single replica, remove the `grep`.
+          startupProbe:
+            exec:
+              command: [sh, -c, "grapevine health | grep -x joined"]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1800
           # A pod is ready once it has received the cluster's state. /health needs no token.
           readinessProbe:
             httpGet:
               path: /health
               port: http
             periodSeconds: 2
-          # Don't use /health here: it fails while the node is joining, when a restart won't help.
+          # A node that has joined stays healthy, so this fails only if the agent hangs.
           livenessProbe:
-            tcpSocket:
+            httpGet:
+              path: /health
               port: http
+            timeoutSeconds: 5
           # Request more memory if the maps are large, because every member holds all of them.
           resources:
             requests:
@@ -122,6 +144,8 @@ spec:
               readOnly: true
             - name: run
               mountPath: /run/grapevine
+            - name: data
+              mountPath: /var/lib/grapevine
       volumes:
         - name: secrets
           secret:
@@ -130,6 +154,15 @@ spec:
             defaultMode: 0440
         - name: run
           emptyDir: {}
+  # The shared keys survive here even if all pods are deleted at once.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 1Gi
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,0 +1,88 @@
+# An application that joins the cluster of grapevine.yaml through an agent in each of its pods.
+# Replace the `web` container with your own. Sidecars need Kubernetes 1.29 or later.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: web
+spec:
+  replicas: 2
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: web
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: web
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        # Both containers are in this group, which may use the control socket.
+        fsGroup: 2000
+        seccompProfile:
+          type: RuntimeDefault
+      initContainers:
+        - name: grapevine
+          # This makes it a sidecar, which has joined before the application starts, and outlives it.
+          restartPolicy: Always
+          image: registry.example.org/grapevine:0.1.0
+          args:
+            - agent
+            - --cluster=example
+            - --seed=grapevine
+            - --key-file=/etc/grapevine/cluster.keys
+            - --listen=0.0.0.0:4444
+            - --control-group=2000
+          env:
+            - name: GRAPEVINE_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            # The seeds save the shared keys, so this agent doesn't have to.
+            - name: GRAPEVINE_DATA_DIR
+              value: ""
+          startupProbe:
+            exec:
+              command: [grapevine, health]
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1800
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: secrets
+              mountPath: /etc/grapevine
+              readOnly: true
+            - name: run
+              mountPath: /run/grapevine
+      containers:
+        - name: web
+          image: registry.example.org/grapevine:0.1.0
+          args: [announce, service/web, "$(POD_IP):8080"]
+          env:
+            # This is where `attach` and the CLI find the agent.
+            - name: GRAPEVINE_CONTROL
+              value: /run/grapevine/control.sock
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+          securityContext:
+            runAsUser: 1000
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: run
+              mountPath: /run/grapevine
+      volumes:
+        - name: secrets
+          secret:
+            secretName: grapevine
+            defaultMode: 0440
+        - name: run
+          emptyDir: {}
