@@ -392,7 +392,7 @@ mod tests {
         };
         let table: String = Setting::ALL.iter().map(row).collect();
         assert!(
-            include_str!("../tests/docs/SETTINGS.md").contains(&table),
+            include_str!("../../../docs/reference/SETTINGS.md").contains(&table),
             "it should have:\n{table}"
         );
     }

@@ -1,7 +1,7 @@
 //! Tasks and the log in an `epoll` loop, both edge-triggered and level-triggered.
 #![cfg(target_os = "linux")]
 
-#[path = "common/event_loop.rs"]
+#[path = "../../../tests/common/event_loop.rs"]
 mod event_loop;
 
 use std::os::fd::{AsFd, AsRawFd};

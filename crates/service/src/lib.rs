@@ -94,5 +94,5 @@ pub use stats::{Latency, ProviderStats, ServiceStats};
 
 /// Compiles the examples in the services guide.
 #[cfg(doctest)]
-#[doc = include_str!("../tests/docs/SERVICES.md")]
+#[doc = include_str!("../../../docs/guide/SERVICES.md")]
 struct Guide;

@@ -2,9 +2,9 @@
 //! searching the process's memory. It runs in its own process because other tests hold keys too.
 #![cfg(unix)]
 
-#[path = "common/memory.rs"]
+#[path = "../../../tests/common/memory.rs"]
 mod memory;
-#[path = "common/skip.rs"]
+#[path = "../../../tests/common/skip.rs"]
 mod skip;
 
 use std::fs;

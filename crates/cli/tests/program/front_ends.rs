@@ -24,7 +24,7 @@ struct Row {
 }
 
 fn rows(part: &str) -> Vec<Row> {
-    let table: Value = include_str!("../front_ends.json").parse().unwrap();
+    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
     serde_json::from_value(table[part].clone()).unwrap()
 }
 
@@ -60,7 +60,7 @@ fn variables_select_the_same_agent() {
         let control = folder.path().join(name);
         Agent::start(&["--control", control.to_str().unwrap(), "--set", &format!("k={name}")])
     });
-    let table: Value = include_str!("../front_ends.json").parse().unwrap();
+    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
     for row in table["sockets"].as_array().unwrap() {
         let mut command = crate::harness::program(&["get", "k"]);
         command.current_dir(&folder).env("XDG_RUNTIME_DIR", folder.path());

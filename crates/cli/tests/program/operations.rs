@@ -88,7 +88,7 @@ fn the_library_warns_once_about_reads_before_the_join() {
 }
 
 fn rows(part: &str) -> Vec<Row> {
-    let table: Value = include_str!("../front_ends.json").parse().unwrap();
+    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
     serde_json::from_value(table[part].clone()).unwrap()
 }
 

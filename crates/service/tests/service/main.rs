@@ -2,7 +2,7 @@
 //!
 //! Tests wait for conditions with generous timeouts, so they also pass on a busy machine.
 
-#[path = "../common/mod.rs"]
+#[path = "../../../../tests/common/mod.rs"]
 mod common;
 mod harness;
 

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use super::{Host, is_same_set, says};
 use crate::harness::{LONG, Process, lines, skip_without, until};
 
-const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/recipes");
+const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipes");
 
 #[test]
 #[ignore = "slow"]

@@ -3,10 +3,10 @@
 
 pub mod agent;
 pub mod conversation;
-#[path = "../../common/memory.rs"]
+#[path = "../../../../../tests/common/memory.rs"]
 pub mod memory;
 pub mod process;
-#[path = "../../common/skip.rs"]
+#[path = "../../../../../tests/common/skip.rs"]
 pub mod skip;
 
 use std::path::Path;

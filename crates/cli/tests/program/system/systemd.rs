@@ -78,9 +78,9 @@ fn unit_and_environment_file_use_only_known_variables() {
         .filter_map(|rest| rest.split('=').next())
         .collect::<BTreeSet<_>>();
     assert!(variables.contains("GRAPEVINE_BIND"), "{help}");
-    let file = include_str!("../../systemd/grapevine.env");
+    let file = include_str!("../../../../../packaging/systemd/grapevine.env");
     assert!(settings(file).is_subset(&variables), "{file}");
-    let unit = include_str!("../../systemd/grapevine.service");
+    let unit = include_str!("../../../../../packaging/systemd/grapevine.service");
     assert!(
         unit.contains("\nStartLimitIntervalSec=0\n"),
         "systemd must not give up if the address appears late"

@@ -135,8 +135,8 @@ pub(crate) mod tests {
         let mut back = [0; 19];
         assert_eq!(session.seal(0, b"hello\n", &mut there), Some(22));
         assert_eq!(responder.seal(0, b"hi\n", &mut back), Some(19));
-        let document =
-            include_str!("../../../tests/docs/PROTOCOL.md").replace(char::is_whitespace, "");
+        let document = include_str!("../../../../../docs/internals/PROTOCOL.md")
+            .replace(char::is_whitespace, "");
         for bytes in [&preamble[..], &psk[..], &message[..], &answer[..], &there[..], &back[..]] {
             assert!(document.contains(&hex(bytes)), "{}", hex(bytes));
         }
