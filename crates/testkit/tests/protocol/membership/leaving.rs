@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine::internals::Message;
-use grapevine::{Event, MemberState, PeerAddr, Value};
+use grapevine::{Event, MemberState, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs};
 
 /// A node that leaves ignores heartbeats. It must not report the missing ones as failures.
@@ -60,26 +60,20 @@ fn ack_of_an_older_rumor_does_not_confirm_the_leave() {
     let mut net = Net::new(11);
     let nodes = net.cluster(2, config());
     net.run_for(secs(10));
-    let sent = net.act(nodes[0], |node, now, out| {
-        node.set(now, "status", Value::encode("stopping").unwrap(), None, out).unwrap();
-        out.datagrams().map(|(_, datagram)| datagram.to_vec()).collect::<Vec<_>>()
+    net.cut_one_way(&[nodes[1]], &[nodes[0]]);
+    net.tap();
+    net.set(nodes[0], "status", "stopping");
+    // An ack waits for a rumor to travel with, and then goes as an empty one.
+    net.run_for(ms(300));
+    let mut acks = net.tapped();
+    acks.retain(|(from, _, datagram)| {
+        *from == nodes[1] && matches!(Message::decode(datagram), Ok((_, Message::Rumor(_))))
     });
-    let rumor = sent
-        .iter()
-        .find(|datagram| matches!(Message::decode(datagram), Ok((_, Message::Rumor(_)))));
-    let answers = if grapevine_testkit::keyed::is_keyed() {
-        Vec::new()
-    } else {
-        net.hand_as_it_is(
-            nodes[1],
-            nodes[0].socket_addr(),
-            rumor.expect("a change is sent at once"),
-        )
-    };
+    assert!(!acks.is_empty());
     net.cut(&[nodes[0]], &[nodes[1]]);
     net.leave(nodes[0]);
-    for (_, answer) in answers {
-        net.hand_as_it_is(nodes[0], nodes[1].socket_addr(), &answer);
+    for (_, _, ack) in acks {
+        net.hand_as_it_is(nodes[0], nodes[1].socket_addr(), &ack);
     }
     assert!(!net.core(nodes[0]).is_leave_confirmed());
     net.heal();
