@@ -24,15 +24,36 @@ jobs:
       - run: .ci/readme
         shell: bash
 
-  scripts:
-    name: ${{ matrix.script }}
+  stages:
+    name: ${{ matrix.stage }}
     strategy:
       fail-fast: false
       matrix:
-        # The long ones run once a week, and on request.
-        script: ${{ fromJSON(contains('schedule workflow_dispatch', github.event_name) && '[".ci/run", ".ci/compile --all", ".ci/restricted", ".ci/systems", "packaging/release"]' || '[".ci/run"]') }}
+        stage: [rust, system, bindings]
     runs-on: ubuntu-latest
     # The scripts install Debian's packages, and create network namespaces.
+    container:
+      image: rust:bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.stage != 'rust'
+      - run: .ci/run ${{ matrix.stage }}
+
+  weekly:
+    name: ${{ matrix.script }}
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    strategy:
+      fail-fast: false
+      matrix:
+        script:
+          - .ci/compile --all
+          - .ci/restricted
+          - .ci/systems
+          - packaging/release
+          - cargo test --release -p grapevine-lab --bin papers
+    runs-on: ubuntu-latest
     container:
       image: rust:bookworm
       options: --privileged --init
