@@ -30,14 +30,12 @@ enum Condition {
     HoldsItsName,
     Zone(String),
     HasKey(String),
-    /// `value` is `None` if it could not be encoded, in which case no member can have it.
     HasValue {
         key: String,
-        value: Option<Value>,
-    },
-    HasText {
-        key: String,
-        text: String,
+        /// `None` if it could not be encoded, in which case no member can have it.
+        wanted: Option<Value>,
+        /// A pointer, so that only the programs that compare values contain the code for it.
+        matches: fn(&Value, &Value) -> bool,
     },
 }
 
@@ -79,7 +77,8 @@ impl MemberFilter {
     /// Values are compared as in JSON: `80` equals `80.0` but not `"80"`, and the order of the
     /// fields in a map doesn't matter.
     pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
-        self.and(Condition::HasValue { key: key.into(), value: value.into_value().ok() })
+        let wanted = value.into_value().ok();
+        self.and(Condition::HasValue { key: key.into(), wanted, matches: Value::means_the_same_as })
     }
 
     /// Keeps only the members whose value for `key` matches `text`, either as a string or when
@@ -87,7 +86,8 @@ impl MemberFilter {
     ///
     /// This is meant for filters typed by a user, where `80` should match both `80` and `"80"`.
     pub fn with_text(self, key: impl Into<String>, text: impl Into<String>) -> Self {
-        self.and(Condition::HasText { key: key.into(), text: text.into() })
+        let wanted = Value::encode(&text.into()).ok();
+        self.and(Condition::HasValue { key: key.into(), wanted, matches: has_text })
     }
 
     fn and(mut self, condition: Condition) -> Self {
@@ -117,12 +117,13 @@ impl Condition {
                 core.members().zone(peer).is_some_and(|zone| zone.as_str() == wanted)
             }
             Condition::HasKey(key) => read(key).is_some(),
-            Condition::HasValue { key, value } => {
-                let both = read(key).zip(value.as_ref());
-                both.is_some_and(|(found, wanted)| found.means_the_same_as(wanted))
+            Condition::HasValue { key, wanted, matches } => {
+                read(key).zip(wanted.as_ref()).is_some_and(|(found, wanted)| matches(found, wanted))
             }
-            Condition::HasText { key, text } => read(key)
-                .is_some_and(|value| value.as_str() == Some(text) || value.to_string() == *text),
         }
     }
+}
+
+fn has_text(value: &Value, text: &Value) -> bool {
+    text.as_str().is_some_and(|text| value.as_str() == Some(text) || value.to_string() == text)
 }
