@@ -129,7 +129,7 @@ def test_process_that_sleeps_through_restarts_restores_only_its_latest_writes(ag
     with attach(agent.control, LONG) as operator:
         operator.update({}, delete=["after"])
         worker.send_signal(signal.SIGCONT)
-        until(lambda: operator["kept"] == "worker")
+        until(lambda: operator.get("kept") == "worker")
         assert not any(key in operator for key in ["before", "between", "after"])
 
 
