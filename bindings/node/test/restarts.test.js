@@ -14,6 +14,8 @@ const KEYS = 500
 const CONFIGURED = 50
 const RESTARTS = 8
 const WRITES = 250
+// How long an agent holds back older values for the latest writer.
+const HOLD_MS = 5000
 
 /** A worker that reaches the agent through a symlink, so that the test decides when it is back. */
 class Client {
@@ -26,6 +28,28 @@ class Client {
 class Model {
   writes = new Map()
   values = new Map()
+  /** The writes that were in effect when an agent stopped, until they are restored or replaced. */
+  awaited = new Map()
+
+  stop() {
+    for (const [key, writes] of this.writes) {
+      const write = writes.findLast((it) => it.client.isBack)
+      const isRestorable = write && (write.isAnnounced || !write.client.isOperator)
+      if (isRestorable && !this.awaited.has(key))
+        this.awaited.set(key, { write, heldUntil: performance.now() + HOLD_MS })
+    }
+  }
+
+  check(found) {
+    const actual = new Map(found.map(({ key, value }) => [key, value]))
+    const expected = new Map(this.values)
+    for (const [key, { heldUntil }] of this.awaited) {
+      const standIns = performance.now() < heldUntil ? [] : [expected.get(key) ?? 'configured']
+      if (standIns.includes(actual.get(key))) actual.delete(key)
+      expected.delete(key)
+    }
+    assert.deepEqual(actual, expected)
+  }
 
   restart() {
     this.values = new Map(Array.from({ length: CONFIGURED }, (_, n) => [`k${n}`, 'configured']))
@@ -37,11 +61,13 @@ class Model {
   }
 
   set(client, key, value) {
+    this.awaited.delete(key)
     this.writes.set(key, value === undefined ? [] : [{ client, value }])
     this.show(key)
   }
 
   announce(client, key, value) {
+    this.awaited.delete(key)
     this.withdraw(client, key)
     this.writes.get(key).push({ client, value, isAnnounced: true })
     this.show(key)
@@ -59,7 +85,10 @@ class Model {
   }
 
   show(key) {
-    const latest = this.writes.get(key).findLast((write) => write.client.isBack)
+    const writes = this.writes.get(key)
+    const latest = writes.findLast((write) => write.client.isBack)
+    const awaited = this.awaited.get(key)
+    if (awaited && writes.indexOf(latest) >= writes.indexOf(awaited.write)) this.awaited.delete(key)
     if (latest) this.values.set(key, latest.value)
     else this.values.delete(key)
   }
@@ -146,15 +175,16 @@ for (const seed of (process.env.SEEDS ?? '1').split(',')) {
         if (below(5) === 0) await replace(below(CLIENTS))
         await Promise.all(clients.filter((it) => !it.isBack && below(2)).map(bringBack))
         const { found } = await operator.agent.request('find', { prefix: '', partial: true })
-        assert.deepEqual(new Map(found.map(({ key, value }) => [key, value])), model.values)
+        model.check(found)
       }
+      model.stop()
       await stop(below(2) ? 'SIGKILL' : 'SIGTERM')
       operator.isBack = false
       for (const client of clients) {
         if (client.isBack) unlinkSync(client.path)
         client.isBack = false
       }
-      // systemd deletes the socket's directory.
+      // A supervisor may delete the socket's directory.
       if (below(3) === 0) rmSync(`${control}.writes`, { force: true })
     }
   })

@@ -13,7 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,8 @@ struct Record {
     used: u64,
     /// The stamp of the current value, while its client is connected. The next agent waits for it.
     held: Option<u64>,
+    /// When the value expires, in microseconds since 1970. Nobody waits for it after that.
+    expires: Option<u64>,
     #[serde(skip)]
     client: Option<Client>,
 }
@@ -93,7 +95,7 @@ impl Ledger {
             paths.extend(data_dir.map(|directory| directory.join("writes")));
         }
         // Starting from the time keeps stamps unique even if the file is lost.
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
+        let now = micros_after(Duration::ZERO);
         let saved = paths.iter().find_map(|path| read(path));
         let (header, records) = saved.unwrap_or((Header { since: now, latest: now }, [].into()));
         let latest = header.latest.max(now);
@@ -110,16 +112,16 @@ impl Ledger {
         }
     }
 
-    /// Records one write to any number of keys, and returns its stamp. `exists` tells whether a key
-    /// is in the map.
+    /// Records one write to any number of keys, and returns its stamp. `ttl` returns a key's
+    /// remaining TTL, which is zero if it isn't in the map.
     pub fn record(
         &mut self,
         client: Option<Client>,
         keys: &[(&str, Kind)],
-        exists: impl Fn(&str) -> bool,
+        ttl: impl Fn(&str) -> Option<Duration>,
     ) -> u64 {
         self.latest = self.latest.saturating_add(1);
-        self.record_as(self.latest, client, keys, exists);
+        self.record_as(self.latest, client, keys, ttl);
         self.latest
     }
 
@@ -129,12 +131,13 @@ impl Ledger {
         stamp: u64,
         client: Option<Client>,
         keys: &[(&str, Kind)],
-        exists: impl Fn(&str) -> bool,
+        ttl: impl Fn(&str) -> Option<Duration>,
     ) {
         let mut lines = String::new();
         for &(key, kind) in keys {
             let held = (kind != Kind::Final).then_some(stamp);
-            let mut record = Record { kind, stamp, used: self.latest, held, client };
+            let expires = if kind == Kind::Set { ttl(key).map(micros_after) } else { None };
+            let mut record = Record { kind, stamp, used: self.latest, held, expires, client };
             let earlier = self.records.get(key).filter(|earlier| earlier.kind != Kind::Final);
             if let Some(Record { kind: Kind::Announced, stamp: first, held: other, .. }) = earlier
                 && kind == Kind::Announced
@@ -152,7 +155,7 @@ impl Ledger {
         self.writes_until_compaction = self.writes_until_compaction.saturating_sub(keys.len());
         let is_first_save = self.files.is_none() && !lines.is_empty();
         if is_first_save || self.writes_until_compaction == 0 {
-            self.compact(exists);
+            self.compact(ttl);
             if is_first_save || self.files.is_some() {
                 self.rewrite();
             }
@@ -164,7 +167,9 @@ impl Ledger {
     /// Returns the keys whose clients are connected, or were when the previous agent stopped, with
     /// the stamps of their values.
     pub fn held(&self) -> HashMap<String, u64> {
-        self.records.iter().filter_map(|(key, record)| Some((key.clone(), record.held?))).collect()
+        let now = micros_after(Duration::ZERO);
+        let unexpired = self.records.iter().filter(|(_, it)| it.expires.is_none_or(|at| at > now));
+        unexpired.filter_map(|(key, record)| Some((key.clone(), record.held?))).collect()
     }
 
     /// Returns the keys whose latest write is this client's `set`.
@@ -212,10 +217,10 @@ impl Ledger {
     }
 
     /// Forgets the keys that are gone, unless a client of an earlier agent may yet restore them.
-    fn compact(&mut self, exists: impl Fn(&str) -> bool) {
+    fn compact(&mut self, ttl: impl Fn(&str) -> Option<Duration>) {
         let mut unclaimed = Vec::new();
         for (key, record) in std::mem::take(&mut self.records) {
-            if exists(&key) {
+            if ttl(&key) != Some(Duration::ZERO) {
                 self.records.insert(key, Record { used: self.latest, ..record });
             } else if record.kind != Kind::Final && record.stamp <= self.started {
                 unclaimed.push((key, record));
@@ -263,6 +268,12 @@ impl Ledger {
             );
         }
     }
+}
+
+/// The wall clock after this much time, in microseconds since 1970.
+fn micros_after(time: Duration) -> u64 {
+    let since_1970 = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(time);
+    since_1970.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns `None` if the file is missing or damaged, or if another user could have planted it.

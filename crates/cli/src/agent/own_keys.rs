@@ -224,7 +224,7 @@ impl OwnKeys {
                 continue;
             }
             let keys: Vec<_> = entries.iter().map(|entry| (&*entry.key, entry.kind())).collect();
-            self.ledger.record_as(stamp, Some(client), &keys, exists_on(&self.node));
+            self.ledger.record_as(stamp, Some(client), &keys, ttl_on(&self.node));
             self.awaited.note_write(&keys, stamp);
         }
         Ok(Reply::Restored { failed, dropped })
@@ -237,7 +237,7 @@ impl OwnKeys {
     }
 
     fn record(&mut self, client: Option<Client>, keys: &[(&str, Kind)]) -> u64 {
-        let stamp = self.ledger.record(client, keys, exists_on(&self.node));
+        let stamp = self.ledger.record(client, keys, ttl_on(&self.node));
         self.awaited.note_write(keys, stamp);
         stamp
     }
@@ -331,9 +331,12 @@ impl Restored {
     }
 }
 
-fn exists_on(node: &Node) -> impl Fn(&str) -> bool {
-    // A node that has just stopped can't tell, and its keys must stay restorable.
-    |key| node.get(node.addr(), key).is_some() || node.ensure_running().is_err()
+fn ttl_on(node: &Node) -> impl Fn(&str) -> Option<Duration> {
+    |key| match node.entry(node.addr(), key) {
+        Some(entry) => entry.ttl,
+        // A node that has just stopped can't tell, and its keys must stay restorable.
+        None => node.ensure_running().is_ok().then_some(Duration::ZERO),
+    }
 }
 
 fn announcement_bytes(key: &str, value: &Value) -> usize {
