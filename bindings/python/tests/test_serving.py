@@ -296,9 +296,11 @@ def test_sigterm_as_a_normal_exit_loses_no_message(program, other, agent, kind):
     signal.signal(signal.SIGTERM, lambda *_: exit())
     node = grapevine.{kind}
     node.serve("cmd:work", lambda call: time.sleep(0.1) or print("done"), threads=1)
+    print("serving")
     time.sleep(1000)
     """
     host = program(source, other.addr, agent.control)
+    assert host.stdout.readline() == "serving\n"
     assert other.wait_for("cmd:work", LONG)
     assert sum(other.tell_all("cmd:work") for _ in range(5)) == 5
     host.send_signal(signal.SIGTERM)
