@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64ct::{Base64, Encoding};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::error::Error;
 use crate::msgpack::{self, Write as _};
@@ -182,10 +182,9 @@ impl fmt::Debug for Value {
 
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if is_messagepack::<S>()
-            && let Ok(exact) = msgpack::read_all::<rmpv::Value>(&self.0)
-        {
-            return exact.serialize(serializer);
+        if is_messagepack::<S>() {
+            // What the JSON data model can't hold would be altered on the way.
+            check_structure(&mut msgpack::Reader::new(&self.0), 0).map_err(ser::Error::custom)?;
         }
         self.to_json().serialize(serializer)
     }
@@ -443,7 +442,10 @@ mod tests {
         assert_refused(i128::from(i64::MIN) - 1, "as a string");
         assert_refused(BTreeMap::from([(1, 2)]), "convert the keys");
         assert_refused(BTreeMap::from([("$bytes", "Af8=")]), "rename the key");
-        assert_refused(rmpv::Value::Ext(1, vec![2]), "use bytes");
+        let extension = Value::from_msgpack([0xd4, 1, 2]);
+        assert_refused(extension, "use bytes");
+        let integer_keys = Value::from_msgpack([0x81, 1, 2]);
+        assert_refused(integer_keys, "convert the keys");
     }
 
     #[test]
