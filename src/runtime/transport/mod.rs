@@ -4,6 +4,7 @@
 //! bytes. A transport doesn't have to be reliable, because the protocol tolerates loss, duplication
 //! and reordering.
 
+mod drops;
 mod memory;
 mod udp;
 

@@ -1,6 +1,5 @@
 //! UDP over IPv4, IPv6 or both.
 
-use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::process::Unshared;
 use crate::runtime::transport::Transport;
+use crate::runtime::transport::drops::DropCounter;
 
 /// The requested size of the receive buffer, for about 900 datagrams. The system may set a lower
 /// limit (`net.core.rmem_max`).
@@ -31,8 +31,7 @@ pub struct UdpTransport {
     loopback: SocketAddr,
     /// Whether this is an IPv6 socket that can also send to IPv4 addresses.
     dual_stack: bool,
-    /// Identifies the socket in the kernel's statistics.
-    inode: Option<u64>,
+    drops: Option<Mutex<DropCounter>>,
     /// The source address for outgoing datagrams, if the socket is bound to all addresses.
     source: Mutex<Option<IpAddr>>,
 }
@@ -54,14 +53,14 @@ impl UdpTransport {
         if socket.send_buffer_size()? < SEND_BUFFER_BYTES {
             let _ = socket.set_send_buffer_size(SEND_BUFFER_BYTES);
         }
+        let drops = DropCounter::new(&socket, addr.ip()).map(Mutex::new);
         socket.bind(&addr.into())?;
         let socket = Unshared::new(UdpSocket::from(socket));
         socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let local = socket.local_addr()?;
         let loopback = SocketAddr::new(loopback_for(local.ip()), local.port());
-        let inode = inode(&socket);
-        Ok(UdpTransport { socket, local, loopback, dual_stack, inode, source: Mutex::new(None) })
+        Ok(UdpTransport { socket, local, loopback, dual_stack, drops, source: Mutex::new(None) })
     }
 
     /// The address to send from, or `None` to let the system choose.
@@ -136,14 +135,7 @@ impl Transport for UdpTransport {
     }
 
     fn dropped(&self) -> Option<u64> {
-        let table = if self.local.is_ipv4() { "/proc/self/net/udp" } else { "/proc/self/net/udp6" };
-        let inode = self.inode?.to_string();
-        let text = fs::read_to_string(table).ok()?;
-        // Columns: slot, addresses, state, queues, timer, retransmits, uid, timeout, inode (the
-        // tenth) … drops (the last).
-        let line =
-            text.lines().find(|line| line.split_whitespace().nth(9) == Some(inode.as_str()))?;
-        line.split_whitespace().last()?.parse().ok()
+        self.drops.as_ref()?.lock().count()
     }
 }
 
@@ -214,20 +206,6 @@ fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-#[cfg(unix)]
-fn inode(socket: &UdpSocket) -> Option<u64> {
-    use std::fs::File;
-    use std::os::fd::OwnedFd;
-    use std::os::unix::fs::MetadataExt;
-    let file = File::from(OwnedFd::from(socket.try_clone().ok()?));
-    file.metadata().ok().map(|metadata| metadata.ino())
-}
-
-#[cfg(not(unix))]
-fn inode(_: &UdpSocket) -> Option<u64> {
-    None
-}
-
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
@@ -291,12 +269,19 @@ mod tests {
         if skip::without_proc() {
             return;
         }
-        let socket = bound("127.0.0.1:0");
-        assert_eq!(socket.dropped(), Some(0));
-        for _ in 0..10_000 {
-            socket.send(socket.loopback, &[7; 1_400]).unwrap();
+        for addr in ["127.0.0.1:0", "[::1]:0"] {
+            if addr == "[::1]:0" && skip::without_ipv6() {
+                return;
+            }
+            let socket = bound(addr);
+            let bystander = bound(addr);
+            assert_eq!(socket.dropped(), Some(0));
+            for _ in 0..10_000 {
+                socket.send(socket.loopback, &[7; 1_400]).unwrap();
+            }
+            assert!(socket.dropped().unwrap() > 0, "{addr}");
+            assert_eq!(bystander.dropped(), Some(0));
         }
-        assert!(socket.dropped().unwrap() > 0);
     }
 
     #[test]
