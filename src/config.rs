@@ -94,8 +94,8 @@ pub struct Config {
     /// once more when the node stops.
     ///
     /// Each node needs its own directory, which is created if necessary. The node fails to start
-    /// with [`Error::DataDir`] if the directory is in use, belongs to another cluster or contains a
-    /// damaged file.
+    /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
+    /// contains a damaged file, or if its cluster required encryption and the node has no keyring.
     pub data_dir: Option<PathBuf>,
     /// The cluster name, 1 to 64 bytes long. Defaults to `grapevine`.
     ///

@@ -156,6 +156,9 @@ impl KeyFile {
             io::ErrorKind::NotFound => {
                 "the file does not exist; create it with `grapevine keygen --output`".to_owned()
             }
+            io::ErrorKind::PermissionDenied => {
+                format!("cannot read the file: {error}; make the node's user its owner")
+            }
             _ => format!("cannot read the file: {error}"),
         };
         // Check before opening, because opening a pipe blocks.

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
 use crate::protocol::output::Output;
-use crate::protocol::saving::{PEERS, Save, Saved, Saver, damaged};
+use crate::protocol::saving::{ENCRYPTION_REQUIRED, PEERS, Save, Saved, Saver, damaged};
 use crate::stats::Refusal;
 
 impl Core {
@@ -22,7 +22,17 @@ impl Core {
     ) -> Result<(), Error> {
         let Some(path) = self.cx.config.data_dir.clone() else { return Ok(()) };
         let unusable = |problem| Error::DataDir { path: path.clone(), problem };
-        let peers = saved.peers.as_deref().unwrap_or_default();
+        let mut peers = saved.peers.as_deref().unwrap_or_default();
+        if let Some(rest) = peers.strip_prefix(ENCRYPTION_REQUIRED) {
+            if !self.cx.seal.has_keys() {
+                return Err(unusable(format!(
+                    "its cluster required encryption, but this node has no encryption keys, so \
+                     anyone could read and change the shared keys; set `key_file`, or delete the \
+                     file `{PEERS}` to run without encryption"
+                )));
+            }
+            peers = rest;
+        }
         self.joiner.recall(&mut self.cx, peers).map_err(|_| unusable(damaged(PEERS)))?;
         let mut saver = Saver::new(path.clone());
         let loaded = saver.load(saved, wall_ms, |name, bytes, age| {
@@ -70,7 +80,10 @@ impl Core {
     /// begin the next save.
     pub(crate) fn begin_save(&mut self, now: Instant, wall_ms: u64) -> Option<Save> {
         let cx = &mut self.cx;
-        let peers = self.joiner.remembered(&cx.members)?;
+        let mut peers = self.joiner.remembered(&cx.members)?;
+        if !cx.seal.takes_plain() {
+            peers.insert_str(0, ENCRYPTION_REQUIRED);
+        }
         let saver = self.saver.as_mut()?;
         if self.repair.has_found_cluster() {
             saver.leave_ttls_to_peers();

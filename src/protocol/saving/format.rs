@@ -13,6 +13,9 @@ pub(crate) const FULL: &str = "shared-keys";
 /// The records that have changed since the full snapshot.
 pub(crate) const RECENT: &str = "shared-keys-recent";
 
+/// The first line of the peers file if the node required encryption.
+pub(crate) const ENCRYPTION_REQUIRED: &str = "encryption require\n";
+
 /// The problem with a directory that is locked.
 pub(crate) const IN_USE: &str =
     "another node is using it; stop that node, or give each node its own `data_dir`";
@@ -51,7 +54,8 @@ impl Contents {
         bytes
     }
 
-    fn decode(name: &str, bytes: &[u8], cluster: &str) -> Result<Contents, String> {
+    /// Returns the name of the file's cluster, and its contents.
+    fn decode(name: &str, bytes: &[u8]) -> Result<(String, Contents), String> {
         let damaged = || damaged(name);
         let (checked, expected) = bytes.split_last_chunk().ok_or_else(damaged)?;
         if checksum(checked) != *expected {
@@ -67,20 +71,14 @@ impl Contents {
             ));
         }
         let (owner, rest) = rest.split_at_checked(usize::from(*cluster_len)).ok_or_else(damaged)?;
-        if owner != cluster.as_bytes() {
-            return Err(format!(
-                "it belongs to the cluster {:?}, but this node is in {cluster:?}; correct \
-                 `cluster`, or use another `data_dir`",
-                String::from_utf8_lossy(owner)
-            ));
-        }
         let (serial, rest) = rest.split_first_chunk().ok_or_else(damaged)?;
         let (saved_ms, body) = rest.split_first_chunk().ok_or_else(damaged)?;
-        Ok(Contents {
+        let contents = Contents {
             serial: u64::from_be_bytes(*serial),
             saved_ms: u64::from_be_bytes(*saved_ms),
             body: body.to_vec(),
-        })
+        };
+        Ok((String::from_utf8_lossy(owner).into_owned(), contents))
     }
 }
 
@@ -99,7 +97,17 @@ impl Saved {
         read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
     ) -> Result<Saved, String> {
         let load = |name| match read(name) {
-            Ok(bytes) => Contents::decode(name, &bytes, cluster).map(Some),
+            Ok(bytes) => match Contents::decode(name, &bytes)? {
+                (owner, contents) if owner == cluster => Ok(Some(contents)),
+                // A package starts the agent before anyone has named its cluster. As long as there
+                // are no shared keys, nothing can be lost or mixed up.
+                _ if name == PEERS => Ok(None),
+                (owner, _) => Err(format!(
+                    "it belongs to the cluster {owner:?}, but this node is in {cluster:?}; correct \
+                     `cluster`, or back up the shared keys (`grapevine shared list --json`) and \
+                     use an empty `data_dir`"
+                )),
+            },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(format!("cannot read the file `{name}`: {}", explain(&error))),
         };
@@ -167,7 +175,7 @@ mod tests {
     fn layout_matches_the_specification() {
         let bytes = contents(1).encode("c");
         assert!(bytes.starts_with(b"GVDD\x01\x01c\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02body"));
-        assert_eq!(Contents::decode(FULL, &bytes, "c"), Ok(contents(1)));
+        assert_eq!(Contents::decode(FULL, &bytes), Ok(("c".to_owned(), contents(1))));
     }
 
     #[test]
@@ -176,8 +184,8 @@ mod tests {
         for index in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[index] ^= 1;
-            assert_eq!(Contents::decode(FULL, &changed, "c"), Err(damaged(FULL)));
-            assert_eq!(Contents::decode(FULL, &bytes[..index], "c"), Err(damaged(FULL)));
+            assert_eq!(Contents::decode(FULL, &changed), Err(damaged(FULL)));
+            assert_eq!(Contents::decode(FULL, &bytes[..index]), Err(damaged(FULL)));
         }
     }
 
@@ -185,7 +193,7 @@ mod tests {
     fn later_version_is_not_mistaken_for_damage() {
         let mut bytes = b"GVDD\x02anything".to_vec();
         bytes.extend(checksum(&bytes));
-        assert!(Contents::decode(FULL, &bytes, "c").unwrap_err().contains("format version 2"));
+        assert!(Contents::decode(FULL, &bytes).unwrap_err().contains("format version 2"));
     }
 
     #[test]

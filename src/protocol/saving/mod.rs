@@ -23,7 +23,9 @@ use crate::protocol::wire::encode_table;
 use crate::stats::Stats;
 
 use format::Contents;
-pub(crate) use format::{FULL, IN_USE, PEERS, RECENT, Saved, damaged, explain};
+pub(crate) use format::{
+    ENCRYPTION_REQUIRED, FULL, IN_USE, PEERS, RECENT, Saved, damaged, explain,
+};
 
 /// How often a node checks whether there is anything to save.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -26,6 +26,10 @@ impl Seal {
         self.keys.as_ref().map_or(NO_KEY, Keys::key_id)
     }
 
+    pub(crate) fn has_keys(&self) -> bool {
+        self.keys.is_some()
+    }
+
     /// Whether plaintext datagrams are accepted.
     pub fn takes_plain(&self) -> bool {
         self.keys.as_ref().is_none_or(Keys::takes_plain)

@@ -71,6 +71,7 @@ fn unusable_directory_is_refused_with_advice() {
     };
     let agent = start(folder.path());
     refuses(&[], "another node is using it; stop that node");
+    agent.connect().done(set("k", json!(1)));
     agent.terminate();
     refuses(&["--cluster", "other"], "it belongs to the cluster \"grapevine\"");
     let file = folder.path().join("shared-keys");

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use grapevine::internals::{MAX_TOMBSTONES, START_MS};
+use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::sim::{DiskFaults, Sim};
 use grapevine::{Builder, Error, SetOptions, SharedWrite};
 use grapevine_testkit::nodes::{addr, at, start_all};
@@ -304,6 +305,31 @@ fn node_follows_a_clock_that_is_set_after_the_start() {
         set_clock(sim);
         member.shared.set("mode", "fast").unwrap();
         assert!(member.shared.entry("mode").unwrap().written > UNIX_EPOCH + ms(START_MS));
+    });
+}
+
+#[test]
+fn cluster_can_be_renamed_until_it_has_shared_keys() {
+    each_seed(|sim| {
+        let members = cluster(sim, 2);
+        sim.run_for(secs(2));
+        cut_power(sim, &members);
+        confirm(Member::join(sim, host(0).cluster("production")).shared.set("mode", "fast"));
+        let error = sim.start(host(0)).unwrap_err().to_string();
+        assert!(error.contains("belongs to the cluster \"production\""), "{error}");
+    });
+}
+
+#[test]
+fn forgetting_the_encryption_keys_does_not_expose_the_shared_keys() {
+    each_seed(|sim| {
+        let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
+        confirm(Member::join(sim, host(0).keyring(keyring.clone())).shared.set("secret", "1"));
+        let error = sim.start(host(0)).unwrap_err().to_string();
+        assert!(error.contains("set `key_file`"), "{error}");
+        // Turning encryption off step by step still works.
+        Member::join(sim, host(0).keyring(keyring.with_encryption(Encryption::Accept)));
+        assert!(alone(sim).get("secret").is_some());
     });
 }
 
