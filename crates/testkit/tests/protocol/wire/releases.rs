@@ -1,16 +1,18 @@
-//! Every version understands the datagrams of all released ones.
+//! Every version understands the datagrams and the data directories of all released ones.
 //!
 //! `recorded/` has a file for each release. Never change one. To record a new release:
 //! `cargo test --test protocol -- --ignored record_this_version`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use grapevine::internals::{Header, Message, Seal};
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, Event, PeerAddr, Value};
-use grapevine_testkit::{Net, ms, secs, with};
+use grapevine::{Config, Event, PeerAddr, SetOptions, SharedKeys, Value};
+use grapevine_testkit::nodes::{addr, at};
+use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 
 use super::vectors::vectors;
 
@@ -27,7 +29,7 @@ fn large() -> Vec<u32> {
     (0..900).collect()
 }
 
-/// The datagrams of each release whose lines start with `kind`, with the second word of the line.
+/// For each release, the second word and the bytes of the lines that start with `kind`.
 fn recorded(kind: &str) -> Vec<Vec<(String, Vec<u8>)>> {
     let parse = |line: &str| {
         let (word, hex) = line.strip_prefix(kind)?.trim().split_once(' ')?;
@@ -92,6 +94,52 @@ fn newcomer_follows_the_life_of_a_released_member() {
     }
 }
 
+#[test]
+fn node_starts_from_a_released_data_directory() {
+    for files in recorded("file") {
+        let sim = checked_sim(1);
+        for (name, content) in files {
+            sim.engine().files("data").insert(name.leak(), content);
+        }
+        sim.run_for(secs(600));
+        let peer = sim.start(at(1)).unwrap();
+        let node = sim.start(at(0).data_dir("data")).unwrap();
+        let shared = SharedKeys::new(&node).unwrap();
+        node.wait_joined(secs(60)).unwrap();
+        assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
+
+        let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
+        assert_eq!(keys, ["ballast", "changed", "large", "lease"]);
+        assert_eq!(shared.get("changed").unwrap().as_str(), Some("new"));
+        assert_eq!(shared.get("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
+        let ttl = shared.entry("lease").unwrap().ttl.unwrap();
+        assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
+    }
+}
+
+/// Returns the files of a node whose latest changes are only in `shared-keys-recent`.
+fn data_directory() -> BTreeMap<&'static str, Vec<u8>> {
+    let sim = checked_sim(1);
+    let _peer = sim.start(at(1)).unwrap();
+    let node = sim.start(at(0).seed(addr(1)).data_dir("data")).unwrap();
+    let shared = SharedKeys::new(&node).unwrap();
+    node.wait_joined(secs(60)).unwrap();
+    shared.set("large", &large()).unwrap();
+    // A snapshot that is smaller than a disk block is always rewritten whole.
+    shared.set("ballast", &large()).unwrap();
+    shared.set("changed", "old").unwrap();
+    shared.set("deleted", "old").unwrap();
+    shared.set_with("lease", &1, SetOptions::new().ttl(secs(3_600))).unwrap();
+    shared.set_with("expired", &1, SetOptions::new().ttl(secs(60))).unwrap();
+    sim.run_for(secs(5));
+    shared.set("changed", "new").unwrap();
+    shared.delete("deleted").unwrap();
+    sim.run_for(secs(5));
+    let files = sim.engine().files("data").clone();
+    assert!(files.keys().eq(&["peers", "shared-keys", "shared-keys-recent"]));
+    files
+}
+
 fn seeded(seed: PeerAddr) -> Config {
     with!(Config { seeds: vec![seed.to_string()], ..Config::default() })
 }
@@ -100,8 +148,8 @@ fn seeded(seed: PeerAddr) -> Config {
 #[ignore = "run it once for each release"]
 fn record_this_version() {
     let mut text = String::new();
-    let mut add = |kind, word: &str, datagram: &[u8]| {
-        let hex: String = datagram.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut add = |kind, word: &str, bytes: &[u8]| {
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         writeln!(text, "{kind} {word} {hex}").unwrap();
     };
     for (name, datagram) in vectors() {
@@ -129,6 +177,9 @@ fn record_this_version() {
     net.run_for(secs(1));
     for (_, _, datagram) in net.tapped().iter().filter(|(from, ..)| *from == old) {
         add("life", &old.to_string(), datagram);
+    }
+    for (name, content) in data_directory() {
+        add("file", name, &content);
     }
     fs::create_dir_all(folder()).unwrap();
     fs::write(folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt")), text).unwrap();
