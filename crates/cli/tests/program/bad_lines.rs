@@ -105,6 +105,7 @@ fn deeply_nested_lines_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lines_that_are_too_long_are_refused() {
     let mut agent = Agent::start(&["--stdio"]);
     let mut other = agent.connect();

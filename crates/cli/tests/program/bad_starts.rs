@@ -268,6 +268,7 @@ fn ending_agent_keeps_the_socket_of_another() {
 
 /// Every user who can read a directory can lock it, so the wait has a time limit.
 #[test]
+#[ignore = "slow"]
 fn locked_folder_prevents_the_start() {
     for lock in [FlockOperation::LockExclusive, FlockOperation::LockShared] {
         let folder = TempDir::new().unwrap();

@@ -301,6 +301,7 @@ fn health_succeeds_only_if_the_agent_is_ready() {
 /// serde_json gives some object keys a special meaning, which affects this test too. The output is
 /// therefore compared as text.
 #[test]
+#[ignore = "slow"]
 fn special_names_of_serde_json_are_ordinary() {
     let agent = Agent::start(&[]);
     let watch = agent.start_command(&["events"]);

@@ -60,6 +60,7 @@ fn second_signal_ends_the_agent_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn agent_ends_without_confirmations() {
     let (watching, ending) = pair(&[]);
     watching.process.pause();

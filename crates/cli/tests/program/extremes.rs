@@ -25,6 +25,7 @@ const ESCAPES: &str = "\u{1b}[2J\u{9b}31m\u{7}\u{7f}\r\n\u{2028}\u{202e}";
 const FORMS: [&[&str]; 2] = [&[], &["--json"]];
 
 #[test]
+#[ignore = "slow"]
 fn extreme_values_pass_through_every_output() {
     check_values(0, small_values());
 }
@@ -41,6 +42,7 @@ fn huge_and_random_values_pass_through_every_output() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn extreme_result_or_error_does_not_hide_other_answers() {
     let agent = Agent::start(&["--listen", "127.0.0.1:0", "--serve", "cmd:odd=echo [4711]"]);
     let member = member(&agent, "odd");

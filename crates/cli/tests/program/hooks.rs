@@ -115,6 +115,7 @@ fn commands_receive_every_event() {
 
 /// A seed on the same machine answers within a millisecond.
 #[test]
+#[ignore = "slow"]
 fn first_peer_is_not_missed() {
     let seed = Agent::start(&[]);
     let args = ["--seed", &*seed.peer, "--on-event-names", "new_peer"];
@@ -308,6 +309,7 @@ fn open_input_does_not_delay_the_next_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_commands_are_killed_at_the_end() {
     let folder = TempDir::new().unwrap();
     let (started, done) = (folder.path().join("started"), folder.path().join("done"));

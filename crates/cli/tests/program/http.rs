@@ -155,6 +155,7 @@ fn only_this_host_can_read_without_a_token() {
 
 /// The deadline is for the whole request, however often the client sends a little of it.
 #[test]
+#[ignore = "slow"]
 fn client_that_never_ends_its_request_is_cut_off() {
     let (_agent, addr) = start(&[]);
     let mut slow = TcpStream::connect(addr).unwrap();

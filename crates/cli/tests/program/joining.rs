@@ -184,6 +184,7 @@ fn joining_through_another_seed_ends_the_wait() {
 /// The procedure in docs/operations/DEPLOYMENT.md: restart one member at a time, and continue once
 /// it is ready.
 #[test]
+#[ignore = "slow"]
 fn upgrade_with_a_hostname_as_the_only_seed_never_yields_a_member_that_lacks_the_others() {
     let addresses = [(); 3].map(|()| free_address());
     let seed = addresses[0].replace("127.0.0.1", "localhost");

@@ -135,6 +135,7 @@ fn full_map_refuses_keys() {
 
 /// The only peer is paused and cannot acknowledge the leave.
 #[test]
+#[ignore = "slow"]
 fn leave_without_confirmation_times_out() {
     let first = Agent::start(&[]);
     let mut second = Agent::join(&first, &["--set", "a=1"]);

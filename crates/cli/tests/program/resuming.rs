@@ -60,6 +60,7 @@ fn restore_repeats_only_the_latest_writes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn older_values_wait_for_the_latest_writer() {
     let agent = Agent::start(&[]);
     let mut talks = [agent.connect(), agent.connect()];

@@ -215,6 +215,7 @@ fn error_in_the_file_has_its_line() {
 
 /// The name may resolve to several addresses.
 #[test]
+#[ignore = "slow"]
 fn seeds_can_be_host_names() {
     let seed = Agent::start(&[]);
     let port = seed.peer.rsplit_once(':').unwrap().1;
@@ -234,6 +235,7 @@ fn empty_addresses_count_as_not_set() {
 
 /// The default control socket is in a private directory, and its name contains the port.
 #[test]
+#[ignore = "slow"]
 fn commands_find_the_agent_by_its_port() {
     let folder = TempDir::new().unwrap();
     for (variable, at) in

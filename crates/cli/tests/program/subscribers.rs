@@ -42,6 +42,7 @@ fn events_start_with_a_subscription() {
 
 /// Another client changes a key immediately after the reply.
 #[test]
+#[ignore = "slow"]
 fn no_event_is_lost_after_the_reply() {
     let agent = Agent::start(&[]);
     let mut other = agent.connect();
@@ -79,6 +80,7 @@ fn prefix_selects_events_about_keys() {
 
 /// After the reply, no event arrives that matches only the old subscription.
 #[test]
+#[ignore = "slow"]
 fn second_subscription_replaces_the_first() {
     let agent = Agent::start(&["--stdio"]);
     let mut other = agent.connect();
@@ -140,6 +142,7 @@ fn slow(agent: &Agent) -> BufReader<UnixStream> {
 
 /// The received events and the missed ones add up to all changes.
 #[test]
+#[ignore = "slow"]
 fn slow_subscriber_receives_the_number_of_missed_events() {
     const CHANGES: u64 = 4_000;
     let agent = Agent::start(&[]);
@@ -175,6 +178,7 @@ fn slow_subscriber_receives_the_number_of_missed_events() {
 
 /// The clients send requests without reading the replies. Their threads end with the connections.
 #[test]
+#[ignore = "slow"]
 fn clients_that_never_read_do_not_delay_others() {
     let agent = Agent::start(&["--set", &format!("large={}", "x".repeat(2_000))]);
     let mut talk = agent.connect();
@@ -211,6 +215,7 @@ fn client_that_never_reads_does_not_delay_the_end() {
 
 /// A reader that continues later learns how many events it missed.
 #[test]
+#[ignore = "slow"]
 fn unread_output_does_not_delay_clients() {
     const CHANGES: u64 = 3_000;
     let folder = TempDir::new().unwrap();

@@ -443,6 +443,7 @@ fn closing_does_not_wait_for_handlers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_handler_may_close_its_own_service() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());

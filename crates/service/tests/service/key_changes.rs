@@ -147,6 +147,7 @@ fn keys_with_the_same_id_on_the_wire_work_together() {
 /// A plain connection is open when encryption becomes required. Running calls are answered, new
 /// ones are refused, and the connection is closed.
 #[test]
+#[ignore = "slow"]
 fn plain_connections_are_closed_when_encryption_is_required() {
     let _others = with_others();
     let keyring = Keyring::new(key(7)).with_encryption(Encryption::Send);

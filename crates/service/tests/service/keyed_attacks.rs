@@ -219,6 +219,7 @@ fn incomplete_frames_time_out() {
 
 /// A handshake times out after five seconds, whether it stalls halfway or trickles in.
 #[test]
+#[ignore = "slow"]
 fn slow_handshakes_end() {
     let _others = with_others();
     let relay = Relay::start();

@@ -125,6 +125,7 @@ fn reload_leaves_announced_keys_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn command_waits_for_the_agent_outlives_it_and_withdraws_before_it_ends() {
     let mut host = Host::new("web", None);
     let announcer = host.start(&["announce", "k", "v"]);

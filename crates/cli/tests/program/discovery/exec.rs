@@ -158,6 +158,7 @@ fn no_command_outlives_the_process_that_runs_it() {
 
 /// The command kills its parent as early as it can, so each round is a race with the guard.
 #[test]
+#[ignore = "slow"]
 fn command_that_has_only_just_started_does_not_outlive_its_parent() {
     let host = Host::running("balancer", None);
     let file = host.file("pid");

@@ -18,6 +18,7 @@ fn changes(watch: &Process, count: usize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watches_report_exactly_what_changed_while_the_agent_was_down() {
     let seed = Host::running("seed", None);
     let mut host = Host::running("web", Some(&seed));

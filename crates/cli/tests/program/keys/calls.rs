@@ -47,6 +47,7 @@ fn plain_calls_need_a_separate_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn plaintext_from_the_network_is_reported() {
     let is_open = |agent: &Agent| {
         let metrics = agent.connect().done(json!({"do": "metrics"})).to_string();

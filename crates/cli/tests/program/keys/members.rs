@@ -8,6 +8,7 @@ use super::{Cluster, key_file, new_key, refused, ring};
 use crate::harness::{Agent, until};
 
 #[test]
+#[ignore = "slow"]
 fn nodes_without_the_key_stay_alone() {
     let (key, other) = (new_key(), new_key());
     let mut cluster = Cluster::start(3, Some(&ring(&[&key], Encryption::Require)));

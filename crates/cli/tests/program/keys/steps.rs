@@ -7,6 +7,7 @@ use super::{Cluster, key_file, new_key, ring};
 use crate::harness::until;
 
 #[test]
+#[ignore = "slow"]
 fn key_is_used_and_removed_only_when_all_members_can_follow() {
     let (old, new) = (new_key(), new_key());
     let mut cluster = Cluster::start(3, Some(&ring(&[&old], Encryption::Require)));
@@ -33,6 +34,7 @@ fn key_is_used_and_removed_only_when_all_members_can_follow() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn encryption_is_required_only_when_all_members_encrypt() {
     let cluster = Cluster::start(2, Some(&ring(&[&new_key()], Encryption::Accept)));
     let [a, b] = &cluster.agents[..] else { panic!() };

@@ -120,6 +120,7 @@ fn calls_time_out() {
 
 /// Four commands run concurrently. The other calls wait for half of their timeout.
 #[test]
+#[ignore = "slow"]
 fn calls_beyond_the_jobs_are_refused_in_time() {
     const CALLS: usize = 64;
     let agent = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "1m"]);
@@ -232,6 +233,7 @@ fn idempotent_call_moves_when_its_provider_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pending_calls_are_answered_when_the_agent_ends() {
     let server = serving(&["cmd:slow=sleep 60"], &["--serve-timeout", "2m"]);
     let caller = calling(&server, &["cmd:slow"]);

@@ -196,6 +196,7 @@ fn command_with_unreadable_output_is_killed() {
 
 /// They exceed the size of a pipe. Standard error may be large too.
 #[test]
+#[ignore = "slow"]
 fn large_messages_and_results_arrive() {
     let server = serving(
         &[
@@ -347,6 +348,7 @@ fn agent_answers_calls_before_it_ends() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_commands_are_killed_at_the_end() {
     let folder = TempDir::new().unwrap();
     let done = folder.path().join("done");

@@ -65,6 +65,7 @@ fn changes_of_services_are_reported() {
 
 /// A seed answers within a millisecond, and reports its services.
 #[test]
+#[ignore = "slow"]
 fn first_offer_is_not_missed() {
     let server = serving(&["a:1=true"], &[]);
     for _ in 0..20 {

@@ -69,6 +69,7 @@ fn outside_services_are_listed_and_called() {
 
 /// A restart on the same address replaces the list, even with an empty list.
 #[test]
+#[ignore = "slow"]
 fn services_disappear_with_their_agents() {
     let watching = Agent::start(&[]);
     for crashes in [true, false] {

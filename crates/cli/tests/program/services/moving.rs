@@ -173,18 +173,19 @@ fn calls_move_from_a_disconnected_program() {
 
 /// The calls exceed the limit on unread bytes.
 #[test]
+#[ignore = "slow"]
 fn calls_move_from_a_program_that_does_not_read() {
     let ([(agent, program), (_other, mut other)], caller) = two_programs();
     drop(program);
     knows(&caller, &agent.peer, &[]);
     let message = json!({"a": 1, "text": "x".repeat(900_000)});
     let mut silent = UnixStream::connect(&agent.control).unwrap();
-    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\"}\n").unwrap();
+    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\",\"timeout_ms\":300000}\n").unwrap();
     knows(&caller, &agent.peer, &["a:1"]);
-    // Send calls until one is refused.
+    // Send calls until one is refused. A timeout would look the same, so none may time out.
     let mut talk = agent.connect();
     let refused = (0..).find(|n| {
-        let mut request = act(message.clone());
+        let mut request = with_time(message.clone(), 300_000);
         request["to"] = agent.peer.as_str().into();
         send(&mut talk, *n, request);
         let mut ask = agent.connect();

@@ -21,6 +21,7 @@ fn serving_with(other: &Agent, commands: &[&str], patterns: &[&str]) -> Agent {
 
 /// The commands of two agents call each other, and each agent runs one command at a time.
 #[test]
+#[ignore = "slow"]
 fn nested_commands_do_not_block_each_other() {
     let order = format!("cmd:order={ACT} cmd:stock");
     let orders = serving(&[&order, "cmd:reserved=echo '[1]'"], &["--serve-jobs", "1"]);

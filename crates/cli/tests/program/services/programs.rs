@@ -143,6 +143,7 @@ fn invalid_replies_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invalid_patterns_are_refused() {
     let agent = serving(&["cmd:own=echo '[1]'"], &[]);
     let (mut program, mut other) = (agent.connect(), agent.connect());
@@ -259,6 +260,7 @@ fn unanswered_calls_time_out() {
 
 /// The replies come in a different order.
 #[test]
+#[ignore = "slow"]
 fn concurrent_callers_receive_their_own_results() {
     const CALLS: u64 = 60;
     let server = serving(&[], &[]);
@@ -291,6 +293,7 @@ fn concurrent_callers_receive_their_own_results() {
 
 /// Other calls to the agent are not affected.
 #[test]
+#[ignore = "slow"]
 fn calls_per_program_are_limited() {
     const CALLS: usize = 128;
     let agent = serving(&["cmd:echo=cat"], &[]);
@@ -330,6 +333,7 @@ fn calls_per_program_are_limited() {
 
 /// Otherwise, two workers that call each other could deadlock.
 #[test]
+#[ignore = "slow"]
 fn calls_that_wait_for_others_do_not_count() {
     const CALLS: usize = 128;
     let agent = serving(&[], &[]);

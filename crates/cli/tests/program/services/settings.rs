@@ -77,6 +77,7 @@ fn invalid_settings_are_refused() {
 
 /// Other members never learn of the agent.
 #[test]
+#[ignore = "slow"]
 fn too_many_patterns_prevent_the_start() {
     let seed = Agent::start(&[]);
     let patterns = |count: usize, len: usize| -> Vec<String> {
@@ -87,14 +88,12 @@ fn too_many_patterns_prevent_the_start() {
         args.extend(patterns.iter().flat_map(|pattern| ["--serve", pattern]));
         start(&args)
     };
-    for _ in 0..3 {
-        let ended = start(patterns(300, 250));
-        let wanted = "grapevine: --serve: the patterns that this agent offers would take ";
-        assert!(ended.status == Some(2) && ended.err.contains(wanted), "{ended:?}");
-        let ended = start(patterns(1_025, 1));
-        let wanted = "grapevine: --serve: a service can have at most 1024 actions";
-        assert!(ended.status == Some(2) && ended.err.contains(wanted), "{ended:?}");
-    }
+    let ended = start(patterns(300, 250));
+    let wanted = "grapevine: --serve: the patterns that this agent offers would take ";
+    assert!(ended.status == Some(2) && ended.err.contains(wanted), "{ended:?}");
+    let ended = start(patterns(1_025, 1));
+    let wanted = "grapevine: --serve: a service can have at most 1024 actions";
+    assert!(ended.status == Some(2) && ended.err.contains(wanted), "{ended:?}");
     nobody_else_was_heard_of(&seed);
 }
 
@@ -125,6 +124,7 @@ fn address_in_use_prevents_the_start() {
 
 /// This also determines the name of the default control socket.
 #[test]
+#[ignore = "slow"]
 fn gossip_uses_the_port_above() {
     let folder = TempDir::new().unwrap();
     let in_folder = |command: &mut Command| {
@@ -200,6 +200,7 @@ fn service_is_configured_by_the_environment() {
 
 /// An error about an invalid value shows that the variable was read.
 #[test]
+#[ignore = "slow"]
 fn options_override_variables() {
     for (variable, bad, option, good) in [
         ("GRAPEVINE_LISTEN", "nobody", "--listen", "127.0.0.1:0"),

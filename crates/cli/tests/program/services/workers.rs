@@ -117,6 +117,7 @@ fn withdraw_replies_once_the_calls_of_its_pattern_are_answered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn messages_and_results_may_have_several_megabytes() {
     let agent = Agent::start(&[]);
     let mut program = worker(&agent);

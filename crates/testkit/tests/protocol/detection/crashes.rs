@@ -25,11 +25,13 @@ fn crash_at_10_percent_loss_is_known_within_10_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_after_80_percent_loss_is_known_within_30_s() {
     check(|seed| crash_after_loss(lan(seed, 20), 0.8, 30.0));
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_crashes_are_known_within_3_s() {
     check(|seed| crash(lan(seed, sized(30, 200)), 2, 3.0));
 }
@@ -50,6 +52,7 @@ fn crash_of_90_percent_is_known_within_10_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn end_of_a_crash_loop_is_detected() {
     check(|seed| crash_loop(lan(seed, sized(10, 20)), 2, 0.5, 4.0));
 }

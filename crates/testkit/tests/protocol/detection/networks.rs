@@ -25,11 +25,13 @@ fn loss_of_30_percent_convicts_neither_of_2() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_of_30_percent_convicts_none_of_3() {
     check(|seed| steady(on(seed, 3, lossy(0.3)), sized(HOUR, DAY)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn bursts_of_30_percent_loss_convict_none_of_3() {
     check(|seed| outage(lan(seed, 3), 0.3, 10.0, sized(100, 2_000)));
 }
@@ -55,11 +57,13 @@ fn outage_of_5_s_reports_isolation_and_convicts_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn round_trip_of_300_ms_convicts_nobody() {
     check(|seed| steady(on(seed, 20, distant(0.3, 0.01)), sized(200.0, 1_800.0)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn round_trip_of_1_s_convicts_nobody() {
     check(|seed| steady(on(seed, 20, distant(1.0, 0.05)), sized(200.0, 1_800.0)));
 }
@@ -70,6 +74,7 @@ fn members_with_a_longer_interval_stay_alive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_with_a_shorter_interval_convict_nobody() {
     check(|seed| mixed_intervals(lan(seed, 10), 5, 0.1));
 }

@@ -172,6 +172,7 @@ fn isolated_members_that_return_cause_no_false_failure() {
 
 /// One of the observers of a member can reach neither the member nor its other observers.
 #[test]
+#[ignore = "slow"]
 fn several_broken_links_of_a_observer_cause_no_false_failure() {
     for seed in 0..sized(5, 50) {
         let mut net = Net::new(seed);

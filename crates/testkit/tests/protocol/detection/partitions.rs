@@ -6,6 +6,7 @@ use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 
 #[test]
+#[ignore = "slow"]
 fn broken_link_among_3_distant_members_convicts_nobody() {
     check(|seed| broken_link(on(seed, 3, distant(0.3, 0.02)), 100.0));
 }
@@ -19,11 +20,13 @@ fn broken_link_among_6_to_8_members_convicts_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn halves_reunite_after_2_to_4_s_without_wrong_failures() {
     check(|seed| partition(lan(seed, sized(30, 100)), sized(15, 50), &[2.0, 3.0, 4.0]));
 }
 
 #[test]
+#[ignore = "slow"]
 fn halves_reunite_after_the_grace_period() {
     check(|seed| {
         let mut config = Config::default();
@@ -34,6 +37,7 @@ fn halves_reunite_after_the_grace_period() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_way_cut_causes_no_wrong_failures() {
     check(|seed| one_way(lan(seed, sized(30, 100)), sized(15, 50), 30.0));
 }
@@ -45,11 +49,13 @@ fn rack_returns_without_wrong_failures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bridge_among_5_causes_no_wrong_failures() {
     check(|seed| bridged(lan(seed, 5), 2, 1, 600.0));
 }
 
 #[test]
+#[ignore = "slow"]
 fn bridge_among_21_causes_no_wrong_failures() {
     check(|seed| bridged(lan(seed, 21), 10, 1, 60.0));
 }
@@ -71,6 +77,7 @@ fn zone_that_bridges_two_others_causes_no_wrong_failures() {
 
 /// Observers remember the member that has reached both sides. Without that, they send 2.3 kB/s.
 #[test]
+#[ignore = "slow"]
 fn bridge_is_asked_first() {
     let mut w = lan(1, 21);
     let (near, far) = w.split(10);

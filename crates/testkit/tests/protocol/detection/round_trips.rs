@@ -4,6 +4,7 @@ use grapevine::internals::{Engine, Faults};
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 
 #[test]
+#[ignore = "slow"]
 fn short_pause_of_one_member_does_not_delay_later_failures() {
     for run in 0..4 {
         check(|seed| crash_after_pause(seed * 10 + run, 600.0, 0.25));

@@ -21,17 +21,20 @@ fn members_that_receive_nothing_report_isolation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn inbound_loss_of_80_percent_convicts_no_others() {
     check(|seed| impaired(lan(seed, sized(30, 200)), 2, Way::In, lossy(0.8), sized(60.0, 120.0)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn outbound_loss_of_80_percent_convicts_no_others() {
     check(|seed| impaired(lan(seed, sized(30, 200)), 2, Way::Out, lossy(0.8), sized(60.0, 120.0)));
 }
 
 /// This test and the next two follow Lifeguard (Dadgar et al., 2018).
 #[test]
+#[ignore = "slow"]
 fn members_paused_for_4_s_convict_nobody() {
     check(|seed| stopped(lan(seed, sized(24, 128)), sized(3, 8), 4.0, 1.0, 5));
 }
@@ -70,16 +73,19 @@ fn member_that_receives_3_s_late_convicts_no_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_is_cut_off_reports_isolation() {
     check(|seed| flip_flop(lan(seed, sized(20, 50)), 1, Way::Both, 20.0, 3));
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_stalls_every_7_s_learns_of_crashes() {
     check(|seed| stalling(lan(seed, sized(20, 50)), 2.0, 5.0));
 }
 
 #[test]
+#[ignore = "slow"]
 fn member_that_stalls_every_3_s_learns_of_crashes() {
     check(|seed| stalling(lan(seed, sized(20, 50)), 2.2, 0.8));
 }

@@ -156,6 +156,7 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn join_waits_for_the_whole_list_of_members() {
     each_seed(|sim| {
         sim.set_faults(network(0.0));

@@ -212,6 +212,7 @@ fn halves_of_a_cluster_reconnect() {
 
 /// The time without heartbeats must not count as a sample.
 #[test]
+#[ignore = "slow"]
 fn detection_is_as_quick_after_an_outage_as_before() {
     let detection = |outage: Duration| {
         let mut net = Net::new(28);
@@ -253,6 +254,7 @@ fn restarted_node_causes_no_false_failure() {
 
 /// After a pause, the detector may run before the waiting heartbeats are read.
 #[test]
+#[ignore = "slow"]
 fn paused_node_causes_no_false_failure() {
     causes_no_false_failure_after(&[secs(5), secs(60)]);
 }

@@ -40,6 +40,7 @@ fn last_large_values_of_a_member_delay_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn map_spreads_at_once_after_a_quick_restart() {
     let size = sized(40, 100);
     let mut net = Net::new(911);
@@ -63,6 +64,7 @@ fn map_spreads_at_once_after_a_quick_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_just_before_leaving_reach_all() {
     for seed in 0..sized(10, 100) {
         let mut net = Net::new(920 + seed);

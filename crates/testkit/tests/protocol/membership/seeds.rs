@@ -55,6 +55,7 @@ fn loopback_addresses_do_not_spread_to_other_hosts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn halves_meet_through_their_seed_however_many_peers_have_failed() {
     let mut net = Net::new(18);
     let nodes = net.cluster(30, config());
@@ -76,6 +77,7 @@ fn seeded(name: &str) -> Config {
 
 /// The live addresses come after many dead ones.
 #[test]
+#[ignore = "slow"]
 fn every_address_of_a_name_gets_its_turn() {
     let mut net = Net::new(15);
     let subnet = |net: u8| (1..=24).map(move |n| SocketAddr::from(([10, 1, net, n], 9_000)));

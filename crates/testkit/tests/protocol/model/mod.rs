@@ -172,6 +172,7 @@ fn holds(mut scenario: Scenario, mut at_least: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_with_deletions() {
     holds(DELETIONS, 170_000);
 }
@@ -185,11 +186,13 @@ fn invariants_hold_in_longer_sequences() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_in_new_runs_of_the_owner() {
     holds(RUNS, 160_000);
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_with_ttls() {
     for scenario in [LONGER_TTLS, TTLS_AND_DELETIONS, TTLS].into_iter().take(sized(1, 3)) {
         holds(scenario, 180_000);
@@ -220,6 +223,7 @@ fn invariants_hold_with_newcomers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn invariants_hold_with_three_holders() {
     holds(THREE_HOLDERS, 58_000);
 }

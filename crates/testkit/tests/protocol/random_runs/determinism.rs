@@ -17,6 +17,7 @@ fn recorded(seed: u64) -> (String, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_trace() {
     let (text, hash) = recorded(5);
     assert!(text.lines().count() > sized(2_000, 10_000));

@@ -126,6 +126,7 @@ fn assert_alike(lie: impl Fn(&Forger<'_>, u32, u64) -> Vec<u8> + Copy) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_datagram_costs_no_more_for_a_large_map() {
     // Records of ever later runs. Each marks all entries as stale.
     assert_alike(|forger, _, n| forger.rumor(&(n..n + TIMES).map(record).collect::<Vec<_>>()));

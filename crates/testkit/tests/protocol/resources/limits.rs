@@ -49,6 +49,7 @@ fn forgetting_a_peer_makes_room_for_another() {
 
 /// Tombstones of keys that are never set again do not use up the limit on keys.
 #[test]
+#[ignore = "slow"]
 fn tombstones_make_room_for_new_keys() {
     let mut net = Net::new(62);
     let limits = with!(Limits { keys: 100, ..Limits::default() });

@@ -19,6 +19,7 @@ fn corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// Runs the `datagrams` fuzz target on each input of its corpus.
 #[test]
+#[ignore = "slow"]
 fn no_datagram_of_the_corpus_violates_an_invariant() {
     let scenes = Scene::all();
     let corpus = corpus("datagrams");

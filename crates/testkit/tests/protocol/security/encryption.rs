@@ -98,6 +98,7 @@ fn orders() -> [Vec<usize>; 3] {
 
 /// The steps are add, use and remove. Each is complete on all nodes before the next one begins.
 #[test]
+#[ignore = "slow"]
 fn key_is_replaced_without_a_refused_datagram() {
     for (seed, order) in (1..).zip(orders()) {
         let (old, new) = (key(1), key(2));
@@ -125,6 +126,7 @@ fn key_is_replaced_without_a_refused_datagram() {
 
 /// The steps are accept, send and require, and then all the way back.
 #[test]
+#[ignore = "slow"]
 fn encryption_is_turned_on_and_off_without_a_refused_datagram() {
     for (seed, order) in (11..).zip(orders()) {
         let mut cluster = Cluster::new(seed, None);

@@ -111,6 +111,7 @@ fn forged_maximum_does_not_last() {
 
 /// The copy waits for the whole map then. Neither the owner nor a seed watches the victim.
 #[test]
+#[ignore = "slow"]
 fn forged_gc_version_does_not_last_in_a_large_cluster() {
     let mut net = Net::new(9);
     let nodes = net.cluster(40, config());

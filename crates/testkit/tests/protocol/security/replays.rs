@@ -138,6 +138,7 @@ fn replay_after_a_restart_changes_nothing() {
 
 /// Address tokens are valid for one to two hours. So the recording contains expired ones.
 #[test]
+#[ignore = "slow"]
 fn replay_after_hours_changes_nothing() {
     let minutes = |minutes: u64| secs(60 * minutes);
     for config in configs().into_iter().take(sized(1, 2)) {

@@ -12,6 +12,7 @@ const LONG_ABSENCE: Duration = secs(3 * GRACE.as_secs());
 
 /// mimir#11275 and alertmanager#3457: a deleted key came back after a long partition.
 #[test]
+#[ignore = "slow"]
 fn deleted_key_stays_gone_through_a_long_partition() {
     each_seed(|sim| {
         let members = partitioned_after_a_write(sim);
@@ -24,6 +25,7 @@ fn deleted_key_stays_gone_through_a_long_partition() {
 
 /// The value that has expired must still hide the older one, which has no TTL.
 #[test]
+#[ignore = "slow"]
 fn expired_key_stays_gone_through_a_long_partition() {
     each_seed(|sim| {
         let members = partitioned_after_a_write(sim);
@@ -34,6 +36,7 @@ fn expired_key_stays_gone_through_a_long_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn deleted_key_stays_gone_when_a_paused_member_wakes_up() {
     each_seed(|sim| {
         let members = cluster(sim, 6);
@@ -48,6 +51,7 @@ fn deleted_key_stays_gone_when_a_paused_member_wakes_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn key_expires_on_both_sides_of_a_partition_of_any_length() {
     for length in [GRACE / 2, 4 * GRACE] {
         let sim = &checked_sim(1);

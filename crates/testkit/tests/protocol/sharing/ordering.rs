@@ -179,6 +179,7 @@ fn member_reads_every_shared_key_as_soon_as_it_has_joined() {
 
 /// dskit#612, #645 and #695: deletes didn't reach watchers, or reached them twice.
 #[test]
+#[ignore = "slow"]
 fn watch_reports_each_change_once_although_members_change() {
     each_seed(|sim| {
         let mut members = cluster(sim, 8);

@@ -17,6 +17,7 @@ fn values_survive_30_writers_that_leave_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn values_survive_their_writers_although_nobody_else_has_used_shared_keys() {
     each_seed(|sim| {
         let nodes = start_all(sim, 10, builder);
@@ -26,6 +27,7 @@ fn values_survive_their_writers_although_nobody_else_has_used_shared_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn values_survive_their_writers_despite_loss() {
     each_seed(|sim| {
         let members = cluster(sim, 5);

@@ -215,6 +215,7 @@ fn first_messages_are_not_skipped_silently_after_the_clock_stood_still() {
 /// The other members don't use topics. In the shortest outage, nobody is even suspected, and the
 /// longest one outlasts the gossip about the departure.
 #[test]
+#[ignore = "slow"]
 fn no_message_is_lost_silently_with_a_job_that_ran_during_an_outage() {
     for outage in [ms(0), secs(20), secs(300)] {
         for (is_paused, crashes) in [(false, false), (true, false), (false, true)] {

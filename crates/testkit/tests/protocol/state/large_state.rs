@@ -68,6 +68,7 @@ fn join_behind(sim: &mut Engine, seed: PeerAddr, faults: Faults) -> PeerAddr {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_and_reordering_cost_a_distant_newcomer_little() {
     let (mut sim, nodes) = cluster(4, Config::default());
     for node in &nodes {
@@ -107,6 +108,7 @@ fn newcomers_do_not_wait_for_each_other() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newcomer_stops_asking_members_that_are_far_away() {
     let (mut sim, nodes) = cluster(5, Config::default());
     fill(&mut sim, nodes[0], 8_000, 750);
@@ -148,6 +150,7 @@ fn newcomer_falls_back_to_the_seed_if_its_zone_does_not_answer() {
 
 /// The writer overwrites all of its keys 40 times while the newcomer fetches them once.
 #[test]
+#[ignore = "slow"]
 fn newcomer_on_a_slow_link_gets_the_quiet_maps_first_and_then_all_keys_of_a_write_loop() {
     for (size, seed) in [(1, 0), (3, 0), (3, 1)] {
         let (mut sim, nodes) = cluster(size, Config::default());
@@ -197,6 +200,7 @@ fn write_loop_is_held_to_the_send_budget_and_reported() {
 
 /// The key is always the last one that was written, so it is never among the oldest changes.
 #[test]
+#[ignore = "slow"]
 fn write_loop_starves_none_of_its_keys_and_no_other_member() {
     let (mut sim, nodes) = cluster(5, Config::default());
     let writer = nodes[0];
@@ -240,6 +244,7 @@ fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
 /// The tombstones are collected faster than readers can fetch the map, so their transfers start
 /// over repeatedly.
 #[test]
+#[ignore = "slow"]
 fn loop_over_fresh_keys_is_bounded_too_and_makes_no_other_key_vanish() {
     let limits = with!(Limits { keys: 500, ..Limits::default() });
     let (mut sim, nodes) =

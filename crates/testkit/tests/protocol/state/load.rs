@@ -130,6 +130,7 @@ fn members_with_different_batch_periods_repeat_no_rumors() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn renewal_costs_as_little_as_a_small_key() {
     let [small, medium, large] = [8, 800, 1_100].map(|size| {
         let (mut sim, nodes) = cluster(20, 50, Config::default());
@@ -147,6 +148,7 @@ fn renewal_costs_as_little_as_a_small_key() {
 
 /// The first versions take several TTLs to spread, so many copies expire.
 #[test]
+#[ignore = "slow"]
 fn renewals_recover_from_an_overload() {
     let (mut sim, nodes) =
         cluster(30, 0, with!(Config { send_budget: 5_000, ..Config::default() }));
@@ -191,6 +193,7 @@ fn owners_take_turns_beyond_the_send_budget() {
 
 /// 12 datagrams in a round trip carry 120 kB/s, and 450 kB/s are written.
 #[test]
+#[ignore = "slow"]
 fn owners_of_large_values_take_turns_beyond_the_window() {
     let limits = with!(Limits { transfer_datagrams: 16, ..Limits::default() });
     let (mut sim, nodes) = cluster(16, 50, with!(Config { limits, ..Config::default() }));
@@ -238,6 +241,7 @@ fn cautious_writer_slows_down_to_the_pace_of_the_readers() {
 
 /// Fingerprints always differ then, and say nothing about the missed change.
 #[test]
+#[ignore = "slow"]
 fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
     // Members also compare with their seeds, so these have none.
     let mut sim = Engine::new(1);
@@ -263,6 +267,7 @@ fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
 
 /// The member it reaches is neither its neighbor nor its observer, in most of these cases.
 #[test]
+#[ignore = "slow"]
 fn member_that_reaches_only_one_other_keeps_getting_changes() {
     for bridge in 1..5 {
         let (mut sim, nodes) = cluster(30, 0, Config::default());

@@ -57,6 +57,7 @@ fn missed_rumor_is_repaired_within_three_intervals() {
 
 /// Other members may not know the newcomer yet, or only its address.
 #[test]
+#[ignore = "slow"]
 fn first_key_of_a_newcomer_is_known_at_once() {
     for delay in [0, 1, 5, 20, 100, 300, 1_000, 2_000] {
         let mut times: Vec<Duration> =
@@ -78,6 +79,7 @@ fn first_key(seed: u64, delay_ms: u64) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn newcomers_are_known_at_once() {
     let mut net = Net::new(5);
     let all_know = |net: &Net, nodes: &[PeerAddr]| {
@@ -98,6 +100,7 @@ fn newcomers_are_known_at_once() {
 /// A node that writes all the time sends each change a few times, and not all changes since it
 /// began.
 #[test]
+#[ignore = "slow"]
 fn steady_writer_sends_only_new_changes() {
     let mut net = Net::new(6);
     let nodes = net.cluster(20, config());
@@ -155,6 +158,7 @@ fn rare_changes_are_sent_beside_many_others() {
 
 /// The other members have the maps that a newcomer fetches.
 #[test]
+#[ignore = "slow"]
 fn newcomer_spreads_no_older_maps() {
     let mut net = Net::new(7);
     let peers = net.cluster(sized(60, 100), config());

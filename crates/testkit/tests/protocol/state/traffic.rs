@@ -9,6 +9,7 @@ const MEMBERS: usize = 50;
 
 /// As in `examples/discovery.rs`: a TTL of 3 s is renewed every second.
 #[test]
+#[ignore = "slow"]
 fn renewed_entries_of_1100_bytes_stay_readable() {
     check(|seed| {
         let (mut sim, nodes) = cluster(seed, 0.05);

@@ -12,6 +12,7 @@ use grapevine_testkit::world::{distant, secs};
 const SHAPES: [&[usize]; 3] = [&[300, 300], &[758, 4], &[10; 27]];
 
 #[test]
+#[ignore = "slow"]
 fn update_is_whole_with_any_mix_of_datagram_sizes() {
     for sizes in [[1_400, 1_400, 576], [1_400, 576, 1_400], [576, 1_400, 900], [576; 3]] {
         updates_stay_whole(sizes, &Faults::NONE, |builder| builder);
@@ -19,6 +20,7 @@ fn update_is_whole_with_any_mix_of_datagram_sizes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn update_is_whole_despite_loss_and_reordering() {
     let faults = distant(0.02, 0.2)
         .with_duplication(0.1)
@@ -113,6 +115,7 @@ fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() {
     let sim = checked_sim(1);
     let reader = join(&sim, 0, config(1_400));

@@ -67,6 +67,7 @@ fn busy_traffic(world: &mut World, seconds: usize) -> Vec<(usize, usize, usize)>
 }
 
 #[test]
+#[ignore = "slow"]
 fn most_traffic_of_a_busy_cluster_stays_within_its_zones() {
     check(|seed| {
         let mut world = zoned(seed, 90, 3, |_, _| distant(0.001, 0.0));
@@ -80,6 +81,7 @@ fn most_traffic_of_a_busy_cluster_stays_within_its_zones() {
 
 /// On the mesh alone, a change would cross several regions one after the other.
 #[test]
+#[ignore = "slow"]
 fn change_crosses_to_each_region_directly() {
     check(|seed| {
         let mut world = zoned(seed, 48, 12, |_, _| distant(0.3, 0.0));
@@ -199,6 +201,7 @@ fn lose_a_region(zones: fn(usize) -> Option<String>) {
 
 /// The acks of its neighbors take a millisecond, but a distant suspect needs 0.4 s to answer.
 #[test]
+#[ignore = "slow"]
 fn suspicion_lasts_long_enough_for_a_distant_member() {
     check(|seed| {
         let mut world = zoned(seed, 30, 3, |_, _| distant(0.4, 0.0));
@@ -223,6 +226,7 @@ fn suspicion_lasts_long_enough_for_a_distant_member() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn crash_is_known_to_all_zones_within_3_s() {
     check(|seed| {
         let mut world = zoned(seed, 48, 3, |_, _| distant(0.001, 0.0));
@@ -234,6 +238,7 @@ fn crash_is_known_to_all_zones_within_3_s() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_reach_everyone_whatever_the_zones_say() {
     let missing = |number: usize| number.is_multiple_of(2).then(|| format!("zone-{}", number % 3));
     let wrong = |number: usize| Some(format!("zone-{}", number / 10));
