@@ -58,10 +58,14 @@ enum Section {
     Encryption,
     /// How fast one change reaches every node
     Spread,
-    /// How fast nodes join
+    /// How fast a new node fetches the state
     Join,
+    /// How fast a large cluster starts
+    Start,
     /// How fast a crash is detected
     Detect,
+    /// The rates that shared keys and topics can sustain
+    Sustained,
 }
 
 /// A figure that the scenarios report.
@@ -109,7 +113,9 @@ fn main() -> Outcome<ExitCode> {
             Section::Encryption => encryption(runner),
             Section::Spread => spread(runner),
             Section::Join => join(runner),
+            Section::Start => start(runner),
             Section::Detect => detect(runner),
+            Section::Sustained => sustained(runner),
         }
     }
     Ok(if runner.has_failed() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -148,7 +154,7 @@ fn busy(runner: &mut Runner, directory: &Path) -> Outcome<()> {
 }
 
 fn size(runner: &mut Runner, directory: &Path) -> Outcome<()> {
-    let table = Table::new(&[TRAFFIC, CPU, MEMORY, STARTUP, FALSE_FAILURES, DROPPED]);
+    let table = Table::new(&[TRAFFIC, CPU, MEMORY, FALSE_FAILURES, DROPPED]);
     let mut traffic = Curves::default();
     let mut cpu = Curves::default();
     for nodes in [10, 100, 300, 1_000] {
@@ -209,10 +215,19 @@ fn join(runner: &mut Runner) {
         let theirs = runner.best_chitchat(&line, samples);
         table.compare(name, &theirs, &runner.grapevine(&line, samples));
     }
+}
 
-    let table = Table::new(&[STARTUP, FALSE_FAILURES, DROPPED]);
-    let line = "idle --nodes 200 --seconds";
-    table.compare("200 nodes", &runner.best_chitchat(line, 5), &runner.grapevine(line, 5));
+/// A start saturates the cores and varies a lot, so every sample gets a row.
+fn start(runner: &mut Runner) {
+    let table = Table::new(&[STARTUP, FALSE_FAILURES]);
+    let line = |nodes| format!("start --nodes {nodes} --interval-ms 1000 --keys");
+    for _ in 0..3 {
+        let theirs = runner.best_chitchat(&line(300), 0);
+        table.compare("300 nodes", &theirs, &runner.grapevine(&line(300), 0));
+    }
+    for _ in 0..5 {
+        table.row("1000 nodes: Grapevine", &runner.grapevine(&line(1_000), 0));
+    }
 }
 
 fn detect(runner: &mut Runner) {
@@ -221,6 +236,23 @@ fn detect(runner: &mut Runner) {
     // Detection depends on timers and not on the wire format, so one of these long runs is enough.
     table.row("chitchat", &runner.run("chitchat", line, 7));
     table.row("Grapevine", &runner.grapevine(line, 7));
+}
+
+fn sustained(runner: &mut Runner) {
+    let table = Table::new(&[
+        Metric { field: "writes_per_s", label: "Writes (1/s)" },
+        Metric { field: "payload_kb_per_s", label: "Payload (kB/s)" },
+        CPU,
+    ]);
+    // Small messages run into a limit per minute, and everything else into a limit per second.
+    for (name, options, seconds) in [
+        ("Shared keys, 100 bytes", "shared-keys --keys 1000 --value-bytes 100", 20),
+        ("Shared keys, 10 kB", "shared-keys --keys 20 --value-bytes 10000", 20),
+        ("Topic, 100 bytes", "topic --value-bytes 100", 60),
+        ("Topic, 10 kB", "topic --value-bytes 10000", 30),
+    ] {
+        table.row(name, &runner.grapevine(&format!("{options} --nodes 20 --seconds"), seconds));
+    }
 }
 
 impl Table {

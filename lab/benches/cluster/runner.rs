@@ -11,7 +11,7 @@ use crate::{MEDIAN, Metric, Options, Outcome, WORST};
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/peers/Cargo.toml");
 const TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/peers");
 
-/// The results of one scenario. Lower is better for all of them.
+/// The results of one scenario. Lower is better for all that chitchat reports.
 #[derive(Default)]
 pub struct Figures(BTreeMap<String, f64>);
 

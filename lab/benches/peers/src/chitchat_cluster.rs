@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::scenarios::{Cluster, Content};
-use crate::{Outcome, Settings};
+use crate::{IS_NETWORK_DOWN, Outcome, Settings};
 
 /// How long chitchat keeps deleted keys. It has no default, and the benchmarks delete nothing.
 const TOMBSTONE_GRACE: Duration = Duration::from_secs(15 * 60);
@@ -254,6 +254,9 @@ impl Socket for MeteredSocket {
         to: SocketAddr,
         envelope: ChitchatEnvelope,
     ) -> anyhow::Result<SendOutcome> {
+        if IS_NETWORK_DOWN.load(Ordering::Relaxed) {
+            return Ok(SendOutcome { num_bytes_sent: 0 });
+        }
         let outcome = self.inner.send(to, envelope).await?;
         self.sent.datagrams.fetch_add(1, Ordering::Relaxed);
         self.sent.bytes.fetch_add(outcome.num_bytes_sent as u64, Ordering::Relaxed);

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, iter};
 
@@ -14,7 +15,7 @@ use grapevine::{
 };
 
 use crate::scenarios::{Cluster, Content};
-use crate::{Outcome, Settings};
+use crate::{IS_NETWORK_DOWN, Outcome, Settings};
 
 /// The size of the event queues. They are allocated up front, and an application without
 /// subscriptions has none, so the default size would distort the memory figures.
@@ -76,12 +77,8 @@ impl GrapevineCluster {
         };
         config.initial = initial.collect::<Outcome<_>>()?;
         config.keyring = self.keyring.clone();
-        let mut builder = Builder::from(config);
-        if self.loss > 0.0 {
-            let udp = UdpTransport::bind(bind)?;
-            builder = builder.transport(Arc::new(Lossy { udp, loss: self.loss }));
-        }
-        let node = builder.start()?;
+        let transport = Lossy { udp: UdpTransport::bind(bind)?, loss: self.loss };
+        let node = Builder::from(config).transport(Arc::new(transport)).start()?;
         let failures = node.subscribe(EventFilter::all().kinds([EventKind::PeerFailed]));
         self.nodes.push(Member { node, failures });
         Ok(())
@@ -201,6 +198,9 @@ impl Transport for Lossy {
     }
 
     fn send(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
+        if IS_NETWORK_DOWN.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.udp.send(to, datagram)
     }
 

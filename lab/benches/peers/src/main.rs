@@ -10,9 +10,11 @@ mod chitchat_cluster;
 mod grapevine_cluster;
 mod scenarios;
 mod seal;
+mod sustained;
 mod usage;
 
 use std::process::ExitCode;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use chitchat::ProtocolVersion;
@@ -25,6 +27,9 @@ use crate::scenarios::Cluster;
 
 /// A result whose error is printed before the process exits.
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
+
+/// While this is set, the transports of both libraries lose whatever a node sends.
+static IS_NETWORK_DOWN: AtomicBool = AtomicBool::new(false);
 
 /// Measures a cluster in this process, and prints a JSON object.
 #[derive(Parser)]
@@ -70,7 +75,9 @@ enum Library {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Scenario {
-    /// A cluster's startup time and idle cost
+    /// The time until nodes that are released together list each other
+    Start,
+    /// A cluster's idle cost
     Idle,
     /// The cost and the delay while each node writes once a second
     Busy,
@@ -82,6 +89,10 @@ enum Scenario {
     Detect,
     /// The time to encrypt and decrypt a Grapevine datagram
     Seal,
+    /// The rate at which one Grapevine node can keep writing shared keys
+    SharedKeys,
+    /// The rate at which one Grapevine node can keep publishing
+    Topic,
 }
 
 impl Settings {
@@ -114,11 +125,14 @@ fn measure<C: Cluster>(
     create: impl Fn(&Settings) -> Outcome<C>,
 ) -> Outcome<Value> {
     match settings.scenario {
+        Scenario::Start => scenarios::start(settings, create(settings)?),
         Scenario::Idle => scenarios::idle(settings, create(settings)?),
         Scenario::Busy => scenarios::busy(settings, create(settings)?),
         Scenario::Spread => scenarios::spread(settings, create(settings)?),
         Scenario::Newcomer => scenarios::newcomer(settings, create),
         Scenario::Detect => scenarios::detect(settings, create(settings)?),
         Scenario::Seal => seal::seal(settings.samples),
+        Scenario::SharedKeys => sustained::shared_keys(settings),
+        Scenario::Topic => sustained::topic(settings),
     }
 }

@@ -1,12 +1,13 @@
 //! The scenarios, for clusters of either library.
 
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::usage::{Usage, resident_bytes};
-use crate::{Outcome, Settings};
+use crate::{IS_NETWORK_DOWN, Outcome, Settings};
 
 /// The timeout for every measurement.
 const TIME_LIMIT: Duration = Duration::from_secs(120);
@@ -60,11 +61,21 @@ pub trait Cluster {
     fn dropped_by_kernel(&self) -> Option<u64>;
 }
 
-/// Measures the time until all nodes list each other, and then the cost of a cluster without
-/// changes.
+/// Measures the time until all nodes list each other.
+pub fn start(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
+    let all_alive = start_all(settings, &mut cluster)?;
+    // A false failure may still be on its way.
+    sleep(SETTLING_TIME);
+    Ok(json!({
+        "all_alive_s": all_alive.as_secs_f64(),
+        "false_failures": cluster.false_failures(),
+    }))
+}
+
+/// Measures the cost of a cluster without changes.
 pub fn idle(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
     let baseline = resident_bytes()?;
-    let all_alive = start_all(settings, &mut cluster)?;
+    start_all(settings, &mut cluster)?;
     settle(settings);
 
     // Read the traffic first and last, because reading it takes a while.
@@ -79,7 +90,6 @@ pub fn idle(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
     let node_rounds = node_seconds / settings.interval().as_secs_f64();
     let resident = resident_bytes()?;
     Ok(json!({
-        "all_alive_s": all_alive.as_secs_f64(),
         "cpu_millicores": (after.cpu - before.cpu).as_secs_f64() * 1e3 / node_seconds,
         "datagrams_per_s": (sent_later.0 - sent.0) as f64 / node_seconds,
         "kb_per_s": (sent_later.1 - sent.1) as f64 / 1e3 / node_seconds,
@@ -208,12 +218,15 @@ pub fn detect(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> 
     Ok(report(&times, cluster.false_failures()))
 }
 
-/// Starts the nodes one after the other. Returns the time until all of them list each other.
+/// Launches the nodes and then releases them together, because running nodes would starve the thread
+/// that launches the rest. Returns the time from the release until all of them list each other.
 fn start_all(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Duration> {
-    let start = Instant::now();
+    IS_NETWORK_DOWN.store(true, Ordering::Relaxed);
     for _ in 0..settings.nodes {
         cluster.start(random_content(settings))?;
     }
+    IS_NETWORK_DOWN.store(false, Ordering::Relaxed);
+    let start = Instant::now();
     let all_alive =
         if settings.alone { start.elapsed() } else { wait_all_alive(settings, cluster, start)? };
     cluster.watch_failures();
@@ -272,6 +285,6 @@ fn key_name(key: usize) -> String {
     format!("key-{key:05}")
 }
 
-fn random_text(bytes: usize) -> String {
+pub fn random_text(bytes: usize) -> String {
     (0..bytes).map(|_| char::from(fastrand::u8(b'!'..=b'~'))).collect()
 }
