@@ -26,7 +26,8 @@ RUN cargo install --path crates/cli --profile small --locked --root /grapevine
 
 FROM debian:bookworm-slim
 COPY --from=build /grapevine/bin/grapevine /usr/local/bin/
-RUN install -d -o nobody -g nogroup /run/grapevine /var/lib/grapevine
+# Docker and OpenShift put arbitrary users, as in `--user 1000`, in the root group.
+RUN install -d -m 775 -o nobody -g root /run/grapevine /var/lib/grapevine
 USER nobody
 # Volumes stay writable if the root is read-only. To keep the shared keys when you replace the
 # container, name the second one: --volume web-1:/var/lib/grapevine

@@ -24,13 +24,13 @@ spec:
           type: RuntimeDefault
       initContainers:
         - name: grapevine
-          # This makes it a sidecar, which has joined before the application starts, and outlives it.
+          # This makes it a sidecar, which joins before the application starts, and outlives it.
           restartPolicy: Always
           image: registry.example.org/grapevine:0.1.0
           args:
             - agent
             - --cluster=example
-            - --seed=grapevine
+            - --seed=grapevine-ready
             - --key-file=/etc/grapevine/cluster.keys
             - --listen=0.0.0.0:4444
             - --control-group=2000
@@ -48,6 +48,10 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1800
+          livenessProbe:
+            exec:
+              command: [grapevine, health]
+            timeoutSeconds: 5
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

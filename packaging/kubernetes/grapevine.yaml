@@ -37,6 +37,20 @@ spec:
       protocol: UDP
       port: 9000
 ---
+# Only the pods that are ready. A new pod has to reach one of them, and applications join here.
+apiVersion: v1
+kind: Service
+metadata:
+  name: grapevine-ready
+spec:
+  clusterIP: None
+  selector:
+    app.kubernetes.io/name: grapevine
+  ports:
+    - name: gossip
+      protocol: UDP
+      port: 9000
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -107,11 +121,20 @@ spec:
               containerPort: 9000
             - name: http
               containerPort: 9100
-          # A new pod must meet a peer, so a rollout stalls if it can't talk to the old pods. If you
-          # run a single replica, remove the `grep`.
+          # A rollout stalls if its pods can't talk to the ready ones, even if they can talk to each
+          # other. While no pod is ready, any peer will do, and a single replica needs none.
           startupProbe:
             exec:
-              command: [sh, -c, "grapevine health | grep -x joined"]
+              command:
+                - sh
+                - -ec
+                - |
+                  grapevine health
+                  if getent ahosts grapevine-ready > /dev/null; then
+                    grapevine join --timeout 3s grapevine-ready
+                  elif [ "$(getent ahosts grapevine | grep -c DGRAM)" != 1 ]; then
+                    grapevine health | grep -x joined
+                  fi
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1800

@@ -82,3 +82,25 @@ tests:
             exp_annotations:
               summary: Another member is using the same name as a
               description: "Find the duplicate with `grapevine members` and give it a different `name`."
+  - interval: 1m
+    input_series:
+      - {series: 'grapevine_info{job="gossip", instance="a"}', values: "1 1 stale"}
+      - {series: 'up{job="gossip", instance="b"}', values: "_ _ 0x20"}
+      - {series: 'up{job="unrelated", instance="c"}', values: "0x20"}
+      # Old failures must not look new after a gap in the scrapes.
+      - {series: 'grapevine_member_failures_total{peer="old"}', values: "3x60 _x10 3x60"}
+      - {series: 'grapevine_member_restarts_total{peer="old"}', values: "3x60 _x10 3x60"}
+      # A member that left while the cluster was still smaller.
+      - {series: 'grapevine_members{state="alive", instance="a"}', values: "3 3 3 stale"}
+      - {series: 'grapevine_members{state="alive", instance="b"}', values: "4x10"}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: GrapevineAgentDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: gossip, instance: b}
+            exp_annotations:
+              summary: The Grapevine agent on b cannot be scraped
+              description: "Check its log. If a rollout has stalled, undo it."
+      - {eval_time: 3m, alertname: GrapevineMembersDisagree}
+      - {eval_time: 98m, alertname: GrapevineMemberFlapping}
+      - {eval_time: 98m, alertname: GrapevineMemberCrashLooping}

@@ -3,6 +3,14 @@
 groups:
   - name: grapevine
     rules:
+      - alert: GrapevineAgentDown
+        # An agent that has left and then can't start again is never reported as failed.
+        expr: up == 0 and on (job) last_over_time(grapevine_info[1d])
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The Grapevine agent on {{ $labels.instance }} cannot be scraped"
+          description: "Check its log. If a rollout has stalled, undo it."
       - alert: GrapevineMemberFailed
         # Members agree within seconds. Taking the maximum also catches a failure that only some of
         # them report.
@@ -17,7 +25,8 @@ groups:
         # begins with its first failure, which `increase` alone would miss.
         expr: >
           max by (job, peer) (
-          (grapevine_member_failures_total unless grapevine_member_failures_total offset 30m)
+          (grapevine_member_failures_total
+          unless last_over_time(grapevine_member_failures_total[1d] offset 30m))
           or increase(grapevine_member_failures_total[30m])) > 2.5
         labels: {severity: warning}
         annotations:
@@ -27,7 +36,8 @@ groups:
         # A member that is back within a second or two is never reported as failed.
         expr: >
           max by (job, peer) (
-          (grapevine_member_restarts_total unless grapevine_member_restarts_total offset 30m)
+          (grapevine_member_restarts_total
+          unless last_over_time(grapevine_member_restarts_total[1d] offset 30m))
           or increase(grapevine_member_restarts_total[30m])) > 2.5
         labels: {severity: warning}
         annotations:
@@ -55,10 +65,10 @@ groups:
           description: "Its disk is full, read-only or hanging. Check its log."
       - alert: GrapevineMembersDisagree
         # Compare over a range, because membership can change between one member's scrape and the
-        # next member's.
+        # next member's. The `and` leaves out members that have gone since.
         expr: >
-          max by (job) (min_over_time(grapevine_members{state="alive"}[2m]))
-          > min by (job) (max_over_time(grapevine_members{state="alive"}[2m]))
+          max by (job) (min_over_time(grapevine_members{state="alive"}[2m]) and grapevine_members)
+          > min by (job) (max_over_time(grapevine_members{state="alive"}[2m]) and grapevine_members)
         for: 2m
         labels: {severity: critical}
         annotations:
