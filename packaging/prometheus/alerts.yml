@@ -76,8 +76,9 @@ groups:
           description: "The network is partitioned, or a firewall blocks UDP between some hosts."
       - alert: GrapevineDatagramsRefused
         expr: >
-          sum by (instance, reason) (rate(grapevine_refused_datagrams_total{
-          reason!~"unvalidated_address|wrong_receiver|former_generation|unsolicited|unknown_kind"}[5m])) > 0.1
+          sum by (job, instance, reason) (rate(grapevine_refused_datagrams_total{
+          reason!~"unvalidated_address|wrong_receiver|former_generation|unsolicited|unknown_kind"}[5m])
+          and grapevine_refused_datagrams_total) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
