@@ -37,6 +37,7 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
 
     let _strangers = [("service/webhooks/80", "127.0.0.1:2"), ("service/web/typo", "db:80")]
         .map(|(key, value)| balancer.start(&["announce", key, value]));
+    balancer.finds("service/web/typo", &["db:80"]);
 
     let address = free_tcp_address();
     let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
