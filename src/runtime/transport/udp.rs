@@ -31,7 +31,7 @@ pub struct UdpTransport {
     loopback: SocketAddr,
     /// Whether this is an IPv6 socket that can also send to IPv4 addresses.
     dual_stack: bool,
-    drops: Option<Mutex<DropCounter>>,
+    drops: Option<DropCounter>,
     /// The source address for outgoing datagrams, if the socket is bound to all addresses.
     source: Mutex<Option<IpAddr>>,
 }
@@ -53,13 +53,13 @@ impl UdpTransport {
         if socket.send_buffer_size()? < SEND_BUFFER_BYTES {
             let _ = socket.set_send_buffer_size(SEND_BUFFER_BYTES);
         }
-        let drops = DropCounter::new(&socket, addr.ip()).map(Mutex::new);
         socket.bind(&addr.into())?;
         let socket = Unshared::new(UdpSocket::from(socket));
         socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         let local = socket.local_addr()?;
         let loopback = SocketAddr::new(loopback_for(local.ip()), local.port());
+        let drops = DropCounter::new(&socket);
         Ok(UdpTransport { socket, local, loopback, dual_stack, drops, source: Mutex::new(None) })
     }
 
@@ -135,7 +135,7 @@ impl Transport for UdpTransport {
     }
 
     fn dropped(&self) -> Option<u64> {
-        self.drops.as_ref()?.lock().count()
+        self.drops.as_ref()?.count()
     }
 }
 
