@@ -124,9 +124,11 @@ fn measure<C: Cluster>(
     settings: &Settings,
     create: impl Fn(&Settings) -> Outcome<C>,
 ) -> Outcome<Value> {
+    // Stopping a large cluster node by node would take longer than measuring it.
+    let leaked = || create(settings).map(|cluster| Box::leak(Box::new(cluster)));
     match settings.scenario {
-        Scenario::Start => scenarios::start(settings, create(settings)?),
-        Scenario::Idle => scenarios::idle(settings, create(settings)?),
+        Scenario::Start => scenarios::start(settings, leaked()?),
+        Scenario::Idle => scenarios::idle(settings, leaked()?),
         Scenario::Busy => scenarios::busy(settings, create(settings)?),
         Scenario::Spread => scenarios::spread(settings, create(settings)?),
         Scenario::Newcomer => scenarios::newcomer(settings, create),

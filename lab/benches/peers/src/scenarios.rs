@@ -62,8 +62,8 @@ pub trait Cluster {
 }
 
 /// Measures the time until all nodes list each other.
-pub fn start(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
-    let all_alive = start_all(settings, &mut cluster)?;
+pub fn start(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Value> {
+    let all_alive = start_all(settings, cluster)?;
     // A false failure may still be on its way.
     sleep(SETTLING_TIME);
     Ok(json!({
@@ -73,9 +73,9 @@ pub fn start(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
 }
 
 /// Measures the cost of a cluster without changes.
-pub fn idle(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> {
+pub fn idle(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Value> {
     let baseline = resident_bytes()?;
-    start_all(settings, &mut cluster)?;
+    start_all(settings, cluster)?;
     settle(settings);
 
     // Read the traffic first and last, because reading it takes a while.
