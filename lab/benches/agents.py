@@ -3,7 +3,7 @@
 
     lab/benches/agents.py PATH_TO_GRAPEVINE PATH_TO_SERF
 
-It needs an otherwise idle Linux machine and the msgpack package, and takes about eight minutes.
+It needs an otherwise idle Linux machine and the msgpack package, and takes about ten minutes.
 The agents run in a new network namespace, so its loopback interface counts only their traffic.
 """
 
