@@ -218,8 +218,8 @@ pub fn detect(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> 
     Ok(report(&times, cluster.false_failures()))
 }
 
-/// Launches the nodes and then releases them together, because running nodes would starve the thread
-/// that launches the rest. Returns the time from the release until all of them list each other.
+/// Launches the nodes and then releases them together, because running nodes would starve the
+/// thread that launches the rest. Returns the time from the release until all list each other.
 fn start_all(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Duration> {
     IS_NETWORK_DOWN.store(true, Ordering::Relaxed);
     for _ in 0..settings.nodes {
