@@ -315,9 +315,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     // If a client has made the node leave, its last save may still be in progress.
     agent.node.stop();
     match left {
-        Ok(()) | Err(Error::Stopped | Error::NotReplicated { .. } | Error::NotSaved { .. }) => {
-            Ok(())
-        }
+        Ok(()) | Err(Error::Stopped) => Ok(()),
         Err(error @ Error::LeaveUnconfirmed(_)) => {
             log::warn!("{error}: --leave-timeout");
             Ok(())

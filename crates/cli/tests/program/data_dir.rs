@@ -92,6 +92,7 @@ fn directory_that_was_replaced_is_left_to_its_new_owner() {
     fs::remove_dir_all(&path).unwrap();
     let _second = start(&path);
     assert!(first.connect().refused("not_saved", set("k", json!(2))).contains("restart the node"));
+    assert_eq!(first.terminate().status, Some(1), "the last save has failed too");
     assert!(!path.join("shared-keys").exists());
 }
 

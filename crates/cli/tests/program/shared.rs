@@ -182,7 +182,7 @@ fn leaving_reports_a_write_that_reached_nobody() {
     signaled.process.signal(Signal::CONT);
     signaled.run(&["shared", "set", "b", "1", "--no-wait"]).done();
     let ended = signaled.terminate();
-    assert!(ended.status == Some(0) && ended.err.contains("while leaving: "), "{ended:?}");
+    assert!(ended.status == Some(1) && ended.err.contains("while leaving: "), "{ended:?}");
 }
 
 #[test]
