@@ -101,7 +101,7 @@ impl KeyFile {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(self.wrong("the file exists; choose another path, or remove it first"))
             }
-            Err(error) => Err(self.wrong(format!("cannot write the file: {error}"))),
+            Err(error) => Err(self.cannot_write(error)),
         }
     }
 
@@ -128,7 +128,7 @@ impl KeyFile {
 
     /// Like [`KeyFile::save`], but returns the new file.
     pub(crate) fn replace(&self, keyring: &Keyring) -> Result<File, Error> {
-        let cannot = |error: io::Error| self.wrong(format!("cannot write the file: {error}"));
+        let cannot = |error| self.cannot_write(error);
         let path = match fs::canonicalize(&self.path) {
             Ok(path) => path,
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.path.clone(),
@@ -182,6 +182,17 @@ impl KeyFile {
             }
         }
         Err("the file changed while it was being read; try again".to_owned())
+    }
+
+    fn cannot_write(&self, error: io::Error) -> Error {
+        let advice = match error.kind() {
+            io::ErrorKind::ReadOnlyFilesystem => {
+                "; if it is a mounted secret, edit the secret instead"
+            }
+            io::ErrorKind::PermissionDenied => "; give this user write access to its directory",
+            _ => "",
+        };
+        self.wrong(format!("cannot write the file: {error}{advice}"))
     }
 
     pub(crate) fn wrong(&self, problem: impl Into<String>) -> Error {
