@@ -34,6 +34,11 @@ spec:
             - --key-file=/etc/grapevine/cluster.keys
             - --listen=0.0.0.0:4444
             - --control-group=2000
+            - --http=0.0.0.0:9100
+            - --http-token-file=/etc/grapevine/http.token
+          ports:
+            - name: grapevine-http
+              containerPort: 9100
           env:
             - name: GRAPEVINE_NAME
               valueFrom:
