@@ -50,7 +50,7 @@ pub(super) struct Cluster {
     pub(super) episode: String,
     pub(super) coverage: Coverage,
     pub(super) time_without_power: Duration,
-    has_keys: bool,
+    pub(super) has_keys: bool,
     has_zones: bool,
     /// Whether applications open the shared keys at startup, rather than when they need one.
     opens_at_startup: bool,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::Error;
 use grapevine::sim::DiskFaults;
+use grapevine::{Error, Node};
 
 use crate::checker::Rule;
 use crate::torture::disks::data_dir;
@@ -111,10 +111,29 @@ impl Cluster {
 
     /// Starts a member, and checks what it reads before it has heard from any peer.
     fn start_from_disk(&mut self, host: usize, saved: Duration) -> Played<usize> {
+        if self.hosts[host].has_disk {
+            self.try_wrong_settings(host);
+        }
         let id = self.start(Some(host))?;
         if self.hosts[host].has_disk {
             self.check(Rule::SavedKeysComeBack, self.wrong_read(id, saved));
         }
         Ok(id)
+    }
+
+    /// Tries to start a member the way a bad rollout would.
+    fn try_wrong_settings(&mut self, host: usize) {
+        let address = self.hosts[host].address.socket_addr();
+        let without_keys = || Node::builder().bind(address).data_dir(data_dir(host));
+        let mut attempts = vec![(without_keys().cluster("other"), "correct `cluster`")];
+        if self.has_keys {
+            attempts.push((without_keys(), "set `key_file`"));
+        }
+        for (builder, advice) in attempts {
+            let error = self.sim.start(builder).err().map(|error| error.to_string());
+            let problem = format!("host {host} should be told to {advice}, but gets {error:?}");
+            let is_refused = error.is_some_and(|error| error.contains(advice));
+            self.check(Rule::WrongSettingsAreRefused, (!is_refused).then_some(problem));
+        }
     }
 }
