@@ -372,6 +372,11 @@ impl Joiner {
         }
         if self.initial.is_done() {
             become_ready(cx);
+            if self.has_recalled_peers && cx.members.is_empty() {
+                let text = "no remembered peer has answered; until one does, the shared keys may \
+                            be out of date, and new writes are only on this node's disk";
+                cx.out.log(Level::Warn, text.to_owned());
+            }
         }
     }
 

@@ -22,7 +22,11 @@ fn restart_without_seeds_finds_the_cluster() {
         String::from_utf8_lossy(&bytes).contains(&first.peer)
     });
     second.crash();
-    all_alive(&[&first, &start(folder.path())]);
+    let second = start(folder.path());
+    all_alive(&[&first, &second]);
+    first.crash();
+    second.crash();
+    start(folder.path()).logs("the shared keys may be out of date");
 }
 
 #[test]
