@@ -24,11 +24,11 @@ impl Core {
         let unusable = |problem| Error::DataDir { path: path.clone(), problem };
         let mut peers = saved.peers.as_deref().unwrap_or_default();
         if let Some(rest) = peers.strip_prefix(ENCRYPTION_REQUIRED) {
-            if !self.cx.seal.has_keys() {
+            if self.cx.seal.sends_plain() {
                 return Err(unusable(format!(
-                    "its cluster required encryption, but this node has no encryption keys, so \
-                     anyone could read and change the shared keys; set `key_file`, or delete the \
-                     file `{PEERS}` to run without encryption"
+                    "its cluster required encryption, but this node would not encrypt, so anyone \
+                     could read and change the shared keys; set `key_file` to a file that says \
+                     `encryption require`, or delete the file `{PEERS}` to run without encryption"
                 )));
             }
             peers = rest;

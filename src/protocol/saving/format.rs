@@ -98,14 +98,13 @@ impl Saved {
     ) -> Result<Saved, String> {
         let load = |name| match read(name) {
             Ok(bytes) => match Contents::decode(name, &bytes)? {
-                (owner, contents) if owner == cluster => Ok(Some(contents)),
                 // A package starts the agent before anyone has named its cluster. As long as there
                 // are no shared keys, nothing can be lost or mixed up.
-                _ if name == PEERS => Ok(None),
+                (owner, contents) if owner == cluster || name == PEERS => Ok(Some(contents)),
                 (owner, _) => Err(format!(
                     "it belongs to the cluster {owner:?}, but this node is in {cluster:?}; correct \
-                     `cluster`, or back up the shared keys (`grapevine shared list --json`) and \
-                     use an empty `data_dir`"
+                     `cluster`, or use an empty `data_dir` (to keep the shared keys, first start \
+                     with the old name and run `grapevine shared list --json`)"
                 )),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -136,7 +135,7 @@ impl Saved {
 /// Describes a damaged file, and what to do about it.
 pub(crate) fn damaged(name: &str) -> String {
     let outcome = match name {
-        PEERS => "find the cluster through its seeds",
+        PEERS => "find the cluster through its seeds (if it is encrypted, check `key_file` first)",
         _ => "get the shared keys from the other members (if there are none, import a backup)",
     };
     let others = if name == FULL { " (along with `shared-keys-recent`, if it exists)" } else { "" };

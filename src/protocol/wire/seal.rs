@@ -26,8 +26,8 @@ impl Seal {
         self.keys.as_ref().map_or(NO_KEY, Keys::key_id)
     }
 
-    pub(crate) fn has_keys(&self) -> bool {
-        self.keys.is_some()
+    pub(crate) fn sends_plain(&self) -> bool {
+        self.key_id() == NO_KEY
     }
 
     /// Whether plaintext datagrams are accepted.

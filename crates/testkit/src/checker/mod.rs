@@ -161,7 +161,7 @@ pub enum Rule {
     RecoveriesAreCheap,
     /// A full disk is reported to a writer that waits, and in the statistics.
     FullDisksAreReported,
-    /// A node with saved keys doesn't start in another cluster, or without its encryption keys.
+    /// A node with saved keys doesn't start in another cluster, or with encryption turned off.
     WrongSettingsAreRefused,
 }
 

@@ -6,6 +6,7 @@ use grapevine::sim::DiskFaults;
 use grapevine::{Error, Node};
 
 use crate::checker::Rule;
+use crate::torture::deployment::keyring;
 use crate::torture::disks::data_dir;
 use crate::torture::plan::{MONTH, WEEK, log_uniform, pick};
 use crate::torture::realistic::Load;
@@ -126,8 +127,9 @@ impl Cluster {
         let address = self.hosts[host].address.socket_addr();
         let without_keys = || Node::builder().bind(address).data_dir(data_dir(host));
         let mut attempts = vec![(without_keys().cluster("other"), "correct `cluster`")];
-        if self.has_keys {
+        if let Some(first_step) = keyring(1).filter(|_| self.has_keys) {
             attempts.push((without_keys(), "set `key_file`"));
+            attempts.push((without_keys().keyring(first_step), "set `key_file`"));
         }
         for (builder, advice) in attempts {
             let error = self.sim.start(builder).err().map(|error| error.to_string());

@@ -314,7 +314,11 @@ fn cluster_can_be_renamed_until_it_has_shared_keys() {
         let members = cluster(sim, 2);
         sim.run_for(secs(2));
         cut_power(sim, &members);
-        confirm(Member::join(sim, host(0).cluster("production")).shared.set("mode", "fast"));
+        // Without seeds, they only find each other if they keep their remembered peers.
+        let renamed = [0, 1].map(|it| Member::join(sim, host(it).cluster("production")));
+        confirm(renamed[0].shared.set("mode", "fast"));
+        assert!(renamed[1].get("mode").is_some());
+        cut_power(sim, &renamed);
         let error = sim.start(host(0)).unwrap_err().to_string();
         assert!(error.contains("belongs to the cluster \"production\""), "{error}");
     });
@@ -324,11 +328,15 @@ fn cluster_can_be_renamed_until_it_has_shared_keys() {
 fn forgetting_the_encryption_keys_does_not_expose_the_shared_keys() {
     each_seed(|sim| {
         let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
-        confirm(Member::join(sim, host(0).keyring(keyring.clone())).shared.set("secret", "1"));
-        let error = sim.start(host(0)).unwrap_err().to_string();
-        assert!(error.contains("set `key_file`"), "{error}");
+        let at_step = |step| host(0).keyring(keyring.clone().with_encryption(step));
+        Member::join(sim, at_step(Encryption::Require));
+        for wrong in [host(0), host(0).cluster("other"), at_step(Encryption::Accept)] {
+            let error = sim.start(wrong).unwrap_err().to_string();
+            assert!(error.contains("set `key_file`"), "{error}");
+        }
         // Turning encryption off step by step still works.
-        Member::join(sim, host(0).keyring(keyring.with_encryption(Encryption::Accept)));
+        confirm(Member::join(sim, at_step(Encryption::Send)).shared.set("secret", "1"));
+        Member::join(sim, at_step(Encryption::Accept));
         assert!(alone(sim).get("secret").is_some());
     });
 }
