@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{Host, says, switch};
-use crate::harness::process::{is_running, signal_to};
+use crate::harness::process::is_running;
 use crate::harness::{Agent, Conversation, lines, run, skip_without, until};
 
 fn announce(talk: &mut Conversation, key: &str, value: &str) {
@@ -200,18 +200,14 @@ fn both_ends_of_a_failed_checks_output_are_logged() {
 }
 
 #[test]
-fn key_ends_with_a_killed_command_although_a_process_from_its_check_lives_on() {
+fn check_leaves_no_process_behind_and_a_killed_command_no_key() {
     let host = Host::running("web", None);
-    let check = "if [ -e check ]; then touch again
-        elif [ -e spawns ]; then sleep 120 & echo $! > check; fi";
-    let times = ["--check-interval", "20ms", "--check-timeout", "1h"];
-    let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
+    let options = ["--check=sleep 120 & echo $! > spawned", "--check-interval=1h"];
+    let announcer = host.start(&[&["announce", "k", "v"], &options[..]].concat());
     host.finds("k", &["v"]);
-    switch(host.file("spawns"), true);
-    until("a check has left a process behind", || host.file("again").exists());
+    until("the check's process has ended", || !is_running(&lines(&host.file("spawned"))[0]));
     announcer.signal(Signal::KILL);
     host.finds("k", &[]);
-    signal_to(lines(&host.file("check"))[0].parse().unwrap(), Signal::KILL);
 }
 
 #[test]
