@@ -1,6 +1,9 @@
 //! A process that is stopped with `kill -STOP` and continues later.
 #![cfg(unix)]
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};

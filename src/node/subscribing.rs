@@ -24,6 +24,7 @@ impl Node {
     /// let node = Node::builder().start()?;
     /// let events = node.subscribe(EventFilter::all());
     /// node.set("a", &1)?;
+    /// # let _watchdog = grapevine_watchdog::start();
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
     /// # Ok::<(), grapevine::Error>(())
     /// ```

@@ -85,6 +85,7 @@ impl Node {
     /// let watch = node.watch("service/");
     /// let mut addresses = BTreeMap::new();
     /// # node.stop();
+    /// # let _watchdog = grapevine_watchdog::start();
     /// for change in watch.iter() {
     ///     match change {
     ///         Change::Added(entry) | Change::Updated(entry) => match entry.decode::<String>() {
@@ -197,6 +198,7 @@ impl<T> Watch<T> {
     /// let services = node.watch("service/");
     /// let deploys = Topic::new(&node, "deploys")?.subscribe();
     /// # node.stop();
+    /// # let _watchdog = grapevine_watchdog::start();
     /// loop {
     ///     select! {
     ///         recv(services.readable()) -> _ => match services.try_recv() {

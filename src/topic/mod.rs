@@ -50,6 +50,7 @@ const QUEUE_BYTES: usize = 16 << 20;
 /// let admin = Node::builder().seed(web.addr()).start()?;
 /// Topic::new(&admin, "cache/flush")?.publish("/index.html")?;
 ///
+/// # let _watchdog = grapevine_watchdog::start();
 /// match messages.recv() {
 ///     Some(Delivery::Message(message)) => println!("flushing {}", message.value),
 ///     Some(Delivery::Missed { .. }) => println!("flushing everything"),

@@ -74,6 +74,7 @@ fn run(scenarios: Vec<Scenario>) -> ExitCode {
     let work = || {
         // The lock is released before the scenario runs.
         while let Some((name, scenario)) = { waiting.lock().next() } {
+            let _watchdog = grapevine_watchdog::start();
             let start = Instant::now();
             let ended = catch_unwind(AssertUnwindSafe(|| scenario(name)));
             let result = if ended.is_ok() { "ok" } else { "FAILED" };

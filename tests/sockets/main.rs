@@ -3,6 +3,9 @@
 //! Every wait is for a condition, and has a timeout far above the usual time, so the tests also
 //! succeed on a busy machine.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 #[path = "../common/mod.rs"]
 mod common;
 

@@ -1,6 +1,9 @@
 //! Tasks and the log in an `epoll` loop, both edge-triggered and level-triggered.
 #![cfg(target_os = "linux")]
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 #[path = "../../../tests/common/event_loop.rs"]
 mod event_loop;
 

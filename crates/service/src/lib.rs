@@ -47,6 +47,10 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+#[cfg(test)]
+#[macro_use]
+extern crate grapevine_watchdog;
+
 // The lowest layer comes first. Each module uses only those before it.
 mod sync;
 mod lock;

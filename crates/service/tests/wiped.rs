@@ -2,6 +2,9 @@
 //! searching the process's memory. It runs in its own process because other tests hold keys too.
 #![cfg(unix)]
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 #[path = "../../../tests/common/memory.rs"]
 mod memory;
 #[path = "../../../tests/common/skip.rs"]

@@ -11,6 +11,10 @@
 //! [`torture`] draws whole deployments from a seed, and [`hostile`] takes datagrams apart for the
 //! tests and the fuzz targets.
 
+#[cfg(test)]
+#[macro_use]
+extern crate grapevine_watchdog;
+
 pub mod checker;
 pub mod forge;
 pub mod hostile;

@@ -1,6 +1,9 @@
 //! End-to-end tests for the `grapevine` CLI: its commands, the line protocol and signals.
 #![cfg(unix)]
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 mod backups;
 mod bad_lines;
 mod bad_starts;

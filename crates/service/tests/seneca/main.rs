@@ -3,6 +3,9 @@
 //!
 //! The tests start dozens of Node.js processes.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 mod concurrent_calls;
 mod line_rules;
 mod node;

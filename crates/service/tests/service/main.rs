@@ -2,6 +2,9 @@
 //!
 //! Tests wait for conditions with generous timeouts, so they also pass on a busy machine.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 #[path = "../../../../tests/common/mod.rs"]
 mod common;
 mod harness;

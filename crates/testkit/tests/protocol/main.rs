@@ -2,6 +2,9 @@
 //!
 //! `GRAPEVINE_TEST_LONG=1` runs them at full size: with more members and seeds, and for longer.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 mod cases;
 mod detection;
 mod membership;

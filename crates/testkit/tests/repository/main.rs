@@ -1,5 +1,9 @@
 //! Checks of the repository itself: its layers, and whether the docs match the code.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
+mod deadlines;
 mod guarantees;
 mod layers;
 mod recipes;
