@@ -3,6 +3,11 @@
 //! **This is not public API.** Any release may change it, which is why those crates depend on an
 //! exact version of this one. Nothing here gives access to the state of a [`Node`](crate::Node).
 
+use std::io;
+use std::net::Shutdown;
+
+use socket2::SockRef;
+
 // Parsing and checking settings.
 pub use crate::config::{at_most, resolve, with_port};
 // Keeping secrets out of errors and logs.
@@ -40,4 +45,23 @@ pub fn unpredictable() -> u64 {
 /// Returns whether a node runs in a simulation.
 pub fn is_simulated(node: &crate::node::Node) -> bool {
     node.threads().is_none()
+}
+
+/// Shuts a connection down in both directions, as far as they are still open.
+pub fn hang_up<'a>(connection: impl Into<SockRef<'a>>) {
+    let connection = connection.into();
+    // On macOS, this fails and does nothing once the peer has closed its side.
+    if connection.shutdown(Shutdown::Both).is_err() {
+        let _ = connection.shutdown(Shutdown::Write);
+    }
+}
+
+/// Ignores the error that macOS returns for setting an option on a closed connection. Its last data
+/// can still be read, and it needs no timeouts, because it never blocks.
+pub fn unless_closed(option_set: io::Result<()>) -> io::Result<()> {
+    option_set.or_else(|error| {
+        let is_closed =
+            error.kind() == io::ErrorKind::InvalidInput && error.raw_os_error().is_some();
+        if is_closed { Ok(()) } else { Err(error) }
+    })
 }

@@ -8,13 +8,14 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use grapevine::support::unless_closed;
+use grapevine_service::json;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
 use crate::failure::Failure;
 use crate::lines::{Line, Lines, has_hung_up};
 use crate::place;
-use grapevine_service::json;
 
 /// How long to wait for a reply. An agent usually replies within milliseconds, but while it is
 /// joining, it holds a request for up to 10 s.
@@ -45,8 +46,8 @@ impl Client {
         let failed = |error: io::Error| {
             Failure::Failed(format!("cannot talk to the agent at {}: {error}", path.display()))
         };
-        stream.set_read_timeout(Some(TIMEOUT)).map_err(failed)?;
-        stream.set_write_timeout(Some(TIMEOUT)).map_err(failed)?;
+        unless_closed(stream.set_read_timeout(Some(TIMEOUT))).map_err(failed)?;
+        unless_closed(stream.set_write_timeout(Some(TIMEOUT))).map_err(failed)?;
         let lines = Lines::new(stream.try_clone().map_err(failed)?, MAX_REPLY_BYTES);
         Ok(Client { path, stream, lines })
     }
@@ -119,12 +120,13 @@ impl Client {
 
     /// Removes the read timeout.
     pub fn remove_timeout(&mut self) -> Result<(), Failure> {
-        self.stream.set_read_timeout(None).map_err(|error| self.broken(&error))
+        unless_closed(self.stream.set_read_timeout(None)).map_err(|error| self.broken(&error))
     }
 
     /// Extends the read timeout.
     pub fn allow(&mut self, time: Duration) -> Result<(), Failure> {
-        self.stream.set_read_timeout(TIMEOUT.checked_add(time)).map_err(|error| self.broken(&error))
+        unless_closed(self.stream.set_read_timeout(TIMEOUT.checked_add(time)))
+            .map_err(|error| self.broken(&error))
     }
 
     /// Returns the next line, or `None` if the agent has closed the connection.

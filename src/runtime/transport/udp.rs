@@ -289,6 +289,9 @@ mod tests {
     fn socket_for_all_addresses_sends_from_the_chosen_one() {
         let receiver = bound("127.0.0.1:0");
         let source = IpAddr::from([127, 0, 0, 9]);
+        if skip::unless(std::net::UdpSocket::bind((source, 0)).is_ok(), "a second address") {
+            return;
+        }
         for addr in ["0.0.0.0:0", "[::]:0"] {
             if addr == "[::]:0" && skip::without_ipv6_sockets() {
                 return;

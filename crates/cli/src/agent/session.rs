@@ -2,7 +2,6 @@
 
 use std::io::{self, Read, Write};
 use std::mem::take;
-use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use grapevine::Topic;
+use grapevine::support::hang_up;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
@@ -77,7 +77,7 @@ pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io
         wait_for_hang_up(&*stream);
     }
     // This unblocks the thread that writes events.
-    let _ = stream.shutdown(Shutdown::Both);
+    hang_up(&stream);
     result
 }
 
@@ -86,7 +86,7 @@ struct KeepOpen(Arc<UnixStream>);
 
 impl Drop for KeepOpen {
     fn drop(&mut self) {
-        let _ = self.0.shutdown(Shutdown::Both);
+        hang_up(&self.0);
     }
 }
 

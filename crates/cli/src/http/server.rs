@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Error;
+use grapevine::support::hang_up;
 use grapevine_service::Service;
 use parking_lot::Mutex;
 
@@ -102,7 +103,7 @@ impl Connections {
         if open.len() >= CONNECTIONS {
             let (oldest, silent) =
                 open.iter().find_map(|(n, silent)| Some((*n, silent.clone()?)))?;
-            let _ = silent.shutdown(Shutdown::Both);
+            hang_up(&silent);
             open.remove(&oldest);
         }
         open.insert(number, Some(stream.clone()));

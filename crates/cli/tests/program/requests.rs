@@ -22,15 +22,19 @@ fn both(mut check: impl FnMut(&Agent, &mut Conversation)) {
 /// Many simple clients send their requests and exit.
 #[test]
 fn requests_of_a_client_that_reads_no_reply_count() {
-    const KEYS: usize = 1_000;
     let agent = Agent::start(&[]);
     let mut client = UnixStream::connect(&agent.control).unwrap();
+    client.set_nonblocking(true).unwrap();
     let set = |n| json!({"do": "set", "key": format!("k{n}"), "value": n}).to_string() + "\n";
-    client.write_all((0..KEYS).map(set).collect::<String>().as_bytes()).unwrap();
+    let requests: String = (0..1_000).map(set).collect();
+    // Linux buffers all of them, but macOS only 8 KiB.
+    let written = client.write(requests.as_bytes()).unwrap();
+    let sent = requests[..written].matches('}').count();
+    assert!(sent > 100);
     drop(client);
     let mut talk = agent.connect();
     until("all keys are set", || {
-        talk.ask(json!({"do": "keys"}))["keys"].as_array().unwrap().len() == KEYS
+        talk.ask(json!({"do": "keys"}))["keys"].as_array().unwrap().len() == sent
     });
 }
 

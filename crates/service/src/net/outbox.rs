@@ -6,6 +6,8 @@ use std::net::Shutdown;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use grapevine::support::hang_up;
+
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::net::budget::{MemoryBudget, Reservation, SMALL};
 use crate::net::encryption::Session;
@@ -349,7 +351,7 @@ impl Outbox {
         state.taken = 0;
         state.reserve(0);
         self.has_space.notify_all();
-        let _ = self.stream.shutdown(Shutdown::Both);
+        hang_up(&**self.stream);
     }
 
     /// Refuses further lines, and shuts down the sending side after the last one. The peer receives

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use grapevine::support::Unshared;
+use grapevine::support::{Unshared, unless_closed};
 #[cfg(windows)]
 use rustix::event::{PollFd, PollFlags, poll};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -87,9 +87,9 @@ pub(crate) fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<Stream>
 
 /// Sets a connection's socket options.
 pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(READ_TIMEOUT))?;
-    stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
+    unless_closed(stream.set_nodelay(true))?;
+    unless_closed(stream.set_read_timeout(Some(READ_TIMEOUT)))?;
+    unless_closed(stream.set_write_timeout(Some(WRITE_TIMEOUT)))?;
     #[cfg(windows)]
     stream.set_nonblocking(true)?;
     // If this fails, call timeouts still apply.
@@ -140,7 +140,7 @@ pub(crate) fn read_by(
     deadline: Instant,
 ) -> io::Result<()> {
     while !into.is_empty() {
-        stream.set_read_timeout(Some(until(deadline)?))?;
+        unless_closed(stream.set_read_timeout(Some(until(deadline)?)))?;
         match read(stream, into) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(read) => into = &mut into[read..],
@@ -148,7 +148,7 @@ pub(crate) fn read_by(
             Err(error) => return Err(error),
         }
     }
-    stream.set_read_timeout(Some(READ_TIMEOUT))
+    unless_closed(stream.set_read_timeout(Some(READ_TIMEOUT)))
 }
 
 /// Writes a few bytes. Returns `TimedOut` after `deadline`.
@@ -198,6 +198,11 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn end_listening_ends_a_waiting_accept() {
+        let probe = TcpListener::bind("127.0.0.1:0").unwrap();
+        let has_rules_of_macos = SockRef::from(&probe).shutdown(Shutdown::Both).is_err();
+        if has_rules_of_macos {
+            return;
+        }
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| listener.accept().map(drop));

@@ -3,11 +3,12 @@
 
 use std::io::{Read, Write};
 use std::mem;
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use grapevine::support::hang_up;
 use serde_json::Value;
 
 /// It accepts connections until the test ends.
@@ -42,7 +43,9 @@ impl Relay {
     /// Breaks every connection. New ones are accepted as before.
     pub fn cut(&self) {
         let streams = mem::take(&mut *self.heard.streams.lock().unwrap());
-        streams.iter().for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
+        for stream in streams.iter() {
+            hang_up(stream);
+        }
     }
 
     /// Returns the number of connections so far.
@@ -90,8 +93,8 @@ fn connect(client: TcpStream, server: SocketAddr, heard: &Arc<Heard>) {
         };
         thread::spawn(move || {
             pass_on(&from, &to, if is_request { &heard.requests } else { &heard.responses });
-            let _ = from.shutdown(Shutdown::Both);
-            let _ = to.shutdown(Shutdown::Both);
+            hang_up(&from);
+            hang_up(&to);
         });
     }
 }

@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
+use grapevine::support::hang_up;
 use serde_json::{Value, json};
 
 use super::{LONG, Process, has};
@@ -192,7 +193,7 @@ impl Conversation {
 impl Drop for Conversation {
     fn drop(&mut self) {
         if let Some(stream) = &self.stream {
-            let _ = stream.shutdown(Shutdown::Both);
+            hang_up(stream);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use grapevine::support::{hang_up, unless_closed};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
@@ -83,7 +84,7 @@ impl Fake {
                     return;
                 }
                 let stream = stream.unwrap();
-                stream.set_nodelay(true).unwrap();
+                unless_closed(stream.set_nodelay(true)).unwrap();
                 shared.connections.fetch_add(1, Ordering::SeqCst);
                 shared.open.lock().push(stream.try_clone().unwrap());
                 let (answer, shared) = (answer.clone(), shared.clone());
@@ -109,7 +110,7 @@ impl Fake {
     /// Closes every connection. New ones are accepted.
     pub fn hang_up(&self) {
         for stream in self.state.open.lock().drain(..) {
-            let _ = stream.shutdown(std::net::Shutdown::Both);
+            hang_up(&stream);
         }
     }
 }
@@ -136,7 +137,7 @@ fn serve(stream: &TcpStream, state: &State, answer: &dyn Fn(&Line<'_>) -> bool) 
             break;
         }
     }
-    let _ = stream.shutdown(std::net::Shutdown::Both);
+    hang_up(&stream);
 }
 
 /// Returns an address that refuses connections while the sockets exist. One end of a connection

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use grapevine::support::{hang_up, unless_closed};
 use parking_lot::Mutex;
 
 /// The direction of traffic.
@@ -60,8 +61,8 @@ impl Relay {
                 }
                 let caller = stream.unwrap();
                 let Some(Ok(provider)) = shared.to.lock().map(TcpStream::connect) else { continue };
-                caller.set_nodelay(true).unwrap();
-                provider.set_nodelay(true).unwrap();
+                unless_closed(caller.set_nodelay(true)).unwrap();
+                unless_closed(provider.set_nodelay(true)).unwrap();
                 let number = {
                     let mut recorded = shared.recorded.lock();
                     recorded.push([Vec::new(), Vec::new()]);
@@ -122,7 +123,7 @@ impl Drop for Relay {
         self.state.ended.store(true, Ordering::SeqCst);
         let _ = TcpStream::connect(self.addr);
         for stream in self.state.open.lock().drain(..) {
-            let _ = stream.shutdown(Shutdown::Both);
+            hang_up(&stream);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use grapevine::support::unless_closed;
 use grapevine_service::Service;
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -26,8 +27,8 @@ pub fn request(id: &str, act: &Value) -> Value {
 impl Client {
     pub fn of(service: &Service) -> Client {
         let stream = TcpStream::connect(plain_addr(service)).unwrap();
-        stream.set_read_timeout(Some(LONG)).unwrap();
-        stream.set_nodelay(true).unwrap();
+        unless_closed(stream.set_read_timeout(Some(LONG))).unwrap();
+        unless_closed(stream.set_nodelay(true)).unwrap();
         Client { stream: BufReader::new(stream) }
     }
 
