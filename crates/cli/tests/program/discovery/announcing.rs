@@ -93,12 +93,10 @@ fn command_that_returns_late_replaces_no_newer_value() {
     talk.done(json!({"do": "set", "key": "a", "value": "draining"}));
     announce(&mut talk, "b", "new");
     overwritten.signal(Signal::CONT);
-    outdated.signal(Signal::CONT);
     says(&overwritten, "overwritten or deleted");
     assert_eq!(overwritten.end().status, Some(1));
-    // This never succeeds, but the reason changes once there is a second announcer.
-    let probe = json!({"do": "update", "set": {"b": "x".repeat(900)}});
-    until("it is back", || talk.ask(probe.clone())["error"]["code"] == "announced");
+    outdated.signal(Signal::CONT);
+    until("it is back", || outdated.errors().matches("`b` is announced").count() == 2);
     assert_eq!([value(&mut talk, "a"), value(&mut talk, "b")], ["draining", "new"]);
     disconnect(talk);
     host.finds("b", &["old"]);
