@@ -784,7 +784,7 @@ pub struct AgentArgs {
     /// access to the directory that contains the --control path.
     #[arg(long, env = "GRAPEVINE_CONTROL_GROUP", value_name = "GROUP")]
     pub control_group: Option<String>,
-    /// Print events as JSON, one per line.
+    /// Print events as JSON, one per line. Without this, key events go only to a terminal.
     #[arg(long, env = "GRAPEVINE_JSON", value_parser = FalseyValueParser::new())]
     pub json: bool,
     /// Speak the line protocol over standard input and output. The agent leaves when its input is

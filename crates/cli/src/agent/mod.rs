@@ -34,7 +34,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
-use grapevine::{Builder, Error, EventFilter, Node, Subscription};
+use grapevine::{Builder, Error, EventFilter, EventKind, Node, Subscription};
 use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -75,9 +75,9 @@ struct Subscriptions {
 }
 
 impl Subscriptions {
-    fn new(node: &Node, service: &Service, hook: Option<&Hook>) -> Subscriptions {
+    fn new(node: &Node, service: &Service, hook: Option<&Hook>, args: &AgentArgs) -> Subscriptions {
         Subscriptions {
-            events: Events::new(node.subscribe(EventFilter::all()), Some(service)),
+            events: Events::new(node.subscribe(printed_events(args)), Some(service)),
             hook_events: hook.map(|hook| hook.subscribe(node, service)),
             stopped: node.subscribe(EventFilter::all().kinds([])),
         }
@@ -132,7 +132,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
 
     let (node, (parts, subscriptions)) = Builder::from(config).start_with(|node| {
         let parts = Parts::start(node, settings, commands, http)?;
-        let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref());
+        let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref(), args);
         Ok((parts, subscriptions))
     })?;
     if path.is_none() && !args.stdio && settings.node.bind.port() == 0 {
@@ -255,6 +255,17 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
     Ok(())
 }
 
+/// An unattended agent's output ends up in a log. Key events would fill that, and their values may
+/// be secret.
+fn printed_events(args: &AgentArgs) -> EventFilter {
+    const KEY_EVENTS: [EventKind; 3] = [EventKind::Update, EventKind::Delete, EventKind::Expire];
+    if args.stdio || args.json || io::stdout().is_terminal() {
+        return EventFilter::all();
+    }
+    EventFilter::all()
+        .kinds(EventKind::ALL.iter().copied().filter(|kind| !KEY_EVENTS.contains(kind)))
+}
+
 /// Prints events on a separate thread, because standard output may block.
 fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()> {
     let started = agent.started_event();
@@ -281,13 +292,7 @@ fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()
 fn print(event: &EventLine, json: bool) -> io::Result<()> {
     let mut text = line(event);
     if !json {
-        let mut fields = json::parse(text.as_bytes()).unwrap_or_default();
-        // An unattended agent's output ends up in a log, and members' values may be secret.
-        if !io::stdout().is_terminal()
-            && let Some(fields) = fields.as_object_mut()
-        {
-            fields.remove("value");
-        }
+        let fields = json::parse(text.as_bytes()).unwrap_or_default();
         text = plain::event(&fields) + "\n";
     }
     let mut out = io::stdout().lock();

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::{expected_keys, key_file, keys_of, new_key, ring, set_mode};
 use crate::harness::agent::agent_command;
-use crate::harness::{Agent, Ended, Process, all_alive, program, skip, until};
+use crate::harness::{Agent, Conversation, Ended, Process, all_alive, program, skip, until};
 
 /// A secret in every form in which it could be printed, as a whole or in parts.
 struct Secret {
@@ -198,14 +198,25 @@ fn errors_do_not_quote_values() {
 }
 
 #[test]
-fn unattended_agent_prints_no_values() {
+fn unattended_agent_prints_no_key_events() {
     let owner = Agent::start(&["--set", "db/password=hunter2"]);
-    let folder = TempDir::new().unwrap();
+    let control = owner.folder.path().join("unattended");
     let mut command = program(&["agent", "--bind", "127.0.0.1:0", "--seed", &owner.peer]);
-    let agent = Process::start(command.arg("--control").arg(folder.path().join("control")));
-    let mut lines = std::iter::repeat_with(|| agent.next_line());
-    let line = lines.find(|line| line.contains("db/password")).unwrap();
-    assert!(!line.contains("hunter2"), "{line}");
+    let agent = Process::start(command.arg("--control").arg(&control));
+    assert!(agent.next_line().starts_with("started"));
+    let mut talk = Conversation::over_socket(&control);
+    talk.done(json!({"do": "wait_joined"}));
+    talk.done(json!({"do": "events"}));
+    let mut writer = owner.connect();
+    writer.done(json!({"do": "delete", "key": "db/password"}));
+    talk.event(json!({"event": "delete"}));
+    talk.done(json!({"do": "set", "key": "db/lease", "value": "hunter2", "ttl_ms": 1}));
+    talk.event(json!({"event": "expire"}));
+    talk.done(json!({"do": "leave"}));
+    let ended = agent.end();
+    let output = String::from_utf8(ended.out).unwrap() + &ended.err;
+    assert!(output.contains("stopped"), "{output}");
+    assert!(!output.contains("db/") && !output.contains("hunter2"), "{output}");
 }
 
 #[test]
