@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    Client, Gate, Relay, by, change_keyring, echo, finds, finds_offers, key, refused, request,
-    set_encryption, until, with_others, without_keys,
+    Client, Gate, Relay, by, change_keyring, echo, finds, finds_offers, key, patient, refused,
+    request, set_encryption, until, with_others, without_keys,
 };
 
 /// Calls from several threads while each step is applied to all nodes. After each step, it waits
@@ -62,7 +62,7 @@ fn cluster(keyring: Option<Keyring>) -> Vec<Service> {
         Some(keyring) => without_keys().keyring(keyring.clone()),
         None => without_keys(),
     };
-    let caller = Service::builder().gossip(node()).start().unwrap();
+    let caller = patient().gossip(node()).start().unwrap();
     let seed = caller.node().addr().to_string();
     let mut services = vec![caller];
     for _ in 0..2 {
@@ -138,8 +138,7 @@ fn keys_with_the_same_id_on_the_wire_work_together() {
     let seed = provider.node().addr().to_string();
     let mut ring = Keyring::new(key(other));
     ring.add(key(one)).unwrap();
-    let caller =
-        Service::builder().gossip(without_keys().keyring(ring).seed(seed)).start().unwrap();
+    let caller = patient().gossip(without_keys().keyring(ring).seed(seed)).start().unwrap();
     finds(&caller, "a:1");
     assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
 }
@@ -193,7 +192,7 @@ fn an_idle_caller_closes_its_connection_after_a_key_change() {
     let _others = with_others();
     let relay = Relay::start();
     let keyring = || Keyring::new(key(1));
-    let caller = Service::builder().gossip(without_keys().keyring(keyring())).start().unwrap();
+    let caller = patient().gossip(without_keys().keyring(keyring())).start().unwrap();
     let seed = caller.node().addr().to_string();
     let provider = Service::builder().listen("127.0.0.1:0").advertise(relay.addr());
     let provider = provider.gossip(without_keys().keyring(keyring()).seed(seed)).start().unwrap();

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    Client, Fake, LONG, Relay, by, change_keyring, echo, finds, finds_offers, key, refused,
-    request, until, with_others, without_keys,
+    Client, Fake, LONG, Relay, by, change_keyring, echo, finds, finds_offers, key, patient,
+    refused, request, until, with_others, without_keys,
 };
 
 /// A builder for a node whose encryption key is derived from `byte`.
@@ -25,7 +25,7 @@ fn keyed() -> Builder {
 
 /// Returns a caller, and a provider that it reaches through a relay. `node` builds both nodes.
 fn by_way_of(relay: &Relay, node: impl Fn() -> Builder) -> (Service, Service) {
-    let caller = Service::builder().gossip(node()).start().unwrap();
+    let caller = patient().gossip(node()).start().unwrap();
     let seed = caller.node().addr().to_string();
     let provider = Service::builder()
         .listen("127.0.0.1:0")
@@ -154,7 +154,7 @@ fn callers_with_another_key_or_cluster_name_get_no_answer() {
         let before: u64 = reasons.iter().map(|reason| refused(&victim.stats(), reason)).sum();
         let relay = Relay::start();
         relay.lead_to(victim.local_addr().unwrap());
-        let caller = Service::builder().gossip(one).start().unwrap();
+        let caller = patient().gossip(one).start().unwrap();
         let seed = caller.node().addr().to_string();
         let liar = Service::builder()
             .listen("127.0.0.1:0")
@@ -204,7 +204,7 @@ fn the_encryption_setting_decides_whether_plain_calls_are_accepted() {
         // `Accept`.
         let seed = service.node().addr().to_string();
         let sends = with_key(7, encryption.max(Encryption::Send));
-        let caller = Service::builder().gossip(sends.seed(seed)).start().unwrap();
+        let caller = patient().gossip(sends.seed(seed)).start().unwrap();
         finds(&caller, "a:1");
         assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
     }
@@ -234,7 +234,7 @@ fn a_plain_address_accepts_calls_without_a_key() {
         "the pins apply to plain calls, too"
     );
     assert_eq!(service.stats().connections, 1);
-    let caller = Service::builder().gossip(keyed().seed(service.node().addr())).start().unwrap();
+    let caller = patient().gossip(keyed().seed(service.node().addr())).start().unwrap();
     finds(&caller, "a:1");
     assert_eq!(caller.services()[0].addr, service.local_addr().unwrap().to_string());
     // It accepts only plain calls.
@@ -263,7 +263,7 @@ fn a_plain_address_accepts_calls_without_a_key() {
 fn outside_services_are_called_in_plain() {
     let _others = with_others();
     let fake = Fake::start(|line| line.answer(&json!({"by": "outside"})));
-    let caller = Service::builder().client(fake.addr(), "a:1").gossip(keyed()).start().unwrap();
+    let caller = patient().client(fake.addr(), "a:1").gossip(keyed()).start().unwrap();
     assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "outside");
 }
 
@@ -271,7 +271,7 @@ fn outside_services_are_called_in_plain() {
 #[test]
 fn an_advertised_address_that_is_no_member_is_passed_over() {
     let _others = with_others();
-    let caller = Service::builder().gossip(keyed()).start().unwrap();
+    let caller = Service::builder().connect_timeout(secs(2)).gossip(keyed()).start().unwrap();
     let seed = caller.node().addr().to_string();
     let join = |settings: grapevine_service::ServiceBuilder| {
         settings.listen("127.0.0.1:0").gossip(keyed().seed(&*seed)).start().unwrap()

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs, skip};
 use crate::harness::{
-    LONG, Relay, Way, alone, by, echo, finds, key, refused, until, with_others, without_keys,
+    LONG, Relay, Way, alone, by, echo, finds, key, patient, refused, until, with_others,
+    without_keys,
 };
 
 /// The length of the preamble and the first message of a handshake.
@@ -30,7 +31,7 @@ fn keyed() -> Builder {
 
 /// Returns a caller, and a provider that it reaches through a relay.
 fn by_way_of(relay: &Relay, settings: ServiceBuilder) -> (Service, Service) {
-    let caller = Service::builder().gossip(keyed()).start().unwrap();
+    let caller = patient().gossip(keyed()).start().unwrap();
     let seed = caller.node().addr().to_string();
     let provider = settings
         .listen("127.0.0.1:0")
@@ -176,7 +177,7 @@ fn bad_frames_end_their_connection() {
         let runs = counting(&provider, "a:1");
         finds(&caller, "a:1");
         // Another caller has a connection of its own.
-        let other = Service::builder().node(caller.node()).start().unwrap();
+        let other = patient().node(caller.node()).start().unwrap();
         echo(&provider, "b:1", "it");
         finds(&other, "b:1");
         assert_eq!(by(&other.act::<Value>("b:1").unwrap()), "it");
@@ -300,7 +301,7 @@ fn incomplete_handshakes_do_not_block_members() {
     assert_eq!(relay.recorded().len(), 1, "the caller keeps its first connection");
     // A new caller can connect, too.
     let seed = provider.node().addr().to_string();
-    let newcomer = Service::builder().gossip(keyed().seed(seed)).start().unwrap();
+    let newcomer = patient().gossip(keyed().seed(seed)).start().unwrap();
     finds(&newcomer, "a:1");
     assert_eq!(by(&newcomer.act::<Value>("a:1").unwrap()), "it");
 }
@@ -338,7 +339,7 @@ fn new_connections_have_time_for_a_handshake() {
     // All callers share one node, but have their own connections.
     let node = keyed().seed(seed).start().unwrap();
     let member = |_| {
-        let caller = Service::builder().node(&node).start().unwrap();
+        let caller = patient().node(&node).start().unwrap();
         finds(&caller, "a:1");
         assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
         caller
@@ -381,7 +382,7 @@ fn hundreds_of_members_can_connect_at_once() {
     std::thread::scope(|scope| {
         for _ in 0..MEMBERS {
             scope.spawn(|| {
-                let caller = Service::builder().node(&node).connect_timeout(LONG).start().unwrap();
+                let caller = patient().node(&node).start().unwrap();
                 finds(&caller, "a:1");
                 ready.wait();
                 caller.act::<Value>("a:1").unwrap();

@@ -93,7 +93,8 @@ fn call_that_an_overloaded_zone_refuses_goes_to_another() {
     caller.call("cmd:who").tell().unwrap();
     gate.begun();
     std::thread::scope(|scope| {
-        scope.spawn(|| caller.call("cmd:who").tell().unwrap());
+        // A `tell` would count as queued a moment before it is in the handler's queue.
+        scope.spawn(|| caller.act::<Value>("cmd:who").unwrap());
         until("its queue is full", || near.stats().queue == 1);
         assert_eq!(by(&caller.act::<Value>("cmd:who").unwrap()), "b1");
         gate.open();

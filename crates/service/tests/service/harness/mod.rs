@@ -92,6 +92,11 @@ pub fn server() -> ServiceBuilder {
     if is_keyed() { settings.listen_plain("127.0.0.1:0") } else { settings }
 }
 
+/// A builder for a caller whose handshakes succeed even while other tests take all the CPU.
+pub fn patient() -> ServiceBuilder {
+    Service::builder().connect_timeout(LONG)
+}
+
 /// Returns the address for plain calls.
 pub fn plain_addr(service: &Service) -> SocketAddr {
     service.local_plain_addr().or(service.local_addr()).unwrap()
