@@ -508,7 +508,11 @@ char *gv_act_all(gv_node *node, const char *pattern, const char *data, const cha
 int gv_tell_all(gv_node *node, const char *pattern, const char *data, const char *options,
                 int timeout);
 
-/* Returns a descriptor that becomes readable when the call completes. */
+/*
+ * Returns a descriptor that becomes readable when the call completes. A call uses no descriptors
+ * until you ask for this or wait in gv_result, and then two. If the process has none left, this
+ * fails with "resources", but the call continues.
+ */
 gv_fd gv_pending_fd(const gv_pending *pending);
 
 /* Takes the call's result, as in gv_act. Works once. Fails with "timed_out" if still pending. */

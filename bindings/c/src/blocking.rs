@@ -31,7 +31,7 @@ impl Job {
         let wanted = Arc::new(());
         let waiters = Arc::downgrade(&wanted);
         let begun = Instant::now();
-        let task = Task::start(move || {
+        let task = Task::pollable(move || {
             loop {
                 let elapsed = begun.elapsed();
                 let left = timeout.saturating_sub(elapsed);

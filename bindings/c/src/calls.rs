@@ -2,7 +2,7 @@
 
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use grapevine::{Pollable, RecvTimeoutError};
 use grapevine_embed::host::Task;
@@ -18,7 +18,26 @@ use crate::system::{descriptor, gv_fd};
 
 type Outcome = Result<Box<RawValue>, ActError>;
 
-pub type gv_pending = Handle<Pollable<Task<Outcome>>>;
+pub type gv_pending = Handle<Pending>;
+
+pub struct Pending {
+    task: Task<Outcome>,
+    /// Created on demand, so that pending calls don't use up the application's descriptors.
+    descriptor: OnceLock<Pollable<()>>,
+}
+
+impl Pending {
+    fn descriptor(&self) -> Result<&Pollable<()>, Problem> {
+        if let Some(descriptor) = self.descriptor.get() {
+            return Ok(descriptor);
+        }
+        // The usual conversion would claim that the call hasn't run.
+        let descriptor = self.task.descriptor().map_err(|error| {
+            Problem::new("resources", format!("cannot create a descriptor: {error}"))
+        })?;
+        Ok(self.descriptor.get_or_init(|| descriptor))
+    }
+}
 
 /// A call whose arguments have been checked.
 struct Checked {
@@ -96,7 +115,8 @@ pub unsafe extern "C" fn gv_act_soon(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let call = unsafe { check(node, [pattern, data, options], timeout) }?;
-        Ok(give(Task::start(move || call.send())?))
+        let task = Task::start(move || call.send())?;
+        Ok(give(Pending { task, descriptor: OnceLock::new() }))
     })
 }
 
@@ -133,14 +153,20 @@ pub unsafe extern "C" fn gv_tell_all(
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_pending_fd(pending: *const gv_pending) -> gv_fd {
-    run(|| Ok(descriptor(&*borrow(pending)?)))
+    run(|| Ok(descriptor(borrow(pending)?.descriptor()?)))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C-unwind" fn gv_result(pending: *mut gv_pending, timeout: c_int) -> *mut c_char {
     wait(timeout, ("result", null_mut()), |step| {
         let pending = borrow(pending)?;
-        match pending.recv_timeout(poll(&pending, step)?) {
+        let has_to_wait = !step.is_zero() && !pending.task.has_ended();
+        let left = match has_to_wait.then(|| pending.descriptor()) {
+            Some(Ok(descriptor)) => poll(descriptor, step)?,
+            // Without a descriptor, the wait only misses signals.
+            Some(Err(_)) | None => step,
+        };
+        match pending.task.recv_timeout(left) {
             Err(RecvTimeoutError::Disconnected) => {
                 Err(Problem::new("closed", "gv_result has already returned this result"))
             }

@@ -273,6 +273,7 @@ static void node_is_used_at_exit(void) {
 }
 
 int main(int argc, char **argv) {
+    alarm(600); /* ends a test that hangs */
     CHECK(argc == 2);
     plug_in = argv[1];
     in_child(child_keeps_no_ports_or_connections);

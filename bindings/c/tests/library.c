@@ -444,6 +444,29 @@ static void only_unread_calls_move_after_a_withdrawal(gv_node *first, gv_node *s
     CHECK(pthread_join(threads[0], NULL) == 0 && pthread_join(threads[1], NULL) == 0);
 }
 
+static void pending_calls_use_no_descriptors(gv_node *node) {
+    gv_calls *calls = gv_offer(node, "cmd:many");
+    gv_pending *pending[40];
+    int before = dup(2);
+    for (int i = 0; i < 40; i++)
+        CHECK((pending[i] = gv_act_soon(node, "cmd:many", NULL, NULL, LONG)) && !gv_result(pending[i], 0));
+    int after = dup(2);
+    CHECK(after < before + 40 && close(before) == 0 && close(after) == 0);
+    for (int i = 0; i < 40; i++) {
+        gv_call *call = gv_next_call(calls, LONG);
+        CHECK(call && gv_reply(calls, call->id, "{}") == 0);
+        gv_free(call);
+    }
+    for (int i = 0; i < 40; i++) {
+        char *result = gv_result(pending[i], LONG);
+        struct pollfd ready = {gv_pending_fd(pending[i]), POLLIN, 0};
+        CHECK(result && poll(&ready, 1, LONG) == 1);
+        gv_free(result);
+        gv_abandon(pending[i]);
+    }
+    gv_withdraw(calls);
+}
+
 /* One thread makes a call and answers it, as an event loop does. */
 static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
     gv_calls *gone = gv_offer(first, "cmd:outer"), *outer = gv_offer(first, "cmd:outer,n:1");
@@ -612,6 +635,7 @@ static void a_forked_child_gets_errors(gv_node *node, gv_events *events) {
 }
 
 int main(int argc, char **argv) {
+    alarm(600); /* ends a test that hangs */
     int is_in_valgrind = argc > 1 && strcmp(argv[1], "valgrind") == 0;
     if (!is_in_valgrind) { /* in which a stopped process takes long to return */
         char peer[100];
@@ -638,6 +662,7 @@ int main(int argc, char **argv) {
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);
     calls_are_made_without_waiting(first, second);
+    pending_calls_use_no_descriptors(first);
     a_node_reports_on_itself(second);
     a_closed_node_has_no_next_call(second);
     gv_events *events = gv_subscribe(second, "");

@@ -1,7 +1,7 @@
 //! The `grapevine._native` module, on which the package in `python` builds the public API.
 //!
-//! Nothing here waits for the network. Slow operations return a [`Source`] with a descriptor that
-//! Python waits on itself, so signals, gevent and asyncio all work. Data uses the line protocol's
+//! Nothing here waits for the network. Slow operations return a [`Source`] or a [`Task`] that
+//! Python waits for itself, so signals, gevent and asyncio all work. Data uses the line protocol's
 //! format, so that an attached agent looks the same.
 
 #![cfg(unix)]
@@ -14,6 +14,7 @@ mod guest;
 mod member;
 mod owned;
 mod source;
+mod task;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -26,6 +27,7 @@ use pyo3::prelude::*;
 use convert::{Problem, Result};
 use member::Member;
 use source::{Kind, Source};
+use task::{Completions, Task};
 
 /// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
@@ -64,5 +66,7 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 #[pymodule]
 mod _native {
     #[pymodule_export]
-    use super::{Member, Source, default_control, directives, main, settings, take_log};
+    use super::{
+        Completions, Member, Source, Task, default_control, directives, main, settings, take_log,
+    };
 }

@@ -17,6 +17,7 @@ use crate::convert::{self, Result, plain};
 use crate::guest;
 use crate::owned::Owned;
 use crate::source::{Kind, Source};
+use crate::task::Task;
 
 struct Started {
     service: Service,
@@ -37,12 +38,9 @@ impl Member {
         Ok(self.with(|it| read.check(it.node()).map(|()| work(it)))??)
     }
 
-    fn soon(
-        &self,
-        work: impl FnOnce(&Service) -> Result<String> + Send + 'static,
-    ) -> Result<Source> {
+    fn soon(&self, work: impl FnOnce(&Service) -> Result<String> + Send + 'static) -> Result<Task> {
         let service = self.with(Service::clone)?;
-        Source::reply(move || work(&service))
+        Task::start(move || work(&service))
     }
 
     fn shared(&self) -> Result<SharedKeys> {
@@ -187,14 +185,14 @@ impl Member {
         ttl: Option<u64>,
         wait: bool,
         timeout: u64,
-    ) -> Result<Option<Source>> {
+    ) -> Result<Option<Task>> {
         let value = value_from_json(value)?;
         let options = SetOptions::new().ttl(ttl.map(Duration::from_millis));
         let write = self.shared_if_ready()?.set_with(key, value, options)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
 
-    fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Source>> {
+    fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Task>> {
         let write = self.shared_if_ready()?.delete(key)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
@@ -239,7 +237,7 @@ impl Member {
         data: Option<&str>,
         options: &str,
         parent: Option<u64>,
-    ) -> Result<Source> {
+    ) -> Result<Task> {
         let message = service::message(pattern, data)?;
         let mut options: CallOptions = json::from_slice(&mut Vec::from(options))?;
         // Look it up now, because the handler may answer before the thread has started.
@@ -263,7 +261,7 @@ impl Member {
         })
     }
 
-    fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Source> {
+    fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Task> {
         let message = service::message(pattern, None)?;
         self.soon(move |service| match service.wait_for(message, Duration::from_millis(timeout)) {
             Err(ActError::NotFound { .. }) => Ok(r#"{"found":false}"#.to_owned()),
@@ -271,14 +269,14 @@ impl Member {
         })
     }
 
-    fn wait_joined(&self, timeout: u64) -> Result<Source> {
+    fn wait_joined(&self, timeout: u64) -> Result<Task> {
         self.soon(move |service| {
             service.wait_joined(Duration::from_millis(timeout))?;
             Ok(joined(service))
         })
     }
 
-    fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Source> {
+    fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Task> {
         self.soon(move |service| {
             service.node().join(seeds, Duration::from_millis(timeout))?;
             service.wait_joined(Duration::ZERO)?;
@@ -286,7 +284,7 @@ impl Member {
         })
     }
 
-    fn ping(&self, member: &str, timeout: u64) -> Result<Source> {
+    fn ping(&self, member: &str, timeout: u64) -> Result<Task> {
         let member = Name::from(member);
         self.soon(move |service| {
             let timeout = Duration::from_millis(timeout);
@@ -298,7 +296,7 @@ impl Member {
         })
     }
 
-    fn leave(&self, timeout: u64) -> Result<Source> {
+    fn leave(&self, timeout: u64) -> Result<Task> {
         self.soon(move |service| {
             service.leave(Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
@@ -319,8 +317,8 @@ fn joined(service: &Service) -> String {
 }
 
 /// Replies once another member has a copy of the write.
-fn replicated(write: SharedWrite, timeout: u64) -> Result<Source> {
-    Source::reply(move || {
+fn replicated(write: SharedWrite, timeout: u64) -> Result<Task> {
+    Task::start(move || {
         write.wait_replicated(Duration::from_millis(timeout))?;
         Ok("{}".to_owned())
     })

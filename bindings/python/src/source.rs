@@ -1,15 +1,14 @@
-//! Everything that Python waits for: events, changes, messages, calls, log messages and results.
+//! The streams that Python waits for: events, changes, messages, calls and log messages.
 
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
 use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
-use grapevine_embed::host::{LogLine, Task};
+use grapevine_embed::host::LogLine;
 use grapevine_service::{Failure, Inbox, IncomingCall, json};
-use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::prelude::*;
 
-use crate::convert::{Problem, Result, loads, plain};
+use crate::convert::{Problem, Result, plain};
 use crate::owned::Owned;
 
 pub(crate) enum Kind {
@@ -19,8 +18,6 @@ pub(crate) enum Kind {
     Messages(Pollable<Subscription<Delivery>>),
     Calls(Pollable<Inbox>),
     Log(Pollable<Subscription<LogLine>>),
-    /// Its one item is a JSON object, like a reply from the agent.
-    Reply(Pollable<Task<Result<String>>>),
 }
 
 #[pyclass(frozen, module = "grapevine._native")]
@@ -29,11 +26,6 @@ pub(crate) struct Source(Owned<Kind>);
 impl Source {
     pub(crate) fn new(kind: Kind) -> Source {
         Source(Owned::new(kind))
-    }
-
-    /// Does `work` in the background.
-    pub(crate) fn reply(work: impl FnOnce() -> Result<String> + Send + 'static) -> Result<Source> {
-        Ok(Source::new(Kind::Reply(Task::start(work)?)))
     }
 
     fn with_inbox<R>(&self, work: impl FnOnce(&Inbox) -> R) -> Result<R> {
@@ -54,7 +46,6 @@ impl Source {
             Kind::Messages(source) => source.as_raw_fd(),
             Kind::Calls(source) => source.as_raw_fd(),
             Kind::Log(source) => source.as_raw_fd(),
-            Kind::Reply(source) => source.as_raw_fd(),
         })
     }
 
@@ -73,7 +64,6 @@ impl Source {
             Kind::Log(source) => {
                 source.recv_timeout(now).map(|it| plain(py, &(it.level.as_str(), it.text)))
             }
-            Kind::Reply(source) => source.recv_timeout(now).map(|it| read_reply(py, &it?)),
         };
         match item {
             Ok(item) => item.map(Some),
@@ -116,18 +106,6 @@ impl Source {
     fn close(&self) {
         self.0.close();
     }
-}
-
-/// Fails like an attached node if Python can't parse the result of a call.
-fn read_reply(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
-    loads(py, json).map_err(|error| {
-        if !error.is_instance_of::<PyValueError>(py)
-            && !error.is_instance_of::<PyRecursionError>(py)
-        {
-            return error;
-        }
-        Problem::new("result_not_objarr", format!("Python cannot read this JSON: {error}")).into()
-    })
 }
 
 /// A message that Python can't parse must not end the thread that reads the calls.

@@ -18,6 +18,10 @@ ROOT = pathlib.Path(__file__).parents[3]
 # The CLI that the wheel installed.
 PROGRAM = pathlib.Path(sys.executable).with_name("grapevine")
 
+for name in list(os.environ):
+    if name.startswith("GRAPEVINE_") or name == "RUST_LOG":
+        del os.environ[name]
+
 
 def until(condition):
     end = time.monotonic() + LONG

@@ -1,5 +1,6 @@
 """The package inside other people's programs."""
 
+import random
 import signal
 import time
 
@@ -52,6 +53,37 @@ def test_greenlets_wait_side_by_side_with_many_open_files(program, other, agent,
         for call in [calls.next(LONG) for _ in range(8)]:
             call.answer([])
         assert host.communicate(timeout=LONG)[0] == f"{[[]] * 8}\n" and host.returncode == 0
+
+
+CROWDS = {
+    "soon": "results = [it.result() for it in [node.act_soon(*call) for call in calls]]",
+    "threads": "results = ThreadPoolExecutor(1000).map(lambda call: node.act(*call), calls)",
+    "asyncio": "results = asyncio.run(gather())",
+}
+
+
+@pytest.mark.parametrize("crowd", CROWDS)
+def test_a_thousand_pending_calls_fit_in_256_descriptors(program, other, crowd):
+    source = f"""
+import asyncio, resource
+from concurrent.futures import ThreadPoolExecutor
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+files = [open(os.devnull) for _ in range(200)]
+node.wait_for("cmd:slow")
+calls = [("cmd:slow", dict(n=n), 60) for n in range(1000)]
+async def gather():
+    return await asyncio.gather(*(node.act_async(*call) for call in calls))
+{CROWDS[crowd]}
+print(list(results) == [[n] for n in range(1000)])
+"""
+    with other.offer("cmd:slow") as offer:
+        host = program(START + source, other.addr)
+        # No call is answered before all have arrived.
+        calls = [offer.next(LONG) or pytest.fail("a call is missing") for _ in range(1000)]
+        random.shuffle(calls)
+        for call in calls:
+            call.answer([call.message["n"]])
+        assert host.communicate(timeout=LONG)[0] == "True\n"
 
 
 @pytest.mark.parametrize("run", ["work()", "get_context('fork').Process(target=work).start()"])

@@ -23,7 +23,7 @@ const LONG: Duration = Duration::from_secs(60);
 fn task_delivers_its_result() {
     for_each_seed(|rng, trigger, what| {
         let work = Duration::from_micros(rng.u64(..500));
-        let task = Task::start(move || thread::sleep(work)).unwrap();
+        let task = Task::pollable(move || thread::sleep(work)).unwrap();
         assert_eq!(task.as_raw_fd(), task.as_fd().as_raw_fd());
         assert!(EventLoop::new(&task, trigger).wakes_within(LONG), "{what}");
         assert_eq!(task.recv_timeout(Duration::ZERO), Ok(()), "{what}");

@@ -24,7 +24,7 @@ from ._types import Answer, Entry, Error, Member, Service
 from ._types import answer_of, log, member_of, milliseconds, service_of
 from ._values import Encoder, dumps_with
 from ._waiting import TIMEOUT, Result, Steps, joined, run, run_async, start_thread, suppress_end
-from ._waiting import take, wait_steps
+from ._waiting import take, wait_steps, waker
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -58,7 +58,7 @@ class Node:
     """
 
     def __init__(self, *, encoder: Encoder | None = None, **settings: Unpack[Settings]) -> None:
-        _forward_log()
+        _start_threads()
         self._start(_native.Member(list(_texts(settings, dumps_with(encoder)))), encoder)
 
     def _start(self, member: _native.Member | _agent.Agent, encoder: Encoder | None) -> None:
@@ -318,7 +318,7 @@ class Node:
         **options: Unpack[CallOptions],
     ) -> Pending:
         """Like `act`, but returns immediately. Use it with `select` or for parallel calls."""
-        return Pending(self._start_call("act", pattern, message, timeout, options))
+        return Pending(waker.source_of(self._start_call("act", pattern, message, timeout, options)))
 
     def act_all(
         self,
@@ -613,12 +613,13 @@ def _filter(zone: str | None, **conditions: Any) -> dict[str, Any]:
     return given
 
 
-def _forward_log() -> None:
-    """Passes the library's log on to `logging`. The threads of a node never wait for the GIL."""
+def _start_threads() -> None:
+    """Starts passing on the library's log and results. A node's threads never wait for the GIL."""
     global _log
     if _log is None:
         _log = _native.take_log(log.isEnabledFor(logging.DEBUG))
         start_thread(_write_log, None)
+    waker.start()
 
 
 def _write_log(timeout: float | None) -> None:

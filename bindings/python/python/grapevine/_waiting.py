@@ -4,13 +4,14 @@ A *source* has `take`, which never blocks, `fileno` and `close`. Threads wait fo
 `select.poll`, which releases the GIL, is interrupted by signals, has no limit on descriptors, and
 is replaced by gevent. A source that Python itself fills has a cheaper `wait` instead.
 
-An operation that waits is written once, as a generator of `Steps`. It yields a source to get its
-only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
+An operation that waits is written once, as a generator of `Steps`. It yields a source or a native
+task to get its only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import os
 import select
@@ -18,8 +19,10 @@ import socket
 import threading
 import time
 from collections.abc import Generator, Iterator
+from functools import partial
 from typing import Any, Callable, TypeVar
 
+from . import _native
 from ._types import Error, milliseconds
 
 Result = TypeVar("Result")
@@ -88,12 +91,64 @@ class Reply:
     def fileno(self) -> int:
         if not self._reader:
             self._reader, writer = socket.socketpair()
-            self.listen(writer.close)
+            self.listen(partial(_hang_up, writer, os.getpid()))
         return self._reader.fileno()
 
     def close(self) -> None:
         if self._reader:
             self._reader.close()
+
+
+class TaskReply(Reply):
+    """The result of an embedded node's task. `finish` only says that it is there to be taken."""
+
+    def __init__(self, task: _native.Task) -> None:
+        super().__init__()
+        self._task = task
+
+    def take(self) -> Any:
+        return self._task.take()
+
+    def close(self) -> None:
+        self._task.close()
+        self.finish(None)
+        super().close()
+
+
+class Waker:
+    """Wakes whoever waits for a task, with one descriptor and one thread for the whole process."""
+
+    def __init__(self) -> None:
+        self._numbers = itertools.count()
+        self._replies: dict[int, TaskReply] = {}
+        self._process: int | None = None
+
+    def start(self) -> None:
+        """Starts the thread, unless this process has it. A race only starts an idle second one."""
+        if self._process != os.getpid():
+            completions = _native.Completions()
+            start_thread(self._run, completions)
+            self._completions = completions
+            self._process = os.getpid()
+
+    def source_of(self, started: Any) -> Any:
+        """Turns a native task into a source. An agent's reply already is one."""
+        if not isinstance(started, _native.Task):
+            return started
+        number = next(self._numbers)
+        reply = self._replies[number] = TaskReply(started)
+        self._completions.follow(started, number)
+        return reply
+
+    def _run(self, completions: _native.Completions) -> None:
+        # Under gevent, this goes on in a forked child, and fails there.
+        with contextlib.suppress(Error):
+            while True:
+                for number in take(completions):
+                    self._replies.pop(number).finish(None)
+
+
+waker = Waker()
 
 
 def take(source: Any, timeout: float | None = None) -> Any:
@@ -208,12 +263,19 @@ def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread
     return thread
 
 
+def _hang_up(writer: socket.socket, owner: int) -> None:
+    with contextlib.suppress(OSError), writer:
+        # Closing it isn't enough if a forked child has a copy.
+        if os.getpid() == owner:
+            writer.shutdown(socket.SHUT_WR)
+
+
 def _wait(step: Any) -> Any:
     if isinstance(step, float):
         time.sleep(step)
         return None
-    with contextlib.closing(step):
-        return take(step)
+    with contextlib.closing(waker.source_of(step)) as source:
+        return take(source)
 
 
 async def _wait_async(step: Any) -> Any:
@@ -221,5 +283,5 @@ async def _wait_async(step: Any) -> Any:
 
     if isinstance(step, float):
         return await asyncio.sleep(step)
-    with contextlib.closing(step):
-        return await take_async(step)
+    with contextlib.closing(waker.source_of(step)) as source:
+        return await take_async(source)

@@ -1,0 +1,93 @@
+//! Calls and waits in progress. They share one descriptor, however many there are.
+
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use grapevine::support::Readiness;
+use grapevine::{Pollable, RecvTimeoutError};
+use grapevine_embed::host;
+use pyo3::exceptions::{PyRecursionError, PyValueError};
+use pyo3::prelude::*;
+
+use crate::convert::{Problem, Result, loads};
+use crate::owned::Owned;
+
+/// Work in the background. Its result is a JSON object, like a reply from the agent.
+#[pyclass(frozen, module = "grapevine._native")]
+pub(crate) struct Task(Owned<host::Task<Result<String>>>);
+
+impl Task {
+    pub(crate) fn start(work: impl FnOnce() -> Result<String> + Send + 'static) -> Result<Task> {
+        Ok(Task(Owned::new(host::Task::start(work)?)))
+    }
+}
+
+#[pymethods]
+impl Task {
+    /// Returns the result if it is available, and fails with `stopped` after that.
+    fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        match self.0.get()?.recv_timeout(Duration::ZERO) {
+            Ok(reply) => read_reply(py, &reply?).map(Some),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(Problem::from(grapevine::Error::Stopped))?,
+        }
+    }
+
+    fn close(&self) {
+        self.0.close();
+    }
+}
+
+/// A source that reports which tasks have ended.
+#[pyclass(frozen, module = "grapevine._native")]
+pub(crate) struct Completions(Owned<Pollable<Queue>>);
+
+struct Queue {
+    ended: Mutex<Vec<u64>>,
+    readiness: Arc<Readiness>,
+}
+
+#[pymethods]
+impl Completions {
+    #[new]
+    fn new() -> Result<Completions> {
+        let readiness = Arc::new(Readiness::new()?);
+        let queue = Queue { ended: Mutex::default(), readiness: readiness.clone() };
+        Ok(Completions(Owned::new(Pollable::new(queue, readiness))))
+    }
+
+    /// Reports `number` once the task has ended.
+    fn follow(&self, task: &Task, number: u64) -> Result<()> {
+        let queue = self.0.get()?;
+        task.0.get()?.on_end(move || {
+            queue.ended.lock().unwrap_or_else(PoisonError::into_inner).push(number);
+            queue.readiness.set();
+        });
+        Ok(())
+    }
+
+    fn fileno(&self) -> Result<RawFd> {
+        Ok(self.0.get()?.as_raw_fd())
+    }
+
+    /// Returns the numbers of the tasks that have ended since the last time, if there are any.
+    fn take(&self) -> Result<Option<Vec<u64>>> {
+        let queue = self.0.get()?;
+        queue.readiness.clear();
+        let mut ended = queue.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok((!ended.is_empty()).then(|| std::mem::take(&mut *ended)))
+    }
+}
+
+/// Fails like an attached node if Python can't parse the result of a call.
+fn read_reply(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
+    loads(py, json).map_err(|error| {
+        if !error.is_instance_of::<PyValueError>(py)
+            && !error.is_instance_of::<PyRecursionError>(py)
+        {
+            return error;
+        }
+        Problem::new("result_not_objarr", format!("Python cannot read this JSON: {error}")).into()
+    })
+}
