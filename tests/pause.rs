@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 const NAME: &str = "a_process_that_was_stopped_reports_no_peer_as_failed";
 /// The environment variable that contains the seed, set only for the process to stop.
-const SEED: &str = "GRAPEVINE_TEST_SEED";
+const SEED: &str = "GRAPEVINE_TEST_SEED_ADDRESS";
 /// The timeout of every wait.
 const LONG: Duration = Duration::from_secs(60);
 /// The heartbeat interval. A failure is reported after about four intervals, which is longer than

@@ -67,7 +67,7 @@ impl Started {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_node {
     run(|| {
-        let mut chosen = Settings::default();
+        let mut chosen = Settings::for_application();
         let mut next = settings;
         // SAFETY: the array alternates names and values, and is NULL-terminated.
         while !next.is_null() && !unsafe { *next }.is_null() {

@@ -21,7 +21,9 @@ const FAST_OPTIONS = ['--interval=100ms', '--detector-tolerance=300', '--detecto
 
 const root = mkdtempSync(join(tmpdir(), 'grapevine-test-'))
 process.on('exit', () => rmSync(root, { recursive: true, force: true }))
-for (const name of ['CONTROL', 'BIND', 'LISTEN']) delete process.env[`GRAPEVINE_${name}`]
+for (const name of Object.keys(process.env)) {
+  if (name.startsWith('GRAPEVINE_') || name === 'RUST_LOG') delete process.env[name]
+}
 
 const cleanups = new WeakMap()
 

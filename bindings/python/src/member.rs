@@ -65,7 +65,7 @@ impl Member {
         guest::prepare();
         // Both steps may query DNS.
         py.detach(|| {
-            let mut chosen = Settings::default();
+            let mut chosen = Settings::for_application();
             settings.iter().try_for_each(|(name, text)| chosen.set(name, text))?;
             let (service, _keys) = chosen.start()?;
             Ok(Member(Owned::new(Started { service, _keys })))

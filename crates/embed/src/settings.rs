@@ -41,6 +41,7 @@ pub struct Settings {
     /// The file containing the cluster's encryption keys.
     pub key_file: Option<KeyFile>,
     has_bind: bool,
+    needs_keys: bool,
 }
 
 /// The definition of one setting.
@@ -196,6 +197,13 @@ impl fmt::Debug for Setting {
 }
 
 impl Settings {
+    /// The defaults for a node inside an application. If `GRAPEVINE_KEY_FILE` is set, its operator
+    /// expects encryption, so [`start`](Settings::start) then insists on keys.
+    pub fn for_application() -> Settings {
+        let needs_keys = std::env::var_os("GRAPEVINE_KEY_FILE").is_some_and(|it| !it.is_empty());
+        Settings { needs_keys, ..Settings::default() }
+    }
+
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
     /// environment variables are often set without a value. An empty `key_file` is an error,
     /// because it would turn encryption off.
@@ -247,12 +255,11 @@ impl Settings {
     ///
     /// # Errors
     /// Returns any error from [`Settings::complete`], [`KeyFile::load`] or
-    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if the environment has
-    /// `GRAPEVINE_KEY_FILE`, but these settings have no encryption keys.
+    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if encryption keys are missing, although
+    /// [`Settings::for_application`] has found that they are expected.
     pub fn start(self) -> Result<(Service, Option<KeyFileWatch>), Error> {
-        let Settings { mut node, service, key_file, .. } = self.complete()?;
-        let is_expected = std::env::var_os("GRAPEVINE_KEY_FILE").is_some_and(|it| !it.is_empty());
-        if is_expected && key_file.is_none() && node.keyring.is_none() {
+        let Settings { mut node, service, key_file, needs_keys, .. } = self.complete()?;
+        if needs_keys && key_file.is_none() && node.keyring.is_none() {
             let problem = "GRAPEVINE_KEY_FILE is set, but only the agent reads it; pass its value \
                            as this setting, or unset it to run without encryption";
             return Err(Error::Config { setting: "key_file", problem: problem.to_owned() });

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::harness::agent::agent_command;
-use crate::harness::{Agent, Process, all_alive, lines, until};
+use crate::harness::{Agent, Process, all_alive, lines, quoted, until};
 
 fn named(name: &str, role: &str, more: &[&str]) -> Agent {
     Agent::start(&[&["--name", name, "--set", &format!("role={role}")], more].concat())
@@ -132,8 +132,9 @@ fn update_changes_all_keys_or_none() {
 #[test]
 fn hook_reads_the_initial_keys_of_a_newcomer() {
     let folder = tempfile::tempdir().unwrap();
-    let (file, program) = (folder.path().join("roles"), crate::harness::PROGRAM);
-    let hook = format!("'{program}' get $GRAPEVINE_EVENT_PEER_NAME role >> '{}'", file.display());
+    let file = folder.path().join("roles");
+    let program = quoted(crate::harness::PROGRAM);
+    let hook = format!("{program} get $GRAPEVINE_EVENT_PEER_NAME role >> {}", quoted(&file));
     let first = Agent::start(&["--on-event-names", "peer_alive", "--on-event", &hook]);
     let _others = ["a", "b", "c"].map(|name| named(name, "web", &["--seed", &first.peer]));
     until("all roles are read", || lines(&file) == ["web"; 3]);

@@ -332,18 +332,8 @@ fn agent_continues_after_sighup_under_nohup() {
     }
     let folder = tempfile::TempDir::new().unwrap();
     let control = folder.path().join("control");
-    let agent_program = agent_command(&[]);
-    let mut command = std::process::Command::new("nohup");
-    command
-        .arg(agent_program.get_program())
-        .args(agent_program.get_args())
-        .arg("--control")
-        .arg(&control);
-    command
-        .stdin(std::process::Stdio::null())
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped());
-    let agent = Process::start(&mut command);
+    let agent =
+        Process::start(agent_command_within(&["nohup"], &[]).arg("--control").arg(&control));
     until("it listens", || control.exists());
     agent.signal(Signal::HUP);
     run(&["set", "still", "here", "--control", control.to_str().unwrap()]).done();

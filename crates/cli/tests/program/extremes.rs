@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::harness::agent::agent_command;
 use crate::harness::process::key_file;
-use crate::harness::{Agent, LONG, Process, is_keyed, lines, program, until};
+use crate::harness::{Agent, LONG, Process, is_keyed, lines, program, quoted, until};
 use crate::http::get;
 use crate::outputs::in_terminal;
 
@@ -98,7 +98,7 @@ fn check_values(seed: u64, values: Vec<Vec<u8>>) {
     println!("seed {seed}");
     let folder = TempDir::new().unwrap();
     let files = ["hook", "watch", "shared"].map(|name| folder.path().join(name));
-    let [hook, watch, shared] = files.each_ref().map(|file| format!("cat >> {}", file.display()));
+    let [hook, watch, shared] = files.each_ref().map(|file| format!("cat >> {}", quoted(file)));
     let options =
         ["--http", "127.0.0.1:0", "--log=debug", "--on-event-names=all", "--on-event", &hook];
     let mut agent = Agent::start(&options);

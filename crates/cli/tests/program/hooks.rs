@@ -9,10 +9,9 @@ use tempfile::TempDir;
 
 use crate::harness::process::is_running;
 use crate::harness::process::key_file;
-use crate::harness::{Agent, LONG, PROGRAM, is_keyed, lines, run, until};
+use crate::harness::{Agent, LONG, is_keyed, lines, quoted, run, until};
 
-/// An agent that runs a command for each event. The `FOLDER` variable names a directory for the
-/// command's output.
+/// An agent that runs a command for each event, in a directory of its own.
 struct Hooked {
     agent: Agent,
     folder: TempDir,
@@ -22,8 +21,7 @@ impl Hooked {
     fn start(command: &str, args: &[&str]) -> Hooked {
         let folder = TempDir::new().unwrap();
         let prepare = |agent: &mut Command| {
-            agent.args(["--on-event", command]).env("FOLDER", folder.path());
-            agent.env("GRAPEVINE", PROGRAM);
+            agent.args(["--on-event", command]).current_dir(folder.path());
         };
         let agent = Agent::start_after(args, prepare);
         Hooked { agent, folder }
@@ -61,8 +59,7 @@ impl Hooked {
 /// With one command at a time, they receive the events that the agent prints, except about keys.
 #[test]
 fn commands_receive_every_event() {
-    let command =
-        "cat >> $FOLDER/events; echo $GRAPEVINE_EVENT $GRAPEVINE_EVENT_PEER >> $FOLDER/names";
+    let command = "cat >> events; echo $GRAPEVINE_EVENT $GRAPEVINE_EVENT_PEER >> names";
     for with_seed in [false, true] {
         let other = Agent::start(&["--set", "a=1"]);
         let mut args = vec!["--on-event-names", "all", "--on-event-jobs", "1", "--set", "b=1"];
@@ -119,9 +116,8 @@ fn commands_receive_every_event() {
 fn first_peer_is_not_missed() {
     let seed = Agent::start(&[]);
     let args = ["--seed", &*seed.peer, "--on-event-names", "new_peer"];
-    let hooked: Vec<Hooked> = (0..20)
-        .map(|_| Hooked::start("echo $GRAPEVINE_EVENT_PEER >> $FOLDER/peers", &args))
-        .collect();
+    let hooked: Vec<Hooked> =
+        (0..20).map(|_| Hooked::start("echo $GRAPEVINE_EVENT_PEER >> peers", &args)).collect();
     for hooked in hooked {
         until("the seed is reported", || hooked.lines("peers").contains(&seed.peer));
     }
@@ -129,7 +125,7 @@ fn first_peer_is_not_missed() {
 
 #[test]
 fn commands_run_for_selected_events() {
-    let command = "echo $GRAPEVINE_EVENT >> $FOLDER/names";
+    let command = "echo $GRAPEVINE_EVENT >> names";
     // By default, the command runs for events about peers.
     let default = Hooked::start(command, &[]);
     let chosen = Hooked::start(
@@ -162,7 +158,7 @@ fn commands_run_for_selected_events() {
 #[ignore = "slow"]
 fn missed_events_are_reported() {
     const EVENTS: u64 = 520;
-    let command = "read -r event; echo \"$event\" >> $FOLDER/events; until [ -e $FOLDER/go ]; do \
+    let command = "read -r event; echo \"$event\" >> events; until [ -e go ]; do \
                    sleep 0.01; done";
     for names in ["peer_alive", "peer_alive,missed"] {
         let hooked = Hooked::start(command, &["--on-event-names", names, "--on-event-jobs", "1"]);
@@ -202,12 +198,12 @@ fn concurrent_commands_are_limited() {
     const EVENTS: usize = 6;
     let command = "
         for place in 1 2 3; do
-            if mkdir $FOLDER/$place 2>/dev/null; then
-                until [ -e $FOLDER/go ]; do sleep 0.01; done
-                rmdir $FOLDER/$place; echo $place >> $FOLDER/places; exit
+            if mkdir $place 2>/dev/null; then
+                until [ -e go ]; do sleep 0.01; done
+                rmdir $place; echo $place >> places; exit
             fi
         done
-        echo none >> $FOLDER/places";
+        echo none >> places";
     let hooked =
         Hooked::start(command, &["--on-event-names", "peer_alive", "--on-event-jobs", "3"]);
     hooked.visit(EVENTS);
@@ -220,10 +216,8 @@ fn concurrent_commands_are_limited() {
 
 #[test]
 fn single_job_keeps_the_order() {
-    let hooked = Hooked::start(
-        "cat >> $FOLDER/events",
-        &["--on-event-names", "peer_alive", "--on-event-jobs", "1"],
-    );
+    let hooked =
+        Hooked::start("cat >> events", &["--on-event-names", "peer_alive", "--on-event-jobs", "1"]);
     hooked.visit(10);
     for (n, line) in hooked.has_lines("events", 10).iter().enumerate() {
         assert_eq!(serde_json::from_str::<Value>(line).unwrap()["name"], format!("m{n}"));
@@ -232,7 +226,7 @@ fn single_job_keeps_the_order() {
 
 #[test]
 fn slow_command_is_killed_with_its_children() {
-    let command = "sleep 1000 & echo $! >> $FOLDER/ids; echo $$ >> $FOLDER/ids; wait";
+    let command = "sleep 1000 & echo $! >> ids; echo $$ >> ids; wait";
     let hooked =
         Hooked::start(command, &["--on-event-names", "peer_alive", "--on-event-timeout", "300ms"]);
     hooked.visit(1);
@@ -266,7 +260,7 @@ fn failures_are_logged() {
 #[test]
 fn output_of_commands_goes_to_standard_error() {
     let mut hooked = Hooked::start(
-        "echo noise; echo more >&2; echo done >> $FOLDER/done",
+        "echo noise; echo more >&2; echo done >> done",
         &["--stdio", "--on-event-names", "peer_alive"],
     );
     hooked.visit(10);
@@ -283,7 +277,7 @@ fn output_of_commands_goes_to_standard_error() {
 /// The agent passes its control socket to them in `GRAPEVINE_CONTROL`.
 #[test]
 fn commands_can_use_the_agent() {
-    let command = "$GRAPEVINE set seen/$GRAPEVINE_EVENT $GRAPEVINE_EVENT_PEER";
+    let command = r#""$GRAPEVINE" set seen/$GRAPEVINE_EVENT $GRAPEVINE_EVENT_PEER"#;
     let mut hooked = Hooked::start(command, &["--on-event-names", "peer_alive"]);
     let other = Agent::join(&hooked.agent, &[]);
     let event = hooked.agent.stdio.event(json!({"event": "update", "key": "seen/peer_alive"}));
@@ -292,8 +286,7 @@ fn commands_can_use_the_agent() {
 
 #[test]
 fn agent_waits_for_commands_before_it_ends() {
-    let hooked =
-        Hooked::start("sleep 0.3; echo done >> $FOLDER/done", &["--on-event-names", "stopped"]);
+    let hooked = Hooked::start("sleep 0.3; echo done >> done", &["--on-event-names", "stopped"]);
     let Hooked { agent, folder } = hooked;
     assert_eq!(agent.terminate().status, Some(0));
     assert_eq!(lines(&folder.path().join("done")), ["done"]);
@@ -302,7 +295,7 @@ fn agent_waits_for_commands_before_it_ends() {
 /// A background process holds the input open without reading it.
 #[test]
 fn open_input_does_not_delay_the_next_command() {
-    let command = "exec 3<&0; sleep 30 <&3 >/dev/null 2>&1 & echo $GRAPEVINE_EVENT >> $FOLDER/seen";
+    let command = "exec 3<&0; sleep 30 <&3 >/dev/null 2>&1 & echo $GRAPEVINE_EVENT >> seen";
     let hooked = Hooked::start(command, &["--on-event-jobs", "1"]);
     hooked.visit(1);
     hooked.has_lines("seen", 3);
@@ -313,7 +306,7 @@ fn open_input_does_not_delay_the_next_command() {
 fn slow_commands_are_killed_at_the_end() {
     let folder = TempDir::new().unwrap();
     let (started, done) = (folder.path().join("started"), folder.path().join("done"));
-    let command = format!("touch {}; sleep 20; touch {}", started.display(), done.display());
+    let command = format!("touch {}; sleep 20; touch {}", quoted(&started), quoted(&done));
     let agent = Agent::start(&["--on-event", &command, "--on-event-names", "peer_alive"]);
     let _other = Agent::join(&agent, &[]);
     until("it runs", || started.exists());

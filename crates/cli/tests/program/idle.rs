@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, until};
+use crate::harness::{Agent, skip, until};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -69,6 +69,9 @@ fn check_idle(agent: &Agent, held: &[Value]) {
 
 #[test]
 fn clients_of_a_joined_agent_cause_no_wakeups() {
+    if skip::without_proc() {
+        return;
+    }
     let agent = Agent::start(&[]);
     // With a failed peer, a write waits for a copy in vain.
     let other = Agent::join(&agent, &[]);
@@ -83,6 +86,9 @@ fn clients_of_a_joined_agent_cause_no_wakeups() {
 
 #[test]
 fn clients_of_a_joining_agent_cause_no_wakeups() {
+    if skip::without_proc() {
+        return;
+    }
     let held = [
         json!({"do": "wait_joined"}),
         json!({"do": "find", "prefix": ""}),
@@ -95,6 +101,9 @@ fn clients_of_a_joining_agent_cause_no_wakeups() {
 
 #[test]
 fn waiting_calls_and_draining_workers_cause_no_wakeups() {
+    if skip::without_proc() {
+        return;
+    }
     let agent = Agent::start(&["--seed", "127.0.0.1:1"]);
     let act = json!({"do": "act", "message": "cmd:slow", "timeout_ms": HOUR_MS});
     let _caller = send(&agent, &act);

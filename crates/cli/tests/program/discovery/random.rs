@@ -1,5 +1,5 @@
 //! `announce` and `watch --exec` while announcers come and go, agents restart, hosts shut down, and
-//! the command is slow or fails. Set `SEED=7`, for example, to run a different scenario.
+//! the command is slow or fails. `GRAPEVINE_TEST_SEED=7` runs a different scenario.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ struct Announcer {
 #[test]
 #[ignore = "slow"]
 fn views_are_whole_and_end_up_right_whatever_happens() {
-    let seed = std::env::var("SEED").map_or(3, |seed| seed.parse().unwrap());
+    let seed = std::env::var("GRAPEVINE_TEST_SEED").map_or(3, |seed| seed.parse().unwrap());
     let mut rng = Rng::with_seed(seed);
     let balancer = Host::running("balancer", None);
     let web = Host::running("web", Some(&balancer));

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Host, is_same_set, says};
-use crate::harness::{LONG, Process, lines, skip_without, until};
+use crate::harness::{LONG, Process, lines, quoted, skip_without, until};
 
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipes");
 
@@ -42,11 +42,10 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
     let address = free_tcp_address();
     let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
     let nginx = Nginx::start("", &site);
-    let folder = nginx.folder.path().display();
-    let upstream = format!("{folder}/upstreams/web/servers.conf");
-    fs::create_dir_all(Path::new(&upstream).parent().unwrap()).unwrap();
-    let command =
-        format!("{RECIPES}/nginx-upstream {upstream} -e stderr -p {folder} -c nginx.conf");
+    let upstream = nginx.folder.path().join("upstreams/web/servers.conf");
+    fs::create_dir_all(upstream.parent().unwrap()).unwrap();
+    let options = format!("-e stderr -p {} -c nginx.conf", quoted(&nginx.folder));
+    let command = format!("{}/nginx-upstream {} {options}", quoted(RECIPES), quoted(&upstream));
     let _watcher = balancer.start(&["watch", "service/web/", "--exec", &command]);
     nginx.reloads(1);
     let load = Load::start(&address);
@@ -158,7 +157,7 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let _announcers = [&mut monitor, &mut staying, &mut leaving].map(start);
     let _bystander = bystander(&monitor, "metrics/grapevine/");
 
-    let command = format!("umask 077; {RECIPES}/prometheus-targets grapevine.json");
+    let command = format!("umask 077; {}/prometheus-targets grapevine.json", quoted(RECIPES));
     let _watcher = monitor.start(&["watch", "metrics/grapevine/", "--exec", &command]);
     let configuration = recipe("prometheus.yml").replace("15s", "1s");
     fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
@@ -219,7 +218,7 @@ fn dnsmasq_resolves_exactly_the_announced_addresses() {
         });
     };
 
-    let command = format!("umask 077; {RECIPES}/dnsmasq-hosts {directory}");
+    let command = format!("umask 077; {}/dnsmasq-hosts {}", quoted(RECIPES), quoted(directory));
     let watcher = host.start(&["watch", "service/", "--exec", &command]);
     says(&watcher, "skipping service/example.org");
     resolves("A", &["10.0.0.7", "10.0.0.8"]);

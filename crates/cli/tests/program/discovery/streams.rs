@@ -85,6 +85,9 @@ fn commands_that_wait_for_the_join_outlive_the_agent() {
 fn idle_commands_never_wake_up() {
     use std::time::{Duration, Instant};
 
+    if crate::harness::skip::without_proc() {
+        return;
+    }
     let host = Host::running("web", None);
     let commands: [&[&str]; 6] = [
         &["events"],

@@ -52,6 +52,11 @@ pub fn lines(file: &Path) -> Vec<String> {
         .collect()
 }
 
+/// A path as one word of a shell command.
+pub fn quoted(path: impl AsRef<Path>) -> String {
+    format!("'{}'", path.as_ref().to_str().unwrap().replace('\'', r"'\''"))
+}
+
 /// Creates a named pipe. rustix cannot do that on macOS.
 pub fn make_pipe(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().unwrap().success());

@@ -13,12 +13,12 @@ use crossbeam_channel::{Receiver, unbounded};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, test_kill_process, waitpid};
 
-use super::{LONG, is_keyed, until};
+use super::{LONG, is_keyed, skip, until};
 
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_grapevine");
 
 /// Builds a CLI command with these arguments, with piped standard streams and without any
-/// environment variables that would change its settings.
+/// environment variables that would change its settings. Its commands find the CLI in `$GRAPEVINE`.
 pub fn program(args: &[&str]) -> Command {
     program_within(&[], args)
 }
@@ -30,10 +30,11 @@ pub fn program_within(outer: &[&str], args: &[&str]) -> Command {
     command
         .args(&words[1..])
         .env_clear()
+        .env("GRAPEVINE", PROGRAM)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    for kept in ["PATH", "TMPDIR"] {
+    for kept in ["PATH", "TMPDIR", "LD_PRELOAD", "LOCPATH", "LANG", "LC_ALL", "TZ"] {
         command.envs(std::env::var_os(kept).map(|value| (kept, value)));
     }
     command.envs(is_keyed().then(|| ("GRAPEVINE_KEY_FILE", key_file())));
@@ -69,6 +70,8 @@ pub struct Process {
 
 impl Process {
     pub fn start(command: &mut Command) -> Process {
+        // Many test threads need more than the 256 that macOS starts with.
+        skip::has_descriptors();
         let mut child = command.spawn().unwrap();
         let (sender, lines) = unbounded();
         if let Some(output) = child.stdout.take() {

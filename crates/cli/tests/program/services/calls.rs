@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{act, calling, failure, knows, listen, result, send, serving};
 use crate::harness::agent::threads;
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, until};
+use crate::harness::{Agent, quoted, until};
 
 /// The most specific pattern is called, on this agent or on another one.
 #[test]
@@ -85,7 +85,7 @@ fn long_call_does_not_delay_other_requests() {
     let folder = TempDir::new().unwrap();
     let go = folder.path().join("go");
     let command =
-        format!("cmd:wait=while [ ! -e {} ]; do sleep 0.02; done; echo '[\"done\"]'", go.display());
+        format!("cmd:wait=while [ ! -e {} ]; do sleep 0.02; done; echo '[\"done\"]'", quoted(&go));
     let server = serving(&[&command, "cmd:now=echo '[\"now\"]'"], &["--serve-timeout", "1m"]);
     let caller = calling(&server, &["cmd:now", "cmd:wait"]);
     for mut talk in [server.connect(), caller.connect()] {
@@ -189,7 +189,7 @@ fn closed_connections_release_their_calls() {
 fn idempotent_call_moves_when_its_provider_crashes() {
     for idempotent in [true, false] {
         let folder = TempDir::new().unwrap();
-        let shown = folder.path().display();
+        let shown = quoted(folder.path());
         let start = |name: &str, seed: Option<&Agent>| {
             let command = format!(
                 "cmd:slow=touch {shown}/{name}; while [ ! -e {shown}/go ]; do sleep 0.02; done; \

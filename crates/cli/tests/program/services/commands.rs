@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::{act, calling, failure, knows, listen_plain, on_the_wire, result, serving};
 use crate::harness::conversation::refusal;
 use crate::harness::process::{is_running, signal_to};
-use crate::harness::{Agent, lines, skip, until};
+use crate::harness::{Agent, lines, quoted, skip, until};
 
 /// Calls the commands from a client of their agent, and from another agent over TCP.
 fn both(commands: &[&str], args: &[&str], check: impl Fn(&mut crate::harness::Conversation)) {
@@ -137,12 +137,12 @@ fn background_process_is_killed_at_the_time_limit() {
     const LIMIT: Duration = Duration::from_secs(2);
     let folder = TempDir::new().unwrap();
     let (ids, go) = (folder.path().join("ids"), folder.path().join("go"));
-    let wait = format!("until [ -e {} ]; do sleep 0.02; done", go.display());
+    let wait = format!("until [ -e {} ]; do sleep 0.02; done", quoted(&go));
     // The process ignores that its output was closed.
     let writer = format!("(trap '' PIPE; {wait}; yes 2>/dev/null; exec sleep 1000)");
     let command = format!(
         "cmd:leave={writer} & echo $! >> {ids}; echo $$ >> {ids}; {wait}",
-        ids = ids.display()
+        ids = quoted(&ids)
     );
     let server = serving(&[&command], &["--serve-timeout", &format!("{LIMIT:?}")]);
     let mut talk = server.connect();
@@ -171,7 +171,7 @@ fn command_with_unreadable_output_is_killed() {
     let folder = TempDir::new().unwrap();
     let ids = folder.path().join("ids");
     let command =
-        format!("cmd:slow=echo so far >&2; sleep 1000 & echo $! $$ >> {}; wait", ids.display());
+        format!("cmd:slow=echo so far >&2; sleep 1000 & echo $! $$ >> {}; wait", quoted(&ids));
     let server = serving(&[&command], &["--serve-timeout", "1m"]);
     let mut talk = server.connect();
     talk.send(act("cmd:slow").to_string() + "\n");
@@ -222,7 +222,7 @@ fn large_messages_and_results_arrive() {
 fn slow_command_is_killed_with_its_children() {
     let folder = TempDir::new().unwrap();
     let ids = folder.path().join("ids");
-    let shown = ids.display();
+    let shown = quoted(&ids);
     let command = format!("cmd:slow=sleep 1000 & echo $! >> {shown}; echo $$ >> {shown}; wait");
     let server = serving(&[&command], &["--serve-timeout", "300ms"]);
     let (code, _) = failure(&mut server.connect(), "cmd:slow");
@@ -253,7 +253,7 @@ fn background_process_does_not_delay_the_result() {
 fn concurrent_commands_are_limited() {
     const CALLS: usize = 12;
     let folder = TempDir::new().unwrap();
-    let shown = folder.path().display();
+    let shown = quoted(folder.path());
     let command = format!(
         "cmd:work=for place in 1 2 3; do
             if mkdir {shown}/$place 2>/dev/null; then
@@ -337,7 +337,7 @@ fn pins_limit_the_calls_of_others() {
 fn agent_answers_calls_before_it_ends() {
     let folder = TempDir::new().unwrap();
     let started = folder.path().join("started");
-    let command = format!("cmd:slow=touch {}; sleep 0.5; echo '[\"done\"]'", started.display());
+    let command = format!("cmd:slow=touch {}; sleep 0.5; echo '[\"done\"]'", quoted(&started));
     let server = serving(&[&command], &[]);
     let caller = calling(&server, &["cmd:slow"]);
     let mut talk = caller.connect();
@@ -352,11 +352,8 @@ fn agent_answers_calls_before_it_ends() {
 fn slow_commands_are_killed_at_the_end() {
     let folder = TempDir::new().unwrap();
     let done = folder.path().join("done");
-    let command = format!(
-        "cmd:slow=touch {}/$$; sleep 20; touch {}",
-        folder.path().display(),
-        done.display()
-    );
+    let command =
+        format!("cmd:slow=touch {}/$$; sleep 20; touch {}", quoted(folder.path()), quoted(&done));
     let server = serving(&[&command], &["--serve-timeout", "1m"]);
     let caller = calling(&server, &["cmd:slow"]);
     let (mut talk, mut own) = (caller.connect(), server.connect());

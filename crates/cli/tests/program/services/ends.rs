@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::{act, calling, failure, knows, next_call, send, serve, serving};
 use crate::harness::conversation::refusal;
 use crate::harness::process::{is_running, signal_to};
-use crate::harness::{Agent, Conversation, LONG, lines, skip, until};
+use crate::harness::{Agent, Conversation, LONG, lines, quoted, skip, until};
 
 /// The worker does not reply.
 #[test]
@@ -172,7 +172,7 @@ fn program_that_cannot_be_written_to_is_disconnected() {
 fn second_signal_kills_all_commands() {
     let folder = TempDir::new().unwrap();
     let ids = folder.path().join("ids");
-    let command = format!("sleep 1000 & echo $! $$ >> {}; wait", ids.display());
+    let command = format!("sleep 1000 & echo $! $$ >> {}; wait", quoted(&ids));
     let serve = format!("cmd:slow={command}");
     let server = serving(
         &[&serve],

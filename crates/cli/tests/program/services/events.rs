@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{knows, listen, serving};
-use crate::harness::{Agent, all_alive, has, until};
+use crate::harness::{Agent, all_alive, has, quoted, until};
 
 /// The events appear in standard output, in subscriptions and in `events`.
 #[test]
@@ -81,7 +81,7 @@ fn commands_run_for_events_about_services() {
     for names in ["service_offered,service_withdrawn", "all"] {
         let folder = TempDir::new().unwrap();
         let file = folder.path().join("events");
-        let command = format!("cat >> {}", file.display());
+        let command = format!("cat >> {}", quoted(&file));
         let agent = Agent::start(&[
             "--on-event",
             &command,

@@ -11,12 +11,12 @@ use tempfile::TempDir;
 
 use super::{act, failure, knows, next_call, result, send, serve, serving};
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, Conversation, skip, until};
+use crate::harness::{Agent, Conversation, quoted, skip, until};
 
 /// A pattern whose command creates a file and runs until another file exists if the message says
 /// `wait`. For other messages it runs `otherwise`.
 fn waiting(folder: &TempDir, pattern: &str, otherwise: &str) -> String {
-    let shown = folder.path().display();
+    let shown = quoted(folder.path());
     format!(
         "{pattern}=read -r message; case $message in *wait*) touch {shown}/runs; while [ ! -e \
          {shown}/go ]; do sleep 0.02; done; echo '[\"done\"]';; *) {otherwise};; esac"
@@ -93,7 +93,7 @@ fn command_that_hangs_does_not_block_other_patterns() {
 fn expired_calls_are_not_run() {
     let folder = TempDir::new().unwrap();
     let ran = folder.path().join("ran");
-    let command = waiting(&folder, "cmd:note", &format!("echo \"$message\" >> {}", ran.display()));
+    let command = waiting(&folder, "cmd:note", &format!("echo \"$message\" >> {}", quoted(&ran)));
     let agent = serving(&[&command], &["--serve-jobs", "1", "--serve-timeout", "1m"]);
     let mut occupied = occupy(&agent, &folder, "cmd:note");
     let mut talk = agent.connect();

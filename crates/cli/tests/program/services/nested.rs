@@ -9,8 +9,7 @@ use tempfile::TempDir;
 use super::{act, knows, next_call, send, serve, serving};
 use crate::harness::{Agent, until};
 
-const ACT: &str =
-    concat!(env!("CARGO_BIN_EXE_grapevine"), " act --control $GRAPEVINE_CONTROL --timeout 50s");
+const ACT: &str = r#""$GRAPEVINE" act --timeout 50s"#;
 
 /// Starts an agent with these commands, which can call the patterns of `other`.
 fn serving_with(other: &Agent, commands: &[&str], patterns: &[&str]) -> Agent {
@@ -45,13 +44,12 @@ fn nested_commands_do_not_block_each_other() {
 #[test]
 fn command_can_call_others_while_its_agent_ends() {
     let stock = serving(&["cmd:stock=echo '[1]'"], &[]);
-    let order = format!(
-        "cmd:order=cd $FOLDER; touch begun; until [ -e ending ]; do sleep 0.01; done; {ACT} cmd:stock"
-    );
+    let order =
+        format!("cmd:order=touch begun; until [ -e ending ]; do sleep 0.01; done; {ACT} cmd:stock");
     let folder = TempDir::new().unwrap();
     let args = ["--seed", &stock.peer, "--listen", "127.0.0.1:0", "--serve", &order];
     let orders = Agent::start_after(&args, |agent| {
-        agent.env("FOLDER", folder.path());
+        agent.current_dir(folder.path());
     });
     knows(&orders, &stock.peer, &["cmd:stock"]);
     knows(&stock, &orders.peer, &["cmd:order"]);

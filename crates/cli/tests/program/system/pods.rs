@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Conversation, all_alive, skip, until};
+use crate::harness::{Agent, Conversation, all_alive, quoted, skip, until};
 
 /// The options for every pod, apart from its name. The last two restore defaults that the harness
 /// changes.
@@ -96,7 +96,7 @@ impl Network {
 
     fn start_on(&mut self, (host, ip): (Namespace, String), name: &str, more: &[&str]) -> Pod {
         self.publish(|all| all.push(ip.clone()));
-        let etc = self.etc.path().display();
+        let etc = quoted(self.etc.path());
         let mount = |file| format!("mount --bind {etc}/{file} /etc/{file}");
         let script =
             format!("{}; {}; RESOLV_MULTI=on exec \"$@\"", mount("hosts"), mount("resolv.conf"));
