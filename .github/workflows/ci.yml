@@ -19,6 +19,7 @@ jobs:
       matrix:
         os: [ubuntu-latest, macos-latest, windows-latest]
     runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
       - run: .ci/readme
@@ -31,6 +32,7 @@ jobs:
       matrix:
         stage: [rust, system, bindings]
     runs-on: ubuntu-latest
+    timeout-minutes: 90
     # The scripts install Debian's packages, and create network namespaces.
     container:
       image: rust:bookworm
@@ -49,11 +51,14 @@ jobs:
       matrix:
         script:
           - .ci/compile --all
+          - .ci/laptop
           - .ci/restricted
+          - .ci/run macos
           - .ci/systems
           - packaging/release
           - cargo test --release -p grapevine-lab --bin papers
     runs-on: ubuntu-latest
+    timeout-minutes: 90
     container:
       image: rust:bookworm
       options: --privileged --init
