@@ -8,8 +8,8 @@
 #![deny(unsafe_code)]
 
 mod convert;
+// A symlink, because the source package leaves out files that are outside the crate.
 #[allow(unsafe_code)]
-#[path = "../../guest.rs"]
 mod guest;
 mod member;
 mod owned;
