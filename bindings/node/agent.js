@@ -391,7 +391,7 @@ function notStarted(program, error) {
   const text =
     error.code === 'ENOENT'
       ? `cannot find the binary ${program}; install it with ` +
-        '`cargo install --path crates/cli --profile small`, or set the ' +
+        '`cargo install grapevine-cli`, or set the ' +
         '`program` option or the GRAPEVINE environment variable to its path'
       : `cannot run ${program}: ${error.message}`
   return refused('no_agent', text, { isTemporary: SHORTAGES.has(error.code) })
