@@ -55,7 +55,6 @@ jobs:
           - .ci/restricted
           - .ci/run macos
           - .ci/systems
-          - packaging/release
           - cargo test --release -p grapevine-lab --bin papers
     runs-on: ubuntu-latest
     timeout-minutes: 90
