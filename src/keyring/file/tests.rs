@@ -172,7 +172,8 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
         until("the old key is used", || node.security().keyring() == Some(old.clone()));
     }
     fs::remove_file(file.path()).unwrap();
-    file.create(&new).unwrap();
+    // On Windows, a removed file keeps its name while the watch has it open.
+    until("the name is free", || file.create(&new).is_ok());
     until("the new file is used", || node.security().keyring() == Some(new.clone()));
 }
 
