@@ -137,7 +137,7 @@ fn serve(stream: &TcpStream, state: &State, answer: &dyn Fn(&Line<'_>) -> bool) 
             break;
         }
     }
-    hang_up(&stream);
+    hang_up(stream);
 }
 
 /// Returns an address that refuses connections while the sockets exist. One end of a connection
