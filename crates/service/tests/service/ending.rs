@@ -16,8 +16,8 @@ use socket2::SockRef;
 
 use crate::common::{ms, secs, skip};
 use crate::harness::{
-    Client, Gate, LONG, alone, by, caller_and_provider, calm, echo, finds, finds_offers, first,
-    is_keyed, join, request, server, until, with_others,
+    Client, Gate, LONG, SetOnDrop, alone, by, caller_and_provider, calm, echo, finds, finds_offers,
+    first, is_keyed, join, request, server, until, with_others,
 };
 
 /// Counts the library's threads by name. The OS truncates names to 15 bytes.
@@ -475,6 +475,7 @@ fn no_call_is_lost(end: impl Fn(&Service)) {
     finds_offers(&caller, "a:1", 2);
     let ended = AtomicBool::new(false);
     thread::scope(|scope| {
+        let calling = SetOnDrop(&ended);
         let callers: Vec<_> = (0..3)
             .map(|_| {
                 scope.spawn(|| {
@@ -487,7 +488,7 @@ fn no_call_is_lost(end: impl Fn(&Service)) {
             .collect();
         until("they call", || ending.stats().requests > 50);
         end(&ending);
-        ended.store(true, Ordering::SeqCst);
+        drop(calling);
         callers.into_iter().for_each(|caller| caller.join().unwrap());
     });
 }

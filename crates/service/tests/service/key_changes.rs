@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    Client, Gate, Relay, by, change_keyring, echo, finds, finds_offers, key, patient, refused,
-    request, set_encryption, until, with_others, without_keys,
+    Client, Gate, Relay, SetOnDrop, by, change_keyring, echo, finds, finds_offers, key, patient,
+    refused, request, set_encryption, until, with_others, without_keys,
 };
 
 /// Calls from several threads while each step is applied to all nodes. After each step, it waits
@@ -21,6 +21,7 @@ use crate::harness::{
 fn under_calls(services: &[Service], between: u64, steps: &[&dyn Fn(&Node)]) {
     let (caller, ended, calls) = (&services[0], AtomicBool::new(false), AtomicU64::new(0));
     thread::scope(|scope| {
+        let calling = SetOnDrop(&ended);
         let callers: Vec<_> = (0..6)
             .map(|n| {
                 let (ended, calls) = (&ended, &calls);
@@ -50,7 +51,7 @@ fn under_calls(services: &[Service], between: u64, steps: &[&dyn Fn(&Node)]) {
             more(between);
         }
         more(20);
-        ended.store(true, Ordering::SeqCst);
+        drop(calling);
         callers.into_iter().for_each(|caller| caller.join().unwrap());
     });
     assert_eq!(caller.stats().call_errors, 0);

@@ -1,6 +1,6 @@
 //! Failover to other providers, and backoff from providers that fail.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    Fake, Gate, LONG, Unresponsive, alert, by, echo, finds, finds_offers, first, join, plain_addr,
-    refusing, server, until, with_others,
+    Fake, Gate, LONG, SetOnDrop, Unresponsive, alert, by, echo, finds, finds_offers, first, join,
+    plain_addr, refusing, server, until, with_others,
 };
 
 /// Starts a caller without other members.
@@ -311,13 +311,14 @@ fn a_stream_of_calls_survives_restarts() {
     let mut providers: Vec<Service> = (0..3).map(|_| join(&caller, server())).collect();
     providers.iter().for_each(|provider| echo(provider, "a:1", "one"));
     finds_offers(&caller, "a:1", 3);
-    let ended = AtomicUsize::new(0);
+    let ended = AtomicBool::new(false);
     thread::scope(|scope| {
+        let calling = SetOnDrop(&ended);
         let callers: Vec<_> = (0..4)
             .map(|_| {
                 scope.spawn(|| {
                     let mut calls = 0;
-                    while ended.load(Ordering::SeqCst) == 0 {
+                    while !ended.load(Ordering::SeqCst) {
                         caller.call("a:1").idempotent().send::<Value>().unwrap();
                         calls += 1;
                     }
@@ -338,7 +339,7 @@ fn a_stream_of_calls_survives_restarts() {
             });
             providers.push(provider);
         }
-        ended.store(1, Ordering::SeqCst);
+        drop(calling);
         let calls: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
         assert!(calls > 600, "{calls}");
     });

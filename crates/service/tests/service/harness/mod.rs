@@ -6,6 +6,7 @@ mod wire;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
@@ -34,6 +35,15 @@ pub fn with_others() -> (Option<MutexGuard<'static, ()>>, RwLockReadGuard<'stati
 
 pub fn alone() -> RwLockWriteGuard<'static, ()> {
     PROCESS.write()
+}
+
+/// Sets a flag even if the test fails, because a scope would otherwise wait for its threads forever.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
 }
 
 /// Returns the same key for the same byte.
