@@ -314,8 +314,8 @@ impl Service {
     /// Waits up to `timeout` for an action that matches this message to become available.
     ///
     /// # Errors
-    /// Returns [`ActError::NotFound`] if no action appears in time, and
-    /// [`ActError::InvalidMessage`] if the message is invalid.
+    /// Returns [`ActError::NotFound`] if no action appears in time, [`ActError::Stopped`] if the
+    /// service is closed first, and [`ActError::InvalidMessage`] if the message is invalid.
     pub fn wait_for(&self, message: impl IntoMessage, timeout: Duration) -> Result<(), ActError> {
         self.wait_for_unless(message, timeout, &|| false)
     }
@@ -337,6 +337,9 @@ impl Service {
             && !is_canceled()
         {
             return Ok(());
+        }
+        if shared.is_closed() || shared.node.ensure_running().is_err() {
+            return Err(ActError::Stopped);
         }
         Err(ActError::NotFound { message: message.shown() })
     }
