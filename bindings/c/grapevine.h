@@ -509,9 +509,9 @@ int gv_tell_all(gv_node *node, const char *pattern, const char *data, const char
                 int timeout);
 
 /*
- * Returns a descriptor that becomes readable when the call completes. A call uses no descriptors
- * until you ask for this or wait in gv_result, and then two. If the process has none left, this
- * fails with "resources", but the call continues.
+ * Returns a descriptor that becomes readable when the call completes. From then on, the handle
+ * uses two descriptors, whereas it otherwise has none outside gv_result. If the process has none
+ * left, this fails with "resources", but the call continues.
  */
 gv_fd gv_pending_fd(const gv_pending *pending);
 

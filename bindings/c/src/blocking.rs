@@ -8,7 +8,7 @@ use std::ffi::c_int;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::{Error, Pollable};
+use grapevine::Error;
 use grapevine_embed::host::Task;
 
 use crate::boundary::{Problem, STEP, keep, poll, received, wait};
@@ -16,7 +16,7 @@ use crate::boundary::{Problem, STEP, keep, poll, received, wait};
 type Outcome = Result<(), Problem>;
 
 pub(crate) struct Job {
-    task: Pollable<Task<Outcome>>,
+    task: Task<Outcome>,
     /// The task ends within a step once this is dropped.
     wanted: Arc<()>,
 }
@@ -31,7 +31,7 @@ impl Job {
         let wanted = Arc::new(());
         let waiters = Arc::downgrade(&wanted);
         let begun = Instant::now();
-        let task = Task::pollable(move || {
+        let task = Task::start(move || {
             loop {
                 let elapsed = begun.elapsed();
                 let left = timeout.saturating_sub(elapsed);
@@ -60,7 +60,7 @@ pub(crate) fn block(
         return Ok(immediate?);
     }
     let Job { task, wanted } = Job::start(timeout, STEP, move |step| Ok(call(step)?))?;
-    if poll(&task, Duration::MAX).is_err() {
+    if poll_task(&task, Duration::MAX).is_err() {
         drop(wanted);
     }
     // The last step may still succeed, and a write must then not be reported as failed.
@@ -84,7 +84,7 @@ pub(crate) fn wait_for_job(
         };
         // In an `atexit` handler, the variable is gone.
         let step = if JOB.try_with(|_| ()).is_ok() { step } else { Duration::MAX };
-        let outcome = job.task.recv_timeout(poll(&job.task, step)?);
+        let outcome = job.task.recv_timeout(poll_task(&job.task, step)?);
         let result = received(outcome, |outcome| match outcome {
             Err(problem) if problem.is(timeout_code) => {
                 keep(problem);
@@ -97,4 +97,16 @@ pub(crate) fn wait_for_job(
         }
         Ok(result)
     })
+}
+
+/// Like [`poll`], with a descriptor that is open only during the wait. If the process has none
+/// left, `recv_timeout` does the waiting, and signals don't interrupt it.
+pub(crate) fn poll_task<R: Send + 'static>(
+    task: &Task<R>,
+    step: Duration,
+) -> Result<Duration, Problem> {
+    if step.is_zero() || task.has_ended() {
+        return Ok(step);
+    }
+    task.descriptor().map_or(Ok(step), |descriptor| poll(&descriptor, step))
 }

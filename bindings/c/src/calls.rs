@@ -9,8 +9,8 @@ use grapevine_embed::host::Task;
 use grapevine_service::{self as service, ActError, Answer, CallMessage, CallOptions, json};
 use serde_json::value::RawValue;
 
-use crate::blocking::{Job, wait_for_job};
-use crate::boundary::{Problem, STEP, duration, optional, poll, received, run, text, wait};
+use crate::blocking::{Job, poll_task, wait_for_job};
+use crate::boundary::{Problem, STEP, duration, optional, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::node::{Started, gv_node};
 use crate::results::string;
@@ -28,9 +28,6 @@ pub struct Pending {
 
 impl Pending {
     fn descriptor(&self) -> Result<&Pollable<()>, Problem> {
-        if let Some(descriptor) = self.descriptor.get() {
-            return Ok(descriptor);
-        }
         // The usual conversion would claim that the call hasn't run.
         let descriptor = self.task.descriptor().map_err(|error| {
             Problem::new("resources", format!("cannot create a descriptor: {error}"))
@@ -160,13 +157,7 @@ pub extern "C" fn gv_pending_fd(pending: *const gv_pending) -> gv_fd {
 pub extern "C-unwind" fn gv_result(pending: *mut gv_pending, timeout: c_int) -> *mut c_char {
     wait(timeout, ("result", null_mut()), |step| {
         let pending = borrow(pending)?;
-        let has_to_wait = !step.is_zero() && !pending.task.has_ended();
-        let left = match has_to_wait.then(|| pending.descriptor()) {
-            Some(Ok(descriptor)) => poll(descriptor, step)?,
-            // Without a descriptor, the wait only misses signals.
-            Some(Err(_)) | None => step,
-        };
-        match pending.task.recv_timeout(left) {
+        match pending.task.recv_timeout(poll_task(&pending.task, step)?) {
             Err(RecvTimeoutError::Disconnected) => {
                 Err(Problem::new("closed", "gv_result has already returned this result"))
             }
@@ -193,7 +184,6 @@ pub unsafe extern "C-unwind" fn gv_wait_for(
         Job::start(duration(timeout), STEP, move |step| {
             match node.service.wait_for(message.clone(), step) {
                 Err(ActError::NotFound { .. }) => {
-                    node.node().ensure_running()?;
                     Err(Problem::new("timed_out", "timed out: no offer arrived"))
                 }
                 found => Ok(found?),

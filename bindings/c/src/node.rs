@@ -138,7 +138,7 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
         node.node().ensure_running()?;
-        Task::start(move || warn_of_lost_writes(leave(&node, timeout)))?;
+        Task::start_leave(move || warn_of_lost_writes(leave(&node, timeout)))?;
         Ok(0)
     })
 }

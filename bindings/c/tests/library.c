@@ -449,7 +449,7 @@ static void pending_calls_use_no_descriptors(gv_node *node) {
     gv_pending *pending[40];
     int before = dup(2);
     for (int i = 0; i < 40; i++)
-        CHECK((pending[i] = gv_act_soon(node, "cmd:many", NULL, NULL, LONG)) && !gv_result(pending[i], 0));
+        CHECK((pending[i] = gv_act_soon(node, "cmd:many", NULL, NULL, LONG)) && !gv_result(pending[i], 1));
     int after = dup(2);
     CHECK(after < before + 40 && close(before) == 0 && close(after) == 0);
     for (int i = 0; i < 40; i++) {

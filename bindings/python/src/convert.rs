@@ -11,6 +11,7 @@ use serde::Serialize;
 pub(crate) type Result<T> = std::result::Result<T, Problem>;
 
 /// Becomes a `grapevine.Error`. Library threads can create it without the interpreter.
+#[derive(Clone)]
 pub(crate) struct Problem {
     code: String,
     text: String,

@@ -27,7 +27,7 @@ use pyo3::prelude::*;
 use convert::{Problem, Result};
 use member::Member;
 use source::{Kind, Source};
-use task::{Completions, Task};
+use task::{Completions, Descriptor, Task};
 
 /// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
@@ -67,6 +67,7 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 mod _native {
     #[pymodule_export]
     use super::{
-        Completions, Member, Source, Task, default_control, directives, main, settings, take_log,
+        Completions, Descriptor, Member, Source, Task, default_control, directives, main, settings,
+        take_log,
     };
 }

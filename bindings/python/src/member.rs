@@ -7,13 +7,13 @@ use grapevine::{
     Update,
 };
 use grapevine_embed::settings::Settings;
-use grapevine_embed::{Filter, Read, value_from_json};
+use grapevine_embed::{Filter, Read, host, value_from_json};
 use grapevine_service::{self as service, ActError, CallOptions, Service, ServiceInfo, json};
 use pyo3::prelude::*;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::convert::{self, Result, plain};
+use crate::convert::{self, Problem, Result, plain};
 use crate::guest;
 use crate::owned::Owned;
 use crate::source::{Kind, Source};
@@ -40,7 +40,7 @@ impl Member {
 
     fn soon(&self, work: impl FnOnce(&Service) -> Result<String> + Send + 'static) -> Result<Task> {
         let service = self.with(Service::clone)?;
-        Task::start(move || work(&service))
+        Ok(Task::new(host::Task::start(move || work(&service))?))
     }
 
     fn shared(&self) -> Result<SharedKeys> {
@@ -297,10 +297,12 @@ impl Member {
     }
 
     fn leave(&self, timeout: u64) -> Result<Task> {
-        self.soon(move |service| {
+        let service = self.with(Service::clone)?;
+        let leaving = host::Task::start_leave(move || {
             service.leave(Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
-        })
+        });
+        Ok(Task::new(leaving?))
     }
 
     fn close(&self, py: Python<'_>) {
@@ -318,9 +320,16 @@ fn joined(service: &Service) -> String {
 
 /// Replies once another member has a copy of the write.
 fn replicated(write: SharedWrite, timeout: u64) -> Result<Task> {
-    Task::start(move || {
+    let waiting = host::Task::start(move || {
         write.wait_replicated(Duration::from_millis(timeout))?;
         Ok("{}".to_owned())
+    });
+    // The write stands, so this must not look like a failure to write.
+    waiting.map(Task::new).map_err(|error| {
+        Problem::new(
+            "not_replicated",
+            format!("the key is written, but this node cannot wait for a copy: {error}"),
+        )
     })
 }
 

@@ -1,11 +1,11 @@
-//! Calls and waits in progress. They share one descriptor, however many there are.
+//! Calls and waits in progress. A crowd of them shares one descriptor.
 
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use grapevine::support::Readiness;
-use grapevine::{Pollable, RecvTimeoutError};
+use grapevine::{Error, Pollable};
 use grapevine_embed::host;
 use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::prelude::*;
@@ -15,27 +15,49 @@ use crate::owned::Owned;
 
 /// Work in the background. Its result is a JSON object, like a reply from the agent.
 #[pyclass(frozen, module = "grapevine._native")]
-pub(crate) struct Task(Owned<host::Task<Result<String>>>);
+pub(crate) struct Task {
+    running: Owned<host::Task<Result<String>>>,
+    /// Kept, because several threads or coroutines may wait for one call.
+    reply: OnceLock<Result<String>>,
+}
 
 impl Task {
-    pub(crate) fn start(work: impl FnOnce() -> Result<String> + Send + 'static) -> Result<Task> {
-        Ok(Task(Owned::new(host::Task::start(work)?)))
+    pub(crate) fn new(running: host::Task<Result<String>>) -> Task {
+        Task { running: Owned::new(running), reply: OnceLock::new() }
     }
 }
 
 #[pymethods]
 impl Task {
-    /// Returns the result if it is available, and fails with `stopped` after that.
+    /// Returns the result if it is available.
     fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        match self.0.get()?.recv_timeout(Duration::ZERO) {
-            Ok(reply) => read_reply(py, &reply?).map(Some),
-            Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(Problem::from(grapevine::Error::Stopped))?,
+        let task = self.running.get()?;
+        if !task.has_ended() {
+            return Ok(None);
         }
+        let receive = || task.recv_timeout(Duration::ZERO).map_err(|_| Error::Stopped)?;
+        let reply = self.reply.get_or_init(receive).as_ref().map_err(Problem::clone)?;
+        read_reply(py, reply).map(Some)
+    }
+
+    /// Fails with an `OSError` if the process is out of descriptors.
+    fn descriptor(&self) -> PyResult<Descriptor> {
+        Ok(Descriptor(Owned::new(self.running.get()?.descriptor()?)))
     }
 
     fn close(&self) {
-        self.0.close();
+        self.running.close();
+    }
+}
+
+/// Readable once its task has ended, and open for as long as this object exists.
+#[pyclass(frozen, module = "grapevine._native")]
+pub(crate) struct Descriptor(Owned<Pollable<()>>);
+
+#[pymethods]
+impl Descriptor {
+    fn fileno(&self) -> Result<RawFd> {
+        Ok(self.0.get()?.as_raw_fd())
     }
 }
 
@@ -60,7 +82,7 @@ impl Completions {
     /// Reports `number` once the task has ended.
     fn follow(&self, task: &Task, number: u64) -> Result<()> {
         let queue = self.0.get()?;
-        task.0.get()?.on_end(move || {
+        task.running.get()?.on_end(move || {
             queue.ended.lock().unwrap_or_else(PoisonError::into_inner).push(number);
             queue.readiness.set();
         });

@@ -3,9 +3,10 @@
 import random
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import LONG, states, until
+from conftest import LONG, code_of, states, until
 
 START = "import grapevine, os, sys, threading, time\nnode = grapevine.Node(seed=sys.argv[1])\n"
 
@@ -50,7 +51,7 @@ def test_greenlets_wait_side_by_side_with_many_open_files(program, other, agent,
     with other.offer("cmd:slow") as calls:
         host = program(source, other.addr, agent.control)
         # No call is answered before all have arrived.
-        for call in [calls.next(LONG) for _ in range(8)]:
+        for call in [calls.next(LONG) or pytest.fail("a call is missing") for _ in range(8)]:
             call.answer([])
         assert host.communicate(timeout=LONG)[0] == f"{[[]] * 8}\n" and host.returncode == 0
 
@@ -68,7 +69,7 @@ def test_a_thousand_pending_calls_fit_in_256_descriptors(program, other, crowd):
 import asyncio, resource
 from concurrent.futures import ThreadPoolExecutor
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
-files = [open(os.devnull) for _ in range(200)]
+files = [open(os.devnull) for _ in range(180)]
 node.wait_for("cmd:slow")
 calls = [("cmd:slow", dict(n=n), 60) for n in range(1000)]
 async def gather():
@@ -84,6 +85,33 @@ print(list(results) == [[n] for n in range(1000)])
         for call in calls:
             call.answer([call.message["n"]])
         assert host.communicate(timeout=LONG)[0] == "True\n"
+
+
+def test_node_at_its_limit_of_calls_tells_the_truth_and_still_leaves(program, other):
+    source = """
+node.wait_for("cmd:slow")
+pending = [node.act_soon("cmd:slow", timeout=60) for _ in range(1024)]
+try: node.shared.set("k", 1, wait=True)
+except grapevine.Error as error: print(node.addr, error.code, error.not_run, node.shared["k"])
+node.leave(2)
+"""
+    with other.offer("cmd:slow"):
+        peer, *outcome = program(START + source, other.addr).communicate(timeout=LONG)[0].split()
+        assert outcome == ["not_replicated", "False", "1"]
+        until(lambda: states(other).get(peer) == "left")
+
+
+def test_every_waiter_of_a_call_gets_its_result(node):
+    with node.offer("cmd:slow") as calls, ThreadPoolExecutor(40) as threads:
+        pending = node.act_soon("cmd:slow")
+        results = [threads.submit(pending.result, LONG) for _ in range(40)]
+        calls.next(LONG).answer([1])
+        assert [it.result() for it in results] == [[1]] * 40
+
+
+def test_wait_for_an_action_ends_with_the_node(other):
+    other.leave()
+    assert code_of(other.wait_for, "cmd:none", LONG) == "stopped"
 
 
 @pytest.mark.parametrize("run", ["work()", "get_context('fork').Process(target=work).start()"])

@@ -23,9 +23,12 @@ const LONG: Duration = Duration::from_secs(60);
 fn task_delivers_its_result() {
     for_each_seed(|rng, trigger, what| {
         let work = Duration::from_micros(rng.u64(..500));
-        let task = Task::pollable(move || thread::sleep(work)).unwrap();
-        assert_eq!(task.as_raw_fd(), task.as_fd().as_raw_fd());
-        assert!(EventLoop::new(&task, trigger).wakes_within(LONG), "{what}");
+        let task = Task::start(move || thread::sleep(work)).unwrap();
+        drop(task.descriptor());
+        thread::sleep(Duration::from_micros(rng.u64(..500)));
+        let descriptor = task.descriptor().unwrap();
+        assert_eq!(descriptor.as_raw_fd(), task.descriptor().unwrap().as_fd().as_raw_fd());
+        assert!(EventLoop::new(&descriptor, trigger).wakes_within(LONG), "{what}");
         assert_eq!(task.recv_timeout(Duration::ZERO), Ok(()), "{what}");
         assert_eq!(task.recv_timeout(Duration::ZERO), Err(RecvTimeoutError::Disconnected));
     });

@@ -24,7 +24,7 @@ from ._types import Answer, Entry, Error, Member, Service
 from ._types import answer_of, log, member_of, milliseconds, service_of
 from ._values import Encoder, dumps_with
 from ._waiting import TIMEOUT, Result, Steps, joined, run, run_async, start_thread, suppress_end
-from ._waiting import take, wait_steps, waker
+from ._waiting import source_of, take, wait_steps, waker
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -318,7 +318,7 @@ class Node:
         **options: Unpack[CallOptions],
     ) -> Pending:
         """Like `act`, but returns immediately. Use it with `select` or for parallel calls."""
-        return Pending(waker.source_of(self._start_call("act", pattern, message, timeout, options)))
+        return Pending(source_of(self._start_call("act", pattern, message, timeout, options)))
 
     def act_all(
         self,

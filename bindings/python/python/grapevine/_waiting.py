@@ -19,7 +19,6 @@ import socket
 import threading
 import time
 from collections.abc import Generator, Iterator
-from functools import partial
 from typing import Any, Callable, TypeVar
 
 from . import _native
@@ -34,6 +33,8 @@ STEP = 1.0
 WAIT_STEP = 5
 # The default timeout of a wait for the cluster, in seconds.
 TIMEOUT = 10
+# How many threads may wait for a task with a descriptor of their own.
+MAX_POLLING = 16
 ENDED = ("stopped", "closed")
 
 
@@ -91,7 +92,7 @@ class Reply:
     def fileno(self) -> int:
         if not self._reader:
             self._reader, writer = socket.socketpair()
-            self.listen(partial(_hang_up, writer, os.getpid()))
+            self.listen(writer.close)
         return self._reader.fileno()
 
     def close(self) -> None:
@@ -102,24 +103,54 @@ class Reply:
 class TaskReply(Reply):
     """The result of an embedded node's task. `finish` only says that it is there to be taken."""
 
+    _numbers = itertools.count()
+    _polling: list[TaskReply] = []
+
     def __init__(self, task: _native.Task) -> None:
         super().__init__()
+        self.number = next(self._numbers)
         self._task = task
+        self._descriptor: _native.Descriptor | None = None
+
+    def listen(self, listener: Callable[[], object]) -> None:
+        waker.follow(self._task, self)
+        super().listen(listener)
+
+    def wait(self, timeout: float) -> None:
+        """Polls unless there is a crowd, because that doesn't depend on the waker's thread."""
+        if len(self._polling) < MAX_POLLING:
+            self._polling.append(self)
+            try:
+                descriptor = self._try_descriptor()
+                if descriptor:
+                    return _poll(descriptor, timeout)
+            finally:
+                self._polling.remove(self)
+        super().wait(timeout)
 
     def take(self) -> Any:
         return self._task.take()
 
+    def fileno(self) -> int:
+        self._descriptor = self._task.descriptor()
+        return self._descriptor.fileno()
+
     def close(self) -> None:
         self._task.close()
+        self._descriptor = None
         self.finish(None)
-        super().close()
+
+    def _try_descriptor(self) -> _native.Descriptor | None:
+        try:
+            return self._task.descriptor()
+        except OSError:
+            return None
 
 
 class Waker:
     """Wakes whoever waits for a task, with one descriptor and one thread for the whole process."""
 
     def __init__(self) -> None:
-        self._numbers = itertools.count()
         self._replies: dict[int, TaskReply] = {}
         self._process: int | None = None
 
@@ -131,24 +162,30 @@ class Waker:
             self._completions = completions
             self._process = os.getpid()
 
-    def source_of(self, started: Any) -> Any:
-        """Turns a native task into a source. An agent's reply already is one."""
-        if not isinstance(started, _native.Task):
-            return started
-        number = next(self._numbers)
-        reply = self._replies[number] = TaskReply(started)
-        self._completions.follow(started, number)
-        return reply
+    def follow(self, task: _native.Task, reply: TaskReply) -> None:
+        """Finishes the reply once the task has ended. Repeating this does no harm."""
+        self._replies[reply.number] = reply
+        try:
+            self._completions.follow(task, reply.number)
+        except Error:
+            self._replies.pop(reply.number, None)
+            raise
 
     def _run(self, completions: _native.Completions) -> None:
         # Under gevent, this goes on in a forked child, and fails there.
         with contextlib.suppress(Error):
             while True:
                 for number in take(completions):
-                    self._replies.pop(number).finish(None)
+                    if reply := self._replies.pop(number, None):
+                        reply.finish(None)
 
 
 waker = Waker()
+
+
+def source_of(started: Any) -> Any:
+    """Turns a native task into a source. An agent's reply already is one."""
+    return TaskReply(started) if isinstance(started, _native.Task) else started
 
 
 def take(source: Any, timeout: float | None = None) -> Any:
@@ -158,9 +195,7 @@ def take(source: Any, timeout: float | None = None) -> Any:
         if wait := getattr(source, "wait", None):
             wait(min(left, STEP))
         else:
-            poll = select.poll()
-            poll.register(source.fileno(), select.POLLIN)
-            poll.poll(math.ceil(min(left, STEP) * 1000))
+            _poll(source, min(left, STEP))
     return item
 
 
@@ -263,18 +298,17 @@ def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread
     return thread
 
 
-def _hang_up(writer: socket.socket, owner: int) -> None:
-    with contextlib.suppress(OSError), writer:
-        # Closing it isn't enough if a forked child has a copy.
-        if os.getpid() == owner:
-            writer.shutdown(socket.SHUT_WR)
+def _poll(source: Any, timeout: float) -> None:
+    poll = select.poll()
+    poll.register(source.fileno(), select.POLLIN)
+    poll.poll(math.ceil(timeout * 1000))
 
 
 def _wait(step: Any) -> Any:
     if isinstance(step, float):
         time.sleep(step)
         return None
-    with contextlib.closing(waker.source_of(step)) as source:
+    with contextlib.closing(source_of(step)) as source:
         return take(source)
 
 
@@ -283,5 +317,5 @@ async def _wait_async(step: Any) -> Any:
 
     if isinstance(step, float):
         return await asyncio.sleep(step)
-    with contextlib.closing(waker.source_of(step)) as source:
+    with contextlib.closing(source_of(step)) as source:
         return await take_async(source)

@@ -1,8 +1,8 @@
 //! Runs a blocking call on a dedicated thread.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 /// The maximum number of tasks in a process.
 const MAX_TASKS: usize = 1_024;
+/// Room beyond that limit, so that a node can leave while calls have used it up.
+const RESERVED_TASKS: usize = 64;
 /// Enough for the most deeply nested message allowed, even in an unoptimized build.
 const STACK_BYTES: usize = 512 << 10;
 
@@ -33,20 +35,31 @@ static TASKS: AtomicUsize = AtomicUsize::new(0);
 /// ```
 pub struct Task<R> {
     result: Receiver<R>,
-    listeners: Listeners,
+    state: Arc<Mutex<State>>,
 }
 
-/// `None` once the task has ended.
-type Listeners = Arc<Mutex<Option<Vec<Box<dyn FnOnce() + Send>>>>>;
+#[derive(Default)]
+struct State {
+    has_ended: bool,
+    /// Weak, so that it's open only while someone waits for it.
+    descriptor: Weak<Readiness>,
+    listener: Option<Box<dyn FnOnce() + Send>>,
+}
 
 /// Counts a task, and signals its completion even after a panic.
-struct Running(Listeners);
+struct Running(Arc<Mutex<State>>);
 
 impl Drop for Running {
     fn drop(&mut self) {
         TASKS.fetch_sub(1, Ordering::SeqCst);
-        let listeners = self.0.lock().take();
-        for listener in listeners.into_iter().flatten() {
+        let mut state = self.0.lock();
+        state.has_ended = true;
+        if let Some(descriptor) = state.descriptor.upgrade() {
+            descriptor.set();
+        }
+        let listener = state.listener.take();
+        drop(state);
+        if let Some(listener) = listener {
             listener();
         }
     }
@@ -58,49 +71,49 @@ impl<R: Send + 'static> Task<R> {
     /// # Errors
     /// Fails if 1,024 tasks are already running, or if the system is out of threads.
     pub fn start(call: impl FnOnce() -> R + Send + 'static) -> io::Result<Task<R>> {
-        let listeners = Arc::new(Mutex::new(Some(Vec::new())));
-        let (sender, result) = bounded(1);
-        let before = TASKS.fetch_add(1, Ordering::SeqCst);
-        let running = Running(listeners.clone());
-        if before >= MAX_TASKS {
-            return Err(io::Error::other(format!("{MAX_TASKS} calls are already in progress")));
-        }
-        let builder = thread::Builder::new().name("grapevine-task".to_owned());
-        support::spawn(builder.stack_size(STACK_BYTES), move || {
-            // In this order, the channel is closed before the listeners run.
-            let _running = running;
-            let sender = sender;
-            let _ = sender.send(call());
-        })?;
-        Ok(Task { result, listeners })
+        Task::start_within(MAX_TASKS, call)
     }
 
-    /// Like [`Task::start`], with a file descriptor that becomes readable when the call finishes.
+    /// Like [`Task::start`], for leaving the cluster, which other tasks must not prevent.
     ///
     /// # Errors
-    /// Also fails if the process is out of file descriptors. The call doesn't run then.
-    pub fn pollable(call: impl FnOnce() -> R + Send + 'static) -> io::Result<Pollable<Task<R>>> {
-        let readiness = Readiness::new()?;
-        let task = Task::start(call)?;
-        let readiness = task.set_on_end(readiness);
-        Ok(Pollable::new(task, readiness))
+    /// Fails if 1,088 tasks are already running, or if the system is out of threads.
+    pub fn start_leave(call: impl FnOnce() -> R + Send + 'static) -> io::Result<Task<R>> {
+        Task::start_within(MAX_TASKS + RESERVED_TASKS, call)
     }
 
-    /// Creates a file descriptor that is readable once the call has finished.
+    /// Returns a file descriptor that is readable once the call has finished.
     ///
     /// # Errors
-    /// Fails if the process is out of file descriptors.
+    /// Fails if the process is out of file descriptors. The call continues anyway.
     pub fn descriptor(&self) -> io::Result<Pollable<()>> {
-        Ok(Pollable::new((), self.set_on_end(Readiness::new()?)))
+        let mut state = self.state.lock();
+        if let Some(open) = state.descriptor.upgrade() {
+            return Ok(Pollable::new((), open));
+        }
+        let readiness = Arc::new(Readiness::new()?);
+        if !state.has_ended {
+            readiness.clear();
+        }
+        state.descriptor = Arc::downgrade(&readiness);
+        Ok(Pollable::new((), readiness))
     }
 
-    /// Runs `listener` on the task's thread when the call finishes, or right now if it has.
+    /// Runs `listener` on the task's thread when the call finishes, or right now if it has. It
+    /// replaces any earlier listener.
     pub fn on_end(&self, listener: impl FnOnce() + Send + 'static) {
-        if let Some(listeners) = &mut *self.listeners.lock() {
-            listeners.push(Box::new(listener));
-            return;
+        let mut state = self.state.lock();
+        if state.has_ended {
+            drop(state);
+            listener();
+        } else {
+            state.listener = Some(Box::new(listener));
         }
-        listener();
+    }
+
+    /// Whether the call has finished.
+    pub fn has_ended(&self) -> bool {
+        self.state.lock().has_ended
     }
 
     /// Waits up to `timeout` for the result.
@@ -112,21 +125,24 @@ impl<R: Send + 'static> Task<R> {
         self.result.recv_timeout(timeout)
     }
 
-    /// Whether the call has finished.
-    pub fn has_ended(&self) -> bool {
-        self.listeners.lock().is_none()
-    }
-
-    fn set_on_end(&self, readiness: Readiness) -> Arc<Readiness> {
-        readiness.clear();
-        let readiness = Arc::new(readiness);
-        // A task that nobody waits for anymore doesn't keep the descriptor open.
-        let wanted = Arc::downgrade(&readiness);
-        self.on_end(move || {
-            if let Some(readiness) = wanted.upgrade() {
-                readiness.set();
-            }
-        });
-        readiness
+    fn start_within(
+        limit: usize,
+        call: impl FnOnce() -> R + Send + 'static,
+    ) -> io::Result<Task<R>> {
+        let state = Arc::new(Mutex::default());
+        let (sender, result) = bounded(1);
+        let before = TASKS.fetch_add(1, Ordering::SeqCst);
+        let running = Running(state.clone());
+        if before >= limit {
+            return Err(io::Error::other(format!("{limit} calls are already in progress")));
+        }
+        let builder = thread::Builder::new().name("grapevine-task".to_owned());
+        support::spawn(builder.stack_size(STACK_BYTES), move || {
+            // In this order, the channel is closed before anyone is woken.
+            let _running = running;
+            let sender = sender;
+            let _ = sender.send(call());
+        })?;
+        Ok(Task { result, state })
     }
 }
