@@ -3,15 +3,14 @@
 
 const { scrypt } = require('node:crypto')
 const { lookup } = require('node:dns/promises')
-const { mkdtempSync, rmSync, writeFileSync } = require('node:fs')
+const { rmSync, writeFileSync } = require('node:fs')
 const { isIPv6 } = require('node:net')
-const { tmpdir } = require('node:os')
 const { join } = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { promisify } = require('node:util')
 const { Agent, spawnAgent } = require('./agent')
 const { refused } = require('./errors')
-const { findProgram } = require('./locate')
+const { findProgram, makeFolder } = require('./locate')
 const { Mirror } = require('./mirror')
 const { argumentsOf, environment, normalize } = require('./settings')
 
@@ -300,7 +299,7 @@ function peerName(address, port) {
 async function writeKey(presharedKey) {
   if (presharedKey === undefined) return undefined
   const key = await promisify(scrypt)(presharedKey, SCRYPT.salt, SCRYPT.bytes, SCRYPT.cost)
-  const directory = mkdtempSync(join(tmpdir(), 'grapevine-key-'))
+  const directory = makeFolder('grapevine-key-')
   keyDirectories.add(directory)
   writeFileSync(join(directory, 'key'), `${key.toString('base64')}\n`, { mode: 0o600 })
   return directory

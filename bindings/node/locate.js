@@ -1,12 +1,15 @@
 'use strict'
 // Finds the binary, and the control socket of a running agent. See crates/cli/src/place.rs.
 
-const { existsSync, lstatSync } = require('node:fs')
+const { accessSync, constants, existsSync, lstatSync, mkdtempSync } = require('node:fs')
 const { connect, isIP } = require('node:net')
+const { tmpdir } = require('node:os')
 const { dirname, join, resolve } = require('node:path')
 
 const DEFAULT_PORT = 9000
 const SERVICE_CONTROL = '/run/grapevine/control.sock'
+// The longest path of a Unix socket on macOS and the BSDs.
+const MAX_PATH_BYTES = 103
 const PACKED = join(__dirname, 'bin', `grapevine-${process.platform}-${process.arch}`)
 
 /** Picks the binary to run: `program`, then $GRAPEVINE, then the bundled binary, then PATH. */
@@ -25,10 +28,13 @@ async function runningControl(port) {
   const { XDG_RUNTIME_DIR: runtime, TMPDIR } = process.env
   const user = process.getuid()
   // The agent's environment may differ: cron, for example, does not set XDG_RUNTIME_DIR.
-  const folders = [`/run/user/${user}`, resolve(TMPDIR || '/tmp', `grapevine-${user}`)].filter(isPrivate)
+  const name = `grapevine-${port}.sock`
+  const own = `grapevine-${user}`
+  const temporary = [resolve(TMPDIR || '/tmp', own), join(temporaryFolder(join(own, name)), own)]
+  const folders = [`/run/user/${user}`, ...temporary].filter(isPrivate)
   if (runtime?.startsWith('/')) folders.unshift(runtime)
   for (const folder of folders) {
-    const control = join(folder, `grapevine-${port}.sock`)
+    const control = join(folder, name)
     if (await isRunning(control)) return control
   }
 }
@@ -40,6 +46,22 @@ async function defaultControl() {
   if (own || port !== undefined) return own
   // If this user can't access the directory, the connection error will say so.
   return existsSync(dirname(SERVICE_CONTROL)) ? SERVICE_CONTROL : undefined
+}
+
+/** Creates a private directory that can hold a control socket. */
+function makeFolder(prefix) {
+  return mkdtempSync(join(temporaryFolder(`${prefix}XXXXXX/control.sock`), prefix))
+}
+
+/** TMPDIR, or /tmp if that is unwritable or too long for this socket. */
+function temporaryFolder(socket) {
+  const folder = resolve(tmpdir())
+  try {
+    accessSync(folder, constants.W_OK | constants.X_OK)
+    return Buffer.byteLength(join(folder, socket)) <= MAX_PATH_BYTES ? folder : '/tmp'
+  } catch {
+    return '/tmp'
+  }
 }
 
 function gossipPort() {
@@ -67,4 +89,4 @@ function isRunning(control) {
   })
 }
 
-module.exports = { defaultControl, findProgram, givenControl, runningControl }
+module.exports = { defaultControl, findProgram, givenControl, makeFolder, runningControl }

@@ -2,8 +2,7 @@
 // A member of a cluster: a spawned agent in a child process, or the running agent of this host.
 
 const { EventEmitter } = require('node:events')
-const { mkdtempSync, rmSync } = require('node:fs')
-const { tmpdir } = require('node:os')
+const { rmSync } = require('node:fs')
 const { join, resolve } = require('node:path')
 const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
@@ -21,7 +20,7 @@ const {
 } = require('./errors')
 const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
-const { defaultControl, findProgram, givenControl } = require('./locate')
+const { defaultControl, findProgram, givenControl, makeFolder } = require('./locate')
 const { parsePattern } = require('./pattern')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { SharedKeys, Topic, entryIn } = require('./shared')
@@ -502,7 +501,7 @@ async function start(options = {}, ...extra) {
 function spawnNode(program, args, { control, signal }) {
   let path
   const open = () => {
-    const folder = control ? undefined : mkdtempSync(join(tmpdir(), 'grapevine-node-'))
+    const folder = control ? undefined : makeFolder('grapevine-node-')
     path = resolve(control || join(folder, 'control.sock'))
     const transport = spawnAgent(program, [`--control=${path}`, ...args], environment())
     if (folder) {

@@ -141,3 +141,12 @@ test('a key that would have no effect is refused', async (t) => {
   setVariables(t, { GRAPEVINE_KEY_FILE: 'keys' })
   await assert.rejects(start(t), /GRAPEVINE_KEY_FILE is set/)
 })
+
+test('a node starts although TMPDIR is missing, or too long for a socket', async (t) => {
+  const tooLong = join(folder(), 'x'.repeat(100))
+  mkdirSync(tooLong)
+  setVariables(t, { TMPDIR: tooLong })
+  await start(t)
+  process.env.TMPDIR = '/nowhere'
+  await start(t)
+})

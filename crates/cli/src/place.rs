@@ -8,10 +8,21 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use grapevine::DEFAULT_PORT;
+use rustix::fs::{Access, access};
 
-/// The control socket of an agent with this gossip port, or with the default one.
+/// The longest path of a Unix socket on macOS and the BSDs. Linux allows four bytes more.
+const MAX_PATH_BYTES: usize = 103;
+
+/// The control socket of an agent with this gossip port, or with the default one. It passes over
+/// directories that can't hold it, such as another user's `XDG_RUNTIME_DIR` after `su`.
 pub fn default_control(port: Option<u16>) -> PathBuf {
-    runtime_folder().unwrap_or_else(temporary_folder).join(socket_name(port))
+    let name = socket_name(port);
+    let is_writable = |folder: &PathBuf| access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok();
+    let runtime = runtime_folder().filter(is_writable);
+    let temporary = Some(std::env::temp_dir()).filter(is_writable).map(own_folder_in);
+    let mut paths = runtime.into_iter().chain(temporary).map(|folder| folder.join(&name));
+    let usable = paths.find(|path| path.as_os_str().len() <= MAX_PATH_BYTES);
+    usable.unwrap_or_else(|| own_folder_in("/tmp").join(&name))
 }
 
 /// Returns the control socket that a client uses unless it is given one. Fails if the socket could
@@ -37,11 +48,12 @@ pub fn find_control_socket() -> Result<PathBuf, String> {
 /// example, does not set `XDG_RUNTIME_DIR`. If no agent is running, this returns the default path.
 fn running_control(port: Option<u16>) -> PathBuf {
     let of_session = Path::new("/run/user").join(user().to_string());
-    let others = [of_session, temporary_folder()].map(|folder| folder.join(socket_name(port)));
-    let default = default_control(port);
-    let is_running =
-        |path: &&PathBuf| check_default(path).is_ok() && UnixStream::connect(path).is_ok();
-    [&default, &others[0], &others[1]].into_iter().find(is_running).unwrap_or(&default).clone()
+    let others = [of_session, own_folder_in(std::env::temp_dir())];
+    let mut paths =
+        runtime_folder().into_iter().chain(others).map(|folder| folder.join(socket_name(port)));
+    let running =
+        paths.find(|path| check_default(path).is_ok() && UnixStream::connect(path).is_ok());
+    running.unwrap_or_else(|| default_control(port))
 }
 
 /// Returns the default socket of an agent on another port, next to a socket that is missing.
@@ -97,8 +109,8 @@ pub fn default_bind() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, DEFAULT_PORT))
 }
 
-fn temporary_folder() -> PathBuf {
-    std::env::temp_dir().join(format!("grapevine-{}", user()))
+fn own_folder_in(temporary: impl AsRef<Path>) -> PathBuf {
+    temporary.as_ref().join(format!("grapevine-{}", user()))
 }
 
 /// The directory that the system provides for this user's sockets, if there is one.
@@ -108,7 +120,7 @@ fn runtime_folder() -> Option<PathBuf> {
 
 /// Creates the directory for a default control socket.
 pub fn prepare_default(control: &Path) -> Result<(), String> {
-    if let (Some(folder), None) = (control.parent(), runtime_folder()) {
+    if let Some(folder) = control.parent().filter(|folder| !folder.exists()) {
         match DirBuilder::new().mode(0o700).create(folder) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                 return Err(format!(

@@ -312,6 +312,25 @@ fn agent_waits_for_a_short_lock() {
     assert_eq!(agent.end().status, Some(0));
 }
 
+#[test]
+fn unusable_default_folders_are_passed_over() {
+    let folder = TempDir::new().unwrap();
+    let too_long = folder.path().join("x".repeat(100));
+    fs::create_dir(&too_long).unwrap();
+    for unusable in [too_long, folder.path().join("missing")] {
+        let address = free_address();
+        let start = |args: &[&str]| {
+            let mut command = crate::harness::program(args);
+            command.env("XDG_RUNTIME_DIR", &unusable).env("TMPDIR", &unusable);
+            Process::start(command.env("GRAPEVINE_BIND", &address))
+        };
+        let agent = start(&["agent"]);
+        assert!(agent.next_line().contains("control /tmp/grapevine-"));
+        start(&["leave"]).end().done();
+        assert_eq!(agent.end().status, Some(0));
+    }
+}
+
 /// An agent also starts without a default control socket.
 #[test]
 fn locked_default_folder_is_a_warning() {
