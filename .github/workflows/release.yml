@@ -150,6 +150,9 @@ jobs:
     environment: release
     permissions: { contents: write }
     steps:
+      - name: Refuse a tag that anyone with write access could have pushed
+        if: github.actor != github.repository_owner && !github.ref_protected
+        run: echo "add the ruleset for tags that CONTRIBUTING.md describes" && exit 1
       - uses: actions/download-artifact@v7
         with: { name: packages }
       - run: sha256sum -- * > SHA256SUMS
