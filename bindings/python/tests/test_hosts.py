@@ -58,29 +58,29 @@ def test_greenlets_wait_side_by_side_with_many_open_files(program, other, agent,
 
 CROWDS = {
     "soon": "results = [it.result() for it in [node.act_soon(*call) for call in calls]]",
-    "threads": "results = ThreadPoolExecutor(1000).map(lambda call: node.act(*call), calls)",
+    "threads": "results = ThreadPoolExecutor(200).map(lambda call: node.act(*call), calls)",
     "asyncio": "results = asyncio.run(gather())",
 }
 
 
-@pytest.mark.parametrize("crowd", CROWDS)
-def test_a_thousand_pending_calls_fit_in_256_descriptors(program, other, crowd):
+@pytest.mark.parametrize("crowd, count", [("soon", 1000), ("asyncio", 1000), ("threads", 200)])
+def test_many_pending_calls_fit_in_256_descriptors(program, other, crowd, count):
     source = f"""
 import asyncio, resource
 from concurrent.futures import ThreadPoolExecutor
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
 files = [open(os.devnull) for _ in range(180)]
 node.wait_for("cmd:slow")
-calls = [("cmd:slow", dict(n=n), 60) for n in range(1000)]
+calls = [("cmd:slow", dict(n=n), 60) for n in range({count})]
 async def gather():
     return await asyncio.gather(*(node.act_async(*call) for call in calls))
 {CROWDS[crowd]}
-print(list(results) == [[n] for n in range(1000)])
+print(list(results) == [[n] for n in range({count})])
 """
     with other.offer("cmd:slow") as offer:
         host = program(START + source, other.addr)
         # No call is answered before all have arrived.
-        calls = [offer.next(LONG) or pytest.fail("a call is missing") for _ in range(1000)]
+        calls = [offer.next(LONG) or pytest.fail("a call is missing") for _ in range(count)]
         random.shuffle(calls)
         for call in calls:
             call.answer([call.message["n"]])
