@@ -107,7 +107,7 @@ fn check_values(seed: u64, values: Vec<Vec<u8>>) {
     let mut streams = start_streams(&agent, member.node());
     let control = folder.path().join("control");
     let options = ["--seed", &agent.peer, "--control", control.to_str().unwrap()];
-    streams.push(Process::start(&mut agent_command(&options)));
+    let unattended = Process::start(&mut agent_command(&options));
     let _watch = agent.start_command(&["watch", "", "--exec", &watch]);
     let _shared = agent.start_command(&["shared", "watch", "--exec", &shared]);
 
@@ -117,6 +117,9 @@ fn check_values(seed: u64, values: Vec<Vec<u8>>) {
         read_to_last(|| stream.next_line());
     }
     read_to_last(|| agent.stdio.raw_line());
+    // It prints no keys, but names and patterns.
+    until("it has joined", || unattended.errors().contains("joined a cluster"));
+    streams.push(unattended);
     let mut talk = agent.connect();
     for (request, field) in [("find", "found"), ("shared_list", "entries")] {
         until("all keys", || {
