@@ -354,7 +354,7 @@ fn closing_races_with_connections() {
         drop(next.expect("the address is free"));
         drop(service);
         for mut stream in open {
-            stream.set_read_timeout(Some(LONG)).unwrap();
+            grapevine::support::unless_closed(stream.set_read_timeout(Some(LONG))).unwrap();
             // A connection that was being opened is closed silently. The client detects this when
             // it sends.
             let _ = std::io::Write::write(&mut stream, b"x");
