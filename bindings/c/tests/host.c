@@ -25,7 +25,9 @@ static gv_node *node;
 static gv_events *events;
 static gv_calls *calls;
 
-static void in_child(void (*test)(void)) {
+#define in_child(test) run_in_child(#test, test)
+
+static void run_in_child(const char *name, void (*test)(void)) {
     int status;
     pid_t child = fork();
     if (child == 0) {
@@ -33,7 +35,11 @@ static void in_child(void (*test)(void)) {
         test();
         exit(0);
     }
-    CHECK(waitpid(child, &status, 0) == child && status == 0);
+    CHECK(waitpid(child, &status, 0) == child);
+    if (status != 0) {
+        fprintf(stderr, "%s ended with the wait status %d\n", name, status);
+        exit(1);
+    }
 }
 
 static void has_no_network_socket(void) {
