@@ -4,13 +4,13 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
 use crate::runtime::transport::Transport;
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// The maximum number of datagrams queued for one node. As with a socket, any more are dropped.
 const INBOX_DATAGRAMS: usize = 4_096;
