@@ -12,7 +12,9 @@ fn test_that_hangs_fails_by_name() {
     if env::var_os(HANGS).is_some() {
         return thread::sleep(Duration::from_secs(60));
     }
-    let mut test = Command::new(env::current_exe().unwrap());
+    // On Linux, `current_exe` needs /proc.
+    let program = env::current_exe().unwrap_or_else(|_| env::args_os().next().unwrap().into());
+    let mut test = Command::new(program);
     test.args(["--exact", NAME]).env(HANGS, "1").env("GRAPEVINE_TEST_TIMEOUT", "0");
     let ended = test.output().unwrap();
     assert!(!ended.status.success());
