@@ -171,7 +171,9 @@ fn closed_connections_release_their_calls() {
             request["timeout_ms"] = 500.into();
             send(&mut leaving, n, request);
         }
-        leaving.done(json!({"do": "keys"}));
+        // On a busy machine, some calls time out before this reply arrives.
+        send(&mut leaving, 20, json!({"do": "keys"}));
+        while leaving.reply()["id"] != 20 {}
     }
     assert_eq!(failure(&mut talk, "cmd:other").0, "act_not_found");
     until("their calls have ended", || {

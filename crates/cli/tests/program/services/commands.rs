@@ -113,8 +113,7 @@ fn failure_of_a_command_is_reported_to_the_caller() {
 
 #[test]
 fn command_with_too_much_output_is_killed() {
-    let endless = "cmd:endless=while :; do printf \
-                   '[1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,19,20],'; done";
+    let endless = "cmd:endless=yes '[1,2,3],'";
     let server =
         serving(&[endless, "cmd:large=head -c 9000000 /dev/zero"], &["--serve-timeout", "10m"]);
     for name in ["endless", "large"] {
@@ -291,7 +290,7 @@ fn commands_can_contain_any_characters() {
 /// The agent passes its control socket to them in `GRAPEVINE_CONTROL`.
 #[test]
 fn commands_can_use_the_agent() {
-    let grapevine = env!("CARGO_BIN_EXE_grapevine");
+    let grapevine = quoted(crate::harness::PROGRAM);
     let count = format!("cmd:count={grapevine} members --json | tr -d '\\n'");
     let again = format!("cmd:again={grapevine} act cmd:end");
     let server = serving(&[&count, &again, "cmd:end=echo '{\"end\":1}'"], &[]);
