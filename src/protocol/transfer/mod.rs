@@ -39,6 +39,8 @@ pub(super) use window::{FIRST_WINDOW, Window};
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
+/// The transfer of a value begins once this many more datagrams may be in flight.
+const ROOM_TO_BEGIN: usize = MIN_WINDOW / 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
 /// four round trips.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
@@ -368,8 +370,10 @@ impl Transfers {
         Ok(())
     }
 
-    fn is_fetching(&self, name: &Name) -> bool {
-        self.running.iter().any(|transfer| transfer.name() == Some(name))
+    /// Whether a value is on its way from anyone but `requester`. Two members that promised it to
+    /// each other would both wait in vain.
+    fn can_promise(&self, name: &Name, requester: &Path) -> bool {
+        self.running.iter().any(|it| it.name() == Some(name) && it.server.to != requester.to)
     }
 
     /// The index of the running transfer that made this request.
@@ -476,7 +480,11 @@ impl Transfers {
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
         }
-        let free = self.free(&cx.config.limits, transfer.share());
+        let mut free = self.free(&cx.config.limits, transfer.share());
+        if transfer.is_value() && transfer.window.is_postponed() {
+            // One member with a small send budget must not hold up everyone else's values.
+            free = free.saturating_sub(ROOM_TO_BEGIN);
+        }
         self.request(cx, transfer, free);
     }
 
@@ -619,7 +627,7 @@ impl Transfers {
 
     /// Requests one value per owner, round-robin.
     fn begin_values(&mut self, cx: &mut Context) {
-        while self.free(&cx.config.limits, Share::Values) >= MIN_WINDOW / 2
+        while self.free(&cx.config.limits, Share::Values) >= ROOM_TO_BEGIN
             && let Some(owner) = self.turns.pop_front()
         {
             self.begin_next_value(cx, owner);

@@ -162,7 +162,7 @@ impl Server {
         let name = Name { owner, generation, key: key.into() };
         let wanted = WantedValue { name, value, after, ranges: fetch.ranges().flatten().collect() };
         let has_value = self.find(&cx.members, &wanted).is_some();
-        let is_coming = transfers.is_fetching(&wanted.name);
+        let is_coming = transfers.can_promise(&wanted.name, &sender.path);
         let wanted = Wanted::Value(wanted);
         let request = Request { arrived: cx.now, path: sender.path, id, limit, wanted };
         self.waiting.retain(|other| !request.repeats(other));

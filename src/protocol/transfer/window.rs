@@ -369,6 +369,11 @@ impl Window {
         self.answer.is_queued && self.answer.count == 0
     }
 
+    /// Whether the server has put off its answer to the last request.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.answer.is_queued || self.answer.is_promised
+    }
+
     /// Whether the last attempt made no progress.
     pub(super) fn has_failed(&self) -> bool {
         self.attempts > 0

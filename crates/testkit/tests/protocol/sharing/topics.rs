@@ -572,6 +572,29 @@ fn message_overtakes_the_large_values_of_its_sender() {
 }
 
 #[test]
+fn message_does_not_wait_for_another_member_with_a_small_budget() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 3, |number| {
+        let mut config = Config::default();
+        config.limits.transfer_datagrams = 8;
+        if number == 2 {
+            config.send_budget = 1_400;
+        }
+        Builder::from(config).bind(addr(number)).seed(addr(0))
+    });
+    let mut reader = Reader::new(&nodes[0]);
+    let mut publisher = Publisher::new(&nodes[1]);
+    for round in 0..10 {
+        for key in ["a", "b", "c"] {
+            nodes[2].set(key, &format!("{round:060000}")).unwrap();
+        }
+        publisher.publish_padded(3_000);
+        sim.run_for(secs(8));
+        reader.assert_has(&nodes[1], 0..=round);
+    }
+}
+
+#[test]
 fn newcomer_does_not_wait_for_old_messages() {
     let sim = &Sim::new(1);
     let nodes = start_all(sim, 1, builder);
