@@ -15,6 +15,7 @@ use crate::zone::Zone;
 
 /// The port used for a seed that doesn't specify one.
 pub const DEFAULT_PORT: u16 = 9_000;
+const DEFAULT_CLUSTER: &str = "grapevine";
 
 /// The maximum length of a key in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 256;
@@ -96,6 +97,9 @@ pub struct Config {
     /// Each node needs its own directory, which is created if necessary. The node fails to start
     /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
     /// contains a damaged file, or if its cluster required encryption and the node has no keyring.
+    ///
+    /// Unless the node is bound to a loopback address, this needs a [`Config::cluster`] name of
+    /// your own, so that the directory can't carry its keys into another cluster.
     pub data_dir: Option<PathBuf>,
     /// The cluster name, 1 to 64 bytes long. Defaults to `grapevine`.
     ///
@@ -175,7 +179,7 @@ impl Default for Config {
             interface: None,
             seeds: Vec::new(),
             data_dir: None,
-            cluster: "grapevine".to_owned(),
+            cluster: DEFAULT_CLUSTER.to_owned(),
             #[cfg(feature = "encryption")]
             keyring: None,
             interval: Duration::from_secs(1),
@@ -309,6 +313,18 @@ impl Config {
     /// The period that the `send_budget` budget applies to.
     pub(crate) fn budget_period(&self) -> Duration {
         self.interval.min(Duration::from_secs(1))
+    }
+
+    /// Checks that a data directory can be told apart from those of other clusters.
+    pub(crate) fn check_cluster_is_named(&self, bound: SocketAddr) -> Result<(), Error> {
+        let is_local = self.advertise.iter().chain([&bound]).all(|it| it.ip().is_loopback());
+        if self.data_dir.is_some() && self.cluster == DEFAULT_CLUSTER && !is_local {
+            let problem = "with a `data_dir`, the default name could let this node's saved keys \
+                           overwrite another cluster's; give all members a name that no other \
+                           cluster has, such as shop-production";
+            return Err(invalid("cluster", problem.to_owned()));
+        }
+        Ok(())
     }
 
     /// Checks the range of every setting.

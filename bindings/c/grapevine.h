@@ -370,6 +370,9 @@ void gv_unwatch(gv_changes *changes);
  *    0 if the value is written, but "not_replicated" or "not_saved" yet, which is normal with a
  *      timeout of 0, or if that wait was "interrupted";
  *   -1 if nothing was written, for example with the code "not_joined".
+ *
+ * A node that has reached nobody 10 seconds after its start answers reads and watches from its
+ * `data_dir`. Its writes then fail immediately until it has joined.
  */
 int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);
 

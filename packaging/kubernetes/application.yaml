@@ -29,7 +29,6 @@ spec:
           image: registry.example.org/grapevine:0.1.0
           args:
             - agent
-            - --cluster=example
             - --seed=grapevine-ready
             - --key-file=/etc/grapevine/cluster.keys
             - --listen=0.0.0.0:4444
@@ -44,6 +43,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            # The same as in grapevine.yaml.
+            - name: GRAPEVINE_CLUSTER
+              value: example.$(POD_NAMESPACE)
             # The seeds save the shared keys, so this agent doesn't have to.
             - name: GRAPEVINE_DATA_DIR
               value: ""

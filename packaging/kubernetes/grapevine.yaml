@@ -94,16 +94,23 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Choose your own name before the first start.
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+            # No other cluster may have this name. Before the first start, replace `example` with a
+            # short name for your Kubernetes cluster.
             - name: GRAPEVINE_CLUSTER
-              value: example
+              value: example.$(POD_NAMESPACE)
             - name: GRAPEVINE_DATA_DIR
               value: /var/lib/grapevine
             # If the pods have only IPv6 addresses, use "[::]" here and in GRAPEVINE_HTTP.
             - name: GRAPEVINE_BIND
               value: "0.0.0.0"
+            # Naming two pods makes a pod with a new volume wait for the shared keys, even while DNS
+            # lists no other pod. To start with a single replica, use only `grapevine`.
             - name: GRAPEVINE_SEED
-              value: grapevine
+              value: grapevine,grapevine-0.grapevine,grapevine-1.grapevine
             - name: GRAPEVINE_KEY_FILE
               value: /etc/grapevine/cluster.keys
             - name: GRAPEVINE_HTTP

@@ -133,6 +133,7 @@ impl Node {
         let bound = transport.local_addr();
         // The application may change its working directory later.
         config.data_dir = config.data_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
+        config.check_cluster_is_named(bound)?;
         let (data_dir, saved) = DataDir::open(&config)?;
         let remembered: Vec<String> = saved.addresses().map(|peer| peer.to_string()).collect();
         let (advertise, chooser) = advertise::address(&config, bound, &remembered)?;

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 
-use crate::config::Config;
 use crate::event::Event;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
@@ -13,7 +12,7 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::Contact;
-use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash, name_hash};
+use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash};
 use crate::stats::Refusal;
 
 /// The ID in a retry that answers a message other than a request.
@@ -47,15 +46,15 @@ struct KeyCounter {
 }
 
 impl Admission {
-    /// Checks a datagram of `size` bytes. `is_open` tells whether this node answers strangers that
-    /// are looking for an earlier node at its address.
+    /// Checks a datagram of `size` bytes. `is_welcome` tells whether it is a contact that this node
+    /// answers although it isn't meant for this generation.
     pub(super) fn admit(
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
         opened: &Opened<'_>,
         size: usize,
-        is_open: impl FnOnce(&Context) -> bool,
+        is_welcome: impl FnOnce(&Context) -> bool,
     ) -> Result<Admitted, Refusal> {
         let Opened { header, message, key } = opened;
         if key.is_some() {
@@ -96,13 +95,13 @@ impl Admission {
         if header.receiver != generation_hash(cx.me(), cx.generation()) {
             // The datagram may be a replay, so nothing in it is used. But the sender may have
             // missed a restart, and a retry shows it the current generation.
-            if is_first_contact(header, &cx.config) {
+            if is_welcome(cx) {
                 show_generation(cx, &path, message);
                 return Ok(Admitted::FirstContact);
             }
             // A stranger that is looking for an earlier node at this address may belong to another
             // cluster. As long as it doesn't learn the current generation, it can't merge the two.
-            if !is_stranger || is_open(cx) {
+            if !is_stranger {
                 show_generation(cx, &path, message);
             }
             return Err(Refusal::WrongReceiver);
@@ -165,12 +164,6 @@ impl Admission {
             decrypted: counter.decrypted,
         })
     }
-}
-
-/// Whether a datagram is meant for any node at this address, or for any run with this node's name.
-fn is_first_contact(header: &Header<'_>, config: &Config) -> bool {
-    let own_name = config.name.as_deref().map(name_hash);
-    header.receiver == 0 || Some(header.receiver) == own_name
 }
 
 /// Tells a sender this node's current generation, if it is waiting for an answer or is watching

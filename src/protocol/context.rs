@@ -37,6 +37,8 @@ pub(crate) enum Notice {
     CaughtUp { peer: Path, since: u64, changes: u64 },
     /// This node is about to leave, and has nobody to hand the shared keys to.
     NeedsSuccessor,
+    /// This node is ready, although it hasn't heard from any peer that was.
+    StartedCluster,
     /// A peer has become alive, or is no longer alive.
     StateChanged(PeerAddr),
     /// A known peer has a new generation.
@@ -78,6 +80,8 @@ pub(crate) struct Context {
     pub(crate) clock_adjustment_ms: i64,
     /// Whether this node has received the state of its cluster, or has started a cluster.
     pub(crate) has_joined: bool,
+    /// Whether this node has reached nobody in time, and has fallen back on its saved table.
+    pub(crate) has_booted_offline: bool,
     /// Whether this node is fetching a peer's table for the first time.
     pub(crate) awaits_table: bool,
     /// Whether this node's address is only a placeholder, which peers must not learn.
@@ -122,6 +126,7 @@ impl Context {
             epoch_ms: 0,
             clock_adjustment_ms: 0,
             has_joined: false,
+            has_booted_offline: false,
             awaits_table: false,
             is_provisional: false,
             stats: Stats::default(),
@@ -165,6 +170,11 @@ impl Context {
     /// Whether newcomers can't rely on this node to have the cluster's state.
     pub(crate) fn is_joining(&self) -> bool {
         !self.has_joined || self.awaits_table
+    }
+
+    /// Whether the table is as good as it gets, so that applications may rely on it.
+    pub(crate) fn is_table_readable(&self) -> bool {
+        self.has_joined || self.has_booted_offline
     }
 
     /// About how many bytes it takes to send all maps and shared keys.

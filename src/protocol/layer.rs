@@ -65,6 +65,10 @@ impl Maps<'_> {
         self.0.has_joined
     }
 
+    pub(crate) fn is_table_readable(&self) -> bool {
+        self.0.is_table_readable()
+    }
+
     pub(crate) fn random(&mut self) -> u32 {
         self.0.rng.u32(..)
     }

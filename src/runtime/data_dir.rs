@@ -121,7 +121,7 @@ fn lock(path: &Path) -> Result<File, TryLockError> {
 
 fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     /// Room for tombstones and peers, however low the limits are.
-    const SLACK_BYTES: u64 = 128 << 20;
+    const SLACK_BYTES: u64 = 256 << 20;
     // Check before opening it, because opening a pipe blocks.
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {

@@ -187,7 +187,9 @@ fn save(shared: &Arc<Shared>, mut data_dir: DataDir) {
         is_running = sleep_until_due(shared, &shared.save, Core::next_save);
         // Read the wall clock first, so that a pause here can't look like a step forward.
         let wall_ms = sync::wall_clock();
-        if let Some(mut save) = shared.act(&mut out, |core, now, _| core.begin_save(now, wall_ms)) {
+        if let Some(mut save) =
+            shared.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, out))
+        {
             let result = save.write_to(&mut data_dir);
             shared.act(&mut out, |core, _, out| core.end_save(&save, result, out));
         }

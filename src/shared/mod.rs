@@ -54,8 +54,8 @@ use watch::Watches;
 /// Every node holds all shared keys, whether or not its application uses them. They last as long as
 /// any member keeps running. With a `data_dir`, they also survive a restart of the whole cluster.
 ///
-/// The cluster remembers the last 32,768 keys that were deleted or have expired, however long ago
-/// that was, so a member that returns with an old value doesn't bring it back.
+/// A member that returns with an old value doesn't bring it back. The cluster remembers the last
+/// 32,768 deleted keys without a TTL, and a key with a TTL for as long as it could have lasted.
 ///
 /// # Limits
 /// Keys and values can be as large as in a member's map. Together they can take a quarter of
@@ -108,8 +108,53 @@ impl SharedKeys {
     /// # Errors
     /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn new(node: &Node) -> Result<SharedKeys, Error> {
-        node.add_layer(|maps| Ok(Watches::new(maps.config().limits.events)))?;
+        node.add_layer(|maps| Ok(Watches::new(maps)))?;
         Ok(SharedKeys { node: node.clone() })
+    }
+
+    /// Blocks until you can rely on reads, or until `timeout` elapses.
+    ///
+    /// That is normally when the node has joined. But a node that has a saved table in its
+    /// [data directory](crate::Config::data_dir), and has reached nobody 10 seconds after its start,
+    /// falls back on that table. It still isn't ready then, and writes fail immediately until it
+    /// has joined.
+    ///
+    /// ```
+    /// # use grapevine::{Node, SharedKeys};
+    /// # use std::time::Duration;
+    /// let shared = SharedKeys::new(&Node::builder().start()?)?;
+    /// shared.wait_readable(Duration::from_secs(30))?;
+    /// let is_in_maintenance = shared.get("maintenance").is_some();
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Node::wait_joined`].
+    pub fn wait_readable(&self, timeout: Duration) -> Result<(), Error> {
+        self.wait_readable_unless(timeout, &|| false)
+    }
+
+    /// Times out early if `is_canceled` holds after [`Node::wake_waiters`]. Not public API.
+    #[doc(hidden)]
+    pub fn wait_readable_unless(
+        &self,
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), Error> {
+        let is_readable = |node: &Node| node.with_core(|core, _| core.is_table_readable());
+        let has_timed_out =
+            !self.node.wait_until(timeout, |node| is_readable(node) || is_canceled());
+        if has_timed_out && !timeout.is_zero() {
+            // A wait of 10 seconds must not fail just because the gossip thread is late.
+            self.node.write(|core, now, out| {
+                core.gossip(now, out);
+                Ok(())
+            })?;
+        }
+        if is_readable(&self.node) {
+            return self.node.ensure_running();
+        }
+        self.node.wait_joined(Duration::ZERO)
     }
 
     /// Sets a key for the whole cluster.
@@ -123,7 +168,8 @@ impl SharedKeys {
     /// # Errors
     /// On error, nothing is written.
     ///
-    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
+    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds, or as soon as it has
+    ///   [fallen back on its saved table](SharedKeys::wait_readable).
     /// - [`Error::Encode`] if the value can't be serialized.
     /// - [`Error::KeyTooLong`], [`Error::ValueTooLarge`] or [`Error::SharedKeysFull`] if the write
     ///   would exceed a limit.
@@ -162,7 +208,8 @@ impl SharedKeys {
     ///
     /// These are new writes, so they supersede whatever the cluster has. Other keys stay as they
     /// are. If a key appears twice, its last value counts. Other members may see some of the keys
-    /// before the rest.
+    /// before the rest. The TTLs count from now, so subtract the age of a backup from them, and
+    /// leave out the keys that have expired since.
     ///
     /// ```
     /// # use grapevine::{Node, SharedKeys};
@@ -192,7 +239,8 @@ impl SharedKeys {
     /// This succeeds even if the node has no such key, because a value may still be on its way.
     ///
     /// # Errors
-    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
+    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds, or as soon as it has
+    ///   [fallen back on its saved table](SharedKeys::wait_readable).
     /// - [`Error::KeyTooLong`] if the key exceeds the limit.
     /// - [`Error::Overloaded`] if more than 65,536 keys were deleted within the last minute.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
@@ -202,8 +250,8 @@ impl SharedKeys {
 
     /// Returns the latest value that this node has seen for `key`.
     ///
-    /// Reads never wait, so call [`Node::wait_joined`] before you conclude that a key doesn't
-    /// exist.
+    /// Reads never wait, so call [`SharedKeys::wait_readable`] first. Until then, a value may be
+    /// missing, or be an outdated one from the disk.
     pub fn get(&self, key: &str) -> Option<Value> {
         self.entry(key).map(|entry| entry.value)
     }
@@ -222,8 +270,8 @@ impl SharedKeys {
 
     /// Watches the shared keys that start with `prefix`.
     ///
-    /// The watch first reports everything that [`list`](SharedKeys::list) would return now, and
-    /// then each change as it happens.
+    /// The watch first reports everything that [`list`](SharedKeys::list) returns as soon as the
+    /// keys are [readable](SharedKeys::wait_readable), and then each change as it happens.
     ///
     /// Setting a key to the value that it already has, for example to renew its TTL, is not a
     /// change. If a key changes faster than you read, you get only its latest value.
@@ -246,7 +294,9 @@ impl SharedKeys {
     }
 
     fn write(&self, changes: &[SharedChange], options: SetOptions) -> Result<SharedWrite, Error> {
-        self.node.wait_joined(JOIN_TIMEOUT)?;
+        // A write that is based on the saved table must not be queued up behind the join.
+        self.wait_readable(JOIN_TIMEOUT)?;
+        self.node.wait_joined(Duration::ZERO)?;
         let system_clock = self.node.threads().map(|_| sync::wall_clock().saturating_mul(1_000));
         let change = self.node.write(|core, now, out| {
             if options.unless_overloaded {

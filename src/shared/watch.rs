@@ -23,11 +23,16 @@ const PREFIX: &str = "/";
 pub(super) struct Watches {
     subscribers: Arc<Mutex<Subscribers>>,
     capacity: usize,
+    is_table_readable: bool,
 }
 
 impl Watches {
-    pub(super) fn new(capacity: usize) -> Watches {
-        Watches { subscribers: Arc::default(), capacity }
+    pub(super) fn new(maps: &Maps<'_>) -> Watches {
+        Watches {
+            subscribers: Arc::default(),
+            capacity: maps.config().limits.events,
+            is_table_readable: maps.is_table_readable(),
+        }
     }
 
     pub(super) fn subscribe(&self, prefix: &str) -> Subscription {
@@ -38,6 +43,14 @@ impl Watches {
 
 impl Layer for Watches {
     fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
+        if !self.is_table_readable {
+            self.is_table_readable = maps.is_table_readable();
+            if self.is_table_readable {
+                // This makes each watch look at all keys.
+                self.subscribers.lock().publish(&Event::Missed { count: 0 });
+            }
+            return;
+        }
         let peer = maps.members().me();
         for key in &news.shared {
             // Only the event's key matters.
@@ -85,6 +98,9 @@ impl SharedView {
 impl View<SharedEntry> for SharedView {
     fn refresh_all(&mut self) -> VecDeque<Change<SharedEntry>> {
         let Some(backend) = self.node.upgrade() else { return VecDeque::new() };
+        if !backend.read(|core, _| core.is_table_readable()) {
+            return VecDeque::new();
+        }
         let current = SharedEntry::list(&backend, &self.prefix);
         let is_gone = |key: &&Key| current.binary_search_by(|entry| entry.key.cmp(key)).is_err();
         let gone: Vec<Key> = self.reported.keys().filter(is_gone).cloned().collect();

@@ -121,11 +121,13 @@ impl Engine {
     fn begin_save(&mut self, peer: PeerAddr) {
         let Some(path) = self.data_dir_of(peer) else { return };
         let ends = self.now + self.directory(&path).faults.delay;
-        let Some(host) = self.hosts.get_mut(&peer) else { return };
-        let local = host.clock.at(self.now);
+        let Some(host) = self.hosts.get(&peer) else { return };
         let wall_ms = host.wall_clock(self.now);
-        let save = host.core.as_mut().and_then(|core| core.begin_save(local, wall_ms));
-        host.saving = save.map(|save| Saving { ends, save });
+        let save =
+            self.call(peer, Cause::Call, |core, now, out| core.begin_save(now, wall_ms, out));
+        if let Some(host) = self.hosts.get_mut(&peer) {
+            host.saving = save.flatten().map(|save| Saving { ends, save });
+        }
     }
 
     /// Finishes the save in progress, and returns whether there was one.

@@ -45,6 +45,7 @@ class Member:
         self.members = {self.me.address: self.me}
         self.table = Table()
 
+        self.seed_id = wire.seed_id(self.address)  # without a seed, we are our own
         self.seed = None  # set until we have joined
         self.has_compared_tables = False
         self.generations = {}  # address -> its latest generation, even if it isn't a member yet
@@ -76,6 +77,7 @@ class Member:
 
     def join(self, seed):
         self.seed = wire.parse_address(seed)
+        self.seed_id = wire.seed_id(seed)
 
     def has_joined(self):
         return self.seed is None
@@ -158,7 +160,7 @@ class Member:
         retry = wire.Retry(message.id if is_request else 0)
         if header.receiver != wire.receiver_id(self.me.address, self.me.generation):
             expects_retry = is_request or isinstance(message, (wire.Heartbeat, wire.Probe))
-            if expects_retry and (known or header.receiver == 0):
+            if expects_retry and (known or header.receiver in (0, self.seed_id)):
                 self.send(sender, retry)
             return False
         brings_news = isinstance(message, (wire.Rumor, wire.Records, wire.Handover))

@@ -8,7 +8,8 @@ from wire import hash32, hash64, pack, unpack
 
 LARGE_VALUE = 800  # bytes; above this, we send the value ID and let the receiver fetch it
 MAX_SKEW = 600_000_000  # microseconds
-YEAR = 365 * 24 * 3600
+PERMANENT = 2**31  # the flag in `keep`
+DAY = 24 * 3600
 
 
 def deadline_after(ttl):
@@ -17,6 +18,10 @@ def deadline_after(ttl):
 
 def ttl_until(deadline):
     return None if deadline is None else max(0, round((deadline - time.monotonic()) * 1000))
+
+
+def tombstone_ttl(keep):
+    return (keep % PERMANENT + 60) * 1000
 
 
 def record_hash(record):
@@ -175,8 +180,21 @@ class SharedEntry:
         return self.record.type == wire.VALUE
 
     def rank(self):
-        _, timestamp, lead, writer, *_ = self.record
-        return timestamp, -lead, writer.encode(), not self.has_value(), self.hash
+        _, timestamp, lead, writer, keep, _ = self.record
+        write = timestamp, -lead, writer.encode()
+        guess = keep >> 32
+        return write, guess == 0, guess, not self.has_value(), keep, self.hash
+
+    def is_permanent(self):
+        return bool(self.record.keep & PERMANENT) or (self.has_value() and self.deadline is None)
+
+    def as_permanent(self):
+        fields = list(unpack(self.encoded)[0])
+        fields[4] |= PERMANENT
+        return SharedEntry(self.key, pack(fields), ttl_until(self.deadline))
+
+    def keep_for_deletion(self):
+        return self.record.keep % PERMANENT | (PERMANENT if self.is_permanent() else 0)
 
     def bucket(self, count):
         return hash64(self.key.encode()) % 128 % count
@@ -210,16 +228,21 @@ class Table:
             if written - clock > MAX_SKEW:
                 written = clock
                 timestamp = old.timestamp + 1
+        ttl = None
         if value is None:
-            record = [wire.TOMBSTONE, timestamp, timestamp - written, writer, YEAR]
+            keep = self.entries[key].keep_for_deletion() if key in self.entries else 10 * DAY
+            ttl = tombstone_ttl(keep)
+            record = [wire.TOMBSTONE, timestamp, timestamp - written, writer, keep]
         else:
             record = [wire.VALUE, timestamp, timestamp - written, writer, 0, value]
-        self.store(SharedEntry(key, pack(record), ttl=None))
+        self.store(SharedEntry(key, pack(record), ttl))
         return self.entries[key]
 
     def store(self, entry):
         known = self.entries.get(entry.key)
         if known is None or entry.rank() > known.rank():
+            if known and known.is_permanent() and not entry.is_permanent():
+                entry = entry.as_permanent()
             self.entries[entry.key] = entry
             self.changes += 1
 
@@ -241,7 +264,7 @@ class Table:
             if entry.has_value() and ttl_until(entry.deadline) == 0:
                 _, timestamp, lead, writer, keep, _ = entry.record
                 tombstone = pack([wire.TOMBSTONE, timestamp, lead, writer, keep])
-                self.store(SharedEntry(entry.key, tombstone, ttl=None))
+                self.store(SharedEntry(entry.key, tombstone, tombstone_ttl(keep)))
 
     def sum(self):
         return sum(entry.hash for entry in self.entries.values()) % 2**64

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgpack
 
 import wire
-from state import YEAR, MemberState, Table, record_hash
-from wire import hash32, hash64, pack
+from state import DAY, MemberState, Table, record_hash
+from wire import hash64, pack
 
 SPECIFICATION = (Path(__file__).parents[2] / "docs/internals/PROTOCOL.md").read_text("utf-8")
 
@@ -36,7 +36,7 @@ HASH_A = record_hash(STATE_A.record())
 HASH_B = record_hash(wire.Record(*RECORD_B)._replace(generation=STARTED - 5000))
 
 MODE = pack([wire.VALUE, STARTED * 1000, 0, "web-1", 4, pack("fast")])
-OLD = pack([wire.TOMBSTONE, STARTED * 1000, 0, "web-1", YEAR])
+OLD = pack([wire.TOMBSTONE, STARTED * 1000, 0, "web-1", 365 * DAY])
 ITEMS = pack(["mode", MODE, 4000], ["old", OLD, None])
 TABLE = Table()
 TABLE.merge(ITEMS)
@@ -108,7 +108,7 @@ def hashes():
     examples = {
         "The hash of the bytes `abc`": hash64(b"abc"),
         "`receiver` for B": RECEIVER,
-        "`receiver` for the name `web-1`": hash32(b"web-1"),
+        "`receiver` for the seed `Gossip.example:9000`": wire.seed_id("Gossip.example:9000"),
         "A's map checksum": STATE_A.record().sum,
         "A's record hash": HASH_A,
         "B's record hash": HASH_B,

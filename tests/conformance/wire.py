@@ -112,6 +112,10 @@ def hash32(*parts):
     return hash64(*parts) % 2**32
 
 
+def seed_id(seed):
+    return hash32(seed.lower().encode()) or 1
+
+
 def receiver_id(address, generation):
     return hash32(address, generation) or 1
 

@@ -20,7 +20,7 @@ const LEAVING_TIME: Duration = Duration::from_secs(60);
 /// How long `gv_close` waits for the other members to confirm the leave.
 const CLOSING_TIME: Duration = Duration::from_secs(1);
 /// How long a read waits for the join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// `gv_join` starts over with each step, so a step has to be long enough for a slow seed.
 const JOIN_STEP: Duration = Duration::from_secs(5);
 

@@ -1,16 +1,16 @@
 //! Shared keys, which belong to the cluster rather than to a member.
 
 use std::ffi::{c_char, c_int};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use grapevine::{Error, SharedEntry, SharedKeys, SharedWrite, Value};
-use grapevine_embed::{Read, value_from_json};
+use grapevine_embed::value_from_json;
 
 use crate::blocking::block;
 use crate::boundary::{Problem, duration, keep, run, text};
 use crate::handles::{borrow, give};
 use crate::maps::{gv_entry, set_options, shared_entry_of};
-use crate::node::gv_node;
+use crate::node::{JOIN_TIMEOUT, gv_node};
 use crate::results::{list, one, value_text};
 use crate::watch::{Changes, gv_changes};
 
@@ -84,7 +84,7 @@ pub unsafe extern "C" fn gv_shared_list(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
-        list(&complete_keys(node)?.list(&prefix), shared_entry_of)
+        list(&readable_keys(node, JOIN_TIMEOUT)?.list(&prefix), shared_entry_of)
     })
 }
 
@@ -105,13 +105,16 @@ fn shared_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
     Ok(SharedKeys::new(borrow(node)?.node())?)
 }
 
-fn complete_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
-    Ok(SharedKeys::new(borrow(node)?.node_for(Read::Cluster)?)?)
+fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<SharedKeys, Problem> {
+    let shared = shared_keys(node)?;
+    let waiting = shared.clone();
+    block(timeout, move |step| waiting.wait_readable(step))?;
+    Ok(shared)
 }
 
 fn entry(node: *mut gv_node, key: &str) -> Result<SharedEntry, Problem> {
     let missing = || Problem::new("not_found", format!("there is no shared key {key:?}"));
-    complete_keys(node)?.entry(key).ok_or_else(missing)
+    readable_keys(node, JOIN_TIMEOUT)?.entry(key).ok_or_else(missing)
 }
 
 /// Waits for the join, writes, and waits for a copy on another member, all within `timeout`.
@@ -121,9 +124,7 @@ fn write(
     change: impl FnOnce(&SharedKeys) -> Result<SharedWrite, Error>,
 ) -> Result<c_int, Problem> {
     let begun = Instant::now();
-    let shared = shared_keys(node)?;
-    borrow(node)?.wait_joined(duration(timeout))?;
-    let write = change(&shared)?;
+    let write = change(&readable_keys(node, duration(timeout))?)?;
     let left = duration(timeout).saturating_sub(begun.elapsed());
     match block(left, move |step| write.wait_replicated(step)) {
         Ok(()) => Ok(1),

@@ -221,6 +221,19 @@ static void child_does_not_keep_the_data_directory_locked(void) {
     CHECK(gv_shared_set(node, "a", "c", 0, LONG) == 0 && fails_with("not_saved"));
 }
 
+static void saved_keys_are_readable_offline(void) {
+    char folder[] = "/tmp/grapevine-XXXXXX";
+    CHECK(mkdtemp(folder) && chdir(folder) == 0);
+    node = START("data_dir", ".");
+    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 1);
+    gv_close(node);
+    node = START("data_dir", ".", "seed", "127.0.0.1:1");
+    CHECK(gv_shared_get(node, "a") && !gv_shared_get(node, "other") && fails_with("not_found"));
+    CHECK(gv_shared_set(node, "other", "default", 0, -1) == -1 && fails_with("not_joined"));
+    CHECK(unlink("lock") == 0 && unlink("peers") == 0 && unlink("shared-keys") == 0);
+    CHECK(rmdir(folder) == 0);
+}
+
 static void warnings_go_to_standard_error(void) {
     int ends[2], error = dup(2);
     char text[1000] = "";
@@ -291,6 +304,7 @@ int main(int argc, char **argv) {
     in_child(plug_in_stays_loaded);
     in_child(key_file_is_followed_after_chdir);
     in_child(child_does_not_keep_the_data_directory_locked);
+    in_child(saved_keys_are_readable_offline);
     in_child(warnings_go_to_standard_error);
     in_child(leaving_answers_a_slow_call);
     in_child(more_calls_than_workers_call_each_other);

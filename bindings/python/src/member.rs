@@ -51,10 +51,11 @@ impl Member {
         Ok(self.with(|it| Topic::new(it.node(), name))??)
     }
 
-    /// Fails where the library would block until the node is ready. Python does that waiting.
-    fn shared_if_ready(&self) -> Result<SharedKeys> {
-        self.with(|it| it.node().wait_joined(Duration::ZERO))??;
-        self.shared()
+    /// Fails where the library would block for the join. Python does that waiting.
+    fn shared_if_readable(&self) -> Result<SharedKeys> {
+        let shared = self.shared()?;
+        shared.wait_readable(Duration::ZERO)?;
+        Ok(shared)
     }
 }
 
@@ -188,21 +189,21 @@ impl Member {
     ) -> Result<Option<Task>> {
         let value = value_from_json(value)?;
         let options = SetOptions::new().ttl(ttl.map(Duration::from_millis));
-        let write = self.shared_if_ready()?.set_with(key, value, options)?;
+        let write = self.shared_if_readable()?.set_with(key, value, options)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
 
     fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Task>> {
-        let write = self.shared_if_ready()?.delete(key)?;
+        let write = self.shared_if_readable()?.delete(key)?;
         wait.then(|| replicated(write, timeout)).transpose()
     }
 
     fn shared_get(&self, py: Python<'_>, key: &str) -> PyResult<Py<PyAny>> {
-        plain(py, &self.shared_if_ready()?.entry(key))
+        plain(py, &self.shared_if_readable()?.entry(key))
     }
 
     fn shared_list(&self, py: Python<'_>, prefix: &str) -> PyResult<Py<PyAny>> {
-        plain(py, &self.shared_if_ready()?.list(prefix))
+        plain(py, &self.shared_if_readable()?.list(prefix))
     }
 
     fn shared_watch(&self, prefix: &str) -> Result<Source> {
@@ -272,6 +273,14 @@ impl Member {
     fn wait_joined(&self, timeout: u64) -> Result<Task> {
         self.soon(move |service| {
             service.wait_joined(Duration::from_millis(timeout))?;
+            Ok(joined(service))
+        })
+    }
+
+    fn wait_readable(&self, timeout: u64) -> Result<Task> {
+        let shared = self.shared()?;
+        self.soon(move |service| {
+            shared.wait_readable(Duration::from_millis(timeout))?;
             Ok(joined(service))
         })
     }

@@ -44,6 +44,15 @@ def test_shared_watch(node, other):
         assert watch.next(LONG) == ("removed", SharedEntry("k", 2, None, "other", ANY))
 
 
+def test_node_that_boots_offline_reads_its_saved_keys(tmp_path):
+    with Node(data_dir=tmp_path) as node:
+        node.shared.set("mode", "saved")
+    with Node(data_dir=tmp_path, seed="127.0.0.1:1") as node:
+        assert node.shared.get("mode") == "saved"
+        assert node.shared.get("other") is None
+        assert code_of(node.shared.set, "other", "default", timeout=None) == "not_joined"
+
+
 def test_data_dir_keeps_shared_keys_and_reports_failures(tmp_path):
     with Node(data_dir=tmp_path) as node:
         node.shared.set("k", 1)

@@ -9,7 +9,7 @@ use crate::Filter;
 /// What an application wants to read.
 #[derive(Clone, Copy, Debug)]
 pub enum Read<'a> {
-    /// Something that depends on every member, such as a search, an owner or a shared key.
+    /// Something that depends on every member, such as a search or an owner.
     Cluster,
     /// One member.
     Member(&'a Name),

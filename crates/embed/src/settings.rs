@@ -98,7 +98,8 @@ impl Setting {
              default port is 9000.";
         "data_dir", node.data_dir: Option<PathBuf>,
             "A directory where the node saves the shared keys and its peers, so that they survive \
-             a restart of the whole cluster.";
+             a restart of the whole cluster. Except on loopback, this needs a cluster name of your \
+             own.";
         "cluster", node.cluster: String,
             "The cluster name, 1 to 64 bytes long. Nodes in different clusters ignore each other.";
         "key_file", key_file: Option<KeyFile>,

@@ -103,8 +103,10 @@ impl Cluster {
     pub fn restart_all(&mut self) -> Result<(), String> {
         let stopped: Vec<_> =
             self.members.drain(..).map(|member| (member.name, member.node.local_addr())).collect();
+        let seed = stopped.first().map(|(_, addr)| *addr);
         for (name, addr) in stopped {
-            self.members.push(Member::start(name, Node::builder().bind(addr), &self.directory)?);
+            let builder = Node::builder().bind(addr).seeds(seed);
+            self.members.push(Member::start(name, builder, &self.directory)?);
         }
         Ok(())
     }

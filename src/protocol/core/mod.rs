@@ -319,7 +319,8 @@ impl Core {
         size: usize,
     ) -> Result<(), Refusal> {
         let cx = &mut self.cx;
-        match self.admission.admit(cx, from, opened, size, |cx| self.joiner.is_open(cx)) {
+        let is_welcome = |cx: &Context| self.joiner.welcomes(&cx.members, &opened.header);
+        match self.admission.admit(cx, from, opened, size, is_welcome) {
             Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
             Ok(Admitted::FirstContact) => {
                 self.joiner.contacted(cx.now);
@@ -330,11 +331,15 @@ impl Core {
                 Ok(())
             }
             Err(reason) => {
-                if reason == Refusal::WrongCluster
-                    && let Message::Retry(retry) = &opened.message
-                {
-                    let cluster = opened.header.cluster.to_owned();
-                    self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
+                match (reason, &opened.message) {
+                    (Refusal::WrongCluster, Message::Retry(retry)) => {
+                        let cluster = opened.header.cluster.to_owned();
+                        self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
+                    }
+                    (Refusal::WrongReceiver, Message::Heartbeat(_) | Message::Probe(_)) => {
+                        self.joiner.mistaken_for_predecessor(cx, from);
+                    }
+                    _ => {}
                 }
                 Err(reason)
             }
@@ -543,6 +548,7 @@ impl Core {
                     self.receipts.send(cx, &peer, since, changes);
                 }
                 Notice::NeedsSuccessor => self.joiner.look_for_members(cx),
+                Notice::StartedCluster => self.observers.announce_readiness(cx),
                 Notice::StateChanged(peer) => {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);

@@ -7,9 +7,10 @@ use log::Level;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
+use crate::protocol::join::SavedTable;
 use crate::protocol::output::Output;
 use crate::protocol::saving::{ENCRYPTION_REQUIRED, PEERS, Save, Saved, Saver, damaged};
-use crate::stats::Refusal;
+use crate::protocol::shared::{self, Downtime};
 
 impl Core {
     /// Loads what the previous run has saved, if this node has a data directory. Call this before
@@ -33,17 +34,10 @@ impl Core {
             }
             peers = rest;
         }
-        self.joiner.recall(&mut self.cx, peers).map_err(|_| unusable(damaged(PEERS)))?;
+        let table = if saved.full.is_some() { SavedTable::Found } else { SavedTable::Missing };
+        self.joiner.recall(&mut self.cx, peers, table).map_err(|_| unusable(damaged(PEERS)))?;
         let mut saver = Saver::new(path.clone());
-        let loaded = saver.load(saved, wall_ms, |name, bytes, age| {
-            match self.restore_table(Instant::ZERO, bytes, age, out) {
-                Ok(()) => Ok(self.table().changes()),
-                Err(Refusal::MemoryFull) => {
-                    Err("its shared keys exceed `limits.total_bytes`; raise that limit".to_owned())
-                }
-                Err(_) => Err(damaged(name)),
-            }
-        });
+        let loaded = self.step(Instant::ZERO, out, |core| saver.load(&mut core.cx, saved, wall_ms));
         loaded.map_err(unusable)?;
         self.saver = Some(Box::new(saver));
         Ok(())
@@ -78,17 +72,23 @@ impl Core {
 
     /// Returns what needs saving, if anything. Write it, and call [`Core::end_save`] before you
     /// begin the next save.
-    pub(crate) fn begin_save(&mut self, now: Instant, wall_ms: u64) -> Option<Save> {
-        let cx = &mut self.cx;
+    pub(crate) fn begin_save(
+        &mut self,
+        now: Instant,
+        wall_ms: u64,
+        out: &mut Output,
+    ) -> Option<Save> {
+        if let Some((last_change, missed)) = self.saver.as_mut()?.take_missed_time(now, wall_ms) {
+            self.step(now, out, |core| {
+                shared::guess_ttls(&mut core.cx, last_change, Downtime::Missed(missed))
+            });
+        }
+        let cx = &self.cx;
         let mut peers = self.joiner.remembered(&cx.members)?;
         if !cx.seal.takes_plain() {
             peers.insert_str(0, ENCRYPTION_REQUIRED);
         }
-        let saver = self.saver.as_mut()?;
-        if self.repair.has_found_cluster() {
-            saver.leave_ttls_to_peers();
-        }
-        saver.begin(now, wall_ms, &mut cx.table, peers, &cx.config.cluster)
+        self.saver.as_mut()?.begin(cx, now, wall_ms, peers)
     }
 
     /// Records the outcome of a save.

@@ -1,20 +1,21 @@
 //! The calls that read and write shared keys.
 
-use std::time::Duration;
-
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
 use crate::protocol::output::Output;
 use crate::protocol::shared::{self, SharedChange};
 use crate::protocol::state::Table;
-use crate::protocol::wire::SharedItems;
-use crate::stats::Refusal;
 
 impl Core {
     /// This node's copy of the shared keys.
     pub fn table(&self) -> &Table {
         &self.cx.table
+    }
+
+    /// Whether this node has joined, or has fallen back on its saved table.
+    pub(crate) fn is_table_readable(&self) -> bool {
+        self.cx.is_table_readable()
     }
 
     /// Writes changes to distinct shared keys, either all or none. Returns the table's number of
@@ -40,25 +41,6 @@ impl Core {
             core.receipts.note_write(since, cx.table.changes(), last.key.clone());
             Ok(cx.table.changes())
         })?
-    }
-
-    /// Merges records that [`encode_table`](crate::protocol::wire::encode_table) wrote `age` ago.
-    ///
-    /// # Errors
-    /// [`Refusal::Malformed`] or [`Refusal::MemoryFull`].
-    pub fn restore_table(
-        &mut self,
-        now: Instant,
-        items: &[u8],
-        age: Duration,
-        out: &mut Output,
-    ) -> Result<(), Refusal> {
-        self.step(now, out, |core| {
-            for item in SharedItems::new(items) {
-                shared::restore(&mut core.cx, &item.map_err(|_| Refusal::Malformed)?, age)?;
-            }
-            Ok(())
-        })
     }
 
     /// Asks peers to confirm the table's changes up to this one, until [`Core::is_replicated`].

@@ -177,6 +177,16 @@ impl Observers {
         self.reported.retain(|reported| cx.awake - reported.at < memory);
     }
 
+    /// Sends an extra heartbeat to a few peers, which may be waiting for this node to be ready. It
+    /// could be gone by the next regular one.
+    pub(crate) fn announce_readiness(&mut self, cx: &mut Context) {
+        const PEERS: usize = 8;
+        for peer in cx.sample(PEERS) {
+            let heartbeat = Heartbeat { is_answer: true, ..self.new_heartbeat(cx) };
+            cx.send(&cx.path_to(peer).bare(), &Message::Heartbeat(heartbeat));
+        }
+    }
+
     fn new_heartbeat(&mut self, cx: &Context) -> Heartbeat {
         self.counter += 1;
         Heartbeat {

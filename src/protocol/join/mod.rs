@@ -1,5 +1,29 @@
 //! Finding the cluster. [`Joiner`] drives each join from start to finish. Afterward, it keeps
 //! looking for missing seeds and peers, because they may be the other half of a split cluster.
+//!
+//! # When a node is ready
+//!
+//! A node with a provisional address never is. Any other node becomes ready in one of four ways,
+//! and then stays ready until it leaves:
+//!
+//! 1. **Nobody can be looking for it**, because it has no seeds, no remembered peers and no fixed
+//!    port. It is ready at once.
+//! 2. **It has joined a peer that is ready**, through its seeds or a requested join. It knows the
+//!    same members as that peer, and has all of their maps and the shared keys (see `progress`).
+//! 3. **It starts a cluster with a peer that isn't ready either.** It has waited for its seeds, has
+//!    the same state as above, and one of these is true:
+//!    - It is a seed, unless its table is *missing*: its data directory has none, and it lists other
+//!      seeds, which may have the cluster's table.
+//!    - It is a seed whose table is missing, and it now has the peer's table. If that is empty, the
+//!      peer is a seed too.
+//!    - It isn't a seed, but has a saved table. If that is empty, none of its seeds is alive.
+//!    - The application has asked it to join that peer.
+//! 4. **It starts a cluster alone.** It is a seed whose table isn't missing, has no live peers,
+//!    isn't waiting for the rest of a peer's table, and has waited for its seeds. That wait is ten
+//!    times as long after signs of a running cluster.
+//!
+//! A node is a seed if it has no seeds, or finds itself among them. A node that falls back on its
+//! saved table is not ready; it only lets applications read the shared keys.
 
 mod contacts;
 mod progress;
@@ -20,11 +44,10 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::state::{Member, Members};
-use crate::protocol::wire::{Heartbeat, name_hash};
+use crate::protocol::wire::{Header, Heartbeat};
 use crate::stats::Refusal;
-use crate::value::SEED_KEY;
 
-use contacts::{Contact, Contacts};
+use contacts::{ANYONE, Contact, Contacts, as_seed, is_own_seed};
 use progress::Join;
 use remembered::Remembered;
 pub(super) use seed::Answer;
@@ -32,6 +55,8 @@ use seed::Seed;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that has reached nobody after this time falls back on its saved table.
+const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
 /// How many members look for a lost seed in each interval, on average. A restarted seed waits for
@@ -52,6 +77,14 @@ const ROUTINE_INTERVALS: usize = 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinId(u64);
 
+/// Whether the previous run has left a table of shared keys, even an empty one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SavedTable {
+    NoDirectory,
+    Missing,
+    Found,
+}
+
 /// A join that the application is waiting for.
 #[derive(Debug)]
 struct Request {
@@ -69,6 +102,10 @@ pub(super) struct Joiner {
     remembered: Option<Remembered>,
     /// Whether the previous run left any peers there.
     has_recalled_peers: bool,
+    saved_table: SavedTable,
+    /// When this node may fall back on that table. `None` once that time has passed.
+    offline_at: Option<Instant>,
+    has_met_ready_peer: bool,
     /// When there was last a sign of a running cluster, although none of its members got through.
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
@@ -86,6 +123,7 @@ impl Joiner {
         // A node on a fixed port may be the restarted seed of a cluster that has yet to find it.
         let has_fixed_port = cx.config.bind.port() != 0;
         cx.has_joined = seeds.is_empty() && !has_fixed_port;
+        let contacts = Contacts::new(&seeds);
         let mut initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         if cx.has_joined {
             initial.end();
@@ -96,8 +134,11 @@ impl Joiner {
             requests_so_far: 0,
             remembered: None,
             has_recalled_peers: false,
+            saved_table: SavedTable::NoDirectory,
+            offline_at: Some(cx.now + OFFLINE_TIMEOUT),
+            has_met_ready_peer: false,
             sign_of_a_cluster: None,
-            contacts: Contacts::default(),
+            contacts,
             silent: Vec::new(),
             intervals_since_routine: 0,
             intervals_between_routines: 1,
@@ -145,10 +186,17 @@ impl Joiner {
         let mut parts = self.get(id).report(cx);
         if id.is_none() && self.has_recalled_peers && cx.members.alive().is_empty() {
             parts.push("no remembered peer has answered".to_owned());
-            if cx.table.changes() > 0 && !self.initial.seeds.is_empty() {
-                let advice = "to use the saved shared keys on their own, restart without seeds";
-                parts.push(advice.to_owned());
-            }
+        }
+        if id.is_none() && cx.has_booted_offline {
+            let text = "until the node has joined, its saved shared keys can be read, but not \
+                        changed or backed up (if the cluster is gone for good, make this node a seed)";
+            parts.push(text.to_owned());
+        }
+        if id.is_none() && self.is_waiting_for_second_seed(cx.me()) {
+            let text = "this seed's data directory has no shared keys, so it waits for a second \
+                        seed or a member that has them (if the cluster is new, or its keys are lost \
+                        for good, start this node once with itself as the only seed)";
+            parts.push(text.to_owned());
         }
         if id.is_none() && self.initial.seeds.is_empty() && self.initial.is_searching() {
             let text = "this node has no seeds and has only just started, so a running cluster may \
@@ -177,7 +225,9 @@ impl Joiner {
         &mut self,
         cx: &mut Context,
         text: &str,
+        saved_table: SavedTable,
     ) -> Result<(), ParsePeerAddrError> {
+        self.saved_table = saved_table;
         let remembered = Remembered::from_text(text)?;
         self.has_recalled_peers = !remembered.is_empty();
         self.remembered = Some(remembered);
@@ -257,8 +307,9 @@ impl Joiner {
             if !peer_has_joined {
                 self.sign_of_a_cluster = None;
             }
-            let may_start = self.initial.is_seed() || self.has_recalled_peers;
-            let starts_cluster = may_start && self.initial.has_waited(cx.now, cx.me());
+            self.has_met_ready_peer = peer_has_joined;
+            let starts_cluster = self.initial.has_waited(cx.now, cx.me())
+                && self.may_start_cluster_with(cx, peer, heartbeat.table_sum);
             if peer_has_joined || starts_cluster {
                 self.initial.agree(cx, peer, heartbeat);
             }
@@ -274,21 +325,49 @@ impl Joiner {
         }
     }
 
-    /// Whether this node answers a stranger that is looking for an earlier node at its address.
-    ///
-    /// This node may be a restart of the member that the stranger is looking for. But the address
-    /// may also have passed from one cluster to another, in which case answering would merge the
-    /// two. So a node answers only if it has no better way to find its cluster.
-    pub(super) fn is_open(&self, cx: &Context) -> bool {
-        let seeds = &self.initial.seeds;
-        let is_fixed_seed = seeds.iter().any(|seed| !seed.is_hostname() && seed.includes(cx.me()));
-        let is_meeting_point = is_fixed_seed || !self.has_other_seeds(cx.me());
-        if cx.members.is_empty() {
-            return is_meeting_point || self.initial.has_waited(cx.now, cx.me());
+    /// Whether this node may start a cluster with a peer that is joining too.
+    fn may_start_cluster_with(&self, cx: &Context, peer: PeerAddr, table_sum: u64) -> bool {
+        let has_keys = cx.table.sum() != 0;
+        let mut live_seeds = self.initial.live_seeds(&cx.members);
+        if self.is_waiting_for_second_seed(cx.me()) {
+            return table_sum == cx.table.sum() && (has_keys || live_seeds.any(|it| it == peer));
         }
-        // If this node has a name, its own cluster will ask for it by name.
-        let cannot_be_named = cx.config.name.is_none() && self.requests_so_far == 0;
-        is_meeting_point && (!cx.has_joined || cannot_be_named)
+        let can_stand_in =
+            self.saved_table == SavedTable::Found && (has_keys || live_seeds.next().is_none());
+        self.initial.is_seed() || can_stand_in
+    }
+
+    /// Whether this is a seed that may have lost its disk. If it started a cluster, applications
+    /// would find their settings missing, and the defaults that they write would win everywhere.
+    fn is_waiting_for_second_seed(&self, me: PeerAddr) -> bool {
+        self.initial.is_searching()
+            && self.initial.is_seed()
+            && self.saved_table == SavedTable::Missing
+            && self.has_other_seeds(me)
+    }
+
+    /// Whether this node answers a contact that isn't meant for its generation.
+    ///
+    /// Addresses and disks pass from one cluster to another, so only configuration counts: the
+    /// sender has this node as a seed, or they have a seed in common. A member without seeds is a
+    /// seed for everyone who has met it, and two such members stay that for each other after a
+    /// restart.
+    pub(super) fn welcomes(&self, members: &Members, header: &Header<'_>) -> bool {
+        let Header { sender, receiver, .. } = *header;
+        let remembered = self.remembered.as_ref().filter(|_| self.initial.seeds.is_empty());
+        let is_from_seed = is_own_seed(members, sender)
+            || remembered.is_some_and(|peers| peers.was_joined_by_hand(sender));
+        receiver == ANYONE
+            || self.contacts.has_seed(members.me(), receiver)
+            || is_from_seed && receiver == as_seed(sender)
+    }
+
+    /// Contacts a node that still takes an earlier run at this address to be alive. If it belongs
+    /// to this node's cluster, it won't start looking before it has noticed the restart.
+    pub(super) fn mistaken_for_predecessor(&mut self, cx: &mut Context, from: SocketAddr) {
+        if cx.members.alive().is_empty() {
+            self.contacts.try_old_address(cx, from);
+        }
     }
 
     /// Whether any configured seed may lead somewhere other than to this node.
@@ -299,6 +378,7 @@ impl Joiner {
     /// Restarts the wait for the seeds, because this node was paused or its address changed.
     pub(super) fn wait_again(&mut self, now: Instant) {
         self.initial.wait_again(now);
+        self.offline_at = self.offline_at.max(Some(now + Duration::from_secs(1)));
     }
 
     /// Notes that someone is trying to reach this node. On a bad network that takes many attempts.
@@ -306,21 +386,16 @@ impl Joiner {
         self.sign_of_a_cluster = Some(now);
     }
 
-    /// Notes a refused datagram, which may still be evidence of a running cluster: one that is
-    /// looking for an earlier run of this node, or a seed with different encryption keys.
+    /// Notes a refused datagram, which may still be evidence of a running cluster: a seed with
+    /// different encryption keys, or another cluster name.
     pub(super) fn refused(&mut self, cx: &Context, from: SocketAddr, reason: Refusal) {
         if cx.has_joined {
             return;
         }
         let is_seed = |seed: &Seed| seed.addresses().any(|peer| peer.socket_addr() == from);
-        let shows_cluster = match reason {
-            Refusal::WrongReceiver => self.is_open(cx),
-            Refusal::UnknownKey | Refusal::Unencrypted | Refusal::WrongCluster => {
-                self.initial.seeds.iter().any(is_seed)
-            }
-            _ => false,
-        };
-        if shows_cluster {
+        let is_mismatch =
+            matches!(reason, Refusal::UnknownKey | Refusal::Unencrypted | Refusal::WrongCluster);
+        if is_mismatch && self.initial.seeds.iter().any(is_seed) {
             self.sign_of_a_cluster = Some(cx.now);
         }
     }
@@ -328,12 +403,13 @@ impl Joiner {
     // Progress.
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.joins().filter_map(Join::next_attempt).min()
+        let offline_at = self.offline_at.filter(|_| !self.initial.is_done());
+        self.joins().filter_map(Join::next_attempt).chain(offline_at).min()
     }
 
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         let fan_out = self.initial.attempt(cx, &mut self.contacts);
-        // Seeds are safer than old addresses, so they get a head start.
+        // A seed usually answers, which makes contacting the others unnecessary.
         let head_start = self.initial.patience() / 6;
         let is_their_turn = self.initial.seeds.is_empty() || cx.now - self.started() >= head_start;
         if is_their_turn && let Some(remembered) = &mut self.remembered {
@@ -350,6 +426,7 @@ impl Joiner {
         cx: &mut Context,
         is_fetching: impl Fn(Instant, Instant) -> bool,
     ) {
+        self.fall_back_if_offline(cx);
         if cx.is_provisional {
             return;
         }
@@ -372,6 +449,9 @@ impl Joiner {
         }
         if self.initial.is_done() {
             become_ready(cx);
+            if !self.has_met_ready_peer {
+                cx.notify(Notice::StartedCluster);
+            }
             if self.has_recalled_peers && cx.members.is_empty() {
                 let text = "no remembered peer has answered; until one does, the shared keys may \
                             be out of date, and new writes are only on this node's disk";
@@ -380,9 +460,23 @@ impl Joiner {
         }
     }
 
+    /// Lets applications read the saved table if nobody is there to correct it.
+    fn fall_back_if_offline(&mut self, cx: &mut Context) {
+        self.offline_at = self.offline_at.filter(|due| cx.now < *due);
+        let is_offline = self.offline_at.is_none() && cx.members.alive().is_empty();
+        if is_offline && self.saved_table == SavedTable::Found && !cx.is_table_readable() {
+            cx.has_booted_offline = true;
+            cx.out.has_progress = true;
+            let text = "no member has answered, so this node is using its saved shared keys, which \
+                        may be out of date; it isn't ready and rejects writes until it has joined";
+            cx.out.log(Level::Warn, text.to_owned());
+        }
+    }
+
     /// Whether this node should stop searching, and become the first member of a cluster.
     fn should_start_cluster(&self, now: Instant, members: &Members) -> bool {
-        if !self.initial.is_seed() || !members.alive().is_empty() {
+        let may_start = self.initial.is_seed() && !self.is_waiting_for_second_seed(members.me());
+        if !may_start || !members.alive().is_empty() {
             return false;
         }
         // A visitor that has said goodbye since then explains the sign.
@@ -427,13 +521,13 @@ impl Joiner {
         }
     }
 
-    /// Contacts a member's last known address. If the member had a name, any later run with that
-    /// name will answer. Otherwise only the same run will, or a node that
-    /// [is open](Joiner::is_open).
+    /// Contacts a member's last known address, asking either for the same run or for a node with
+    /// the same seed. The same run answers both, unless it has forgotten this node.
     fn look_for(&mut self, cx: &mut Context, peer: PeerAddr) {
-        match cx.members.name(peer).as_given() {
-            Some(name) => self.contacts.send(cx, peer.socket_addr(), name_hash(name)),
-            None => cx.notify(Notice::Compare(peer)),
+        if cx.rng.u8(..4) == 0 {
+            cx.notify(Notice::Compare(peer));
+        } else {
+            self.contacts.try_old_address(cx, peer.socket_addr());
         }
     }
 
@@ -481,17 +575,16 @@ impl Joiner {
 
     /// Contacts the latest departed peers that have no seeds. They depend on being found like a
     /// seed, even if they aren't in anyone's list.
-    fn look_for_peers_without_seeds(&self, cx: &mut Context) {
+    fn look_for_peers_without_seeds(&mut self, cx: &mut Context) {
         for state in [MemberState::Failed, MemberState::Left] {
             let is_wanted = |peer: &PeerAddr| {
-                let has_key = |member: &Member| member.map().get(SEED_KEY).is_some();
                 let is_listed = || self.initial.seeds.iter().any(|seed| seed.includes(*peer));
-                cx.members.get(*peer).is_some_and(has_key) && !is_listed()
+                is_own_seed(&cx.members, *peer) && !is_listed()
             };
             let departed = cx.members.in_state(state).iter().rev().copied();
             let wanted: Vec<PeerAddr> = departed.filter(is_wanted).take(MAX_LOST_SEEDS).collect();
             for peer in wanted {
-                cx.notify(Notice::Compare(peer));
+                self.contacts.send(cx, peer.socket_addr(), as_seed(peer));
             }
         }
     }
@@ -532,7 +625,7 @@ impl Joiner {
             cx.members.get(*peer).is_some() && !is_in_touch(&cx.members, &self.silent, *peer)
         });
         if let Some(peer) = cx.rng.choice(known) {
-            self.look_for(cx, peer);
+            self.contacts.try_old_address(cx, peer.socket_addr());
         }
     }
 
@@ -558,14 +651,17 @@ impl Joiner {
         }
     }
 
-    /// Logs that no seed has answered since the start, with the likely causes.
+    /// Logs that this node hasn't found its cluster since the start, with the likely causes.
     fn warn(&mut self, cx: &mut Context) {
         // The first node of a cluster may have only itself as a seed.
         let has_other_seeds = self.has_other_seeds(cx.me());
         let is_late = cx.now - self.started() >= SEED_TIMEOUT;
-        let is_stuck = cx.members.is_empty() && has_other_seeds && is_late;
+        let is_searching = cx.members.is_empty() || self.initial.is_searching();
+        let is_stuck = is_searching && has_other_seeds && is_late;
         if is_stuck && self.warnings.allows_once_a_minute(cx.now) {
-            let text = format!("no seed has answered: {}; will retry", self.report(cx, None));
+            let problem =
+                if cx.members.is_empty() { "no seed has answered" } else { "still joining" };
+            let text = format!("{problem}: {}; will retry", self.report(cx, None));
             cx.out.log(Level::Warn, text);
         }
     }

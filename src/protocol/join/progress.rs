@@ -231,7 +231,10 @@ impl Join {
         self.backoff = (self.backoff * 2).min(self.interval);
     }
 
-    fn live_seeds<'a>(&'a self, members: &'a Members) -> impl Iterator<Item = PeerAddr> + 'a {
+    pub(super) fn live_seeds<'a>(
+        &'a self,
+        members: &'a Members,
+    ) -> impl Iterator<Item = PeerAddr> + 'a {
         self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
     }
 
@@ -329,7 +332,8 @@ impl Join {
             let maps = cx.members.pending().count().max(1);
             parts.push(format!("still waiting for keys from {maps} of the members"));
         } else if !cx.members.alive().is_empty() && self.live_seeds(&cx.members).next().is_some() {
-            parts.push("no established member has confirmed the member list".to_owned());
+            let advice = "in a new cluster, a seed has to be among its own seeds";
+            parts.push(format!("no established member has confirmed the member list ({advice})"));
         } else if self.seeds.iter().any(Seed::has_silent_address) {
             let causes = "no node is running there, UDP is blocked, or the encryption keys differ";
             parts.push(format!("perhaps {causes}"));

@@ -6,19 +6,27 @@ use std::fmt::Write;
 
 use crate::member::{Name, ParsePeerAddrError, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::join::contacts::{ANYONE, Contacts};
+use crate::protocol::join::contacts::{Contacts, is_own_seed};
 use crate::protocol::state::Members;
-use crate::protocol::wire::{generation_hash, name_hash};
 
 /// How many peers are remembered. At least one of them is likely to be there at the next start.
 const MAX_PEERS: usize = 64;
+/// Begins the line of a peer that [was joined by hand](Remembered::was_joined_by_hand).
+const JOINED_BY_HAND: &str = "seed ";
 
 #[derive(Debug)]
 pub(super) struct Remembered {
     /// The peers that were alive most recently come first.
-    peers: VecDeque<(PeerAddr, Name)>,
+    peers: VecDeque<Peer>,
     /// The index of the peer whose turn is next.
     turn: usize,
+}
+
+#[derive(Debug)]
+struct Peer {
+    address: PeerAddr,
+    name: Name,
+    was_joined_by_hand: bool,
 }
 
 impl Remembered {
@@ -26,9 +34,15 @@ impl Remembered {
     pub(super) fn from_text(text: &str) -> Result<Remembered, ParsePeerAddrError> {
         let mut peers = VecDeque::new();
         for line in text.lines().take(MAX_PEERS) {
+            let was_joined_by_hand = line.starts_with(JOINED_BY_HAND);
+            let line = line.strip_prefix(JOINED_BY_HAND).unwrap_or(line);
             // A peer without a name goes by its address.
             let (address, name) = line.split_once(' ').unwrap_or((line, line));
-            peers.push_back((address.parse()?, Name::from(name)));
+            peers.push_back(Peer {
+                address: address.parse()?,
+                name: Name::from(name),
+                was_joined_by_hand,
+            });
         }
         Ok(Remembered { peers, turn: 0 })
     }
@@ -36,10 +50,13 @@ impl Remembered {
     /// Formats the list as one line per peer, with its address and name.
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
-        for (peer, name) in &self.peers {
+        for Peer { address, name, was_joined_by_hand } in &self.peers {
+            if *was_joined_by_hand {
+                text += JOINED_BY_HAND;
+            }
             let _ = match name.as_addr() {
-                Some(_) => writeln!(text, "{peer}"),
-                None => writeln!(text, "{peer} {name}"),
+                Some(_) => writeln!(text, "{address}"),
+                None => writeln!(text, "{address} {name}"),
             };
         }
         text
@@ -47,6 +64,11 @@ impl Remembered {
 
     pub(super) fn is_empty(&self) -> bool {
         self.peers.is_empty()
+    }
+
+    /// Whether neither this node nor the peer at this address had any seeds.
+    pub(super) fn was_joined_by_hand(&self, address: PeerAddr) -> bool {
+        self.peers.iter().any(|peer| peer.address == address && peer.was_joined_by_hand)
     }
 
     /// Moves the live peers to the front. The rest stay as long as there is room, because a peer
@@ -63,10 +85,11 @@ impl Remembered {
             .filter(|peer| members.is_listed_alive(*peer))
             .take(MAX_PEERS)
             .collect();
-        for peer in alive.into_iter().rev() {
-            let name = members.name(peer);
-            self.peers.retain(|(other, its_name)| *other != peer && *its_name != name);
-            self.peers.push_front((peer, name));
+        for address in alive.into_iter().rev() {
+            let name = members.name(address);
+            let was_joined_by_hand = is_own_seed(members, me) && is_own_seed(members, address);
+            self.peers.retain(|old| old.address != address && old.name != name);
+            self.peers.push_front(Peer { address, name, was_joined_by_hand });
         }
         self.peers.truncate(MAX_PEERS);
     }
@@ -79,28 +102,13 @@ impl Remembered {
                 return;
             }
             self.turn = (self.turn + 1) % self.peers.len();
-            let (peer, name) = &self.peers[self.turn];
-            let is_missing = *peer != cx.me() && !cx.members.is_alive(*peer);
-            if is_missing && cx.can_reach(*peer) {
-                contacts.send(cx, peer.socket_addr(), receiver(&cx.members, *peer, name));
+            let peer = self.peers[self.turn].address;
+            let is_missing = peer != cx.me() && !cx.members.is_alive(peer);
+            if is_missing && cx.can_reach(peer) {
+                contacts.try_old_address(cx, peer.socket_addr());
                 left -= 1;
             }
         }
-    }
-}
-
-/// Who should answer at a remembered peer's address. The address may belong to another cluster by
-/// now, so a node that already has peers is as specific as it can be.
-fn receiver(members: &Members, peer: PeerAddr, name: &Name) -> u32 {
-    if members.alive().is_empty() {
-        return ANYONE;
-    }
-    if let Some(name) = name.as_given() {
-        return name_hash(name);
-    }
-    match members.get(peer) {
-        Some(last_run) => generation_hash(peer, last_run.generation()),
-        None => ANYONE,
     }
 }
 
@@ -110,7 +118,7 @@ mod tests {
 
     #[test]
     fn text_keeps_addresses_and_names() {
-        let text = "10.0.0.1:9000 web-1\n[fd00::1]:9000\n";
+        let text = "10.0.0.1:9000 web-1\n[fd00::1]:9000\nseed 10.0.0.2:9000 seed\n";
         assert_eq!(Remembered::from_text(text).unwrap().to_text(), text);
         assert!(Remembered::from_text("").unwrap().is_empty());
         assert!(Remembered::from_text("10.0.0").is_err());

@@ -11,6 +11,7 @@ use crate::protocol::context::Context;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
 use crate::protocol::output::Output;
 use crate::protocol::state::Members;
+use crate::protocol::wire::seed_hash;
 
 /// The maximum number of addresses kept per seed. Each lookup picks a new random subset.
 const MAX_ADDRESSES: usize = 1_024;
@@ -102,9 +103,15 @@ impl Seed {
         self.addresses.iter().any(|address| address.is_own(me))
     }
 
-    /// Whether the seed leads to this node and nowhere else.
+    /// Whether the seed leads to this node and to no other. A host's name often has a loopback
+    /// address too, or one in each family.
     pub(super) fn is_only(&self, me: PeerAddr) -> bool {
-        !self.addresses.is_empty() && self.addresses.iter().all(|address| address.is_own(me))
+        let kind = |address: &Address| (address.addr.is_ipv4(), address.addr.ip().is_loopback());
+        let Some(own) = self.addresses.iter().find(|it| it.is_own(me)) else { return false };
+        let others = || self.addresses.iter().filter(|it| !it.is_own(me));
+        others().all(|other| {
+            kind(other) != kind(own) && others().filter(|it| kind(it) == kind(other)).count() == 1
+        })
     }
 
     /// Whether the seed hasn't had a chance to answer yet.
@@ -161,6 +168,9 @@ impl Seed {
         count: usize,
         is_in_touch: impl Fn(&Members, PeerAddr) -> bool,
     ) {
+        // An address that DNS no longer vouches for may belong to another cluster by now.
+        let is_outdated = matches!(self.lookup, Lookup::Failed(_));
+        let receiver = if is_outdated { seed_hash(&self.name) } else { ANYONE };
         let mut left = count;
         for _ in 0..self.addresses.len() {
             if left == 0 {
@@ -174,7 +184,7 @@ impl Seed {
                 address.answer = Answer::Member(peer);
             } else if peer != cx.me() {
                 address.ask();
-                contacts.send(cx, address.addr, ANYONE);
+                contacts.send(cx, address.addr, receiver);
                 left -= 1;
             }
             self.addresses.rotate_left(1);

@@ -101,10 +101,12 @@ impl Saved {
                 // A package starts the agent before anyone has named its cluster. As long as there
                 // are no shared keys, nothing can be lost or mixed up.
                 (owner, contents) if owner == cluster || name == PEERS => Ok(Some(contents)),
+                (_, contents) if contents.body.is_empty() => Ok(None),
                 (owner, _) => Err(format!(
                     "it belongs to the cluster {owner:?}, but this node is in {cluster:?}; correct \
-                     `cluster`, or use an empty `data_dir` (to keep the shared keys, first start \
-                     with the old name and run `grapevine shared list --json`)"
+                     `cluster`, or remove the files `{FULL}`, `{RECENT}` and `{PEERS}` (to keep the \
+                     shared keys, first start with the old name and run `grapevine shared list \
+                     --json`)"
                 )),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -128,7 +130,7 @@ impl Saved {
     /// The addresses of the remembered peers.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = PeerAddr> {
         let lines = self.peers.as_deref().unwrap_or_default().lines();
-        lines.filter_map(|line| line.split(' ').next()?.parse().ok())
+        lines.filter_map(|line| line.split(' ').find_map(|word| word.parse().ok()))
     }
 }
 

@@ -17,10 +17,12 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
 use crate::protocol::clock::YEAR_2020_MS;
+use crate::protocol::context::Context;
 use crate::protocol::output::Output;
-use crate::protocol::state::{Table, TableSnapshot};
-use crate::protocol::wire::encode_table;
-use crate::stats::Stats;
+use crate::protocol::shared::{self, Downtime};
+use crate::protocol::state::{KEPT_EXPIRIES, TableSnapshot};
+use crate::protocol::wire::{SharedItems, encode_table};
+use crate::stats::{Refusal, Stats};
 
 use format::Contents;
 pub(crate) use format::{
@@ -30,7 +32,7 @@ pub(crate) use format::{
 /// How often a node checks whether there is anything to save.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Writers that wait get earlier saves, but no closer together than this, and within this rate.
-const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(2);
 const BYTES_PER_MILLISECOND: u64 = 2_000;
 /// The longest pause after a failed save.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -40,15 +42,17 @@ const BLOCK_BYTES: u64 = 4_096;
 const STALL: Duration = Duration::from_secs(10);
 /// The wall clock has been stepped if it has moved this far relative to the node's clock.
 const CLOCK_STEP_MS: u64 = 2_000;
-/// How long after startup a wall clock that is behind the files may still be waiting for NTP.
+/// How long after startup a wall clock may still be waiting for NTP.
 const CLOCK_PATIENCE: Duration = Duration::from_secs(3_600);
 
-/// The state of a node's data directory. Changes are identified by [`Table::changes`].
+/// The state of a node's data directory. Changes are identified by their number in the table.
 #[derive(Debug, Default)]
 pub(crate) struct Saver {
     path: PathBuf,
     /// The peers that are on disk.
     peers: Option<String>,
+    /// Whether there is a table on disk, even an empty one.
+    has_table: bool,
     /// The last change that is on disk.
     saved: u64,
     /// The last change that a writer is waiting for.
@@ -72,6 +76,8 @@ struct FullSnapshot {
     change: u64,
     /// How many more bytes of recent changes may be written before it is replaced.
     allowance: u64,
+    /// About how many records are in both files.
+    records: usize,
     /// See [`epoch_ms`]. The TTLs in both files are only right as long as this stays the same.
     epoch_ms: i64,
 }
@@ -82,6 +88,9 @@ struct Restored {
     last_change: u64,
     /// The wall clock at startup, as far as their TTLs account for it.
     epoch_ms: i64,
+    /// Whether the wall clock was earlier than the last save then.
+    was_behind: bool,
+    is_corrected: bool,
 }
 
 /// The latest save, if it failed.
@@ -97,13 +106,12 @@ impl Saver {
         Saver { path, ..Saver::default() }
     }
 
-    /// Takes over the files of the previous run. `restore` merges a file of the given name and age
-    /// into the table, and returns the table's last change.
+    /// Takes over the files of the previous run, and merges their records into the table.
     pub(super) fn load(
         &mut self,
+        cx: &mut Context,
         saved: Saved,
         wall_ms: u64,
-        mut restore: impl FnMut(&str, &[u8], Duration) -> Result<u64, String>,
     ) -> Result<(), String> {
         self.peers = saved.peers;
         let Some(full) = &saved.full else { return Ok(()) };
@@ -115,20 +123,33 @@ impl Saver {
             let age_ms = if is_comparable { assumed_ms.saturating_sub(file.saved_ms) } else { 0 };
             Duration::from_millis(age_ms)
         };
-        self.saved = restore(FULL, &full.body, age(full))?;
+        restore(cx, FULL, &full.body, age(full))?;
+        if let Some(recent) = &saved.recent {
+            restore(cx, RECENT, &recent.body, age(recent))?;
+        }
+        let records = cx.table.changes() as usize;
+        let is_clock_wrong = wall_ms < latest.saved_ms || latest.saved_ms < YEAR_2020_MS;
+        let downtime =
+            if is_clock_wrong { Downtime::Unknown } else { Downtime::Counted(age(latest)) };
+        shared::guess_ttls(cx, u64::MAX, downtime);
+        self.saved = cx.table.changes();
+        self.has_table = true;
         self.full = FullSnapshot {
             serial: full.serial,
             change: self.saved,
-            allowance: full.body.len() as u64,
+            // The snapshot doesn't mark the guesses as such, so don't build on it.
+            allowance: 0,
+            records,
             // If the files disagree with the clock, this makes it look like a step.
             epoch_ms: (full.saved_ms + age(full).as_millis() as u64).cast_signed(),
         };
-        if let Some(recent) = &saved.recent {
-            self.saved = restore(RECENT, &recent.body, age(recent))?;
-        }
         if latest.saved_ms >= YEAR_2020_MS {
-            let epoch_ms = assumed_ms.cast_signed();
-            self.restored = Some(Restored { last_change: self.saved, epoch_ms });
+            self.restored = Some(Restored {
+                last_change: self.saved,
+                epoch_ms: assumed_ms.cast_signed(),
+                was_behind: is_clock_wrong,
+                is_corrected: false,
+            });
         }
         Ok(())
     }
@@ -139,12 +160,24 @@ impl Saver {
         if self.wanted > attempted { self.next_early_save } else { self.next_check }
     }
 
-    /// Stops taking a step of the clock for time spent switched off. That is only a guess, and the
-    /// members that were running before this node will expire the values on time.
-    pub(super) fn leave_ttls_to_peers(&mut self) {
-        if let Some(restored) = &mut self.restored {
-            restored.last_change = 0;
+    /// A host without a battery-backed clock only learns how long it was off when NTP steps the
+    /// clock, which may be after the node has started. This returns that time once, along with the
+    /// last change that came from the disk.
+    pub(super) fn take_missed_time(
+        &mut self,
+        now: Instant,
+        wall_ms: u64,
+    ) -> Option<(u64, Duration)> {
+        let restored = self.restored.as_mut()?;
+        let expects_step = restored.was_behind || now - Instant::ZERO < CLOCK_PATIENCE;
+        if restored.is_corrected || !expects_step {
+            return None;
         }
+        let missed_ms = epoch_ms(now, wall_ms).saturating_sub(restored.epoch_ms);
+        let least_ms = if restored.was_behind { 0 } else { CLOCK_STEP_MS };
+        let missed_ms = u64::try_from(missed_ms).ok().filter(|ms| *ms >= least_ms)?;
+        restored.is_corrected = true;
+        Some((restored.last_change, Duration::from_millis(missed_ms)))
     }
 
     /// Asks for a change to be saved as soon as possible.
@@ -155,24 +188,30 @@ impl Saver {
     /// Returns what needs saving, if anything. Pass it to [`Saver::end`] afterward.
     pub(super) fn begin(
         &mut self,
+        cx: &Context,
         now: Instant,
         wall_ms: u64,
-        table: &mut Table,
         peers: String,
-        cluster: &str,
     ) -> Option<Save> {
         self.next_check = now + PERIOD;
         let wall_ms = self.plausible_time(now, wall_ms);
         let epoch_ms = epoch_ms(now, wall_ms);
-        self.correct_restored_ttls(now, epoch_ms, table);
-        let change = table.changes();
+        let table = &cx.table;
+        // The next run takes any table on disk for the whole one, so the first waits for the join.
+        let may_save_table = self.has_table || cx.has_joined;
+        let change = if may_save_table { table.changes() } else { 0 };
         let was_stepped = epoch_ms.abs_diff(self.full.epoch_ms) >= CLOCK_STEP_MS;
         let needs_new_time = was_stepped && table.next_deadline().is_some();
         let mut keys = None;
-        if change > self.saved || needs_new_time {
+        let records = table.rows().len();
+        let has_shrunk = self.full.records > 2 * records + KEPT_EXPIRIES;
+        let is_outdated = change > self.saved || needs_new_time || has_shrunk || !self.has_table;
+        if may_save_table && is_outdated {
             // Without its tombstone, a value in the full snapshot would come back.
             let lacks_tombstones = table.last_dropped() > self.full.change;
-            let is_full = self.full.allowance < BLOCK_BYTES || lacks_tombstones || was_stepped;
+            let is_full =
+                self.full.allowance < BLOCK_BYTES || lacks_tombstones || was_stepped || has_shrunk;
+            self.full.records = if is_full { records } else { records.max(self.full.records) };
             let after = if is_full { None } else { Some(self.full.change) };
             if is_full {
                 self.full.serial = self.full.serial.saturating_add(1);
@@ -186,7 +225,7 @@ impl Saver {
         }
         self.began = Some(now);
         Some(Save {
-            cluster: cluster.to_owned(),
+            cluster: cx.config.cluster.clone(),
             now,
             wall_ms,
             serial: self.full.serial,
@@ -253,24 +292,12 @@ impl Saver {
 
     /// The time to put in the files. If it were too early, the next run would expire all TTLs.
     fn plausible_time(&self, now: Instant, wall_ms: u64) -> u64 {
-        let may_be_unset = wall_ms < YEAR_2020_MS || now - Instant::ZERO < CLOCK_PATIENCE;
-        match &self.restored {
-            Some(restored) if may_be_unset => {
-                wall_ms.max((now.as_micros() / 1_000).saturating_add_signed(restored.epoch_ms))
-            }
-            _ => wall_ms,
+        let Some(restored) = &self.restored else { return wall_ms };
+        let may_await_ntp = restored.was_behind && now - Instant::ZERO < CLOCK_PATIENCE;
+        if wall_ms >= YEAR_2020_MS && !may_await_ntp {
+            return wall_ms;
         }
-    }
-
-    /// A host without a battery-backed clock only learns how long it was off when NTP steps the
-    /// clock, which may be after the node has started.
-    fn correct_restored_ttls(&mut self, now: Instant, epoch_ms: i64, table: &mut Table) {
-        let Some(restored) = &mut self.restored else { return };
-        let missed_ms = u64::try_from(epoch_ms.saturating_sub(restored.epoch_ms)).unwrap_or(0);
-        if missed_ms >= CLOCK_STEP_MS {
-            table.shorten_ttls(now, restored.last_change, Duration::from_millis(missed_ms));
-            restored.epoch_ms = epoch_ms;
-        }
+        wall_ms.max((now.as_micros() / 1_000).saturating_add_signed(restored.epoch_ms))
     }
 
     fn succeeded(&mut self, save: &Save, out: &mut Output) {
@@ -280,6 +307,7 @@ impl Saver {
         }
         match &save.keys {
             Some(Keys { after: None, .. }) => {
+                self.has_table = true;
                 self.full.change = save.change;
                 self.full.allowance = save.bytes;
                 self.full.epoch_ms = epoch_ms(save.now, save.wall_ms);
@@ -363,6 +391,17 @@ impl Save {
         self.bytes += bytes.len() as u64;
         bytes
     }
+}
+
+/// Merges the records of a file that was saved `age` ago.
+fn restore(cx: &mut Context, name: &str, body: &[u8], age: Duration) -> Result<(), String> {
+    for item in SharedItems::new(body) {
+        let item = item.map_err(|_| damaged(name))?;
+        if shared::restore(cx, &item, age) == Err(Refusal::MemoryFull) {
+            return Err("its shared keys exceed `limits.total_bytes`; raise that limit".to_owned());
+        }
+    }
+    Ok(())
 }
 
 /// When the node started, according to the wall clock as it is set now.

@@ -8,16 +8,17 @@ mod pull;
 mod receipts;
 mod repair;
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use log::Level;
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::protocol::clock::{Limiter, YEAR_2020_MS};
+use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::maps;
-use crate::protocol::state::{MAX_TOMBSTONES, SharedRecord, Stamp};
+use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
 use crate::protocol::wire::{SharedContent, SharedItem};
 use crate::stats::Refusal;
 use crate::value::{Key, Value};
@@ -25,18 +26,17 @@ use crate::value::{Key, Value};
 pub(super) use receipts::Receipts;
 pub(super) use repair::Repair;
 
-/// For how many seconds a deletion has priority over the tombstones of expired keys: a year.
-const KEEP_DELETION: u64 = 365 * 24 * 3600;
-/// A deletion loses that priority if it was made more seconds in the future than this: a day.
-const MAX_DELETION_AHEAD: u64 = 24 * 3600;
+/// For how many seconds the deletion of an unknown key waits for a value to turn up: ten days.
+/// Most such keys have expired, so their tombstones must not push out those of settings.
+const KEEP_UNKNOWN: u64 = 10 * 24 * 3600;
 /// Dropping a deletion that is fewer seconds old than this gets a warning: ten days.
 const RECENT_DELETION: u64 = 10 * 24 * 3600;
 /// Even in a full table, a new tombstone gets this many intervals to reach the other members.
 const SPREADING_INTERVALS: u32 = 60;
-/// With this many tombstones, deletions are rejected until some have spread.
-const CROWDED_TOMBSTONES: usize = 3 * MAX_TOMBSTONES;
+/// With this many tombstones of one kind, deletions are rejected until some have spread.
+const CROWDED_TOMBSTONES: usize = 2 * MAX_RANKED;
 /// With this many, new tombstones get no time to spread.
-const MOST_TOMBSTONES: usize = 4 * MAX_TOMBSTONES;
+const MOST_TOMBSTONES: usize = CROWDED_TOMBSTONES + MAX_RANKED / 2;
 /// Wall clocks that differ by more seconds than this get a warning.
 const MAX_SKEW: u64 = 600;
 /// Timestamps that are further ahead (about 285 years) are refused, so that there is always room
@@ -52,6 +52,17 @@ pub struct SharedChange {
     pub value: Option<Value>,
     /// The value's TTL, if it has one.
     pub ttl: Option<Duration>,
+}
+
+/// What the wall clock says about the time for which this host was off.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Downtime {
+    /// The restored TTLs already account for this much.
+    Counted(Duration),
+    /// The clock is plainly wrong.
+    Unknown,
+    /// A step of the clock has revealed this much more.
+    Missed(Duration),
 }
 
 /// Writes changes to distinct keys. If any exceeds a limit, nothing is changed. `wall_clock` is in
@@ -75,7 +86,7 @@ pub(super) fn write(
             maps::check_entry(&limits, &change.key, len)?;
         }
         let record = new_record(cx, change, &writer, wall_clock);
-        if record.is_tombstone() && cx.table.tombstones() >= CROWDED_TOMBSTONES {
+        if record.is_tombstone() && cx.table.rivals_of(&record) >= CROWDED_TOMBSTONES {
             return Err(Error::Overloaded { retry_after: cx.config.interval });
         }
         cx.table.count_replacement(&mut after, &change.key, &record);
@@ -99,20 +110,22 @@ fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64
     let old = cx.table.get(&change.key);
     let time = time_after(old.map(SharedRecord::stamp).unwrap_or_default(), wall_clock);
     let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
-    let keep = match (value, change.ttl) {
-        (None, _) => KEEP_DELETION,
-        (Some(_), None) => 0,
-        // Once this value has expired, its tombstone must still hide whatever it has replaced.
+    let hidden = old.map(|old| keep_for(cx, old));
+    let (keep, ttl) = match (value, change.ttl) {
+        (Some(_), None) => (Keep::default(), None),
         (Some(_), Some(ttl)) => {
-            ttl.as_secs().max(old.map_or(0, |old| keep_for(old, time.written())))
+            // Once this value has expired, its tombstone must still hide whatever it has replaced.
+            let hidden = hidden.unwrap_or_default();
+            (Keep { seconds: whole_seconds(ttl).max(hidden.seconds), ..hidden }, Some(ttl))
+        }
+        (None, _) => {
+            let keep = hidden.unwrap_or(Keep { seconds: KEEP_UNKNOWN, ..Keep::default() });
+            (keep, Some(tombstone_ttl(cx, keep)))
         }
     };
-    let stamp = Stamp { writer, keep, ..time };
-    let deadline = match value {
-        Some(_) => change.ttl.map(|ttl| cx.now + ttl),
-        None => spreading_deadline(cx),
-    };
-    SharedRecord::new(&change.key, &stamp.encode(value.map(Value::as_msgpack)), deadline)
+    let stamp = Stamp { writer, keep: keep.encode(), ..time };
+    let encoded = stamp.encode(value.map(Value::as_msgpack));
+    SharedRecord::new(&change.key, &encoded, ttl.map(|ttl| cx.now + ttl))
 }
 
 /// The timestamp and lead for a write that follows `old`.
@@ -128,13 +141,19 @@ fn time_after(old: Stamp<'_>, wall_clock: u64) -> Stamp<'static> {
     Stamp { timestamp, lead: timestamp - written, ..Stamp::default() }
 }
 
-/// For how many seconds after `written` this record, or a value that it hides, may turn up.
-fn keep_for(old: &SharedRecord, written: u64) -> u64 {
-    let is_permanent = !old.is_tombstone() && old.deadline().is_none();
-    if is_permanent {
-        return KEEP_DELETION;
-    }
-    old.stamp().keep_until().saturating_sub(written / 1_000_000).min(KEEP_DELETION)
+/// How long it takes to hide this record, and whatever it hides in turn.
+fn keep_for(cx: &Context, old: &SharedRecord) -> Keep {
+    let ttl = old.ttl(cx.now).unwrap_or_default();
+    let seconds = if old.is_tombstone() {
+        whole_seconds(ttl.saturating_sub(spreading_time(cx)))
+    } else {
+        whole_seconds(ttl).max(old.keep().seconds)
+    };
+    Keep { seconds, is_permanent: old.is_permanent(), guess: None }
+}
+
+fn whole_seconds(time: Duration) -> u64 {
+    time.saturating_add(Duration::from_nanos(999_999_999)).as_secs()
 }
 
 /// Merges an item that a peer encoded `age` ago. Returns its key if that has changed the table.
@@ -167,13 +186,11 @@ pub(super) fn restore(
         // Peers would refuse it, along with every write that this node based on it.
         record = record.backdated(&key);
     }
-    if record.is_tombstone() {
-        record.set_deadline(deadline.min(spreading_deadline(cx)));
-    } else if record.has_expired(cx.now) {
-        record = record.to_tombstone(&key, spreading_deadline(cx));
-    }
-    if !cx.table.is_news(cx.now, &key, &record, horizon(cx.wall_clock_micros())) {
+    if !cx.table.is_news(cx.now, &key, &record) {
         return Ok(None);
+    }
+    if let Some(old) = cx.table.get(&key) {
+        record = covering(record, &key, old);
     }
     // Only memory limits what a node accepts. A key outlives its writer, so a value beyond one of
     // the other limits would keep this node from joining for good.
@@ -183,58 +200,107 @@ pub(super) fn restore(
         return Err(Refusal::MemoryFull);
     }
     warn_if_ahead(cx, &key, &record);
-    warn_if_cut_short(cx, &key, &record);
     store(cx, &key, record);
     Ok(Some(key))
 }
 
-/// Replaces expired values with tombstones. Every member does so by itself, so this causes no
-/// rumors.
-pub(super) fn expire(cx: &mut Context) {
-    while let Some((key, record)) = cx.table.next_expired(cx.now) {
-        store(cx, &key, record.to_tombstone(&key, spreading_deadline(cx)));
+/// Makes a record last as long as the one that it replaces, which its writer may not have seen.
+fn covering(mut record: SharedRecord, key: &str, old: &SharedRecord) -> SharedRecord {
+    if record.is_tombstone() {
+        record.set_deadline(record.deadline().max(old.deadline()));
     }
-    drop_excess_tombstones(cx);
-}
-
-fn store(cx: &mut Context, key: &Key, record: SharedRecord) {
-    cx.table.insert(key, record);
-    cx.note_shared_change(key);
-    drop_excess_tombstones(cx);
-}
-
-fn spreading_deadline(cx: &Context) -> Option<Instant> {
-    let time = cx.config.interval.max(Duration::from_secs(1)) * SPREADING_INTERVALS;
-    (cx.table.tombstones() < MOST_TOMBSTONES).then_some(cx.now + time)
-}
-
-/// The latest time until which a tombstone may ask to be kept, in seconds since 1970.
-fn horizon(wall_clock: u64) -> u64 {
-    let is_clock_set = wall_clock / 1_000 >= YEAR_2020_MS;
-    if is_clock_set {
-        wall_clock / 1_000_000 + MAX_DELETION_AHEAD + KEEP_DELETION
-    } else {
-        u64::MAX
+    if old.is_permanent() && !record.is_permanent() {
+        record = record.with_keep(key, Keep { is_permanent: true, ..record.keep() });
     }
+    record
 }
 
-fn drop_excess_tombstones(cx: &mut Context) {
-    let wall_clock = cx.wall_clock_micros();
-    while let Some(tombstone) = cx.table.drop_excess_tombstone(horizon(wall_clock)) {
-        let stamp = tombstone.stamp();
-        if stamp.keep_until() > horizon(wall_clock) {
+/// Marks the TTLs of the values up to `last_change` as guesses.
+///
+/// Only the wall clock can tell for how long a host was off, and it may be wrong. So a guessed copy
+/// and its tombstone rank below the copies of members that kept running, which then replace them.
+/// Guesses rank by the time that was left when they were made, so a later one can only win if its
+/// deadline is later too.
+pub(super) fn guess_ttls(cx: &mut Context, last_change: u64, downtime: Downtime) {
+    // A guess without a clock only beats the guess that nothing is left, and a correction replaces it.
+    const WITHOUT_CLOCK: u64 = 1;
+    for (key, row) in cx.table.rows().clone().iter() {
+        let Some(mut ttl) = row.record.ttl(cx.now) else { continue };
+        if row.change > last_change || row.record.is_tombstone() {
             continue;
         }
-        let age = wall_clock.saturating_sub(stamp.written()) / 1_000_000;
-        let is_early = age + MAX_SKEW < stamp.keep.min(RECENT_DELETION);
-        if is_early && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
-            let text = format!(
-                "more than {MAX_TOMBSTONES} different shared keys were deleted within ten days, so \
-                 the oldest deletions are being forgotten, and a member that has been away since \
-                 then could bring those keys back; give short-lived keys a TTL instead"
-            );
-            cx.out.log(Level::Warn, text);
+        let mut keep = row.record.keep();
+        let left = match downtime {
+            Downtime::Counted(time) => {
+                keep.seconds = keep.seconds.saturating_sub(time.as_secs());
+                whole_seconds(ttl)
+            }
+            Downtime::Unknown => whole_seconds(ttl).min(WITHOUT_CLOCK),
+            Downtime::Missed(time) => {
+                ttl = ttl.saturating_sub(time);
+                whole_seconds(ttl).max(WITHOUT_CLOCK)
+            }
+        };
+        keep.guess = Some(NonZeroU32::MIN.saturating_add(left.try_into().unwrap_or(u32::MAX)));
+        let mut guessed = row.record.with_keep(key, keep);
+        guessed.set_deadline(Some(cx.now + ttl));
+        store(cx, key, guessed);
+    }
+    expire(cx);
+}
+
+/// Replaces expired values with tombstones, and drops those that are no longer needed. Every member
+/// does so by itself, so this causes no rumors.
+pub(super) fn expire(cx: &mut Context) {
+    while let Some((key, record)) = cx.table.next_due(cx.now) {
+        if !record.is_tombstone() {
+            let deadline = cx.now + tombstone_ttl(cx, record.keep());
+            store(cx, &key, record.to_tombstone(&key, Some(deadline)));
+        } else if let Some(dropped) = cx.table.settle(&key) {
+            warn_if_needed(cx, &dropped);
         }
+    }
+}
+
+fn store(cx: &mut Context, key: &Key, mut record: SharedRecord) {
+    if record.is_tombstone() && cx.table.rivals_of(&record) >= MOST_TOMBSTONES {
+        record.set_deadline(None);
+    }
+    if let Some(dropped) = cx.table.insert(key, record) {
+        warn_if_needed(cx, &dropped);
+    }
+    if let Some(excess) = cx.table.cut_short_excess(cx.now + spreading_time(cx)) {
+        warn_if_needed(cx, &excess);
+    }
+    cx.note_shared_change(key);
+}
+
+fn spreading_time(cx: &Context) -> Duration {
+    cx.config.interval.max(Duration::from_secs(1)) * SPREADING_INTERVALS
+}
+
+/// The time for which a new tombstone stays, even if it isn't among the newest.
+fn tombstone_ttl(cx: &Context, keep: Keep) -> Duration {
+    spreading_time(cx).saturating_add(Duration::from_secs(keep.seconds))
+}
+
+/// Warns if a tombstone that has to go is recent, and may still hide something.
+fn warn_if_needed(cx: &mut Context, tombstone: &SharedRecord) {
+    let (limit, keys, advice) = if tombstone.is_permanent() {
+        (KEPT_DELETIONS, "without a TTL", "give short-lived keys a TTL")
+    } else if tombstone.ttl(cx.now) > Some(spreading_time(cx)) {
+        (MAX_RANKED, "with a TTL", "use shorter TTLs")
+    } else {
+        return;
+    };
+    let age = cx.wall_clock_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
+    if age < RECENT_DELETION && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
+        let text = format!(
+            "more than {limit} different shared keys {keys} were deleted within ten days, so the \
+             oldest deletions are being forgotten, and a member that has been away since then \
+             could bring those keys back; {advice}"
+        );
+        cx.out.log(Level::Warn, text);
     }
 }
 
@@ -250,19 +316,6 @@ fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
         let text = format!(
             "the shared key {key:?} was written {seconds} s in the future, so that write wins over \
              concurrent ones even if they are later; check the clocks of this host and of {writer}"
-        );
-        cx.out.log(Level::Warn, text);
-    }
-}
-
-/// Warns if another member has let a value expire long before this node would have.
-fn warn_if_cut_short(cx: &mut Context, key: &str, new: &SharedRecord) {
-    let same_write = cx.table.get(key).filter(|old| old.stamp() == new.stamp());
-    let seconds = same_write.and_then(|old| old.ttl(cx.now)).unwrap_or_default().as_secs();
-    if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
-        let text = format!(
-            "the shared key {key:?} has expired on another member, although it had {seconds} s left \
-             here; check the clocks of the hosts that have just started, and set it again if needed"
         );
         cx.out.log(Level::Warn, text);
     }

@@ -88,7 +88,6 @@ pub(crate) struct Repair {
     complete_at: Option<Instant>,
     /// Until this time, an established member is assumed to have records that this node lacks.
     has_source_until: Instant,
-    has_found_cluster: bool,
     is_over_limit: bool,
 }
 
@@ -130,7 +129,6 @@ impl Repair {
         is_joining: bool,
     ) {
         let is_established = !heartbeat.is_joining;
-        self.has_found_cluster |= is_established && !cx.has_joined;
         if has_all_of(&cx.table, heartbeat.table_sum) {
             let lacks_table_too = heartbeat.table_sum == 0 && cx.awaits_table;
             if is_established && !lacks_table_too {
@@ -239,11 +237,6 @@ impl Repair {
         let is_comparing = self.candidates().any(|candidate| candidate.added <= agreed);
         let lacks_table = self.complete_at < Some(began) && now < self.has_source_until;
         is_comparing || lacks_table
-    }
-
-    /// Whether this node has joined members that were running before it.
-    pub(crate) fn has_found_cluster(&self) -> bool {
-        self.has_found_cluster
     }
 
     /// Whether the last comparison found more shared keys than fit in this node's memory.

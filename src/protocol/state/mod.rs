@@ -16,6 +16,7 @@ mod replica;
 mod shared_record;
 mod sorted;
 mod table;
+mod tombstones;
 
 pub use contact::Contact;
 #[cfg(feature = "sim")]
@@ -30,7 +31,8 @@ pub use progress::{Delta, DeltaEntry, Offer, Progress};
 pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};
 pub(crate) use shared_record::SharedFields;
-pub use shared_record::{SharedRecord, Stamp};
+pub use shared_record::{Keep, SharedRecord, Stamp};
 pub(crate) use sorted::SortedMap;
 pub(crate) use table::bucket_of;
-pub use table::{BUCKETS, MAX_TOMBSTONES, Table, TableSnapshot};
+pub use table::{BUCKETS, Table, TableSnapshot};
+pub use tombstones::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::hash::Hasher;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use crate::protocol::state::entry::Entry;
 const HEAD_BYTES: usize = 512;
 const VALUE: u64 = 0;
 const TOMBSTONE: u64 = 1;
+/// The bit in [`Stamp::keep`] for [`Keep::is_permanent`]. The bits below it are the seconds,
+/// and those above it the guess.
+const PERMANENT: u64 = 1 << 31;
 
 /// Who made a write, and when.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,20 +34,43 @@ pub struct Stamp<'a> {
     pub lead: u64,
     /// The writer's name, which breaks ties.
     pub writer: &'a str,
-    /// For how many seconds after the write an older value may still turn up. It decides which
-    /// tombstones a full table drops first.
+    /// The encoded [`Keep`].
     pub keep: u64,
+}
+
+/// How long a record's tombstone is needed, and how reliable its TTL is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Keep {
+    /// The longest time for which this value, or a value with a TTL that the record has replaced,
+    /// can still be alive anywhere.
+    pub seconds: u64,
+    /// Whether the record hides a value without a TTL, which may turn up at any time.
+    pub is_permanent: bool,
+    /// Set if the TTL was estimated from a wall clock. A higher guess is a later deadline.
+    pub guess: Option<NonZeroU32>,
+}
+
+impl Keep {
+    /// Encodes it for [`Stamp::keep`].
+    pub fn encode(self) -> u64 {
+        let flag = if self.is_permanent { PERMANENT } else { 0 };
+        let guess = u64::from(self.guess.map_or(0, NonZeroU32::get));
+        guess << 32 | flag | self.seconds.min(PERMANENT - 1)
+    }
+
+    fn decode(keep: u64) -> Keep {
+        Keep {
+            seconds: keep % PERMANENT,
+            is_permanent: keep & PERMANENT != 0,
+            guess: NonZeroU32::new((keep >> 32) as u32),
+        }
+    }
 }
 
 impl Stamp<'_> {
     /// The time of the write, in microseconds since 1970.
     pub fn written(&self) -> u64 {
         self.timestamp.saturating_sub(self.lead)
-    }
-
-    /// The end of [`Stamp::keep`], in seconds since 1970.
-    pub fn keep_until(&self) -> u64 {
-        (self.written() / 1_000_000).saturating_add(self.keep)
     }
 
     /// Encodes a record with this stamp and a value, or a tombstone for `None`.
@@ -68,22 +95,26 @@ pub(crate) struct SharedFields<'a> {
     /// `None` for a tombstone. A type of record from a later version counts as a tombstone, because
     /// nobody could list or delete it if it took up room among the values.
     value: Option<&'a [u8]>,
+    /// The bytes on either side of [`Stamp::keep`].
+    before_keep: &'a [u8],
+    after_keep: &'a [u8],
 }
 
 impl<'a> SharedFields<'a> {
     /// Reads the fields that this version knows, and ignores whatever follows them.
-    fn read(mut bytes: &'a [u8]) -> Result<Self, Malformed> {
-        rmp::decode::read_array_len(&mut bytes).map_err(|_| Malformed)?;
-        let mut reader = Reader::new(bytes);
+    fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let mut fields = bytes;
+        rmp::decode::read_array_len(&mut fields).map_err(|_| Malformed)?;
+        let mut reader = Reader::new(fields);
         let kind: u64 = reader.uint()?;
-        let stamp = Stamp {
-            timestamp: reader.uint()?,
-            lead: reader.uint()?,
-            writer: reader.str()?,
-            keep: reader.uint()?,
-        };
+        let timestamp = reader.uint()?;
+        let lead = reader.uint()?;
+        let writer = reader.str()?;
+        let before_keep = &bytes[..bytes.len() - reader.as_bytes().len()];
+        let stamp = Stamp { timestamp, lead, writer, keep: reader.uint()? };
+        let after_keep = reader.as_bytes();
         let value = if kind == VALUE { Some(reader.bin()?) } else { None };
-        Ok(SharedFields { stamp, value })
+        Ok(SharedFields { stamp, value, before_keep, after_keep })
     }
 
     /// Like [`SharedFields::read`], for a record that comes from outside.
@@ -99,14 +130,14 @@ impl<'a> SharedFields<'a> {
 
 /// A value or a tombstone for a shared key, with its [`Stamp`].
 ///
-/// It is stored and passed on exactly as its writer encoded it, so that fields and types from later
-/// versions survive.
+/// It is stored and passed on as its writer encoded it, apart from [`Stamp::keep`], so that fields
+/// and types from later versions survive.
 #[derive(Clone, Debug)]
 pub struct SharedRecord {
     encoded: Arc<[u8]>,
     hash: u64,
-    /// When a value expires, or a new tombstone has had time to spread. It travels as the time
-    /// remaining, so it doesn't depend on wall clocks.
+    /// When a value expires, or a tombstone may be dropped. It travels as the time remaining,
+    /// so it doesn't depend on wall clocks.
     deadline: Option<Instant>,
 }
 
@@ -139,12 +170,34 @@ impl SharedRecord {
         self.fields().stamp
     }
 
+    /// How long the record's tombstone is needed.
+    pub fn keep(&self) -> Keep {
+        Keep::decode(self.stamp().keep)
+    }
+
+    /// Whether this is a value without a TTL, or hides one.
+    pub(crate) fn is_permanent(&self) -> bool {
+        self.keep().is_permanent || !self.is_tombstone() && self.deadline.is_none()
+    }
+
+    /// The same write with another [`Keep`], unless that would make it too large to pass on.
+    pub(crate) fn with_keep(&self, key: &str, keep: Keep) -> SharedRecord {
+        let fields = self.fields();
+        let mut bytes = fields.before_keep.to_vec();
+        bytes.put_uint(keep.encode());
+        bytes.extend_from_slice(fields.after_keep);
+        match SharedFields::checked(&bytes) {
+            Ok(_) => SharedRecord::new(key, &bytes, self.deadline),
+            Err(Malformed) => self.clone(),
+        }
+    }
+
     /// Whether the key was deleted or has expired.
     pub fn is_tombstone(&self) -> bool {
         self.fields().value.is_none()
     }
 
-    /// When a value with a TTL expires, or a new tombstone has had time to spread.
+    /// When a value with a TTL expires, or a tombstone may be dropped.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -168,13 +221,13 @@ impl SharedRecord {
     }
 
     /// The tombstone that this value leaves when it expires. Every member derives the same one.
-    pub(crate) fn to_tombstone(&self, key: &str, spread_by: Option<Instant>) -> SharedRecord {
-        SharedRecord::new(key, &self.stamp().encode(None), spread_by)
+    pub(crate) fn to_tombstone(&self, key: &str, deadline: Option<Instant>) -> SharedRecord {
+        SharedRecord::new(key, &self.stamp().encode(None), deadline)
     }
 
     /// The same write at the earliest possible time, so that any other one replaces it.
     pub(crate) fn backdated(&self, key: &str) -> SharedRecord {
-        let SharedFields { stamp, value } = self.fields();
+        let SharedFields { stamp, value, .. } = self.fields();
         let stamp = Stamp { timestamp: 0, lead: 0, ..stamp };
         SharedRecord::new(key, &stamp.encode(value), self.deadline)
     }
@@ -192,10 +245,13 @@ impl SharedRecord {
         Some(key.len() + content + Entry::OVERHEAD)
     }
 
-    /// An expired value's tombstone has the same stamp, so it has to win that tie.
-    fn rank(&self) -> (u64, Reverse<u64>, &str, bool, u64) {
-        let SharedFields { stamp, value } = self.fields();
-        (stamp.timestamp, Reverse(stamp.lead), stamp.writer, value.is_none(), self.hash)
+    /// Among copies of the same write, a known TTL wins over any guess, and a higher guess over a
+    /// lower one. An expired value's tombstone wins the remaining tie.
+    fn rank(&self) -> impl Ord + '_ {
+        let SharedFields { stamp, value, .. } = self.fields();
+        let write = (stamp.timestamp, Reverse(stamp.lead), stamp.writer);
+        let keep = Keep::decode(stamp.keep);
+        (write, keep.guess.is_none(), keep.guess, value.is_none(), stamp.keep, self.hash)
     }
 
     fn fields(&self) -> SharedFields<'_> {
@@ -206,6 +262,16 @@ impl SharedRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changing_keep_leaves_unknown_fields_alone() {
+        let keep = Keep { seconds: 300, is_permanent: true, guess: NonZeroU32::new(7) };
+        let encode =
+            |keep| [Stamp { keep, ..Stamp::default() }.encode(Some(&[1])), vec![7]].concat();
+        let changed = SharedRecord::new("k", &encode(1), None).with_keep("k", keep);
+        assert_eq!(changed.encoded(), encode(keep.encode()));
+        assert_eq!(changed.keep(), keep);
+    }
 
     #[test]
     fn unknown_fields_cannot_make_a_record_too_large_to_pass_on() {

@@ -8,13 +8,11 @@ use crate::instant::Instant;
 use crate::protocol::state::map::MapSize;
 use crate::protocol::state::shared_record::SharedRecord;
 use crate::protocol::state::sorted::SortedMap;
+use crate::protocol::state::tombstones::{Ranking, Tombstones};
 use crate::value::Key;
 
 /// The number of buckets that keys are hashed into. Their sums fit in one datagram.
 pub const BUCKETS: usize = 128;
-/// The number of tombstones that a table keeps once they have spread. It is not a setting, because
-/// tables can only be equal if they all drop the same ones.
-pub const MAX_TOMBSTONES: usize = 32_768;
 /// A full table doesn't take a tombstone that it would drop within this time. A deadline gets later
 /// with each hop, so the members could otherwise pass it around forever.
 const FADING: Duration = Duration::from_secs(5);
@@ -39,17 +37,15 @@ pub struct Table {
     /// The sum of the record hashes in each bucket. Empty until the first record arrives.
     sums: Vec<u64>,
     values: MapSize,
-    /// When each value with a TTL expires, and when each new tombstone has had time to spread.
+    /// The deadlines of the records.
     timers: Ranking,
-    /// The other tombstones, in the order in which they are dropped.
-    settled: Ranking,
+    /// The tombstones that hide a value without a TTL.
+    deletions: Tombstones,
+    /// The other tombstones.
+    expiries: Tombstones,
     changes: u64,
     last_dropped: u64,
 }
-
-/// Keys in the order of a number.
-type Ranking = SortedMap<Rank, ()>;
-type Rank = (u64, Key);
 
 impl Table {
     /// The latest record of a key, which may be a tombstone.
@@ -105,36 +101,31 @@ impl Table {
         }
     }
 
+    /// The number of tombstones that compete with this one for room.
+    pub(crate) fn rivals_of(&self, tombstone: &SharedRecord) -> usize {
+        self.kind_of(tombstone).len()
+    }
+
     /// Whether a record is later than this table's, and wouldn't be dropped right away.
-    pub(crate) fn is_news(
-        &self,
-        now: Instant,
-        key: &Key,
-        record: &SharedRecord,
-        horizon: u64,
-    ) -> bool {
+    pub(crate) fn is_news(&self, now: Instant, key: &Key, record: &SharedRecord) -> bool {
         if let Some(old) = self.get(key) {
             return record.supersedes(old);
         }
-        let is_spreading = record.ttl(now) > Some(FADING);
-        if !record.is_tombstone() || is_spreading || self.settled.len() < MAX_TOMBSTONES {
-            return true;
-        }
-        let new = &rank(key, record);
-        let lowest = self.settled.first_key().map_or(new, |first| first.min(new));
-        let highest = self.settled.last_key().map_or(new, |last| last.max(new));
-        least_important(lowest, highest, horizon) != new
+        !record.is_tombstone()
+            || record.ttl(now) > Some(FADING)
+            || self.kind_of(record).would_keep(key, record)
     }
 
-    pub(crate) fn insert(&mut self, key: &Key, record: SharedRecord) {
+    /// Stores a record. Returns the tombstone that had to make way for it, if any.
+    pub(crate) fn insert(&mut self, key: &Key, record: SharedRecord) -> Option<SharedRecord> {
         self.remove(key);
-        if let Some(bytes) = record.bytes(key) {
-            self.values.add_entry(bytes);
+        let mut displaced = None;
+        match record.bytes(key) {
+            Some(bytes) => self.values.add_entry(bytes),
+            None => displaced = self.kind_of_mut(&record).insert(key, &record),
         }
         if let Some(due) = record.deadline() {
             self.timers.insert((due.as_micros(), key.clone()), ());
-        } else if record.is_tombstone() {
-            self.settled.insert(rank(key, &record), ());
         }
         let bucket = bucket_of(key);
         self.sums.resize(BUCKETS, 0);
@@ -142,64 +133,75 @@ impl Table {
         self.changes += 1;
         let row = Row { record, change: self.changes, bucket: bucket as u8 };
         self.rows.insert(key.clone(), row);
+        self.drop_if_unneeded(&displaced?)
     }
 
-    /// When [`Table::next_expired`] next has work to do.
+    /// If there are too many tombstones, brings the deadline of the oldest forward, and returns it
+    /// as it was.
+    pub(crate) fn cut_short_excess(&mut self, latest: Instant) -> Option<SharedRecord> {
+        let key = self.expiries.pop_excess().or_else(|| self.deletions.pop_excess())?;
+        let tombstone = self.get(&key)?.clone();
+        self.set_deadline(&key, tombstone.deadline().min(Some(latest)));
+        Some(tombstone)
+    }
+
+    /// When [`Table::next_due`] next returns a record.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.timers.first_key().map(|(due, _)| Instant::from_micros(*due))
     }
 
-    /// Brings forward the deadlines of the values that were stored up to this change.
-    pub(crate) fn shorten_ttls(&mut self, now: Instant, last_change: u64, by: Duration) {
-        for (key, row) in self.rows.clone().iter().filter(|(_, row)| row.change <= last_change) {
-            let Some(old) = row.record.deadline() else { continue };
-            // A deadline in the past would look as if this node had been paused.
-            let new = (old - by).max(now.min(old));
+    /// Returns a record whose deadline has passed. The caller must replace or
+    /// [settle](Table::settle) it.
+    pub(crate) fn next_due(&self, now: Instant) -> Option<(Key, SharedRecord)> {
+        let (_, key) = self.timers.first_key().filter(|(due, _)| *due <= now.as_micros())?;
+        Some((key.clone(), self.get(key)?.clone()))
+    }
+
+    /// Clears a tombstone's deadline. Returns the tombstone if it is dropped as a result.
+    pub(crate) fn settle(&mut self, key: &Key) -> Option<SharedRecord> {
+        self.set_deadline(key, None);
+        self.drop_if_unneeded(key)
+    }
+
+    fn set_deadline(&mut self, key: &Key, deadline: Option<Instant>) {
+        let Some(row) = self.rows.get_mut(key) else { return };
+        if let Some(old) = row.record.deadline() {
             self.timers.remove(&(old.as_micros(), key.clone()));
+        }
+        if let Some(new) = deadline {
             self.timers.insert((new.as_micros(), key.clone()), ());
-            let record = SharedRecord::new(key, row.record.encoded(), Some(new));
-            self.rows.insert(key.clone(), Row { record, ..*row });
         }
+        row.record.set_deadline(deadline);
     }
 
-    /// Returns a value that has expired, which the caller must replace. On the way, it settles the
-    /// tombstones that have had time to spread.
-    pub(crate) fn next_expired(&mut self, now: Instant) -> Option<(Key, SharedRecord)> {
-        while self.next_deadline()? <= now {
-            let first = self.timers.first_key()?.clone();
-            let ((_, key), ()) = self.timers.remove(&first)?;
-            let record = &mut self.rows.get_mut(&key)?.record;
-            if !record.is_tombstone() {
-                return Some((key, record.clone()));
-            }
-            record.set_deadline(None);
-            self.settled.insert(rank(&key, record), ());
-        }
-        None
-    }
-
-    /// Drops the least important of the settled tombstones, if there are too many.
-    pub(crate) fn drop_excess_tombstone(&mut self, horizon: u64) -> Option<SharedRecord> {
-        if self.settled.len() <= MAX_TOMBSTONES {
+    fn drop_if_unneeded(&mut self, key: &Key) -> Option<SharedRecord> {
+        let tombstone = self.get(key)?;
+        if tombstone.deadline().is_some() || self.kind_of(tombstone).is_kept(key, tombstone) {
             return None;
         }
-        let (_, key) =
-            least_important(self.settled.first_key()?, self.settled.last_key()?, horizon).clone();
-        let row = self.remove(&key)?;
+        let row = self.remove(key)?;
         self.last_dropped = self.last_dropped.max(row.change);
         Some(row.record)
+    }
+
+    fn kind_of(&self, tombstone: &SharedRecord) -> &Tombstones {
+        if tombstone.is_permanent() { &self.deletions } else { &self.expiries }
+    }
+
+    fn kind_of_mut(&mut self, tombstone: &SharedRecord) -> &mut Tombstones {
+        if tombstone.is_permanent() { &mut self.deletions } else { &mut self.expiries }
     }
 
     fn remove(&mut self, key: &str) -> Option<Row> {
         let (key, row) = self.rows.remove(key)?;
         let record = &row.record;
-        if let Some(bytes) = record.bytes(&key) {
-            self.values.remove_entry(bytes);
+        match record.bytes(&key) {
+            Some(bytes) => self.values.remove_entry(bytes),
+            None => self.kind_of_mut(record).remove(&key, record),
         }
-        match record.deadline() {
-            Some(due) => self.timers.remove(&(due.as_micros(), key)),
-            None => self.settled.remove(&rank(&key, record)),
-        };
+        if let Some(due) = record.deadline() {
+            self.timers.remove(&(due.as_micros(), key));
+        }
         let sum = &mut self.sums[usize::from(row.bucket)];
         *sum = sum.wrapping_sub(record.hash());
         Some(row)
@@ -208,16 +210,4 @@ impl Table {
 
 pub(crate) fn bucket_of(key: &str) -> usize {
     SipHasher13::new().hash(key.as_bytes()) as usize % BUCKETS
-}
-
-/// Picks the tombstone to drop, which is normally the lowest. But one that asks to be kept beyond
-/// `horizon` (in seconds since 1970) comes from a faulty member or clock, and enough of those would
-/// displace every real deletion for years.
-fn least_important<'a>(lowest: &'a Rank, highest: &'a Rank, horizon: u64) -> &'a Rank {
-    let (keep_until, _) = highest;
-    if *keep_until > horizon { highest } else { lowest }
-}
-
-fn rank(key: &Key, tombstone: &SharedRecord) -> Rank {
-    (tombstone.stamp().keep_until(), key.clone())
 }

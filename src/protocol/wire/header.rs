@@ -28,8 +28,8 @@ pub struct Header<'a> {
     /// one.
     pub generation: u64,
     /// The [hash](generation_hash) of the intended receiver's generation, or 0 if the sender
-    /// doesn't know it. It can also be the [hash](name_hash) of a name that the sender is looking
-    /// for.
+    /// doesn't know it. It can also be the [hash](seed_hash) of a seed that the receiver must
+    /// have.
     pub receiver: u32,
     /// The token that the receiver issued, which validates the sender's address.
     pub echo: Option<NonZeroU32>,
@@ -118,9 +118,13 @@ pub fn generation_hash(peer: PeerAddr, generation: u64) -> u32 {
     (hasher.finish() as u32).max(1)
 }
 
-/// The hash of a member's name, for [`Header::receiver`]. It is never 0.
-pub fn name_hash(name: &str) -> u32 {
-    (SipHasher13::new().hash(name.as_bytes()) as u32).max(1)
+/// Hashes a seed, which is `HOST:PORT`, for [`Header::receiver`]. The result is never 0.
+pub fn seed_hash(seed: &str) -> u32 {
+    let text = match seed.parse::<PeerAddr>() {
+        Ok(address) => address.to_string(),
+        Err(_) => seed.to_ascii_lowercase(),
+    };
+    (SipHasher13::new().hash(text.as_bytes()) as u32).max(1)
 }
 
 fn read_header<'a>(reader: &mut Reader<'a>, key_id: u8) -> Result<(u64, Header<'a>), Malformed> {

@@ -21,7 +21,7 @@ mod shared;
 pub use crate::msgpack::Malformed;
 pub use deltas::*;
 pub use envelope::*;
-pub use header::{Header, generation_hash, name_hash};
+pub use header::{Header, generation_hash, seed_hash};
 pub use message::{
     AnswerLimit, Compare, DeltaMessage, DeparturesMessage, DigestMessage, End, FIELD_BYTES, Fetch,
     Fragment, Handover, Heartbeat, Message, Opened, Piece, Ping, Probe, Pull, Receipt,

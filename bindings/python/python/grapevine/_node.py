@@ -73,14 +73,17 @@ class Node:
         self._opened.add(opened)
         return opened
 
-    def _read(self, read: Callable[..., Result], *arguments: Any) -> Result:
+    def _read(
+        self, read: Callable[..., Result], *arguments: Any, is_shared: bool = False
+    ) -> Result:
         """Waits for the join if the read depends on it. An agent does that by itself."""
         try:
             return read(*arguments)
         except Error as error:
             if error.code != "not_joined" or isinstance(self._member, _agent.Agent):
                 raise
-        self.wait_joined()
+        wait = self._member.wait_readable if is_shared else self._member.wait_joined
+        run(joined(wait, TIMEOUT))
         return read(*arguments)
 
     # Members

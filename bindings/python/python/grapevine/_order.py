@@ -14,7 +14,7 @@ from typing import Any, Callable
 
 from . import _native
 from ._types import Error, milliseconds
-from ._waiting import STEP, WAIT_STEP, Steps
+from ._waiting import STEP, Steps, joined
 
 # The seconds between attempts while the backlog of messages is full. A crowd tries less often.
 RETRY_PAUSE = 0.01
@@ -24,7 +24,10 @@ PAUSE_PER_WAITER = 0.0005
 class Write:
     """`start` takes the milliseconds that are left, and returns what to wait for, if anything."""
 
-    def __init__(self, start: Callable[[int], Any], timeout: float | None) -> None:
+    def __init__(
+        self, start: Callable[[int], Any], timeout: float | None, is_message: bool = False
+    ) -> None:
+        self.is_message = is_message
         self.timeout = milliseconds(math.inf if timeout is None else timeout)
         self.start = start
         self.reply: Any = None
@@ -97,9 +100,10 @@ class Order:
 
 
 def _wait_for_join(member: _native.Member, write: Write) -> Steps[None]:
-    while member.health()[0] == "joining":
-        try:
-            yield member.wait_joined(milliseconds(min(write.time_left(), WAIT_STEP)))
-        except Error as error:
-            if error.code != "not_joined" or not write.time_left():
-                raise
+    if member.health()[0] != "joining":
+        return
+    wait = member.wait_joined if write.is_message else member.wait_readable
+    yield from joined(wait, write.time_left())
+    # This fails if the node has fallen back on its saved keys.
+    if member.health()[0] == "joining":
+        yield member.wait_joined(0)

@@ -21,6 +21,9 @@ class SharedKeys:
 
     The last write wins. This is not consensus, and the keys are lost if all members stop and none
     has a `data_dir`.
+
+    Reads and watches wait for the join. A node that has reached nobody 10 seconds after its start
+    answers them from its `data_dir`, and its writes then fail at once with "not_joined".
     """
 
     def __init__(self, node: Node) -> None:
@@ -73,7 +76,7 @@ class SharedKeys:
 
     def entry(self, key: str) -> SharedEntry | None:
         """Returns a shared key with its TTL, writer and time, or None if it isn't set."""
-        form = self._node._read(self._node._member.shared_get, key)
+        form = self._node._read(self._node._member.shared_get, key, is_shared=True)
         return shared_entry_of(form) if form else None
 
     def __getitem__(self, key: str) -> Any:
@@ -96,7 +99,7 @@ class SharedKeys:
 
     def list(self, prefix: str = "") -> builtins.list[SharedEntry]:
         """Lists the shared keys that start with `prefix`."""
-        forms = self._node._read(self._node._member.shared_list, prefix)
+        forms = self._node._read(self._node._member.shared_list, prefix, is_shared=True)
         return [shared_entry_of(form) for form in forms]
 
     def watch(self, prefix: str = "") -> SharedWatch:
@@ -142,7 +145,7 @@ class Topic:
 
     def _publish(self, value: Any, timeout: float | None) -> Steps[None]:
         start = partial(self._node._member.publish, self.name, self._node._dumps(value))
-        return _write(self._node, Write(start, timeout))
+        return _write(self._node, Write(start, timeout, is_message=True))
 
 
 def _write(node: Node, write: Write) -> Steps[None]:

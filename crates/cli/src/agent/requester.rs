@@ -56,4 +56,10 @@ impl Requester {
         agent.node.wait_until(timeout, |_| self.is_gone() || agent.has_joined());
         agent.wait_for_join(Duration::ZERO)
     }
+
+    /// Like [`Requester::wait_for_join`], but also succeeds once the agent has fallen back on its
+    /// saved shared keys.
+    pub fn wait_for_shared_keys(&self, agent: &Agent, timeout: Duration) -> Result<(), Error> {
+        agent.shared.wait_readable_unless(timeout, &|| self.is_gone())
+    }
 }

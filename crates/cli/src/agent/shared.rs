@@ -1,7 +1,8 @@
 //! Requests about shared keys and topics.
 //!
-//! They all need the agent to have joined, and requests on the same connection take effect in the
-//! order in which they were sent.
+//! They wait for the join, and requests on the same connection take effect in the order in which
+//! they were sent. An agent that has booted offline answers reads from its saved keys instead, and
+//! rejects writes and backups.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,7 +42,7 @@ enum Operation {
     Import(Import),
     Get { key: String },
     List { prefix: String },
-    Export { prefix: String },
+    Export { prefix: String, is_backup: bool },
     Publish { topic: Topic, value: Value },
 }
 
@@ -85,6 +86,7 @@ pub struct List {
 #[serde(deny_unknown_fields)]
 pub struct Export {
     prefix: Option<String>,
+    backup: Option<bool>,
     timeout_ms: Option<u64>,
 }
 
@@ -123,8 +125,9 @@ impl Task {
         Task { is_partial: list.partial, ..Task::new(operation, list.timeout_ms) }
     }
 
-    pub fn export(Export { prefix, timeout_ms }: Export) -> Task {
-        Task::new(Operation::Export { prefix: prefix.unwrap_or_default() }, timeout_ms)
+    pub fn export(Export { prefix, backup, timeout_ms }: Export) -> Task {
+        let is_backup = backup.unwrap_or(true);
+        Task::new(Operation::Export { prefix: prefix.unwrap_or_default(), is_backup }, timeout_ms)
     }
 
     pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, ReplyError> {
@@ -142,7 +145,7 @@ impl Task {
         match &self.operation {
             Operation::Set { key, value, .. } => key.len() + value.as_msgpack().len(),
             Operation::Delete { key } | Operation::Get { key } => key.len(),
-            Operation::List { prefix } | Operation::Export { prefix } => prefix.len(),
+            Operation::List { prefix } | Operation::Export { prefix, .. } => prefix.len(),
             Operation::Import(import) => import.bytes(),
             Operation::Publish { value, .. } => value.as_msgpack().len(),
         }
@@ -150,6 +153,11 @@ impl Task {
 
     /// Carries out the request if that takes no waiting.
     pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, ReplyError> {
+        if !matches!(self.operation, Operation::Publish { .. })
+            && let Some(error) = offline_error(agent)
+        {
+            return self.operation.answer_offline(agent, error).map(Attempt::Done);
+        }
         if self.awaits_copy || !order.is_empty() || !agent.has_joined() {
             return Ok(Attempt::HasToWait(self));
         }
@@ -169,10 +177,7 @@ impl Task {
 
     /// Carries out the request without waiting for the join or for a copy.
     pub fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
-        match self.operation.apply(agent)? {
-            Progress::Done(reply) => Ok(reply),
-            Progress::Written(_) => Ok(Reply::Done {}),
-        }
+        self.operation.answer(agent)
     }
 
     /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
@@ -198,13 +203,18 @@ impl Task {
         }
         let ticket = order.ticket();
         Ok(Box::new(move |agent, client| {
-            client.wait_for_join(agent, timeout)?;
-            ticket.wait_for_turn(deadline)?;
             if let Operation::Publish { topic, value } = &operation {
+                client.wait_for_join(agent, timeout)?;
+                ticket.wait_for_turn(deadline)?;
                 let left = deadline.saturating_duration_since(Instant::now());
                 topic.publish_timeout(value.clone(), left)?;
                 return Ok(Reply::Done {});
             }
+            client.wait_for_shared_keys(agent, timeout)?;
+            if let Some(error) = offline_error(agent) {
+                return operation.answer_offline(agent, error);
+            }
+            ticket.wait_for_turn(deadline)?;
             let outcome = operation.apply(agent)?;
             drop(ticket);
             finish(outcome)(agent, client)
@@ -212,7 +222,33 @@ impl Task {
     }
 }
 
+/// The reason why the agent hasn't joined, if it has fallen back on its saved keys.
+fn offline_error(agent: &Agent) -> Option<Error> {
+    if agent.has_joined() {
+        return None;
+    }
+    agent.shared.wait_readable(Duration::ZERO).ok()?;
+    agent.node.wait_joined(Duration::ZERO).err()
+}
+
 impl Operation {
+    /// The order doesn't matter here, because nothing can be written.
+    fn answer_offline(self, agent: &Agent, not_joined: Error) -> Result<Reply, ReplyError> {
+        match self {
+            Operation::Get { .. }
+            | Operation::List { .. }
+            | Operation::Export { is_backup: false, .. } => self.answer(agent),
+            _ => Err(not_joined.into()),
+        }
+    }
+
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
+        match self.apply(agent)? {
+            Progress::Done(reply) => Ok(reply),
+            Progress::Written(_) => Ok(Reply::Done {}),
+        }
+    }
+
     fn apply(self, agent: &Agent) -> Result<Progress, ReplyError> {
         let shared = &agent.shared;
         Ok(match self {
@@ -226,7 +262,7 @@ impl Operation {
                     || ReplyError::new("not_found", format!("there is no shared key `{key}`"));
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
-            Operation::Export { prefix } => {
+            Operation::Export { prefix, .. } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;

@@ -103,14 +103,19 @@ impl Events {
 
 impl Watch {
     pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
-        watch(agent, self.resume.then_some(known), move |agent| agent.node.watch(&self.prefix))
+        watch(agent, self.resume.then_some(known), wait_until_settled, move |agent| {
+            agent.node.watch(&self.prefix)
+        })
     }
 }
 
 impl SharedWatch {
     pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
         let prefix = self.prefix.unwrap_or_default();
-        watch(agent, self.resume.then_some(known), move |agent| agent.shared.watch(&prefix))
+        let wait = |agent: &Agent, client: &Requester| {
+            client.wait_for_shared_keys(agent, Duration::MAX).is_ok()
+        };
+        watch(agent, self.resume.then_some(known), wait, move |agent| agent.shared.watch(&prefix))
     }
 }
 
@@ -142,10 +147,12 @@ impl Subscribe {
     }
 }
 
-/// Opens a watch. If it resumes from a `known` view, it starts with the differences to that view.
+/// Opens a watch. If it resumes from a `known` view, it calls `wait` first, and then starts with
+/// the differences to that view.
 fn watch<E: Watched + Send + 'static>(
     agent: &Agent,
     known: Option<KnownView>,
+    wait: fn(&Agent, &Requester) -> bool,
     start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
 ) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;
@@ -154,7 +161,7 @@ fn watch<E: Watched + Send + 'static>(
         return Ok(Stream::new(move |_, client, writer| write_changes(&watch, client, writer)));
     };
     Ok(Stream::new(move |agent, client, writer| {
-        if !wait_until_settled(agent, client) {
+        if !wait(agent, client) {
             return Ok(());
         }
         let watch = start(agent);

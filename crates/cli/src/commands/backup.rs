@@ -38,13 +38,25 @@ struct Entry<V> {
     msgpack: Option<Encoded>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
+    /// When `ttl_ms` was left, in milliseconds since 1970. It is in each entry, so that it survives
+    /// scripts that filter or combine backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listed_ms: Option<u64>,
     writer: Option<String>,
     written_ms: Option<u64>,
 }
 
+/// What there is to import from a backup.
+#[derive(Debug, Default, PartialEq)]
+pub struct Contents {
+    pub entries: Vec<ImportedEntry>,
+    /// The number of other entries, whose TTL has run out since the backup.
+    pub expired: usize,
+}
+
 /// Writes a backup as one line. It converts one entry at a time, because parsed JSON can take 70
 /// times the memory of the value.
-pub fn write(entries: Vec<ExportedEntry>, mut out: impl Write) -> io::Result<()> {
+pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> io::Result<()> {
     out.write_all(br#"{"ok":true,"entries":["#)?;
     for (index, entry) in entries.into_iter().enumerate() {
         if index > 0 {
@@ -59,6 +71,7 @@ pub fn write(entries: Vec<ExportedEntry>, mut out: impl Write) -> io::Result<()>
             value,
             msgpack,
             ttl_ms,
+            listed_ms: ttl_ms.and(Some(now_ms)),
             writer: Some(writer),
             written_ms: Some(written_ms),
         };
@@ -69,7 +82,7 @@ pub fn write(entries: Vec<ExportedEntry>, mut out: impl Write) -> io::Result<()>
 }
 
 /// Reads a backup, or explains what is wrong with it and where.
-pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
+pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
     let backup: Backup<'_> = serde_json::from_slice(text).map_err(|error| {
         if error.is_eof() {
             format!("it is incomplete ({error}); use another backup")
@@ -84,7 +97,7 @@ pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
         .entries
         .ok_or("it has no `entries`; use the output of `grapevine shared list --json`")?;
     let mut keys = HashSet::new();
-    let mut imported = Vec::new();
+    let mut contents = Contents::default();
     for (index, entry) in entries.iter().enumerate() {
         let locate =
             |problem: &str| format!("entry {} (`{:.256}`): {problem}", index + 1, entry.key);
@@ -92,9 +105,15 @@ pub fn parse(text: &[u8]) -> Result<Vec<ImportedEntry>, String> {
             return Err(locate("an earlier entry has the same key; remove one of them"));
         }
         let msgpack = exact_value(entry).map_err(|problem| locate(&problem))?;
-        imported.push(ImportedEntry { key: entry.key.clone(), msgpack, ttl_ms: entry.ttl_ms });
+        let age_ms = entry.listed_ms.map(|listed_ms| now_ms.saturating_sub(listed_ms));
+        let ttl_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(age_ms.unwrap_or(0)));
+        if age_ms.is_some() && ttl_ms == Some(0) {
+            contents.expired += 1;
+        } else {
+            contents.entries.push(ImportedEntry { key: entry.key.clone(), msgpack, ttl_ms });
+        }
     }
-    Ok(imported)
+    Ok(contents)
 }
 
 fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
@@ -116,12 +135,14 @@ mod tests {
 
     use super::*;
 
+    const LISTED_MS: u64 = 1_000;
+
     fn backup_of(key: &str, bytes: &[u8], ttl_ms: Option<u64>) -> String {
         let msgpack = Encoded(Value::from_msgpack(bytes));
         let entry =
             ExportedEntry { key: key.into(), msgpack, ttl_ms, writer: "a".into(), written_ms: 1 };
         let mut text = Vec::new();
-        write(vec![entry], &mut text).unwrap();
+        write(vec![entry], LISTED_MS, &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 
@@ -179,12 +200,21 @@ mod tests {
         fn every_value_is_restored_byte_for_byte(
             key in "(?s).{0,8}",
             bytes in any_value(),
-            ttl_ms in any::<Option<u64>>(),
+            ttl_ms in proptest::option::of(1_u64..),
         ) {
-            let restored = parse(backup_of(&key, &bytes, ttl_ms).as_bytes());
+            let restored = parse(backup_of(&key, &bytes, ttl_ms).as_bytes(), LISTED_MS).unwrap();
             let msgpack = Encoded(Value::from_msgpack(bytes));
-            prop_assert_eq!(restored, Ok(vec![ImportedEntry { key, msgpack, ttl_ms }]));
+            prop_assert_eq!(restored.entries, [ImportedEntry { key, msgpack, ttl_ms }]);
         }
+    }
+
+    #[test]
+    fn ttls_keep_counting_in_a_backup() {
+        let text = backup_of("k", &encode(1), Some(500));
+        let at = |now_ms| parse(text.as_bytes(), now_ms).unwrap();
+        assert_eq!(at(0).entries[0].ttl_ms, Some(500));
+        assert_eq!(at(LISTED_MS + 499).entries[0].ttl_ms, Some(1));
+        assert_eq!(at(LISTED_MS + 500), Contents { entries: Vec::new(), expired: 1 });
     }
 
     #[test]
@@ -198,7 +228,7 @@ mod tests {
     fn backup_that_is_cut_off_anywhere_is_refused() {
         let text = backup_of("k", &encode(0.7_f32), Some(10));
         for end in 0..text.trim_end().len() {
-            assert!(parse(&text.as_bytes()[..end]).is_err(), "{end}");
+            assert!(parse(&text.as_bytes()[..end], LISTED_MS).is_err(), "{end}");
         }
     }
 }

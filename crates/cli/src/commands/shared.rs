@@ -3,9 +3,9 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use grapevine_embed::whole_milliseconds;
+use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 use serde_json::{Map, Value};
 
 use super::discovery::shared_view::SharedView;
@@ -15,7 +15,7 @@ use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
 use crate::plain;
-use crate::protocol::shared::{ExportedEntry, ImportedEntry};
+use crate::protocol::shared::ExportedEntry;
 use crate::table::Cell;
 
 /// The limit for an imported file. The largest backup that `shared list` can write is half of this.
@@ -74,7 +74,7 @@ fn write_and_wait(
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let entries = read_backup(file)?;
+    let backup::Contents { entries, expired } = read_backup(file)?;
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let mut offset = 0;
     let mut part = Vec::new();
@@ -97,8 +97,16 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         part_bytes += bytes;
     }
     let fields = vec![("entries", part.into()), ("offset", offset.into())];
-    let reply = write_and_wait(client, "shared_import", fields, args)?;
+    let mut reply = write_and_wait(client, "shared_import", fields, args)?;
+    if !reply.contains_key("error") {
+        reply.insert("imported".to_owned(), entries.len().into());
+        reply.insert("skipped".to_owned(), expired.into());
+    }
     let noun = if entries.len() == 1 { "key" } else { "keys" };
+    let mut summary = format!("imported {} {noun}", entries.len());
+    if expired > 0 {
+        summary += &format!(", and skipped {expired} that expired after the backup");
+    }
     let failure = |error: &Value| match error["code"].as_str() {
         // The agent's message names only one of the keys.
         Some("not_replicated") => Failure::failed(
@@ -107,17 +115,18 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         ),
         _ => refused(error),
     };
-    print(&args.client, reply, failure, |_| vec![format!("imported {} {noun}", entries.len())])
+    print(&args.client, reply, failure, |_| vec![summary])
 }
 
-fn read_backup(file: &Path) -> Result<Vec<ImportedEntry>, Failure> {
+fn read_backup(file: &Path) -> Result<backup::Contents, Failure> {
     let (name, text) = if file == Path::new("-") {
         ("standard input".to_owned(), read_all(io::stdin()))
     } else {
         (file.display().to_string(), File::open(file).and_then(read_all))
     };
-    let entries = text.map_err(|error| error.to_string()).and_then(|text| backup::parse(&text));
-    entries
+    let now_ms = unix_milliseconds(SystemTime::now());
+    text.map_err(|error| error.to_string())
+        .and_then(|text| backup::parse(&text, now_ms))
         .map_err(|problem| Failure::Failed(format!("nothing was imported from {name}: {problem}")))
 }
 
@@ -131,7 +140,8 @@ fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
 
 fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
-    let reply = client.exchange("shared_export", &[("prefix", prefix.into())])?;
+    let fields = [("prefix", prefix.into()), ("backup", args.json.into())];
+    let reply = client.exchange("shared_export", &fields)?;
     if reply.contains_key("error") {
         return print(args, reply, refused, nothing);
     }
@@ -141,7 +151,7 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     }
     let mut out = BufWriter::new(io::stdout().lock());
     if args.json {
-        return Ok(backup::write(entries, out)?);
+        return Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?);
     }
     let rows: Vec<Vec<Cell>> = entries.into_iter().map(row).collect();
     for line in aligned(&rows) {

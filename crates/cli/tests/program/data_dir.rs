@@ -13,20 +13,54 @@ use tempfile::TempDir;
 use crate::harness::{Agent, all_alive, make_pipe, run, skip_without, until};
 
 #[test]
-fn restart_without_seeds_finds_the_cluster() {
+fn restart_finds_the_cluster_although_the_seed_is_gone() {
     let folder = TempDir::new().unwrap();
-    let first = Agent::start(&[]);
-    let second = Agent::join(&first, &option(folder.path()));
+    let seed = Agent::start(&[]);
+    let first = Agent::join(&seed, &[]);
+    let second = Agent::join(&seed, &option(folder.path()));
+    first.run(&["wait-joined"]).done();
+    let address = seed.peer.clone();
     until("the peer is saved", || {
         let bytes = fs::read(folder.path().join("peers")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).contains(&first.peer)
     });
     second.crash();
-    let second = start(folder.path());
+    seed.crash();
+    let second = Agent::start(&[option(folder.path()), ["--seed", &address]].concat());
     all_alive(&[&first, &second]);
     first.crash();
     second.crash();
     start(folder.path()).logs("the shared keys may be out of date");
+}
+
+#[test]
+fn directory_needs_a_cluster_name_except_on_loopback() {
+    let folder = TempDir::new().unwrap();
+    let [name, path] = option(folder.path());
+    let ended = run(&["agent", "--bind", "0.0.0.0:0", name, path]);
+    assert!(ended.err.contains("a name that no other cluster has"), "{}", ended.err);
+}
+
+#[test]
+fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
+    let folder = TempDir::new().unwrap();
+    let agent = start(folder.path());
+    agent.run(&["shared", "set", "mode", "saved"]).done();
+    agent.crash();
+    let agent = Agent::start(&[option(folder.path()), ["--seed", "127.0.0.1:1"]].concat());
+    let mut watch = agent.connect();
+    watch.done(json!({"do": "shared_watch", "resume": true}));
+    let mut talk = agent.connect();
+    let write = json!({"do": "shared_set", "key": "k", "value": 1, "timeout_ms": 3_600_000});
+    talk.refused("not_joined", write.clone());
+    talk.refused("not_joined", write);
+    talk.refused("not_joined", json!({"do": "shared_export", "timeout_ms": 3_600_000}));
+    talk.refused("not_found", json!({"do": "shared_get", "key": "k"}));
+    assert_eq!(talk.done(json!({"do": "health"}))["ready"], false);
+    watch.event(json!({"key": "mode", "value": "saved"}));
+    assert!(agent.run(&["shared", "list"]).done().contains("saved"));
+    assert_eq!(agent.run(&["shared", "list", "--json"]).status, Some(1));
+    agent.logs("using its saved shared keys");
 }
 
 #[test]
@@ -94,10 +128,11 @@ fn directory_that_was_replaced_is_left_to_its_new_owner() {
     let first = start(&path);
     first.connect().done(set("k", json!(1)));
     fs::remove_dir_all(&path).unwrap();
-    let _second = start(&path);
+    let second = start(&path);
     assert!(first.connect().refused("not_saved", set("k", json!(2))).contains("restart the node"));
     assert_eq!(first.terminate().status, Some(1), "the last save has failed too");
-    assert!(!path.join("shared-keys").exists());
+    second.crash();
+    start(&path).connect().refused("not_found", json!({"do": "shared_get", "key": "k"}));
 }
 
 #[test]

@@ -90,7 +90,8 @@ pub enum Rule {
     UpdatesAreWhole,
     /// A node that becomes ready has the state of its cluster.
     ReadyMeansWhole,
-    /// Only a node that is among its own seeds starts a cluster.
+    /// Only a node that is among its own seeds starts a cluster. If it has lost its table, it
+    /// doesn't do so alone unless it is the only seed.
     OnlySeedsStartClusters,
     /// `join_seeds` returns with the state of the other cluster.
     JoinReturnsTheState,
@@ -163,6 +164,12 @@ pub enum Rule {
     FullDisksAreReported,
     /// A node with saved keys doesn't start in another cluster, or with encryption turned off.
     WrongSettingsAreRefused,
+    /// An application that writes missing settings at startup never replaces an existing one.
+    DefaultsReplaceNothing,
+    /// A host that boots offline shows its saved keys after 10 s, and rejects writes at once.
+    OfflineHostsReadSavedKeys,
+    /// Keys with a TTL cost next to nothing once they are long gone.
+    OldTablesStaySmall,
 }
 
 impl Rule {

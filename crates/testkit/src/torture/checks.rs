@@ -141,8 +141,7 @@ impl Run<'_> {
             }
             Event::AddressConflict { .. } => {
                 // A node can't tell a series of clocks that were set back from a conflict.
-                let plan = &self.torture.plan;
-                let is_excused = plan.has(FaultKind::ClockSetBack) || plan.has(FaultKind::Clone);
+                let is_excused = self.torture.plan.has_wrong_clocks();
                 self.check(Rule::ConflictsAreReported, id, unless(is_excused));
             }
             _ => {}
@@ -190,23 +189,22 @@ impl Run<'_> {
         }
     }
 
-    /// Whether nothing excuses a merge with the cluster of a foreign process: no seed leads there,
-    /// and its own seed could answer.
+    /// Whether nothing excuses a merge with the cluster of a foreign process: no seed leads there.
+    /// A member without seeds counts as one.
     fn must_stay_apart(&self, foreign: usize) -> bool {
         let started = self.processes[foreign].started;
         let since = started - self.intervals(10);
         let is_seed = |it: &Process| {
             let has_it = |ours: &Process| {
                 let times = [since, started, self.now()];
-                times.iter().any(|time| self.has_seed(ours, it.peer, *time))
+                let was_own_seed = ours.seeds.is_empty() && ours.peer == it.peer;
+                was_own_seed || times.iter().any(|time| self.has_seed(ours, it.peer, *time))
             };
             self.processes.iter().filter(|ours| !ours.is_foreign()).any(has_it)
         };
         let overlaps = |it: &&Process| it.is_foreign() && it.ended.is_none_or(|end| end >= since);
         // An attacker can carry a contact from one cluster to the other; see SECURITY.md.
-        !self.torture.deployment.has_disks
-            && !self.torture.plan.has(FaultKind::Recorder)
-            && self.is_network_healthy(since)
+        !self.torture.plan.has(FaultKind::Recorder)
             && self.is_dns_healthy(since)
             && !self.processes.iter().filter(overlaps).any(is_seed)
     }
@@ -338,7 +336,9 @@ impl Run<'_> {
             Ok(peer) => peer == process.peer,
             Err(_) => self.published.contains(&process.peer),
         };
-        let problem = (!process.seeds.iter().any(may_be_own_address))
+        let own = process.seeds.iter().filter(|seed| may_be_own_address(seed)).count();
+        let needed = if process.lacks_table { process.seeds.len() } else { 1 };
+        let problem = (own < needed)
             .then(|| format!("it is ready and alone, with the seeds {:?}", process.seeds));
         self.check(Rule::OnlySeedsStartClusters, id, problem);
     }
@@ -365,7 +365,9 @@ impl Run<'_> {
         let has_seed = |from: usize, to: usize| {
             let leads_there =
                 |time| self.has_seed(&self.processes[from], self.processes[to].peer, time);
-            let is_remembered = from == id && process.remembered.contains(&self.processes[to].peer);
+            let is_remembered = from == id
+                && process.remembered.contains(&self.processes[to].peer)
+                && process.shares_a_seed_with(&self.processes[to]);
             is_remembered || leads_there(process.started) && leads_there(self.now())
         };
         let is_linked = islands(&earlier, has_seed).iter().any(|island| {
@@ -422,11 +424,11 @@ impl Run<'_> {
             if process.ready.is_some() {
                 continue;
             }
-            let has_way_in = self.running().into_iter().any(|other| {
+            let has_ready_seed = self.running().into_iter().any(|other| {
                 let was_ready = self.processes[other].ready.is_some_and(|ready| ready < since);
-                (other == id || was_ready)
-                    && self.has_seed(process, self.processes[other].peer, now)
+                was_ready && self.has_seed(process, self.processes[other].peer, now)
             });
+            let has_way_in = has_ready_seed || self.can_start_cluster(process);
             if has_way_in && is_steady {
                 let problem = process.node.wait_joined(Duration::ZERO).err();
                 self.check(Rule::JoinsEnd, id, problem.map(|error| error.to_string()));
@@ -479,7 +481,8 @@ impl Run<'_> {
             if reader.lists_as_alive(&self.processes[owner]) {
                 let entries = reader.node.entries(self.processes[owner].peer).into_iter();
                 let lasting = entries.filter(|entry| entry.ttl.is_none() && !entry.stale);
-                facts.extend(lasting.map(|entry| Fact { owner, entry }));
+                let generation = self.processes[owner].node.generation();
+                facts.extend(lasting.map(|entry| Fact { owner, generation, entry }));
             }
         }
         facts
@@ -490,7 +493,9 @@ impl Run<'_> {
         let reader = &self.processes[id];
         let missing = facts.iter().find(|fact| {
             let owner = &self.processes[fact.owner];
-            let is_still_true = owner.is_running() && has_entry(&owner.node, &fact.entry);
+            let is_still_true = owner.is_running()
+                && owner.node.generation() == fact.generation
+                && has_entry(&owner.node, &fact.entry);
             is_still_true && !(reader.lists_as_alive(owner) && has_entry(&reader.node, &fact.entry))
         })?;
         let Entry { peer, key, .. } = &missing.entry;

@@ -49,7 +49,7 @@ impl Run<'_> {
 
     /// Notes that a process has had the time to save what it held at the previous tick.
     pub(super) fn expect_routine_save(&mut self, id: usize) {
-        let held = self.holdings(id);
+        let held = self.holdings_to_save(id);
         let earlier = std::mem::replace(&mut self.processes[id].held_at_last_tick, held);
         let holds_it_up = |fault: &Fault| {
             matches!(fault, Fault::Disk(..) | Fault::Pause(_) | Fault::Suspend(..))
@@ -57,6 +57,16 @@ impl Run<'_> {
         };
         if !self.faults_since(self.now() - RECOVERY).any(holds_it_up) {
             self.expect_on_disk(id, earlier);
+        }
+    }
+
+    /// A process saves no part of a table, which its successor would take for the whole.
+    pub(super) fn holdings_to_save(&self, id: usize) -> Holdings {
+        let process = &self.processes[id];
+        if process.lacks_table && process.ready.is_none() {
+            Holdings::new()
+        } else {
+            self.holdings(id)
         }
     }
 

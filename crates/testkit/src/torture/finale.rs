@@ -107,7 +107,7 @@ impl Run<'_> {
         self.unobserved_since = Some(now);
         let can_be_ready = |id: &usize| {
             let process = &self.processes[*id];
-            process.ready.is_some() || self.has_seed(process, process.peer, now)
+            process.ready.is_some() || self.can_start_cluster(process)
         };
         if !self.running().iter().any(can_be_ready)
             && let Some(id) = self.members[0].process.take()
@@ -258,12 +258,11 @@ impl Run<'_> {
 fn keeps_looking_for(from: &Process, to: &Process) -> bool {
     let Some(info) = from.node.member(to.peer) else { return false };
     let is_same_run = info.generation == to.node.generation();
-    let is_same_member = info.name.as_addr().is_none() && info.name == to.name;
     let grace = with_core(&from.node, |core, _| core.config().grace);
     match info.state {
         MemberState::Alive | MemberState::Joining => is_same_run,
         MemberState::Failed => {
-            (is_same_run || is_same_member) && grace > Duration::from_secs(1_000)
+            (is_same_run || from.shares_a_seed_with(to)) && grace > Duration::from_secs(1_000)
         }
         _ => false,
     }

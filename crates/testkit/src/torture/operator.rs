@@ -67,6 +67,16 @@ impl Run<'_> {
                 self.schedule(delay, Action::Continue { fault: index, step: 0 });
                 self.hold_down(&[*member], Exit::Crash)
             }
+            Fault::ClonedDisk(member) => {
+                let addresses = [self.new_address(), self.new_address()];
+                self.start_from_copied_disk(index, *member, addresses)
+            }
+            Fault::MovedHost(member) => {
+                self.hold_down(&[*member], Exit::Leave);
+                let addresses = [self.members[*member].address, self.new_address()];
+                self.start_from_copied_disk(index, *member, addresses)
+            }
+            Fault::ClockStep(member, wall_ms) => self.set_clock(*member, *wall_ms),
             Fault::RollingUpgrade(_) | Fault::KeyRotation => {
                 self.schedule(Duration::ZERO, Action::Continue { fault: index, step: 0 });
                 true
@@ -111,7 +121,11 @@ impl Run<'_> {
             }
             Fault::Disk(..) => self.apply_disk_faults(),
             Fault::RetireSeed => self.bring_back(&[0], Comeback::NewAddress, rng),
-            Fault::AddressReused(member, _) => {
+            Fault::ClonedDisk(_) => self.stop_all(Role::Foreign(index), Exit::Crash),
+            Fault::ClockStep(member, _) => {
+                self.set_clock(*member, 0);
+            }
+            Fault::AddressReused(member, _) | Fault::MovedHost(member) => {
                 self.stop_all(Role::Foreign(index), Exit::Crash);
                 self.bring_back(&[*member], Comeback::Same, rng);
             }
@@ -137,7 +151,11 @@ impl Run<'_> {
         }
         let next = match self.torture.plan.faults[index].fault {
             Fault::AddressReused(member, cluster) => {
-                self.start_other_cluster(index, member, cluster);
+                let config =
+                    with!(Config { cluster: cluster.to_owned(), ..self.config_of(member) });
+                let mut addresses = [self.new_address(), self.members[member].address];
+                rng.shuffle(&mut addresses);
+                self.start_other_cluster(index, member, config, addresses);
                 None
             }
             Fault::WriteLoop(write_loop) => {
@@ -216,11 +234,12 @@ impl Run<'_> {
         for (place, &member) in members.iter().enumerate() {
             match comeback {
                 Comeback::Same => {}
-                Comeback::ClockSetBack(back) => {
-                    let before = std::mem::replace(&mut self.members[member].wall_ms, -back);
-                    if self.torture.deployment.has_disks {
-                        self.clock_steps += Duration::from_millis(before.abs_diff(-back));
-                    }
+                Comeback::WrongClock(wall_ms) => {
+                    self.set_clock(member, wall_ms);
+                }
+                Comeback::WipedDisk => {
+                    self.engine().files(data_dir(member)).clear();
+                    self.members[member].saved.clear();
                 }
                 Comeback::NewAddress => self.members[member].address = self.new_address(),
                 Comeback::FreedAddress => {
@@ -235,6 +254,17 @@ impl Run<'_> {
             let delay = if members.len() > 1 { spread.mul_f64(rng.f64()) } else { Duration::ZERO };
             self.schedule(delay, Action::Start(member));
         }
+    }
+
+    /// Sets the error of a member's wall clock. Returns whether the member is running.
+    fn set_clock(&mut self, member: usize, wall_ms: i64) -> bool {
+        let before = std::mem::replace(&mut self.members[member].wall_ms, wall_ms);
+        if self.torture.deployment.has_disks {
+            self.clock_steps += Duration::from_millis(before.abs_diff(wall_ms));
+        }
+        let Some(id) = self.members[member].process else { return false };
+        self.engine().set_wall_clock(self.processes[id].peer, wall_ms);
+        true
     }
 
     pub(super) fn new_address(&mut self) -> PeerAddr {
@@ -282,19 +312,44 @@ impl Run<'_> {
         self.launch(launch, self.config_of(member)).is_some()
     }
 
-    /// Starts a cluster of two, whose second node gets the address of `member`.
-    fn start_other_cluster(&mut self, fault: usize, member: usize, cluster: &str) {
-        let reused = self.members[member].address;
-        if self.running_at(reused).is_some() {
-            return;
+    fn start_from_copied_disk(
+        &mut self,
+        fault: usize,
+        member: usize,
+        addresses: [PeerAddr; 2],
+    ) -> bool {
+        let copy = format!("copy for fault {fault}");
+        let files = self.engine().files(data_dir(member)).clone();
+        if files.is_empty() {
+            return false;
         }
-        let seed = self.new_address();
-        for (peer, seeds) in [(seed, Vec::new()), (reused, vec![seed.to_string()])] {
-            let name = format!("other-{}", self.processes.len());
+        *self.engine().files(&copy) = files;
+        let config = with!(Config { data_dir: Some(copy.into()), ..self.config_of(member) });
+        self.start_other_cluster(fault, member, config, addresses)
+    }
+
+    /// Starts a cluster of two, unless an address is in use. The first node is the seed, and gets
+    /// the data directory.
+    fn start_other_cluster(
+        &mut self,
+        fault: usize,
+        member: usize,
+        mut config: Config,
+        addresses: [PeerAddr; 2],
+    ) -> bool {
+        if addresses.iter().any(|peer| self.running_at(*peer).is_some()) {
+            return false;
+        }
+        for peer in addresses {
+            let id = self.processes.len();
+            let has_seed = peer != addresses[0] || id.is_multiple_of(2);
+            let seeds = if has_seed { vec![addresses[0].to_string()] } else { Vec::new() };
+            let name = format!("other-{id}");
             let role = Role::Foreign(fault);
-            let config = with!(Config { cluster: cluster.to_owned(), ..self.config_of(member) });
-            self.launch(Launch { member, role, peer, name, seeds, wall_ms: 0 }, config);
+            self.launch(Launch { member, role, peer, name, seeds, wall_ms: 0 }, config.clone());
+            config.data_dir = None;
         }
+        true
     }
 
     fn start_liar(&mut self) {
@@ -348,6 +403,8 @@ impl Run<'_> {
         // The first datagrams must meet the network faults of the member.
         self.apply_network_faults_with(Some((member, peer)));
         let remembered = self.remembered_by(member, role);
+        let lacks_table = self.has_disk(role)
+            && !self.engine().files(data_dir(member)).contains_key("shared-keys");
         let node = match self.sim.start_with_clock(builder, wall_ms) {
             Ok(node) => node,
             Err(error) => {
@@ -395,6 +452,7 @@ impl Run<'_> {
             node,
             seeds,
             remembered,
+            lacks_table,
             started: self.now(),
             ready: None,
             ended: None,
@@ -460,12 +518,13 @@ impl Run<'_> {
         self.processes[id].left_in_sync = self.is_in_sync();
         let has_bad_disk = self.disk_faults_since(self.processes[id].member, self.now()).is_some();
         let held = self.holdings(id);
+        let to_save = self.holdings_to_save(id);
         let result = self.processes[id].node.leave(LEAVE_TIMEOUT);
         if result.is_ok() {
             self.check_handover(id, &held);
         }
         if result.is_ok() || !has_bad_disk {
-            self.expect_on_disk(id, held);
+            self.expect_on_disk(id, to_save);
         }
 
         let is_justified = match result {

@@ -73,6 +73,12 @@ pub enum Fault {
     /// A member crashes, and a node of another cluster takes its address. That cluster has the same
     /// keys, and this cluster name.
     AddressReused(usize, &'static str),
+    /// Another cluster starts from a copy of a member's disk. Only its seeds are different.
+    ClonedDisk(usize),
+    /// A member leaves, and its host starts another cluster with the same address and disk.
+    MovedHost(usize),
+    /// The wall clock of a running member is off by this many milliseconds, until it is corrected.
+    ClockStep(usize, i64),
     /// The first member leaves, and its address and hostname are never used again. It returns
     /// elsewhere.
     RetireSeed,
@@ -131,8 +137,10 @@ pub enum Exit {
 pub enum Comeback {
     /// With its name, address and initial keys.
     Same,
-    /// With a wall clock that is set back by this many milliseconds.
-    ClockSetBack(i64),
+    /// With a wall clock that is off by this many milliseconds.
+    WrongClock(i64),
+    /// With an empty data directory.
+    WipedDisk,
     /// At an address that nobody has used.
     NewAddress,
     /// At an address that another member has used.
@@ -204,6 +212,11 @@ pub enum FaultKind {
     StaleDisk,
     SlowDisk,
     FullDisk,
+    ClonedDisk,
+    MovedHost,
+    WipedDisk,
+    ClockAhead,
+    ClockStep,
 }
 
 impl FaultKind {
@@ -273,8 +286,12 @@ impl Plan {
                     let newcomer = (writer.member + rng.usize(1..nodes.max(2))) % nodes.max(1);
                     faults.extend(restart_on_slow_link(newcomer, from, until, &mut rng));
                 }
-                if let (FaultKind::StaleDisk, &Fault::PowerCut(_, first)) = (kind, &fault) {
-                    let off = Fault::Stop(vec![first], Exit::Crash, Comeback::Same);
+                if let Fault::PowerCut(_, first) = fault
+                    && kind != FaultKind::PowerCut
+                {
+                    let is_wiped = kind == FaultKind::WipedDisk;
+                    let comeback = if is_wiped { Comeback::WipedDisk } else { Comeback::Same };
+                    let off = Fault::Stop(vec![first], Exit::Crash, comeback);
                     faults.push(Planned { kind, from: from * 2 / 3, until: from, fault: off });
                 }
                 faults.push(Planned { kind, from, until, fault });
@@ -287,6 +304,12 @@ impl Plan {
     /// Whether the plan has a fault of this kind.
     pub fn has(&self, kind: FaultKind) -> bool {
         self.faults.iter().any(|planned| planned.kind == kind)
+    }
+
+    /// Whether a process may start with a wall clock that is behind its predecessor's.
+    pub(super) fn has_wrong_clocks(&self) -> bool {
+        use FaultKind::{ClockAhead, ClockSetBack, ClockStep, Clone};
+        [ClockAhead, ClockSetBack, ClockStep, Clone].into_iter().any(|kind| self.has(kind))
     }
 
     /// Checks the number of members, and that each fault refers to one of them.
@@ -325,6 +348,9 @@ impl Fault {
             }
             Fault::AtNode(member, _)
             | Fault::AddressReused(member, _)
+            | Fault::ClonedDisk(member)
+            | Fault::MovedHost(member)
+            | Fault::ClockStep(member, _)
             | Fault::Clone(member, _)
             | Fault::PowerCut(_, member)
             | Fault::Disk(member, _)
@@ -419,7 +445,7 @@ fn count(kind: FaultKind, nodes: usize, rng: &mut Rng) -> usize {
             rng.usize(1..=2 + nodes / 4)
         }
         Lies | Recorder | StalledSubscriber | DnsSubset | RetiredSeed | KeyRotation | Distance => 1,
-        PowerCut | StaleDisk => 1,
+        PowerCut | StaleDisk | ClonedDisk | MovedHost | WipedDisk | ClockAhead => 1,
         // These take long to simulate.
         WriteLoop | SlowJoin => usize::from(rng.u8(..3) == 0),
         _ => rng.usize(1..=3),
@@ -438,7 +464,7 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
         RollingUpgrade | KeyRotation => duration / 2,
         // A supervisor restarts a process long before its crash is detected.
         Crash | Leave | ClockSetBack | NewAddress | FreedAddress | SwappedAddresses
-        | Replacement | ColdStart => log_uniform(rng, second / 100, duration / 4),
+        | Replacement | ColdStart | ClockAhead => log_uniform(rng, second / 100, duration / 4),
         Suspend | ScaleDown | SiteCutOff | SiteDown | Clone | AddressReused => {
             log_uniform(rng, 5 * second, duration / 2)
         }
@@ -505,7 +531,7 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
         FaultKind::Crash => return Fault::Stop(vec![member], Exit::Crash, Comeback::Same),
         FaultKind::Leave => return Fault::Stop(vec![member], Exit::Leave, Comeback::Same),
         FaultKind::ClockSetBack => {
-            let comeback = Comeback::ClockSetBack(rng.i64(1_000..7_200_000));
+            let comeback = Comeback::WrongClock(-rng.i64(1_000..7_200_000));
             return Fault::Stop(vec![member], Exit::Crash, comeback);
         }
         FaultKind::NewAddress => return Fault::Stop(vec![member], exit, Comeback::NewAddress),
@@ -571,12 +597,26 @@ fn fault(kind: FaultKind, nodes: usize, rng: &mut Rng) -> Fault {
             return Fault::Disk(member, DiskFaults::NONE.with_delay(delay));
         }
         FaultKind::FullDisk => return Fault::Disk(member, DiskFaults::FULL),
+        FaultKind::ClonedDisk => return Fault::ClonedDisk(member),
+        FaultKind::MovedHost => return Fault::MovedHost(member),
+        FaultKind::WipedDisk => return Fault::PowerCut(millis(1_000), pick(rng, [0, member])),
+        FaultKind::ClockAhead => {
+            return Fault::Stop(vec![member], exit, Comeback::WrongClock(clock_error_ms(rng)));
+        }
+        FaultKind::ClockStep => {
+            return Fault::ClockStep(member, clock_error_ms(rng) * pick(rng, [1, -1]));
+        }
     };
     match rng.u8(0..3) {
         0 => Fault::Network(faults),
         1 => Fault::AtNode(member, faults),
         _ => Fault::OnLink(member, (member + rng.usize(1..nodes.max(2))) % nodes, faults),
     }
+}
+
+/// Draws how far off a wall clock is.
+pub(super) fn clock_error_ms(rng: &mut Rng) -> i64 {
+    log_uniform(rng, Duration::from_secs(10), MONTH).as_millis() as i64
 }
 
 /// Puts a member on a slow and distant link for a while, and restarts it soon after that begins.

@@ -36,8 +36,8 @@ pub(super) struct Run<'a> {
     /// Its times leave out `time_without_power`.
     pub(super) agenda: BTreeSet<(Instant, Action)>,
     pub(super) time_without_power: Duration,
-    /// How far the wall clocks of hosts with disks were moved while they were off. Saved TTLs can
-    /// be wrong by as much, because no other clock runs then.
+    /// How far the wall clocks of hosts with disks were moved. A TTL from a disk can be wrong by
+    /// as much, because no other clock runs while a host is off.
     pub(super) clock_steps: Duration,
     /// The faults that have begun, by their index in the plan, each with the time at which it
     /// really ended. That is [`Instant::MAX`] while it lasts.
@@ -91,6 +91,8 @@ pub(super) struct Process {
     pub(super) seeds: Vec<String>,
     /// The peers that it remembers from an earlier process.
     pub(super) remembered: Vec<PeerAddr>,
+    /// Whether it started with a data directory that had no table.
+    pub(super) lacks_table: bool,
     pub(super) started: Instant,
     pub(super) ready: Option<Instant>,
     pub(super) ended: Option<Instant>,
@@ -128,6 +130,8 @@ pub(super) enum Role {
 /// An entry of a process.
 pub(super) struct Fact {
     pub(super) owner: usize,
+    /// A node whose clock is behind takes a new generation, which is like a restart.
+    pub(super) generation: u64,
     pub(super) entry: Entry,
 }
 
@@ -204,6 +208,10 @@ impl Process {
 
     pub(super) fn lists_as_alive(&self, other: &Process) -> bool {
         self.state_of(other) == Some(MemberState::Alive)
+    }
+
+    pub(super) fn shares_a_seed_with(&self, other: &Process) -> bool {
+        self.seeds.iter().any(|seed| other.seeds.contains(seed))
     }
 
     pub(super) fn has_timers_due(&self) -> bool {
@@ -430,6 +438,18 @@ impl<'a> Run<'a> {
     pub(super) fn has_seed(&self, from: &Process, to: PeerAddr, time: Instant) -> bool {
         let engine = self.engine();
         from.seeds.iter().any(|seed| engine.addresses_of(time, seed).contains(&to.socket_addr()))
+    }
+
+    /// Whether a process is a seed that doesn't have to wait for another one.
+    pub(super) fn can_start_cluster(&self, process: &Process) -> bool {
+        let now = self.now();
+        let addresses = process.seeds.iter().flat_map(|seed| self.engine().addresses_of(now, seed));
+        let (own, others): (Vec<PeerAddr>, Vec<PeerAddr>) =
+            addresses.map(PeerAddr::from).partition(|peer| *peer == process.peer);
+        let is_only_seed = own.len() == process.seeds.len() && others.is_empty();
+        let has_second_seed =
+            self.running().iter().any(|id| others.contains(&self.processes[*id].peer));
+        !own.is_empty() && (!process.lacks_table || is_only_seed || has_second_seed)
     }
 
     pub(super) fn count(&mut self, operation: Operation) {

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use grapevine::internals::{Instant, Violation, with_core};
 use grapevine::{
-    Change, Error, Key, MemberFilter, MemberState, SetOptions, SharedEntry, SharedKeys,
+    Change, Error, Health, Key, MemberFilter, MemberState, SetOptions, SharedEntry, SharedKeys,
     SharedWrite, Value, Watch,
 };
 
 use crate::checker::{Checks, Rule};
 use crate::liar::FORGED_PREFIX;
+use crate::secs;
 use crate::torture::coverage::Operation;
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
@@ -60,6 +61,8 @@ struct Seen {
     write: usize,
     /// Whether the key was missing, because this write deleted it or has expired.
     is_gone: bool,
+    /// Whether a wrong clock may have changed the TTL, because it may have come from a disk.
+    may_be_from_disk: bool,
 }
 
 /// The shared keys as one watch describes them.
@@ -153,7 +156,7 @@ impl Run<'_> {
         let key = write.key.clone();
         self.check(Rule::LaterWritesWin, id, problem);
         if let Some(user) = &mut self.processes[id].shared {
-            user.seen.insert(key, Seen { write: number, is_gone });
+            user.seen.insert(key, Seen { write: number, is_gone, may_be_from_disk: false });
             user.pending.push((number, pending));
         }
         self.poll_shared_writes(id);
@@ -230,8 +233,14 @@ impl Run<'_> {
             return Err((Rule::SharedKeysNeverGoBack, problem));
         };
         let write = &self.writes[number];
-        let current = Seen { write: number, is_gone: false };
-        let Some(seen) = seen.filter(|seen| *seen != current) else { return Ok(current) };
+        let may_be_from_disk = self.may_be_from_disk(write);
+        let current = Seen { write: number, is_gone: false, may_be_from_disk };
+        let Some(seen) = seen else { return Ok(current) };
+        // A host that has guessed the end of a TTL is corrected by those that know better.
+        let is_corrected = seen.may_be_from_disk && !self.clock_steps.is_zero();
+        if seen.write == number && (!seen.is_gone || is_corrected) {
+            return Ok(Seen { is_gone: false, ..seen });
+        }
         let before = &self.writes[seen.write];
         // Two processes with the same name can make different writes of the same rank.
         if write.rank >= before.rank && number != seen.write {
@@ -246,9 +255,22 @@ impl Run<'_> {
     fn explain_absence(&self, seen: Option<Seen>) -> Result<Option<Seen>, Broken> {
         let Some(seen) = seen else { return Ok(None) };
         let before = &self.writes[seen.write];
-        let reasons = self.writes.iter().enumerate().filter(|(_, it)| self.has_removed(it, before));
-        match reasons.min_by_key(|(_, write)| &write.rank) {
-            Some((write, _)) => Ok(Some(Seen { write, is_gone: true })),
+        let reason = |(number, write): (usize, &Write)| {
+            if write.key != before.key || write.rank < before.rank {
+                return None;
+            }
+            let may_be_from_disk = if number == seen.write {
+                seen.may_be_from_disk
+            } else {
+                self.may_be_from_disk(write)
+            };
+            let error = if may_be_from_disk { self.clock_steps } else { Duration::ZERO };
+            let has_ended = write.earliest_end()? <= self.now() + error;
+            has_ended.then_some(Seen { write: number, is_gone: true, may_be_from_disk })
+        };
+        let reasons = self.writes.iter().enumerate().filter_map(reason);
+        match reasons.min_by_key(|reason| &self.writes[reason.write].rank) {
+            Some(reason) => Ok(Some(reason)),
             None => Err((Rule::SharedKeysNeverGoBack, format!("{before} has vanished"))),
         }
     }
@@ -258,7 +280,7 @@ impl Run<'_> {
         self.read_shared_changes(id);
         let Some(user) = &self.processes[id].shared else { return };
         let listed = user.handle.list("");
-        let difference = user.table.differs_from(&listed, self.processes[id].has_timers_due());
+        let difference = self.watch_problem(id, &user.table, &listed);
         let writes = listed.iter().filter_map(|entry| self.writes.get(number_of(&entry.value)?));
         let overdue = writes.into_iter().find(|write| match write.content {
             Content::Value { ttl: Some(ttl), .. } => {
@@ -277,9 +299,27 @@ impl Run<'_> {
         user.slow_table.catch_up();
         let Some(user) = &self.processes[id].shared else { return };
         let listed = user.handle.list("");
-        let difference = user.slow_table.differs_from(&listed, self.processes[id].has_timers_due());
+        let difference = self.watch_problem(id, &user.slow_table, &listed);
         let difference = difference.map(|text| format!("a slow reader: {text}"));
         self.check(Rule::SharedWatchMatchesList, id, difference);
+    }
+
+    /// A watch shows nothing during the join, unless the node has fallen back on a saved table.
+    fn watch_problem(
+        &self,
+        id: usize,
+        table: &WatchTable,
+        listed: &[SharedEntry],
+    ) -> Option<String> {
+        let process = &self.processes[id];
+        if process.node.health() == Health::Joining {
+            let key = table.values.keys().next()?;
+            let has_table = self.has_disk(process.role) && !process.lacks_table;
+            if !has_table || self.now() - process.started < secs(10).mul_f64(SHORTEST_SHARE) {
+                return Some(format!("its watch shows {key:.9} during the join"));
+            }
+        }
+        table.differs_from(listed, process.has_timers_due())
     }
 
     /// The writes that have spread to every member that is ready, or has fetched some of the table.
@@ -359,11 +399,9 @@ impl Run<'_> {
             && !self.processes.iter().enumerate().any(has_it)
     }
 
-    /// Whether `write` is `earlier` or beats it, and has deleted the key or may have expired.
-    fn has_removed(&self, write: &Write, earlier: &Write) -> bool {
-        write.key == earlier.key
-            && write.rank >= earlier.rank
-            && write.earliest_end().is_some_and(|end| end <= self.now() + self.clock_steps)
+    fn may_be_from_disk(&self, write: &Write) -> bool {
+        self.torture.deployment.has_disks
+            && self.processes.last().is_some_and(|latest| latest.started >= write.at)
     }
 }
 

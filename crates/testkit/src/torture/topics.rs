@@ -13,7 +13,7 @@ use grapevine::{Delivery, Error, Message, Subscription, Topic};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::Operation;
-use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
+use crate::torture::plan::{Fault, SuspendedClock};
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
 
@@ -244,8 +244,7 @@ impl Run<'_> {
     fn check_reason_for_warning(&mut self, id: usize) {
         let since = self.now() - RETENTION - self.intervals(70);
         // A node whose clock is behind takes a new generation, which looks like a crash.
-        let plan = &self.torture.plan;
-        let has_wrong_clocks = plan.has(FaultKind::ClockSetBack) || plan.has(FaultKind::Clone);
+        let has_wrong_clocks = self.torture.plan.has_wrong_clocks();
         let has_new_generation = self.generations.iter().any(|((_, generation), owner)| {
             let owner = &self.processes[*owner];
             owner.started >= since && owner.node.generation() > *generation

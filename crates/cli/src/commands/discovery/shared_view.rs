@@ -50,7 +50,8 @@ impl View for SharedView {
     }
 
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
-        let fields = [("prefix", prefix.into()), ("timeout_ms", 0.into())];
+        let fields =
+            [("prefix", prefix.into()), ("backup", false.into()), ("timeout_ms", 0.into())];
         let reply = requests.exchange("shared_export", &fields)?;
         match reply.get("error") {
             Some(error) if error["code"] == "not_joined" => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::Violation;
 use grapevine::sim::{Faults, Sim};
-use grapevine::{MemberFilter, Node, PeerAddr, SharedKeys};
+use grapevine::{Builder, MemberFilter, Node, PeerAddr, SharedKeys};
 
 use crate::checker::Rule;
 use crate::torture::Outcome;
@@ -14,6 +14,7 @@ use crate::torture::coverage::{Coverage, Item};
 use crate::torture::deployment::{ALL, STEPS_TO_ENCRYPTION, address, keyring};
 use crate::torture::disks::data_dir;
 use crate::torture::plan::{pick, site_of};
+use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::keys::{History, SPREAD};
 use crate::torture::realistic::messages::{Publication, Subscriber};
 use crate::torture::realistic::{Load, Realistic};
@@ -51,6 +52,8 @@ pub(super) struct Cluster {
     pub(super) coverage: Coverage,
     pub(super) time_without_power: Duration,
     pub(super) has_keys: bool,
+    pub(super) past: Past,
+    pub(super) writes_defaults: bool,
     has_zones: bool,
     /// Whether applications open the shared keys at startup, rather than when they need one.
     opens_at_startup: bool,
@@ -64,6 +67,10 @@ pub(super) struct Cluster {
 pub(super) struct Host {
     pub(super) address: PeerAddr,
     pub(super) has_disk: bool,
+    /// The error of its wall clock in milliseconds.
+    pub(super) wall_ms: i64,
+    /// Whether it only lists another host as its seed, rather than the hostname for all.
+    pub(super) is_follower: bool,
     uses_shared_keys: bool,
 }
 
@@ -99,6 +106,8 @@ impl Cluster {
         let host = |number| Host {
             address: address(number),
             has_disk: rng.f64() < share_of_disks,
+            wall_ms: 0,
+            is_follower: false,
             uses_shared_keys: rng.f64() < share_of_users,
         };
         Cluster {
@@ -117,6 +126,8 @@ impl Cluster {
             has_keys: plan.has_keys,
             has_zones: rng.bool(),
             opens_at_startup: rng.u8(..4) > 0,
+            past: Past::random(&mut rng),
+            writes_defaults: false,
             starts: 0,
             addresses: plan.members,
             violations: Vec::new(),
@@ -127,7 +138,13 @@ impl Cluster {
 
     /// Starts the members, and runs a job that writes every shared key.
     pub(super) fn set_up(&mut self) -> Played {
-        for host in 0..self.hosts.len() {
+        // Two members live through the past, because it takes long to simulate.
+        let first = self.start(Some(0))?;
+        self.start(Some(1))?;
+        self.settle()?;
+        self.live_through(first, self.past)?;
+        self.choose_setting(first);
+        for host in 2..self.hosts.len() {
             self.start(Some(host))?;
         }
         self.settle()?;
@@ -167,17 +184,19 @@ impl Cluster {
         };
         self.note(format_args!("starts process {id}: {name} at {peer}"));
         self.sim.set_hostname(ALL, self.hosts.iter().map(|host| host.address.socket_addr().ip()));
-        let mut builder = Node::builder().name(name).bind(peer.socket_addr()).seed(ALL);
+        let seed = match host.filter(|host| self.hosts[*host].is_follower) {
+            Some(host) => self.hosts[(host + 1) % self.hosts.len()].address.to_string(),
+            None => ALL.to_owned(),
+        };
+        let mut builder = self.builder(peer).name(name).seed(seed);
         if let Some(host) = host.filter(|host| self.hosts[*host].has_disk) {
             builder = builder.data_dir(data_dir(host));
         }
         if self.has_zones {
             builder = builder.zone(format!("zone{}", site_of(host.unwrap_or(id))));
         }
-        if let Some(keyring) = keyring(STEPS_TO_ENCRYPTION).filter(|_| self.has_keys) {
-            builder = builder.keyring(keyring);
-        }
-        let node = self.sim.start(builder.initial("role", "web"));
+        let wall_ms = host.map_or(0, |host| self.hosts[host].wall_ms);
+        let node = self.sim.start_with_clock(builder.initial("role", "web"), wall_ms);
         let node = node.map_err(|error| self.violation(Rule::JoinsEnd, error.to_string()))?;
         let uses_topics = host.is_none_or(|host| host % 4 != 3);
         let process = Process {
@@ -193,6 +212,15 @@ impl Cluster {
         }
         self.processes.insert(id, process);
         Ok(id)
+    }
+
+    /// The settings that all nodes have in common.
+    pub(super) fn builder(&self, peer: PeerAddr) -> Builder {
+        let builder = Node::builder().bind(peer.socket_addr());
+        match keyring(STEPS_TO_ENCRYPTION).filter(|_| self.has_keys) {
+            Some(keyring) => builder.keyring(keyring),
+            None => builder,
+        }
     }
 
     pub(super) fn start_job(&mut self) -> Played<usize> {
@@ -257,6 +285,9 @@ impl Cluster {
             for process in self.processes.values_mut() {
                 if process.ready.is_none() && process.node.health().is_ready() {
                     process.ready = Some(now);
+                    if self.writes_defaults && process.uses_shared_keys {
+                        process.write_missing_default();
+                    }
                 }
             }
             self.read_messages();
@@ -322,7 +353,7 @@ impl Cluster {
         }
     }
 
-    fn violation(&self, rule: Rule, text: String) -> Violation {
+    pub(super) fn violation(&self, rule: Rule, text: String) -> Violation {
         let text = format!("in {}, {text}", self.episode);
         Violation::new(rule.name(), self.sim.engine().now(), None, text)
     }

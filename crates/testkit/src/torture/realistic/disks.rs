@@ -30,6 +30,8 @@ impl Cluster {
         let (hosts, saved) = self.black_out(length);
         let mut meter = self.meter();
         meter.bytes_written = bytes_written;
+        // The members have to agree on one guess for each TTL.
+        self.bytes_written += self.history.bytes_with_ttls();
         self.boot(&hosts, saved)?;
         if is_metered {
             self.check_cost(&meter);
@@ -87,7 +89,7 @@ impl Cluster {
 
     /// Cuts the power right after a confirmed write. Returns the hosts that were running, and the
     /// time up to which their disks must have every write.
-    fn black_out(&mut self, length: Duration) -> (Vec<usize>, Duration) {
+    pub(super) fn black_out(&mut self, length: Duration) -> (Vec<usize>, Duration) {
         let writer = self.with_disks()[0];
         self.write_and_confirm(writer);
         let saved = self.now() - SPREAD;
@@ -101,7 +103,7 @@ impl Cluster {
         (hosts, saved)
     }
 
-    fn boot(&mut self, hosts: &[usize], saved: Duration) -> Played {
+    pub(super) fn boot(&mut self, hosts: &[usize], saved: Duration) -> Played {
         let pause = ms(pick(&mut self.rng, [0, 100, 1_000]));
         for host in hosts {
             self.start_from_disk(*host, saved)?;

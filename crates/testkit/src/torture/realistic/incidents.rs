@@ -9,6 +9,7 @@ use strum::VariantArray;
 use crate::checker::Rule;
 use crate::torture::coverage::Item;
 use crate::torture::plan::{log_uniform, pick, site_of};
+use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::cluster::{Cluster, Played};
 use crate::torture::realistic::keys::{OVERHEAD_BYTES, SPREAD};
 use crate::torture::realistic::{Episode, Load};
@@ -20,6 +21,9 @@ use crate::{ms, secs};
 const BYTES_PER_SECOND: f64 = 2_000.0;
 const BYTES_PER_PEER: f64 = 1_500.0;
 const BYTES_PER_WRITTEN_BYTE: f64 = 4.0;
+/// In a table that is full of deleted settings, finding a write means listing a whole bucket of
+/// their tombstones.
+const BYTES_PER_WRITTEN_BYTE_AMONG_DELETIONS: f64 = 10.0;
 
 /// Something that happens to a production cluster sooner or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
@@ -46,6 +50,20 @@ pub enum Incident {
     StaleDisk,
     /// One member's disk is full for a while, and the disks of the others are slow.
     BadDisks,
+    /// Another cluster with its own seed starts from a copy of a member's disk.
+    ClonedDisk,
+    /// A host moves to another cluster, with its address and disk, and then the rest reboot.
+    MovedHost,
+    /// After a power cut, the first host to boot has a new disk.
+    WipedDisk,
+    /// A host that isn't a seed reboots without a network.
+    OfflineBoot,
+    /// A host reboots with a wrong clock, which is stepped later.
+    WrongClock,
+    /// Most hosts are off while settings are deleted, and 33,000 keys with a TTL come and go.
+    JobKeys,
+    /// A long TTL is replaced with a short one, and a member is cut off until long after its end.
+    MissedExpiry,
 }
 
 /// The counters at the start of a recovery.
@@ -58,12 +76,11 @@ pub(super) struct Meter {
 impl Cluster {
     pub(super) fn play(&mut self, number: usize, episode: Episode) -> Played {
         let Episode { mut incident, load, seed } = episode;
-        let needs_disks =
-            matches!(incident, Incident::PowerCut | Incident::StaleDisk | Incident::BadDisks);
+        let needs_disks = (Incident::PowerCut..=Incident::JobKeys).contains(&incident);
         if needs_disks && self.with_disks().len() < 2 {
             incident = Incident::Rollout;
         }
-        self.episode = format!("episode {number} ({incident:?}, {load:?})");
+        self.episode = format!("episode {number} ({incident:?}, {load:?}, after {:?})", self.past);
         self.note(format_args!("begins {}", self.episode));
         self.coverage.count(Item::Incident(incident));
         self.coverage.count(Item::Load(load));
@@ -86,11 +103,19 @@ impl Cluster {
             Incident::PowerCut => self.cut_power()?,
             Incident::StaleDisk => self.boot_from_a_stale_disk()?,
             Incident::BadDisks => self.impair_disks()?,
+            Incident::ClonedDisk => self.clone_a_disk()?,
+            Incident::MovedHost => self.move_a_host()?,
+            Incident::WipedDisk => self.boot_from_a_wiped_disk()?,
+            Incident::OfflineBoot => self.boot_offline()?,
+            Incident::WrongClock => self.boot_with_a_wrong_clock()?,
+            Incident::JobKeys => self.run_jobs_while_hosts_are_off()?,
+            Incident::MissedExpiry => self.miss_an_expiry()?,
         }
         self.settle()?;
         self.troubled_until = self.troubled_until.min(self.now() + secs(8));
         // Even if no member has ever touched the shared keys, a newcomer has to get them.
         let auditor = self.start_job()?;
+        self.audit(auditor);
         self.leave(auditor);
         Ok(())
     }
@@ -242,7 +267,7 @@ impl Cluster {
     }
 
     /// Starts the members on these hosts together, and waits until they have joined.
-    fn restart(&mut self, hosts: &[usize]) -> Played {
+    pub(super) fn restart(&mut self, hosts: &[usize]) -> Played {
         let started: Played<Vec<usize>> = hosts.iter().map(|it| self.start(Some(*it))).collect();
         started?.into_iter().try_for_each(|id| self.await_join(id))
     }
@@ -265,9 +290,12 @@ impl Cluster {
         let tombstones = self.messages_expired_since(start.at) * OVERHEAD_BYTES;
         let written = (end.bytes_written - start.bytes_written + tombstones) as f64;
         let sent = (end.bytes_sent - start.bytes_sent) as f64 / members;
-        let allowed = BYTES_PER_SECOND * seconds
-            + BYTES_PER_PEER * members
-            + BYTES_PER_WRITTEN_BYTE * written;
+        let per_written_byte = match self.past {
+            Past::DeletedSettings => BYTES_PER_WRITTEN_BYTE_AMONG_DELETIONS,
+            _ => BYTES_PER_WRITTEN_BYTE,
+        };
+        let allowed =
+            BYTES_PER_SECOND * seconds + BYTES_PER_PEER * members + per_written_byte * written;
         let text = format!(
             "{members} members have sent {sent:.0} bytes each in {seconds:.0} s, while {written} \
              were written; the limit is {allowed:.0}"

@@ -1,4 +1,5 @@
-//! The shared keys of a realistic run. All clocks are exact, so the last write of a key has to win.
+//! The shared keys of a realistic run. The writers' clocks are exact, so the last write of a key
+//! has to win.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +42,15 @@ enum Fate {
 }
 
 impl History {
+    /// The size of the keys whose last write had a TTL.
+    pub(super) fn bytes_with_ttls(&self) -> usize {
+        let size = |write: &Write| match write.content {
+            Content::Value { bytes, ttl: Some(_) } => bytes + OVERHEAD_BYTES,
+            _ => 0,
+        };
+        self.0.values().filter_map(|writes| writes.last()).map(size).sum()
+    }
+
     /// Notes that the unconfirmed writes that a process has made since then may be lost.
     pub(super) fn doubt(&mut self, writer: usize, since: Duration) {
         for write in self.0.values_mut().flatten() {

@@ -5,6 +5,7 @@
 //! recovers in between. That lets them hold every join, leave and write to its promise. They use
 //! only the public API.
 
+mod aging;
 mod cluster;
 mod disks;
 mod incidents;

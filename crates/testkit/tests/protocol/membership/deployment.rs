@@ -355,12 +355,14 @@ fn clusters_stay_apart_when_an_address_is_reused() {
 
 #[test]
 fn restarted_member_is_found_without_a_live_seed() {
-    for seeds in [&[][..], &["10.9.9.9"]] {
+    for pause in [ms(1), MINUTE] {
         each_seed(|sim| {
             sim.set_faults(network(0.02));
             let mut nodes = cluster(sim, "web", 5, |builder| builder);
+            let seed = nodes.remove(0).addr();
             let peer = nodes.pop().unwrap().addr();
-            nodes.push(sim.start(at(peer).seeds(seeds)).unwrap());
+            sim.run_for(pause);
+            nodes.push(sim.start(at(peer).seed(seed)).unwrap());
             settle(sim, &nodes);
         });
     }

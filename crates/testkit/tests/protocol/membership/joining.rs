@@ -246,7 +246,7 @@ fn node_joins_when_dns_comes_up() {
 }
 
 #[test]
-fn member_without_seeds_finds_two_members_that_restart_together() {
+fn member_without_seeds_stays_away_from_new_nodes_at_its_peers_addresses() {
     for has_names in [true, false] {
         each_seed(|sim| {
             let named = |number: u8| at(number).name(format!("m{number}")).seed("all");
@@ -262,7 +262,8 @@ fn member_without_seeds_finds_two_members_that_restart_together() {
             let mut nodes = start_all(sim, 2, node);
             sim.heal();
             nodes.push(third);
-            assert!(sim.run_until(secs(20), || is_whole(&nodes)));
+            sim.run_for(secs(20));
+            assert!(is_whole(&nodes[..2]) && !is_whole(&nodes));
         });
     }
 }
@@ -325,7 +326,7 @@ fn remembered_peers_are_contacted_until_the_cluster_is_whole() {
             drop(start_all(sim, 4, |number| node(number).seed(addr(0))));
             let [a, b, c, d] = [0, 1, 2, 3].map(|number| addr(number).into());
             sim.cut(&[a, b], &[c, d]);
-            let nodes = [0, 1, 2, 3].map(|number| sim.start(node(number)).unwrap());
+            let nodes = [0, 1, 2, 3].map(|number| sim.start(node(number).seed(addr(9))).unwrap());
             sim.run_for(MINUTE);
             assert!(is_whole(&nodes[..2]) && is_whole(&nodes[2..]));
             sim.heal();

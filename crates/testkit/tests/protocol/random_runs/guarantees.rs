@@ -39,6 +39,13 @@ fn guarantees_hold_with_all_faults_at_once() {
     }
 }
 
+/// In this run, two members ask each other for a large message while its publisher is leaving.
+#[test]
+#[ignore = "slow"]
+fn members_do_not_promise_each_other_a_value() {
+    run(1_264..1_265, |seed| Torture::new(Plan::random(seed, 5, Duration::from_secs(300))));
+}
+
 /// For a third of the time, a member sends forged data, besides other faults.
 #[test]
 #[ignore = "slow"]

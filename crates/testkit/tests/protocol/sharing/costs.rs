@@ -1,6 +1,6 @@
 //! The traffic, time and memory that shared keys and topics take. `--nocapture` shows the figures.
 
-use grapevine::internals::MAX_TOMBSTONES;
+use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES};
 use grapevine::{Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::ms;
 use grapevine_testkit::nodes::round_trip;
@@ -72,17 +72,13 @@ fn join_with_10_000_keys_costs_at_most_2_mb() {
 fn confirming_a_write_is_quick_in_a_busy_table_that_is_full_of_tombstones() {
     let sim = &Sim::new(1);
     let mut members = cluster(sim, 2);
-    let delete = |member: &Member, prefix: &str, count| {
-        for number in 0..count {
-            member.shared.delete(&format!("{prefix}/{number}")).unwrap();
-        }
-    };
-    delete(&members[0], "old", MAX_TOMBSTONES);
+    let delete = |member: &Member, prefix: &str, count| set_and_delete(member, prefix, count, None);
+    delete(&members[0], "old", KEPT_DELETIONS);
     sim.run_for(GRACE);
     delete(&members[0], "new", 500);
     sim.run_for(secs(5));
     members.push(Member::join(sim, builder(2)));
-    assert_eq!(members[2].node.stats().shared_tombstones, MAX_TOMBSTONES + 500);
+    assert_eq!(members[2].node.stats().shared_tombstones, KEPT_DELETIONS);
 
     sim.set_faults(round_trip(ms(80)));
     delete(&members[0], "in flight", 3_000);
@@ -222,7 +218,7 @@ fn memory_stays_flat_while_shared_keys_come_and_go() {
     });
     sim.run_for(secs(200));
     settle(sim, &members, 0);
-    assert_eq!(members[0].node.stats().shared_tombstones, MAX_TOMBSTONES);
+    assert_eq!(members[0].node.stats().shared_tombstones, KEPT_DELETIONS + KEPT_EXPIRIES);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Deleted and expired shared keys stay gone.
 
 use grapevine::SetOptions;
-use grapevine::internals::MAX_TOMBSTONES;
+use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
 use grapevine_testkit::ms;
 
 use super::*;
@@ -193,13 +193,11 @@ fn burst_of_deletions_does_not_push_out_tombstones_before_they_have_spread() {
     let members = small_cluster(sim);
     import(&members[0], 25, 3);
     settle(sim, &members, 25);
-    for number in 0..MAX_TOMBSTONES + 1_000 {
-        members[0].shared.delete(&format!("key/{number}")).unwrap();
-    }
+    set_and_delete(&members[0], "key", KEPT_DELETIONS + 1_000, None);
     sim.run_for(GRACE);
     settle(sim, &members, 0);
     for member in &members {
-        assert_eq!(member.node.stats().shared_tombstones, MAX_TOMBSTONES);
+        assert_eq!(member.node.stats().shared_tombstones, KEPT_DELETIONS);
         assert_eq!(member.node.stats().own_keys, members[0].node.stats().own_keys);
     }
 }
@@ -215,37 +213,100 @@ fn keys_that_expire_do_not_push_out_the_tombstones_of_settings() {
     let brief = SetOptions::new().ttl(secs(1));
     members[0].shared.delete("key/0").unwrap();
     members[0].shared.set_with("key/1", "last value", brief).unwrap();
-    for number in 0..MAX_TOMBSTONES + 1_000 {
+    for number in 0..KEPT_DELETIONS + 1_000 {
         if number % 10_000 == 0 {
             sim.run_for(TIMEOUT);
         }
         members[0].shared.set_with(&format!("session/{number}"), "value", brief).unwrap();
     }
     sim.run_for(GRACE);
-    assert_eq!(members[0].node.stats().shared_tombstones, MAX_TOMBSTONES);
+    assert_eq!(members[0].node.stats().shared_tombstones, KEPT_EXPIRIES + 2);
     sim.heal();
     settle(sim, &members, 0);
 }
 
 #[test]
-#[ignore = "slow"]
-fn tombstones_from_the_future_do_not_push_out_later_deletions() {
+fn tombstone_lasts_as_long_as_the_ttl_that_it_hides() {
     let sim = &Sim::new(1);
     let members = cluster(sim, 2);
-    let visitor = Member::new(sim.start_with_clock(builder(2), 3_650 * 86_400_000).unwrap());
-    import(&visitor, 1, 3);
-    for number in 0..MAX_TOMBSTONES {
-        visitor.shared.delete(&format!("job/{number}")).unwrap();
+    for key in ["deleted", "shortened"] {
+        members[0].shared.set_with(key, "old", SetOptions::new().ttl(secs(600))).unwrap();
     }
-    members[0].shared.set("setting", "old").unwrap();
-    sim.run_for(GRACE);
-    visitor.node.stop();
     settle(sim, &members, 2);
-
     sim.isolate(members[1].node.addr());
-    members[0].shared.delete("setting").unwrap();
-    members[0].shared.delete("key/0").unwrap();
-    sim.run_for(GRACE);
+    members[0].shared.delete("deleted").unwrap();
+    members[0].shared.set_with("shortened", "new", SetOptions::new().ttl(secs(1))).unwrap();
+    run_jobs(sim, &members[0]);
     sim.heal();
     settle(sim, &members, 0);
+    sim.run_for(secs(600));
+    assert_eq!(members[1].node.stats().shared_tombstones, KEPT_EXPIRIES);
+}
+
+#[test]
+fn write_keeps_hiding_a_setting_that_its_writer_never_saw() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 3);
+    sim.isolate(members[0].node.addr());
+    members[1].shared.set("key", "old").unwrap();
+    sim.run_for(secs(5));
+    members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(1))).unwrap();
+    sim.heal();
+    sim.isolate(members[2].node.addr());
+    settle(sim, &members[..2], 0);
+    run_jobs(sim, &members[0]);
+    sim.heal();
+    settle(sim, &members, 0);
+}
+
+#[test]
+fn members_keep_the_same_tombstones_whatever_their_clocks_say() {
+    let sim = &Sim::new(1);
+    let first = Member::join(sim, builder(0));
+    let hosts = |wall_ms: [i64; 2]| {
+        [1, 2].map(|number| {
+            let host = builder(number).data_dir(number.to_string());
+            Member::new(sim.start_with_clock(host, wall_ms[usize::from(number) - 1]).unwrap())
+        })
+    };
+    let before = hosts([0, 0]);
+    set_and_delete(&first, "early", 50, Some(secs(3_600)));
+    run_jobs(sim, &first);
+    set_and_delete(&first, "late", 50, Some(secs(3_600)));
+    sim.run_for(secs(5));
+    drop(before);
+    let [fast, slow] = hosts([172_800_000, -172_800_000]);
+    set_and_delete(&slow, "slow", 50, Some(secs(1)));
+    sim.run_for(GRACE);
+    let members = [first, fast, slow];
+    settle(sim, &members, 0);
+    assert_eq!(members[1].node.stats().shared_tombstones, KEPT_EXPIRIES + 50);
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_with_long_ttls_can_always_be_deleted() {
+    let sim = &Sim::new(1);
+    let mut members = cluster(sim, 1);
+    let month = secs(30 * 86_400);
+    set_and_delete(&members[0], "setting", 1, None);
+    for round in 0..3 {
+        set_and_delete(&members[0], &round.to_string(), MAX_RANKED, Some(month));
+        sim.run_for(GRACE);
+    }
+    assert_eq!(members[0].node.stats().shared_tombstones, MAX_RANKED + 1);
+    // These deletions rank below all others, but must still get around.
+    members.push(Member::new(sim.start_with_clock(builder(1), -86_400_000).unwrap()));
+    members[0].shared.set_with("key", "value", SetOptions::new().ttl(month)).unwrap();
+    settle(sim, &members, 1);
+    members[1].shared.delete("key").unwrap();
+    sim.run_for(GRACE);
+    settle(sim, &members, 0);
+}
+
+/// Lets so many keys with a TTL come and go that no earlier one is among the newest.
+fn run_jobs(sim: &Sim, member: &Member) {
+    sim.run_for(secs(1));
+    set_and_delete(member, "job", KEPT_EXPIRIES + 100, Some(secs(5)));
+    sim.run_for(GRACE);
 }

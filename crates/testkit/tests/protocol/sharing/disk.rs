@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use grapevine::internals::{MAX_TOMBSTONES, START_MS};
+use grapevine::internals::{KEPT_DELETIONS, START_MS};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::sim::{DiskFaults, Sim};
 use grapevine::{Builder, Error, SetOptions, SharedWrite};
@@ -19,8 +19,8 @@ const A_YEAR_BEHIND: i64 = -365 * 86_400_000;
 
 #[test]
 fn keys_survive_a_power_cut_of_a_second_or_a_month() {
-    // The seed is a member, is gone, or was never configured.
-    for (seed, outage) in [(Some(0), secs(1)), (Some(9), DAY), (None, DAY * 30)] {
+    // The seed is a member, or is gone.
+    for (seed, outage) in [(0, secs(1)), (9, DAY), (0, DAY * 30)] {
         each_seed(|sim| {
             let members = cluster(sim, 4);
             set_with_ttl(&members[1], "short", secs(3));
@@ -29,7 +29,7 @@ fn keys_survive_a_power_cut_of_a_second_or_a_month() {
             confirm(members[2].shared.set("mode", "fast"));
             cut_power(sim, &members);
             sim.run_for(outage);
-            let members = [3, 2, 1, 0].map(|it| Member::start(sim, host(it).seeds(seed.map(addr))));
+            let members = [3, 2, 1, 0].map(|it| Member::start(sim, host(it).seed(addr(seed))));
             for member in &members {
                 member.node.wait_joined(secs(10)).unwrap();
                 assert_eq!(member.get("mode").as_deref(), Some("fast"));
@@ -53,6 +53,82 @@ fn correcting_a_slow_clock_does_not_end_the_ttls_of_a_running_cluster() {
         sim.run_for(secs(5));
         assert!(healthy.get("silence").is_some() && restarted.get("silence").is_some());
     });
+}
+
+#[test]
+fn wrong_clock_expires_no_key_on_members_that_kept_running() {
+    // The clock at the start, and after a step. The key seems to have expired, or to end too soon.
+    for (boot_ms, step_ms) in [(7_200_000, 0), (3_540_000, 0), (0, 7_200_000)] {
+        for (is_isolated, has_lost_power) in [(false, false), (true, false), (true, true)] {
+            let sim = &grapevine_testkit::checked_sim(1);
+            let mut members = cluster(sim, 3);
+            set_with_ttl(&members[1], "silence", HOUR);
+            sim.run_for(secs(2));
+            sim.cut_power(&members.remove(0).node);
+            if has_lost_power {
+                cut_power(sim, &members);
+                members = [1, 2].map(|it| Member::start(sim, host(it).seed(addr(0)))).into();
+            }
+            if is_isolated {
+                sim.isolate(addr(0).into());
+            }
+            let wrong = start_with_clock(sim, boot_ms);
+            sim.engine().set_wall_clock(addr(0).into(), step_ms);
+            sim.run_for(secs(70));
+            sim.heal();
+            super::assert_stays(sim, &members, "silence", Some("value"), TIMEOUT);
+            assert_ttl(&wrong, "silence", HOUR - secs(100));
+        }
+    }
+}
+
+#[test]
+fn later_boot_cannot_cut_short_a_ttl_that_has_survived_a_power_cut() {
+    for (first_ms, later_ms) in
+        [(0, 48_000), (0, 7_200_000), (IN_1970, 48_000), (IN_1970, 7_200_000)]
+    {
+        let sim = &grapevine_testkit::checked_sim(1);
+        let members = cluster(sim, 2);
+        set_with_ttl(&members[0], "silence", secs(60));
+        sim.run_for(secs(2));
+        cut_power(sim, &members);
+        let running = [start_with_clock(sim, first_ms)];
+        set_clock(sim);
+        let _later = sim.start_with_clock(host(1).seed(addr(0)), later_ms).unwrap();
+        super::assert_stays(sim, &running, "silence", Some("value"), secs(50));
+        converge(sim, &running, "silence", None);
+    }
+}
+
+#[test]
+fn files_shrink_once_keys_are_long_gone() {
+    let sim = &Sim::new(1);
+    let member = alone(sim);
+    super::set_and_delete(&member, "job", 5_000, Some(secs(5)));
+    sim.run_for(secs(70));
+    assert!(sim.engine().files("0").values().map(Vec::len).sum::<usize>() < 60_000);
+}
+
+#[test]
+fn step_long_after_the_start_shortens_no_ttl() {
+    let sim = &Sim::new(1);
+    set_with_ttl(&alone(sim), "silence", DAY);
+    let member = alone(sim);
+    sim.run_for(HOUR);
+    sim.engine().set_wall_clock(addr(0).into(), -A_YEAR_BEHIND);
+    sim.run_for(secs(2));
+    assert_ttl(&member, "silence", DAY - HOUR);
+}
+
+#[test]
+fn loop_of_confirmed_writes_keeps_up_with_the_disk() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 3);
+    let start = sim.elapsed();
+    for number in 0..300 {
+        confirm(members[1].shared.set(&format!("key/{}", number % 100), &number));
+    }
+    assert!(sim.elapsed() - start < ms(1_500), "{:?}", sim.elapsed() - start);
 }
 
 #[test]
@@ -202,12 +278,10 @@ fn value_does_not_outlive_its_dropped_tombstone_on_disk() {
     confirm(member.shared.set("deleted", "old"));
     member.shared.delete("deleted").unwrap();
     sim.run_for(secs(100));
-    for number in 0..MAX_TOMBSTONES {
-        member.shared.delete(&number.to_string()).unwrap();
-    }
+    super::set_and_delete(&member, "key", KEPT_DELETIONS, None);
     // Once they have spread, the oldest tombstone is dropped, and the next save lacks it.
     sim.run_for(secs(100));
-    assert_eq!(member.node.stats().shared_tombstones, MAX_TOMBSTONES);
+    assert_eq!(member.node.stats().shared_tombstones, KEPT_DELETIONS);
     member.shared.set("other", "value").unwrap();
     drop(member);
     assert_eq!(alone(sim).get("deleted"), None);
@@ -226,7 +300,7 @@ fn nothing_is_written_while_nothing_changes() {
         sim.run_for(secs(60));
         let restarted = Member::join(sim, host(0));
         sim.run_for(secs(10));
-        assert_eq!(restarted.node.stats().saves, 0);
+        assert_eq!(restarted.node.stats().saves, 1, "the peers have replaced its guess of the TTL");
     });
 }
 
@@ -246,7 +320,7 @@ fn small_writes_to_a_large_table_cause_little_io() {
             wait(shared.set(&format!("{name}/{number}"), "a small value").unwrap());
         }
         let time = sim.elapsed() - start;
-        let rate = (node.stats().saved_bytes - before) / time.as_secs();
+        let rate = (node.stats().saved_bytes - before) * 1_000 / time.as_millis() as u64;
         println!("{name}: {writes} writes in {time:?}, saving {rate} bytes per second");
         (time / writes, rate)
     };
@@ -314,8 +388,8 @@ fn cluster_can_be_renamed_until_it_has_shared_keys() {
         let members = cluster(sim, 2);
         sim.run_for(secs(2));
         cut_power(sim, &members);
-        // Without seeds, they only find each other if they keep their remembered peers.
-        let renamed = [0, 1].map(|it| Member::join(sim, host(it).cluster("production")));
+        let renamed =
+            [0, 1].map(|it| Member::join(sim, host(it).seed(addr(0)).cluster("production")));
         confirm(renamed[0].shared.set("mode", "fast"));
         assert!(renamed[1].get("mode").is_some());
         cut_power(sim, &renamed);
@@ -342,7 +416,7 @@ fn forgetting_the_encryption_keys_does_not_expose_the_shared_keys() {
 }
 
 /// A node whose data directory is named after its number.
-fn host(number: u8) -> Builder {
+pub(super) fn host(number: u8) -> Builder {
     at(number).data_dir(number.to_string())
 }
 
@@ -366,14 +440,14 @@ fn set_clock(sim: &Sim) {
     sim.run_for(secs(2));
 }
 
-fn cut_power(sim: &Sim, members: &[Member]) {
+pub(super) fn cut_power(sim: &Sim, members: &[Member]) {
     for member in members {
         sim.cut_power(&member.node);
     }
 }
 
 #[track_caller]
-fn confirm(write: Result<SharedWrite, Error>) {
+pub(super) fn confirm(write: Result<SharedWrite, Error>) {
     write.unwrap().wait_replicated(TIMEOUT).unwrap();
 }
 

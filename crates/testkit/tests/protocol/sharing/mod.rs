@@ -8,6 +8,7 @@
 mod costs;
 mod deletion;
 mod disk;
+mod identity;
 mod ordering;
 mod survival;
 mod topics;
@@ -73,6 +74,15 @@ fn import(writer: &Member, keys: usize, bytes: usize) -> SharedWrite {
     let entry =
         |number| (format!("key/{number}"), Value::encode(&"x".repeat(bytes)).unwrap(), None);
     writer.shared.import((0..keys).map(entry)).unwrap()
+}
+
+/// Sets the keys `PREFIX/0`, `PREFIX/1` and so on, and deletes each one again.
+fn set_and_delete(writer: &Member, prefix: &str, keys: usize, ttl: Option<Duration>) {
+    for number in 0..keys {
+        let key = format!("{prefix}/{number}");
+        writer.shared.set_with(&key, "value", grapevine::SetOptions::new().ttl(ttl)).unwrap();
+        writer.shared.delete(&key).unwrap();
+    }
 }
 
 /// Waits until all members have the same records, of which `keys` are values.

@@ -233,6 +233,7 @@ fn write_to_a_key_that_changes_all_the_time_is_confirmed() {
     let members = cluster(sim, 5);
     sim.set_faults(Faults::NONE.with_delay(ms(20)..ms(21)));
     let write = members[0].shared.set("load", "first").unwrap();
+    write.wait_replicated(Duration::ZERO).unwrap_err();
     for count in 0..100 {
         members[0].shared.set("load", &count).unwrap();
         sim.run_for(ms(20));

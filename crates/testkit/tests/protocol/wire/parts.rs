@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine::internals::{
     Content, Delta, Entry, Instant, Query, RecordsMessage, Rumor, SharedRecord, Stamp, ValueId,
-    WireContent, WireEntry, generation_hash, name_hash, put_delta, put_entry, put_range,
+    WireContent, WireEntry, generation_hash, put_delta, put_entry, put_range, seed_hash,
 };
 use grapevine::{Config, Name, Node, Value};
 use grapevine_testkit::forge::{delta, peer};
@@ -31,7 +31,10 @@ fn documented_hashes_are_right() {
     let other = other_record();
     check("The hash of the bytes `abc`", ValueId::of(b"abc").hash.to_be_bytes());
     check("`receiver` for B", generation_hash(other.peer, other.progress.generation).to_be_bytes());
-    check("`receiver` for the name `web-1`", name_hash("web-1").to_be_bytes());
+    check(
+        "`receiver` for the seed `Gossip.example:9000`",
+        seed_hash("Gossip.example:9000").to_be_bytes(),
+    );
     check("A's map checksum", own_record().sum.unwrap().to_be_bytes());
     check("A's record hash", own_record().hash().to_be_bytes());
     check("B's record hash", other.hash().to_be_bytes());
@@ -103,7 +106,13 @@ fn node_restores_the_documented_files() {
     let node = net.start_at(own_record().peer, config, 0);
     assert_eq!(net.remembered_peers("data"), [other_record().peer]);
     let core = net.core(node);
-    check("The table sum", core.table().sum().to_be_bytes());
+    // The node has marked the TTL as a guess.
+    let mode = core.table().get("mode").unwrap();
+    assert!(mode.keep().guess.is_some());
+    let saved = Stamp { keep: 4, ..mode.stamp() }.encode(mode.value(net.local(node)));
+    let old = core.table().get("old").unwrap();
+    let sum = SharedRecord::new("mode", &saved, None).hash().wrapping_add(old.hash());
+    check("The table sum", sum.to_be_bytes());
     let ttl = core.table().get("mode").unwrap().ttl(net.local(node));
     assert_eq!(ttl, Some(Duration::from_secs(4)));
 }

@@ -102,8 +102,8 @@ fn node_starts_from_a_released_data_directory() {
             sim.engine().files("data").insert(name.leak(), content);
         }
         sim.run_for(secs(600));
-        let peer = sim.start(at(1)).unwrap();
-        let node = sim.start(at(0).data_dir("data")).unwrap();
+        let peer = sim.start(at(1).seed(addr(9))).unwrap();
+        let node = sim.start(at(0).seed(addr(9)).data_dir("data")).unwrap();
         let shared = SharedKeys::new(&node).unwrap();
         node.wait_joined(secs(60)).unwrap();
         assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
