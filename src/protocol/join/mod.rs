@@ -319,7 +319,8 @@ impl Joiner {
                 continue;
             }
             let has_cluster = peer_has_joined || join.has_waited(cx.now, cx.me());
-            if has_cluster && join.knows_the_seeds(&cx.members, peer) {
+            // Any other peer may be from this node's own side, and know little of the seeds' cluster.
+            if has_cluster && join.live_seeds(&cx.members).any(|seed| seed == peer) {
                 join.agree(cx, peer, heartbeat);
             }
         }

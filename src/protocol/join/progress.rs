@@ -238,13 +238,6 @@ impl Join {
         self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
     }
 
-    /// Whether a peer can speak for the seeds' cluster. Peers that this node knew before the join
-    /// began may never have heard of it.
-    pub(super) fn knows_the_seeds(&self, members: &Members, peer: PeerAddr) -> bool {
-        let is_new = members.get(peer).is_some_and(|member| member.since() >= self.began);
-        self.live_seeds(members).any(|seed| is_new || seed == peer)
-    }
-
     /// Notes that this node agrees with a peer on the members, and fetches any entries that the
     /// peer has and this node is missing.
     pub(super) fn agree(&mut self, cx: &mut Context, peer: PeerAddr, heartbeat: &Heartbeat) {

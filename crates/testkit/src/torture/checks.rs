@@ -579,7 +579,8 @@ impl Run<'_> {
     fn does_dns_answer(&self, since: Instant) -> bool {
         let is_broken =
             |fault: &Fault| matches!(fault, Fault::Dns(faults) if faults.max_addresses.is_none());
-        !self.faults_since(since).any(is_broken)
+        // A lookup that began during an outage still hangs after its end.
+        !self.faults_since(since - Duration::from_secs(10)).any(is_broken)
     }
 }
 
