@@ -70,6 +70,7 @@ fn files_are_private_and_links_are_not_written_through() {
     let agent = start(&path);
     let precious = folder.path().join("precious");
     fs::write(&precious, "precious").unwrap();
+    until("the empty table is saved", || path.join("shared-keys").exists());
     symlink(&precious, path.join("shared-keys.new")).unwrap();
     agent.run(&["shared", "set", "k", "1"]).done();
     agent.crash();
