@@ -11,7 +11,7 @@ use grapevine::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
-use crate::torture::deployment::{keyring, understand_each_other};
+use crate::torture::deployment::{Seeding, keyring, understand_each_other};
 use crate::torture::finale::islands;
 use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
 use crate::torture::run::{Action, Fact, Process, Role, Run};
@@ -368,7 +368,9 @@ impl Run<'_> {
             let is_remembered = from == id
                 && process.remembered.contains(&self.processes[to].peer)
                 && process.shares_a_seed_with(&self.processes[to]);
-            is_remembered || leads_there(process.started) && leads_there(self.now())
+            // Members only look for a seed that leads to nobody, which their own hostname never does.
+            let is_sought = to != id || self.torture.deployment.seeding != Seeding::HostnameForAll;
+            is_remembered || is_sought && leads_there(process.started) && leads_there(self.now())
         };
         let is_linked = islands(&earlier, has_seed).iter().any(|island| {
             island.contains(&id) && island.iter().any(|other| survivors.contains(other))
