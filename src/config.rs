@@ -315,7 +315,7 @@ impl Config {
         self.interval.min(Duration::from_secs(1))
     }
 
-    /// Checks that a data directory can be told apart from those of other clusters.
+    /// Requires a cluster name with `data_dir`, so that a copied disk can't join the wrong cluster.
     pub(crate) fn check_cluster_is_named(&self, bound: SocketAddr) -> Result<(), Error> {
         let is_local = self.advertise.iter().chain([&bound]).all(|it| it.ip().is_loopback());
         if self.data_dir.is_some() && self.cluster == DEFAULT_CLUSTER && !is_local {

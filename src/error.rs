@@ -156,11 +156,14 @@ pub enum Error {
     /// will still spread, but it may be lost if the node crashes first.
     #[error(
         "the shared key {key:?} was written, but no other member has a copy yet, so it could be \
-         lost with this node; check that another member is reachable"
+         lost with this node; {}",
+        replication_advice(.failed_peer.as_deref())
     )]
     NotReplicated {
         /// The key.
         key: String,
+        /// The name of a peer that has failed, if no peer is alive.
+        failed_peer: Option<String>,
     },
     /// A topic name is empty or too long.
     #[error("the topic name is {len} bytes long; use 1 to {limit} bytes")]
@@ -275,6 +278,16 @@ fn bind_advice(error: &io::Error) -> String {
         _ => return error.to_string(),
     };
     advice.to_owned()
+}
+
+fn replication_advice(failed_peer: Option<&str>) -> String {
+    match failed_peer {
+        Some(name) => format!(
+            "no peer is alive, and {name} has failed: bring it back, or `forget` it if it is gone \
+             for good"
+        ),
+        None => "check that another member is reachable".to_owned(),
+    }
 }
 
 #[cfg(test)]

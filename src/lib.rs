@@ -124,7 +124,8 @@
 //! ```
 //!
 //! # 10. Leave
-//! A node stops when its last handle is dropped. Leave first, or its peers will report it as failed.
+//! A node leaves when its last handle is dropped. If other threads hold handles, leave explicitly
+//! before `main` returns, or its peers will report it as failed.
 //! ```
 //! # let node = grapevine::Node::builder().start()?;
 //! node.leave(std::time::Duration::from_secs(5))?;

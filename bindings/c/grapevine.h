@@ -424,7 +424,7 @@ int gv_publish_json(gv_node *node, const char *topic, const char *json, int time
  * Subscribes to the messages that are published from now on, or from the moment the node has
  * joined. Each arrives at most once, in its sender's order. Up to 16,384 messages or 16 MiB are
  * buffered. `missed` reports any that may have been lost: beyond that limit, in a long partition,
- * or because a member has crashed.
+ * or because a publisher has crashed.
  */
 gv_messages *gv_subscribe_topic(gv_node *node, const char *topic);
 

@@ -6,14 +6,11 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::node::Node;
 use crate::node::backend::Backend;
-use crate::protocol::Core;
 use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
 
 /// How long a write through a layer waits for the node to join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node that is dropped waits for its last writes to spread.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node that wants to leave asks its layers whether they are ready.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
@@ -65,16 +62,5 @@ impl Backend {
             self.wait_until(HANDOVER_POLL.min(timeout), &mut || false);
         }
         now() - start
-    }
-
-    /// Lets shared writes and messages spread, because the application may be returning from
-    /// `main` right after making them.
-    pub(super) fn finish_writes(&self) {
-        if self.check_running().is_ok() && self.read(Core::has_writes_in_flight) {
-            self.hand_over(FINISH_TIMEOUT);
-            if let Err(error) = self.read(|core, _| core.check_handover()) {
-                log::warn!("while stopping: {error}");
-            }
-        }
     }
 }

@@ -54,6 +54,9 @@ use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
 
+/// How long a node that is dropped may take to leave.
+const DROP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A handle to a running node, your application's member of the cluster.
 ///
 /// Start one with [`Node::builder`]. Each node owns a map of keys and values, which you write with
@@ -62,9 +65,10 @@ use crate::sync::{self, Mutex};
 /// failures.
 ///
 /// `Node` is cheap to clone and can be shared between threads; all clones refer to the same node.
-/// When the last handle is dropped, the node waits up to two seconds for its shared writes and
-/// messages to spread. It then stops, and its peers report it as failed. To shut down gracefully,
-/// call [`Node::leave`] first.
+/// When the last handle is dropped, the node leaves the cluster, which takes up to two seconds.
+/// That doesn't happen if another thread still holds a handle when `main` returns, so call
+/// [`Node::leave`] in that case. During a panic and in a simulation, a dropped node just stops, and
+/// its peers report it as failed.
 ///
 /// ```
 /// use grapevine::Node;
@@ -316,24 +320,7 @@ impl Node {
     /// - [`Error::LeaveUnconfirmed`] if too few peers acknowledged the leave in time.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        self.ensure_running()?;
-        let remaining = timeout.saturating_sub(self.inner.backend.hand_over(timeout / 2));
-        let handed_over = self.write(|core, now, out| {
-            let handed_over = core.check_handover();
-            core.warn_if_keys_end_here(out);
-            core.leave(now, out);
-            Ok(handed_over)
-        })?;
-        let is_confirmed =
-            self.wait_until(remaining, |node| node.with_core(|core, _| core.is_leave_confirmed()));
-        let ended = if is_confirmed {
-            Ok(())
-        } else {
-            self.ensure_running().and(Err(Error::LeaveUnconfirmed(timeout)))
-        };
-        self.stop();
-        let saved = self.with_core(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));
-        handed_over.and(saved).and(ended)
+        self.inner.leave(timeout)
     }
 
     /// Stops the node without leaving the cluster. Its peers report it as failed.
@@ -376,6 +363,28 @@ impl Inner {
         self.thread_ids.get().is_some_and(|ids| ids.contains(&thread::current().id()))
     }
 
+    fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        let backend = &self.backend;
+        backend.check_running()?;
+        let remaining = timeout.saturating_sub(backend.hand_over(timeout / 2));
+        backend.check_running()?;
+        let handed_over = backend.act(|core, now, out| {
+            let handed_over = core.check_handover();
+            core.warn_if_keys_end_here(out);
+            core.leave(now, out);
+            handed_over
+        });
+        let mut is_confirmed = || backend.read(|core, _| core.is_leave_confirmed());
+        let ended = if backend.wait_until(remaining, &mut is_confirmed) {
+            Ok(())
+        } else {
+            backend.check_running().and(Err(Error::LeaveUnconfirmed(timeout)))
+        };
+        self.stop();
+        let saved = backend.read(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));
+        handed_over.and(saved).and(ended)
+    }
+
     fn stop(&self) {
         if self.backend.threads().is_some_and(|threads| threads.is_forked()) {
             return;
@@ -394,7 +403,10 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let has_threads = self.thread_ids.get().is_some();
         if has_threads && !self.is_on_own_thread() && !std::thread::panicking() {
-            self.backend.finish_writes();
+            let left = self.leave(DROP_TIMEOUT);
+            if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
+                log::warn!("while leaving: {error}");
+            }
         }
         self.stop();
     }

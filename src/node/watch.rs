@@ -47,23 +47,23 @@ pub enum Change<T = Entry> {
 /// the node running.
 pub struct Watch<T = Entry> {
     events: Subscription,
-    state: Mutex<State<T>>,
+    view: Mutex<Box<dyn View<T>>>,
 }
 
-struct State<T> {
-    view: Box<dyn View<T>>,
-    /// Changes that the application hasn't read yet. The queue is refilled only when it is empty,
-    /// so it never holds more than the result of one search.
-    changes: VecDeque<Change<T>>,
-}
-
-/// The entries as a watch has last reported them.
+/// The entries as a watch has last found them, and the changes that the application hasn't read.
+///
+/// A view is refreshed only when it has no changes left, so it never holds more than the result of
+/// one search.
 pub(crate) trait View<T>: Send {
-    /// Reads all entries again, and returns what has changed.
-    fn refresh_all(&mut self) -> VecDeque<Change<T>>;
+    /// Reads all entries again, and queues what has changed.
+    fn refresh_all(&mut self);
 
-    /// Rereads the entries affected by an event, and returns what has changed.
-    fn refresh(&mut self, event: &Event) -> VecDeque<Change<T>>;
+    /// Rereads the entries affected by an event, and queues what has changed.
+    fn refresh(&mut self, event: &Event);
+
+    fn next_change(&mut self) -> Option<Change<T>>;
+
+    fn has_changes(&self) -> bool;
 }
 
 impl Node {
@@ -111,8 +111,8 @@ impl<T> Watch<T> {
     /// Creates a watch that begins with the current entries. The caller has already subscribed to
     /// `events`, so no change can slip through in between.
     pub(crate) fn new(events: Subscription, mut view: impl View<T> + 'static) -> Watch<T> {
-        let changes = view.refresh_all();
-        Watch { events, state: Mutex::new(State { view: Box::new(view), changes }) }
+        view.refresh_all();
+        Watch { events, view: Mutex::new(Box::new(view)) }
     }
 
     /// Blocks until the next change. Returns `None` once the node has stopped and no changes
@@ -220,7 +220,7 @@ impl<T> Watch<T> {
     #[doc(alias = "receiver", alias = "select")]
     pub fn readable(&self) -> &Receiver<()> {
         let readable = self.events.readable();
-        if !self.state.lock().changes.is_empty() {
+        if self.view.lock().has_changes() {
             self.events.wake();
         }
         readable
@@ -239,10 +239,13 @@ impl<T> Watch<T> {
         Ok(Pollable::new(self, readiness))
     }
 
-    fn next_found(&self) -> Option<Change<T>> {
-        let mut state = self.state.lock();
-        let change = state.changes.pop_front();
-        if !state.changes.is_empty() {
+    /// Returns a change without looking for new ones, so on a new watch this ends after the
+    /// initial entries. Not public API.
+    #[doc(hidden)]
+    pub fn next_found(&self) -> Option<Change<T>> {
+        let mut view = self.view.lock();
+        let change = view.next_change();
+        if view.has_changes() {
             // The descriptor follows the queue of events, which may be empty by now.
             self.events.wake();
         } else if change.is_some() {
@@ -254,14 +257,13 @@ impl<T> Watch<T> {
 
     /// Refreshes the entries affected by an event.
     fn update(&self, event: &Event) {
-        let mut state = self.state.lock();
-        let changes = if let Event::Missed { .. } = event {
+        let mut view = self.view.lock();
+        if let Event::Missed { .. } = event {
             self.events.skip_waiting();
-            state.view.refresh_all()
+            view.refresh_all();
         } else {
-            state.view.refresh(event)
-        };
-        state.changes.extend(changes);
+            view.refresh(event);
+        }
     }
 }
 
@@ -269,6 +271,15 @@ impl<T> fmt::Debug for Watch<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watch").finish_non_exhaustive()
     }
+}
+
+/// Takes the next change, and frees the queue after the last one, because it may have been long.
+pub(crate) fn pop_change<T>(changes: &mut VecDeque<T>) -> Option<T> {
+    let change = changes.pop_front();
+    if changes.is_empty() {
+        *changes = VecDeque::new();
+    }
+    change
 }
 
 /// The entries of the live members with one key prefix.
@@ -279,16 +290,15 @@ struct LiveView {
 }
 
 impl View<Entry> for LiveView {
-    fn refresh_all(&mut self) -> VecDeque<Change> {
-        let Some(backend) = self.node.upgrade() else { return VecDeque::new() };
+    fn refresh_all(&mut self) {
+        let Some(backend) = self.node.upgrade() else { return };
         let reported = self.table.reported.keys().cloned().collect();
         self.table.compare(reported, Entry::find(&backend, &self.prefix));
-        std::mem::take(&mut self.table.changes)
     }
 
-    fn refresh(&mut self, event: &Event) -> VecDeque<Change> {
+    fn refresh(&mut self, event: &Event) {
         let (Some(peer), Some(backend)) = (event.peer(), self.node.upgrade()) else {
-            return VecDeque::new();
+            return;
         };
         if let Some(key) = event.key() {
             let found = backend.read(|core, now| {
@@ -304,7 +314,14 @@ impl View<Entry> for LiveView {
             let found = snapshot.iter().flat_map(MemberSnapshot::entries).collect();
             self.table.compare(self.table.reported_of(peer), found);
         }
-        std::mem::take(&mut self.table.changes)
+    }
+
+    fn next_change(&mut self) -> Option<Change> {
+        pop_change(&mut self.table.changes)
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.table.changes.is_empty()
     }
 }
 

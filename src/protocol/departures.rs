@@ -3,7 +3,7 @@
 //! Messages live in their sender's map. A restart replaces that map, and nobody fetches the map of
 //! a member that came and went unnoticed. Only the members that were present know what it held, so
 //! every node is a witness, whether or not it uses topics. A departure causes traffic only if the
-//! member had published, or may have done so while it was out of reach.
+//! member is known to have published.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,10 +28,6 @@ const MAX_KEPT: usize = 1_024;
 const ROUND: Duration = Duration::from_secs(1);
 /// The number of rounds that are left to reach a member that was away for [`RETENTION`].
 const SPARE_ROUNDS: u32 = 60;
-/// The number of rounds for the end of a failed member that nobody has seen publishing.
-const BRIEF_ROUNDS: u32 = 15;
-/// No message has a lower version, because the count is written first.
-const FIRST_MESSAGE: u64 = 2;
 /// Nodes that report an unknown departure within this many milliseconds usually give it the same
 /// identity, so subscribers are told only once.
 const UNKNOWN_PERIOD_MS: u64 = 10_000;
@@ -44,7 +40,6 @@ pub(crate) struct Departures {
     revision: u64,
     /// The age up to which a publisher's departure is passed on.
     spread_for: Duration,
-    round: Duration,
     /// When this node last learned of a publisher's departure.
     last_of_publisher: Option<Instant>,
     /// Whether some member may have missed a departure that is no longer passed on.
@@ -66,7 +61,6 @@ impl Departures {
             kept: VecDeque::new(),
             revision: 0,
             spread_for: RETENTION + interval.max(ROUND) * SPARE_ROUNDS,
-            round: interval.max(ROUND),
             last_of_publisher: None,
             has_gap: false,
             rounds: Limiter::default(),
@@ -147,12 +141,15 @@ impl Departures {
         self.kept.iter().map(|kept| kept.at(now)).filter(|it| self.is_news(it)).collect()
     }
 
-    /// Notes that the rest of a failed member's map will never arrive. It may have kept publishing,
-    /// so it is assumed to have got further. That makes it news to everyone, including the members
-    /// that joined after the failure and never knew it.
+    /// Notes that the rest of a failed member's map will never arrive. A publisher may have kept
+    /// publishing, so it is assumed to have got further. That makes it news to everyone, including
+    /// the members that joined after the failure and never knew it.
     fn giving_up(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
-        let seen = describe(now, peer, member, MemberState::Failed);
-        self.renew(now, member, Departure { version: seen.version.saturating_add(1), ..seen });
+        let mut departure = describe(now, peer, member, MemberState::Failed);
+        if departure.has_published() {
+            departure.version = departure.version.saturating_add(1);
+        }
+        self.renew(now, member, departure);
     }
 
     /// Records a failure as recent, even if it has been reported before.
@@ -192,7 +189,7 @@ impl Departures {
             self.has_gap |= dispensable.is_none();
             self.kept.remove(dispensable.unwrap_or(0));
         }
-        if departure.version >= FIRST_MESSAGE {
+        if departure.has_published() {
             self.last_of_publisher = Some(now);
         }
         self.revision += 1;
@@ -206,11 +203,14 @@ impl Departures {
     }
 
     fn is_news(&self, departure: &Departure) -> bool {
-        match departure.version {
-            0 => false,
-            1..FIRST_MESSAGE => departure.age < self.round * BRIEF_ROUNDS,
-            _ => departure.age < self.spread_for,
-        }
+        departure.has_published() && departure.age < self.spread_for
+    }
+}
+
+impl Departure {
+    /// Whether the witness has seen any sign of a message.
+    pub(crate) fn has_published(&self) -> bool {
+        self.version > 0
     }
 }
 
@@ -254,7 +254,7 @@ fn unknown(wall_clock: u64) -> Departure {
         peer: PeerAddr::LOWEST,
         generation: wall_clock / UNKNOWN_PERIOD_MS,
         has_left: false,
-        version: FIRST_MESSAGE,
+        version: 1,
         age: Duration::ZERO,
     }
 }

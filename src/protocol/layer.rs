@@ -69,6 +69,11 @@ impl Maps<'_> {
         self.0.is_table_readable()
     }
 
+    /// Whether a generation began within this time of now, going by the wall clocks.
+    pub(crate) fn is_recent(&self, generation: u64, time: Duration) -> bool {
+        Duration::from_millis(generation.abs_diff(self.0.wall_clock_micros() / 1_000)) < time
+    }
+
     pub(crate) fn random(&mut self) -> u32 {
         self.0.rng.u32(..)
     }
@@ -127,6 +132,11 @@ impl Maps<'_> {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         maps::store(self.0, key, value, deadline).map(drop)
+    }
+
+    /// Deletes one of this node's reserved keys.
+    pub(crate) fn delete(&mut self, key: &str) {
+        maps::delete(self.0, key);
     }
 
     /// Counts a refusal for a member's entry that the layer can't use.

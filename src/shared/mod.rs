@@ -23,7 +23,7 @@ use crate::protocol::{Core, SharedChange};
 use crate::sync;
 use crate::value::{IntoValue, Key, Value};
 
-use watch::Watches;
+use watch::{SharedView, Updates, Watches};
 
 /// Keys that belong to the cluster rather than to one member. Any member can set or delete them,
 /// and they outlive their writer.
@@ -289,8 +289,18 @@ impl SharedKeys {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch<SharedEntry> {
+        self.watch_for(prefix, Updates::NewValues)
+    }
+
+    /// Like [`SharedKeys::watch`], but a renewed TTL is a change too. Not public API.
+    #[doc(hidden)]
+    pub fn watch_writes(&self, prefix: &str) -> Watch<SharedEntry> {
+        self.watch_for(prefix, Updates::AllWrites)
+    }
+
+    fn watch_for(&self, prefix: &str, updates: Updates) -> Watch<SharedEntry> {
         let events = self.node.subscribe_to(|watches: &mut Watches| watches.subscribe(prefix));
-        Watch::new(events, watch::SharedView::new(Arc::downgrade(self.node.backend()), prefix))
+        Watch::new(events, SharedView::new(Arc::downgrade(self.node.backend()), prefix, updates))
     }
 
     fn write(&self, changes: &[SharedChange], options: SetOptions) -> Result<SharedWrite, Error> {
@@ -351,7 +361,7 @@ impl SharedWrite {
         if !has_settled {
             self.node.ensure_running()?;
             if !self.node.with_core(|core, _| core.is_replicated(self.change)) {
-                return Err(Error::NotReplicated { key: self.key.to_string() });
+                return Err(self.node.with_core(|core, _| core.not_replicated(&self.key)));
             }
         }
         self.node.with_core(|core, _| core.saver().map_or(Ok(()), |saver| saver.check(self.change)))

@@ -1,15 +1,15 @@
 //! Watches of shared keys.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
 use crate::node::Change;
 use crate::node::backend::Backend;
-use crate::node::watch::View;
+use crate::node::watch::{View, pop_change};
 use crate::protocol::layer::{Layer, Maps, News};
-use crate::protocol::state::Members;
+use crate::protocol::state::{Members, SharedRecord, SortedMap};
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::shared::SharedEntry;
 use crate::sync::Mutex;
@@ -73,51 +73,100 @@ impl Layer for Watches {
     }
 }
 
+/// What a watch counts as an update.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Updates {
+    NewValues,
+    AllWrites,
+}
+
 /// The shared keys as a [`Watch`](crate::node::Watch) has reported them.
 pub(super) struct SharedView {
     node: Weak<Backend>,
     prefix: String,
-    reported: BTreeMap<Key, SharedEntry>,
+    updates: Updates,
+    reported: SortedMap<Key, Found>,
+    changes: VecDeque<Change<(Key, Found)>>,
+}
+
+/// A record with a value. Unlike an entry, it shares its bytes with the table.
+#[derive(Clone)]
+struct Found {
+    record: SharedRecord,
+    at: Instant,
+}
+
+impl Found {
+    fn new(now: Instant, record: &SharedRecord) -> Option<Found> {
+        record.value(now).map(|_| Found { record: record.clone(), at: now })
+    }
+
+    fn differs_from(&self, old: &Found, updates: Updates) -> bool {
+        match updates {
+            Updates::NewValues => self.record.value(self.at) != old.record.value(old.at),
+            Updates::AllWrites => self.record.hash() != old.record.hash(),
+        }
+    }
 }
 
 impl SharedView {
-    pub(super) fn new(node: Weak<Backend>, prefix: &str) -> SharedView {
-        SharedView { node, prefix: prefix.to_owned(), reported: BTreeMap::new() }
+    pub(super) fn new(node: Weak<Backend>, prefix: &str, updates: Updates) -> SharedView {
+        let prefix = prefix.to_owned();
+        SharedView { node, prefix, updates, reported: SortedMap::new(), changes: VecDeque::new() }
     }
 
-    /// The change from what was reported for a key to its current entry, if they differ.
-    fn compare(&mut self, key: &str, current: Option<SharedEntry>) -> Option<Change<SharedEntry>> {
-        let Some(entry) = current else { return self.reported.remove(key).map(Change::Removed) };
-        match self.reported.insert(entry.key.clone(), entry.clone()) {
-            None => Some(Change::Added(entry)),
-            Some(old) => (old.value != entry.value).then_some(Change::Updated(entry)),
+    /// Queues the change from what was reported for a key to its current value, if they differ.
+    fn compare(&mut self, key: Key, current: Option<Found>) {
+        let Some(new) = current else {
+            return self.changes.extend(self.reported.remove(&key).map(Change::Removed));
+        };
+        let found = (key.clone(), new.clone());
+        match self.reported.get(&key) {
+            None => self.changes.push_back(Change::Added(found)),
+            Some(old) if new.differs_from(old, self.updates) => {
+                self.changes.push_back(Change::Updated(found));
+            }
+            Some(_) => {}
         }
+        self.reported.insert(key, new);
     }
 }
 
 impl View<SharedEntry> for SharedView {
-    fn refresh_all(&mut self) -> VecDeque<Change<SharedEntry>> {
-        let Some(backend) = self.node.upgrade() else { return VecDeque::new() };
+    fn refresh_all(&mut self) {
+        let Some(backend) = self.node.upgrade() else { return };
         if !backend.read(|core, _| core.is_table_readable()) {
-            return VecDeque::new();
+            return;
         }
-        let current = SharedEntry::list(&backend, &self.prefix);
-        let is_gone = |key: &&Key| current.binary_search_by(|entry| entry.key.cmp(key)).is_err();
+        let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
+        let is_gone = |key: &&Key| rows.get(*key).and_then(|row| row.record.value(now)).is_none();
         let gone: Vec<Key> = self.reported.keys().filter(is_gone).cloned().collect();
-        let mut changes = VecDeque::new();
         for key in gone {
-            changes.extend(self.compare(&key, None));
+            self.compare(key, None);
         }
-        for entry in current {
-            changes.extend(self.compare(&entry.key.clone(), Some(entry)));
+        let prefix = self.prefix.clone();
+        for (key, row) in rows.iter_from(&*prefix).take_while(|(key, _)| key.starts_with(&prefix)) {
+            self.compare(key.clone(), Found::new(now, &row.record));
         }
-        changes
     }
 
-    fn refresh(&mut self, event: &Event) -> VecDeque<Change<SharedEntry>> {
+    fn refresh(&mut self, event: &Event) {
         let key = event.key().and_then(|key| key.strip_prefix(PREFIX));
-        let (Some(key), Some(backend)) = (key, self.node.upgrade()) else { return VecDeque::new() };
-        let current = backend.read(|core, now| SharedEntry::read(core, now, key));
-        self.compare(key, current).into_iter().collect()
+        let (Some(key), Some(backend)) = (key, self.node.upgrade()) else { return };
+        let current = backend.read(|core, now| Found::new(now, core.table().get(key)?));
+        self.compare(key.into(), current);
+    }
+
+    fn next_change(&mut self) -> Option<Change<SharedEntry>> {
+        let entry = |(key, found): (Key, Found)| SharedEntry::new(found.at, key, &found.record);
+        match pop_change(&mut self.changes)? {
+            Change::Added(found) => entry(found).map(Change::Added),
+            Change::Updated(found) => entry(found).map(Change::Updated),
+            Change::Removed(found) => entry(found).map(Change::Removed),
+        }
+    }
+
+    fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
     }
 }

@@ -12,6 +12,8 @@ use crate::member::PeerAddr;
 
 /// A publisher waits while its backlog would take longer than this to send.
 const LIMIT: Duration = Duration::from_secs(4);
+/// A publisher needs this long to replace all of its retained messages, apart from a first burst.
+const TURNOVER: Duration = Duration::from_secs(8);
 /// The number of members that usually get a message directly from its sender.
 const RECEIVERS: usize = 4;
 /// A peer is lagging if it requests a message that is older than this.
@@ -37,14 +39,15 @@ impl Backlog {
         (excess * SLOWDOWN).min(excess + (self.lagging_until - now))
     }
 
-    pub(super) fn add(&mut self, config: &Config, peers: usize, bytes: usize) {
-        self.sending_time += sending_time(config, peers, bytes);
+    pub(super) fn add(&mut self, cost: Duration) {
+        self.sending_time += cost;
     }
 
-    /// Forgets whatever exceeds the messages that are left, because expired ones are never sent.
-    pub(super) fn limit_to(&mut self, now: Instant, config: &Config, bytes: usize) {
+    /// Forgets whatever exceeds the cost of the messages that are left, because expired ones are
+    /// never sent.
+    pub(super) fn limit_to(&mut self, now: Instant, cost: Duration) {
         self.drain(now);
-        self.sending_time = self.sending_time.min(sending_time(config, RECEIVERS, bytes));
+        self.sending_time = self.sending_time.min(cost);
     }
 
     /// Notes that one of `peers` has requested a message of this age. If it lags while the others
@@ -74,7 +77,9 @@ impl Backlog {
     }
 }
 
-fn sending_time(config: &Config, peers: usize, bytes: usize) -> Duration {
+/// What a message adds to the backlog. `share` is the part of its sender's room that it takes.
+pub(super) fn cost(config: &Config, peers: usize, bytes: usize, share: f64) -> Duration {
     let sent = bytes as f64 * peers.min(RECEIVERS) as f64;
-    config.budget_period().mul_f64(sent / config.send_budget as f64)
+    let sending_time = config.budget_period().mul_f64(sent / config.send_budget as f64);
+    sending_time.max(TURNOVER.mul_f64(share.min(1.0)))
 }

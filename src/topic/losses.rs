@@ -24,6 +24,8 @@ pub(super) struct Losses {
     next_recheck: Instant,
     /// When the last live peer failed.
     cut_off_since: Option<Instant>,
+    /// When to look at the peers that have turned up after a long isolation.
+    reunion_check: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -66,7 +68,8 @@ impl Losses {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (!self.doubts.is_empty()).then_some(self.next_recheck)
+        let recheck = (!self.doubts.is_empty()).then_some(self.next_recheck);
+        recheck.into_iter().chain(self.reunion_check).min()
     }
 
     /// Looks at the departures that have changed, and returns those that are in doubt.
@@ -77,8 +80,7 @@ impl Losses {
             let key = (departure.peer, departure.generation);
             let is_predecessor = departure.peer == maps.members().me();
             let is_old = is_predecessor || departure.age > now - listening_since;
-            let has_never_published = departure.has_left && departure.version == 0;
-            if is_old || has_never_published {
+            if is_old || !departure.has_published() {
                 self.doubts.remove(&key);
             } else {
                 self.doubts.insert(key, Doubt { departure, since: now });
@@ -89,16 +91,21 @@ impl Losses {
         added
     }
 
-    /// After a long isolation, no witness may be left who knows that this node was away.
+    /// After a long isolation, no witness may be left who knows that this node was away. But if all
+    /// peers have only just started, it is they who were away.
     fn has_ended_long_isolation(&mut self, maps: &Maps<'_>) -> bool {
+        let now = maps.now();
         let members = maps.members();
-        if !members.alive().is_empty() {
-            return self.cut_off_since.take().is_some_and(|since| maps.now() - since >= RETENTION);
+        if members.alive().is_empty() {
+            if !members.in_state(MemberState::Failed).is_empty() {
+                self.cut_off_since.get_or_insert(now);
+            }
+        } else if self.cut_off_since.take().is_some_and(|since| now - since >= RETENTION) {
+            self.reunion_check = Some(now + RECHECK);
         }
-        if !members.in_state(MemberState::Failed).is_empty() {
-            self.cut_off_since.get_or_insert(maps.now());
-        }
-        false
+        let mut peers = members.alive().iter().filter_map(|peer| members.get(*peer));
+        self.reunion_check.take_if(|due| *due <= now).is_some()
+            && peers.any(|peer| !maps.is_recent(peer.generation(), RETENTION))
     }
 }
 

@@ -65,15 +65,15 @@ const QUEUE_BYTES: usize = 16 << 20;
 ///
 /// The cluster retains a message for 60 seconds, which covers packet loss and short partitions. A
 /// subscriber gets [`Delivery::Missed`] whenever it may have lost messages, for example because it
-/// was unreachable for longer, reads too slowly, or a member has crashed.
+/// was unreachable for longer, reads too slowly, or a publisher has crashed.
 ///
 /// # Cost
 /// Every message is copied to every member, subscriber or not, so topics suit cache invalidations
 /// and control messages rather than bulk data. A sender's retained messages can use up to a quarter
 /// of [`Limits::keys`](crate::config::Limits::keys) and of
-/// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that allows 16,384 messages
-/// or 16 MiB in any 60 seconds. After a burst of 1 MiB, a sender is also paced to a quarter of
-/// the send budget, which is 256 KiB per second by default.
+/// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that is 16,384 messages or
+/// 16 MiB, beyond which the oldest make way before their 60 seconds are up. After a burst, a sender
+/// is paced to 2,048 messages or 256 KiB per second by default.
 #[derive(Clone, Debug)]
 pub struct Topic {
     node: Node,

@@ -1,4 +1,5 @@
-//! The sending side: messages stay in numbered slots of this node's map until they expire.
+//! The sending side: messages stay in numbered slots of this node's map until they expire, or
+//! until newer ones need their room. A subscriber that still lacks one then sees a gap.
 //!
 //! Slots are reused, so the map stops growing at the number of messages that are retained at once.
 
@@ -11,14 +12,14 @@ use crate::instant::Instant;
 use crate::protocol::departures::{COUNT_KEY, COUNT_TTL, RETENTION};
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Entry;
-use crate::topic::backlog::Backlog;
+use crate::topic::backlog::{self, Backlog};
 use crate::topic::record::{Body, Record};
 use crate::value::{Key, MESSAGE_PREFIX, Value};
 
 /// Messages may use a map's limits divided by this number.
 const PARTS_OF_A_MAP: usize = 4;
-/// The room for this many messages is handed out gradually, which is about one per second.
-const RATIONED: usize = 64;
+/// No message makes way before this time. Pacing sees to that, unless few messages fill the room.
+const MIN_RETENTION: Duration = Duration::from_secs(3);
 /// The least time that a message is given to reach everyone before its sender leaves.
 const SPREADING_TIME: Duration = Duration::from_millis(500);
 /// On a slow network, a message also gets this many round trips.
@@ -30,9 +31,11 @@ pub(super) struct Outbox {
     /// The number of messages so far.
     count: u64,
     last_published: Instant,
+    count_written: Instant,
     /// The messages that haven't expired, oldest first.
     retained: VecDeque<Retained>,
     retained_bytes: usize,
+    retained_cost: Duration,
     free_slots: BTreeSet<usize>,
     backlog: Backlog,
     /// Whether the last attempt to publish was told to wait.
@@ -46,6 +49,27 @@ struct Retained {
     version: u64,
     slot: usize,
     bytes: usize,
+    cost: Duration,
+}
+
+/// The part of this node's map that messages may use.
+#[derive(Clone, Copy)]
+struct Room {
+    slots: usize,
+    bytes: usize,
+}
+
+impl Room {
+    fn new(limits: &Limits) -> Room {
+        Room {
+            slots: limits.keys.div_ceil(PARTS_OF_A_MAP),
+            bytes: limits.map_bytes.div_ceil(PARTS_OF_A_MAP),
+        }
+    }
+
+    fn share_of(self, bytes: usize) -> f64 {
+        (1.0 / self.slots as f64).max(bytes as f64 / self.bytes as f64)
+    }
 }
 
 impl Outbox {
@@ -68,21 +92,31 @@ impl Outbox {
         let encoded = self.encode(Some(body));
         let wire_bytes = MESSAGE_PREFIX.len() + encoded.as_msgpack().len();
         let bytes = wire_bytes + Entry::OVERHEAD;
-        self.check_pace(maps, bytes)?;
+        let room = Room::new(&maps.config().limits);
+        let displaced = self.count_displaced(room, bytes);
+        self.check_pace(maps, displaced)?;
 
         if maps.read(maps.members().me(), COUNT_KEY).is_none() {
             // This reserves the room, so that nothing can fail once the message is written.
             self.write_count(maps)?;
         }
+        for _ in 0..displaced {
+            if let Some(slot) = self.free_oldest() {
+                maps.delete(&key_of(slot));
+            }
+        }
         let slot = self.free_slots.first().copied().unwrap_or(self.retained.len());
-        maps.set(&format!("{MESSAGE_PREFIX}{slot}"), encoded, Some(now + RETENTION))?;
+        maps.set(&key_of(slot), encoded, Some(now + RETENTION))?;
         let version = maps.members().own().progress().max_version;
         self.free_slots.remove(&slot);
-        self.retained.push_back(Retained { published: now, version, slot, bytes });
+        let peers = maps.members().alive().len();
+        let cost = backlog::cost(maps.config(), peers, wire_bytes, room.share_of(bytes));
+        self.retained.push_back(Retained { published: now, version, slot, bytes, cost });
         self.retained_bytes += bytes;
+        self.retained_cost += cost;
         self.count += 1;
         self.last_published = now;
-        self.backlog.add(maps.config(), maps.members().alive().len(), wire_bytes);
+        self.backlog.add(cost);
         self.allow_time_to_spread(maps);
         maps.stats().messages_published += 1;
         self.write_count(maps)
@@ -91,6 +125,11 @@ impl Outbox {
     pub(super) fn update(&mut self, maps: &mut Maps<'_>) {
         let now = maps.now();
         self.expire(now);
+        if self.count > 0 && now - self.count_written >= COUNT_TTL / 2 {
+            // Without its count, this node would pass for one that has never published. This can
+            // only fail if the count has expired already.
+            let _ = self.write_count(maps);
+        }
         maps.stats().messages_retained = self.retained.len();
         let Some((peer, version)) = maps.take_requested_version() else { return };
         let index = self.retained.partition_point(|message| message.version < version);
@@ -114,26 +153,45 @@ impl Outbox {
         Record { stream: self.stream, sequence: self.count, body }.encode()
     }
 
-    fn write_count(&self, maps: &mut Maps<'_>) -> Result<(), Error> {
+    fn write_count(&mut self, maps: &mut Maps<'_>) -> Result<(), Error> {
+        self.count_written = maps.now();
         maps.set(COUNT_KEY, self.encode(None), Some(maps.now() + COUNT_TTL))
     }
 
     /// Frees the slots of expired messages. Their TTLs remove them from the map.
     fn expire(&mut self, now: Instant) {
-        while self.next_expiry().is_some_and(|due| due <= now)
-            && let Some(message) = self.retained.pop_front()
-        {
-            self.retained_bytes -= message.bytes;
-            self.free_slots.insert(message.slot);
+        while self.retained.front().is_some_and(|oldest| oldest.published + RETENTION <= now) {
+            self.free_oldest();
         }
     }
 
-    fn check_pace(&mut self, maps: &mut Maps<'_>, bytes: usize) -> Result<(), Error> {
+    /// Returns the slot that has become free.
+    fn free_oldest(&mut self) -> Option<usize> {
+        let message = self.retained.pop_front()?;
+        self.retained_bytes -= message.bytes;
+        self.retained_cost -= message.cost;
+        self.free_slots.insert(message.slot);
+        Some(message.slot)
+    }
+
+    /// How many of the oldest messages have to make way for one of this size.
+    fn count_displaced(&self, room: Room, bytes: usize) -> usize {
+        let mut total = self.retained_bytes + bytes;
+        for (count, message) in self.retained.iter().enumerate() {
+            if self.retained.len() - count < room.slots && total <= room.bytes {
+                return count;
+            }
+            total -= message.bytes;
+        }
+        self.retained.len()
+    }
+
+    fn check_pace(&mut self, maps: &mut Maps<'_>, displaced: usize) -> Result<(), Error> {
         let now = maps.now();
-        let wire_bytes = self.retained_bytes - self.retained.len() * Entry::OVERHEAD;
-        self.backlog.limit_to(now, maps.config(), wire_bytes);
-        let until_room = self.room_at(&maps.config().limits, bytes) - now;
-        let retry_after = self.backlog.time_to_wait(now).max(until_room);
+        self.backlog.limit_to(now, self.retained_cost);
+        let youngest = self.retained.range(..displaced).next_back();
+        let room_at = youngest.map_or(now, |message| message.published + MIN_RETENTION);
+        let retry_after = self.backlog.time_to_wait(now).max(room_at - now);
         let was_throttled = std::mem::replace(&mut self.is_throttled, !retry_after.is_zero());
         if !self.is_throttled {
             return Ok(());
@@ -143,25 +201,8 @@ impl Outbox {
         }
         Err(Error::Overloaded { retry_after })
     }
+}
 
-    /// When there is room for a message. The last of the room is rationed until the next expiry, so
-    /// that a fast publisher waits briefly many times instead of running into its timeout once.
-    fn room_at(&self, limits: &Limits, bytes: usize) -> Instant {
-        let Some(expiry) = self.next_expiry() else { return Instant::ZERO };
-        let free_slots = limits.keys.div_ceil(PARTS_OF_A_MAP).saturating_sub(self.retained.len());
-        let free_bytes = (limits.map_bytes / PARTS_OF_A_MAP).saturating_sub(self.retained_bytes);
-        let is_nearly_full =
-            free_slots < self.retained.len() / 8 || free_bytes < self.retained_bytes / 8;
-        match free_slots.min(free_bytes / bytes) {
-            0 => expiry,
-            room if is_nearly_full && room < RATIONED => {
-                self.last_published + (expiry - self.last_published) / (room as u32 + 1)
-            }
-            _ => Instant::ZERO,
-        }
-    }
-
-    fn next_expiry(&self) -> Option<Instant> {
-        self.retained.front().map(|message| message.published + RETENTION)
-    }
+fn key_of(slot: usize) -> String {
+    format!("{MESSAGE_PREFIX}{slot}")
 }

@@ -151,6 +151,23 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
 }
 
 #[test]
+fn dropped_node_leaves_unless_its_thread_panics() {
+    let _others = with_others();
+    for (panics, expected) in [(false, MemberState::Left), (true, MemberState::Failed)] {
+        let observer = Node::builder().interval(secs(1) / 10).start().unwrap();
+        let job = Node::builder().interval(secs(1) / 10).seed(observer.addr()).start().unwrap();
+        all_alive(&[&observer, &job]);
+        let peer = job.addr();
+        let _ = std::thread::spawn(move || {
+            let _job = job;
+            assert!(!panics, "this panic is part of the test");
+        })
+        .join();
+        until("it has ended", || observer.member(peer).is_some_and(|it| it.state == expected));
+    }
+}
+
+#[test]
 fn dropped_node_delivers_its_last_shared_writes_and_messages() {
     let reader = Node::builder().start().unwrap();
     let messages = Topic::new(&reader, "news").unwrap().subscribe();

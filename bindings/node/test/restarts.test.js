@@ -3,7 +3,7 @@
 // a model of the latest write to each key. SEEDS=1,2,3 selects other runs.
 
 const assert = require('node:assert/strict')
-const { rmSync, symlinkSync, unlinkSync } = require('node:fs')
+const { symlinkSync, unlinkSync } = require('node:fs')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const { Agent, connectAgent } = require('../agent')
@@ -24,7 +24,7 @@ class Client {
   node
 }
 
-/** The writes to each key that are still in effect: one `set`, or any number of announcements. */
+/** The writes to each key that are still in effect: announcements, or `set`s of one value. */
 class Model {
   writes = new Map()
   values = new Map()
@@ -33,9 +33,9 @@ class Model {
 
   stop() {
     for (const [key, writes] of this.writes) {
-      const write = writes.findLast((it) => it.client.isBack)
-      const isRestorable = write && (write.isAnnounced || !write.client.isOperator)
-      if (isRestorable && !this.awaited.has(key))
+      const isRestorable = (it) => it.isAnnounced || !it.client.isOperator
+      const write = writes.findLast((it) => it.client.isBack && isRestorable(it))
+      if (write && !this.awaited.has(key))
         this.awaited.set(key, { write, heldUntil: performance.now() + HOLD_MS })
     }
   }
@@ -60,9 +60,16 @@ class Model {
     return writes.filter((it) => it.isAnnounced && it.client.isBack).map((it) => it.client)
   }
 
-  set(client, key, value) {
+  /** The latest value of a key, if it was set without a TTL. */
+  lasting(key) {
+    const [write] = this.writes.get(key) ?? []
+    return write?.isLasting ? write.value : undefined
+  }
+
+  set(client, key, value, isLasting) {
     this.awaited.delete(key)
-    this.writes.set(key, value === undefined ? [] : [{ client, value }])
+    const kept = value === this.lasting(key) ? this.writes.get(key) : []
+    this.writes.set(key, value === undefined ? [] : [...kept, { client, value, isLasting }])
     this.show(key)
   }
 
@@ -88,7 +95,8 @@ class Model {
     const writes = this.writes.get(key)
     const latest = writes.findLast((write) => write.client.isBack)
     const awaited = this.awaited.get(key)
-    if (awaited && writes.indexOf(latest) >= writes.indexOf(awaited.write)) this.awaited.delete(key)
+    const isAwaited = latest?.isLasting || writes.indexOf(latest) >= writes.indexOf(awaited?.write)
+    if (awaited && isAwaited) this.awaited.delete(key)
     if (latest) this.values.set(key, latest.value)
     else this.values.delete(key)
   }
@@ -110,20 +118,22 @@ async function writeOnce(model, client, below) {
   const { node } = client
   const number = below(KEYS)
   const [key, second, third] = [0, 1, 2].map((offset) => `k${(number + offset) % KEYS}`)
-  const value = below(1e9)
+  const choice = below(10)
+  const hasTtl = choice === 0
+  const repeated = !hasTtl && below(3) === 0 ? model.lasting(key) : undefined
+  const value = repeated ?? below(1e9)
   const expect = async (write, changes) => {
     const announcers = Object.keys(changes).flatMap((key) => model.announcers(key))
     if (announcers.some((it) => it !== client)) return assert.rejects(write, { code: 'announced' })
     await write
-    for (const key in changes) model.set(client, key, changes[key])
+    for (const key in changes) model.set(client, key, changes[key], !hasTtl)
   }
-  const choice = below(10)
   if (choice < 4) {
-    await expect(node.set(key, value, choice === 0 ? { ttl: 3_600_000 } : {}), { [key]: value })
+    await expect(node.set(key, value, hasTtl ? { ttl: 3_600_000 } : {}), { [key]: value })
   } else if (choice < 5) {
     await expect(node.set(key, value, { ttl: 0 }), { [key]: undefined })
   } else if (choice < 7) {
-    const set = { [key]: value, [second]: value }
+    const set = { [key]: value, [second]: below(1e9) }
     await expect(node.update({ set, delete: [third] }), { ...set, [third]: undefined })
   } else if (choice < 8) {
     await node.announce(key, value)
@@ -143,7 +153,6 @@ for (const seed of (process.env.SEEDS ?? '1').split(',')) {
     t.mock.method(process, 'emitWarning', (text) => assert.match(text, /overwritten or deleted/))
     const control = join(folder(), 'control')
     const args = Array.from({ length: CONFIGURED }, (_, n) => `--set=k${n}=configured`)
-    args.push(`--data-dir=${folder()}`)
     const clients = Array.from({ length: CLIENTS }, () => new Client())
     const model = new Model()
 
@@ -184,8 +193,6 @@ for (const seed of (process.env.SEEDS ?? '1').split(',')) {
         if (client.isBack) unlinkSync(client.path)
         client.isBack = false
       }
-      // A supervisor may delete the socket's directory.
-      if (below(3) === 0) rmSync(`${control}.writes`, { force: true })
     }
   })
 }

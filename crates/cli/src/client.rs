@@ -79,14 +79,19 @@ impl Client {
 
     /// Like `exchange`, for a request that is already a line.
     pub fn exchange_text(&mut self, text: &str) -> Result<Map<String, Value>, Failure> {
-        match self.stream.write_all(text.as_bytes()) {
-            // The agent may have replied before it closed the connection.
-            Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(self.broken(&error)),
-            _ => {}
-        }
+        self.send(text)?;
         let mut reply = self.line()?.ok_or_else(|| self.gone())?;
         reply.shift_remove("id");
         Ok(reply)
+    }
+
+    /// Sends a line without waiting for the reply.
+    pub fn send(&mut self, text: &str) -> Result<(), Failure> {
+        match self.stream.write_all(text.as_bytes()) {
+            // The agent may have replied before it closed the connection.
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(self.broken(&error)),
+            _ => Ok(()),
+        }
     }
 
     /// Waits for the agent to close the connection, discarding anything it sends.

@@ -73,11 +73,6 @@ impl Core {
         self.has_left() || is_handed_over
     }
 
-    /// Whether this node's own shared writes or messages would be lost if it stopped now.
-    pub(crate) fn has_writes_in_flight(&self, now: Instant) -> bool {
-        self.check_handover().is_err() || !self.layers.are_ready_to_leave(now, self.members())
-    }
-
     /// Returns an error if shared keys haven't reached any other member.
     pub(crate) fn check_handover(&self) -> Result<(), Error> {
         self.receipts.check_handover(&self.cx)

@@ -200,6 +200,9 @@ impl Core {
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx.now, &cx.table);
         self.server.handle_interval(cx.now, &cx.config.limits);
+        if let Some(saver) = &mut self.saver {
+            saver.warn_if_stuck(cx.now, &mut cx.out);
+        }
     }
 
     /// The peer to get changes from while the mesh isn't delivering them.
@@ -607,7 +610,7 @@ impl Core {
     /// Recovers from a long pause, during which this node may have missed anything.
     fn resume(&mut self, pause: Duration) {
         self.cx.out.paused(pause);
-        self.transfers.resume();
+        self.transfers.resume(self.cx.now);
         self.repair.resume(self.cx.now);
         self.anti_entropy.catch_up();
         self.joiner.wait_again(self.cx.now);

@@ -59,8 +59,13 @@ impl Core {
     pub(crate) fn warn_if_keys_end_here(&self, out: &mut Output) {
         let has_unsaved_keys = self.saver.is_none() && self.table().size().keys > 0;
         if has_unsaved_keys && self.cx.has_joined && self.receipts.is_waiting() {
-            let text = "no member has taken over the shared keys, so they are lost unless another \
-                        member still has them; set `data_dir` to keep them when all members stop";
+            let text = if self.members().is_empty() {
+                "no member has taken over the shared keys, so they are lost; set `data_dir` to \
+                 keep them when all members stop"
+            } else {
+                "no member has taken over the shared keys from this node, which has no `data_dir`; \
+                 members that have one, or that are still running, keep their own copies"
+            };
             out.log(Level::Warn, text.to_owned());
         }
     }

@@ -48,6 +48,11 @@ impl Core {
         self.step(now, out, |core| core.receipts.request(change));
     }
 
+    /// The error for a write to this key that no peer has confirmed.
+    pub(crate) fn not_replicated(&self, key: &str) -> Error {
+        shared::not_replicated(self.members(), key)
+    }
+
     /// Whether a peer has had the table's changes up to this one, or this node has no peers.
     pub(crate) fn is_replicated(&self, change: u64) -> bool {
         self.receipts.is_replicated(self.members(), change)

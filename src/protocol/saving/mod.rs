@@ -287,7 +287,20 @@ impl Saver {
 
     /// Whether the latest save has failed, or the current one is stuck.
     pub(super) fn is_failing(&self, now: Instant) -> bool {
-        self.failure.is_some() || self.began.is_some_and(|began| now - began >= STALL)
+        self.failure.is_some() || self.is_stuck(now)
+    }
+
+    /// The thread that saves can't report this itself.
+    pub(super) fn warn_if_stuck(&mut self, now: Instant, out: &mut Output) {
+        if self.is_stuck(now) && self.warnings.allows_once_a_minute(now) {
+            let path = self.path.display();
+            let text = format!("saving to the data directory {path} is stuck; check the disk");
+            out.log(Level::Error, text);
+        }
+    }
+
+    fn is_stuck(&self, now: Instant) -> bool {
+        self.began.is_some_and(|began| now - began >= STALL)
     }
 
     /// The time to put in the files. If it were too early, the next run would expire all TTLs.

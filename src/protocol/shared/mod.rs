@@ -23,11 +23,11 @@ use crate::protocol::wire::{SharedContent, SharedItem};
 use crate::stats::Refusal;
 use crate::value::{Key, Value};
 
-pub(super) use receipts::Receipts;
+pub(super) use receipts::{Receipts, not_replicated};
 pub(super) use repair::Repair;
 
 /// For how many seconds the deletion of an unknown key waits for a value to turn up: ten days.
-/// Most such keys have expired, so their tombstones must not push out those of settings.
+/// The key has probably just expired, so this tombstone doesn't count as a permanent deletion.
 const KEEP_UNKNOWN: u64 = 10 * 24 * 3600;
 /// Dropping a deletion that is fewer seconds old than this gets a warning: ten days.
 const RECENT_DELETION: u64 = 10 * 24 * 3600;

@@ -175,7 +175,7 @@ impl Receipts {
         if let Some((change, key)) = &self.written
             && !self.is_replicated(&cx.members, *change)
         {
-            return Err(Error::NotReplicated { key: key.to_string() });
+            return Err(not_replicated(&cx.members, key));
         }
         let is_running = |holder: Path| {
             let peer = PeerAddr::from(holder.to);
@@ -186,7 +186,7 @@ impl Receipts {
             && !self.holder.is_some_and(is_running)
             && let Some(key) = cx.table.rows().first_key()
         {
-            return Err(Error::NotReplicated { key: key.to_string() });
+            return Err(not_replicated(&cx.members, key));
         }
         Ok(())
     }
@@ -225,5 +225,15 @@ impl Receipts {
     fn candidates(&self, members: &Members) -> impl Iterator<Item = PeerAddr> {
         let leaving = self.departure.as_ref().map_or(&[][..], |departure| &departure.leaving);
         members.alive().iter().copied().filter(|peer| !leaving.contains(peer))
+    }
+}
+
+/// The error for a key that no peer has confirmed.
+pub(crate) fn not_replicated(members: &Members, key: &str) -> Error {
+    let failed = members.in_state(MemberState::Failed).last();
+    let failed = failed.filter(|_| members.alive().is_empty());
+    Error::NotReplicated {
+        key: key.to_owned(),
+        failed_peer: failed.map(|peer| members.name(*peer).to_string()),
     }
 }

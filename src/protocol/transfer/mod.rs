@@ -206,6 +206,8 @@ pub(super) struct Transfers {
     /// Whether anything has happened that may allow a new transfer to start.
     has_changed: bool,
     behind_until: Instant,
+    /// When a pause or a silent server last held up the transfers, which is not overload.
+    interrupted: Instant,
     /// `Some` while this node is joining.
     helpers: Option<Helpers>,
     /// Messages that expire by this time were published before this node had joined.
@@ -294,7 +296,8 @@ impl Transfers {
 
     /// Discards answers that may have sat in the socket during a pause, because their TTLs would be
     /// too long.
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume(&mut self, now: Instant) {
+        self.interrupted = now;
         for transfer in &mut self.running {
             transfer.window.cancel_requests();
         }
@@ -391,7 +394,8 @@ impl Transfers {
         index: usize,
     ) {
         let transfer = &self.running[index];
-        let is_late = now - transfer.since > BEHIND_AFTER + round_trip.mean() * 4;
+        let waited = now - transfer.since.max(self.interrupted);
+        let is_late = waited > BEHIND_AFTER + round_trip.mean() * 4;
         if is_late && !self.is_part_of_join(members, transfer) {
             self.behind_until = now + BEHIND_AFTER / 2;
         }
@@ -464,6 +468,9 @@ impl Transfers {
         }
         if transfer.window.has_timed_out() {
             cx.stats.retries += 1;
+        }
+        if transfer.window.is_server_silent() {
+            self.interrupted = cx.now;
         }
         transfer.window.adapt(&cx.round_trip, &cx.config.limits)
     }

@@ -369,6 +369,12 @@ impl Window {
         self.answer.is_queued && self.answer.count == 0
     }
 
+    /// Whether there was no answer at all, although the previous attempt had failed already.
+    pub(super) fn is_server_silent(&self) -> bool {
+        let Answer { count, stragglers, is_refused, .. } = self.answer;
+        self.has_failed() && count + stragglers == 0 && !is_refused && !self.is_postponed()
+    }
+
     /// Whether the server has put off its answer to the last request.
     pub(super) fn is_postponed(&self) -> bool {
         self.answer.is_queued || self.answer.is_promised

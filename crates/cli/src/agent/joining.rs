@@ -74,7 +74,7 @@ impl<Q: Query> WhenJoined<Q> {
         match request.while_joining(&agent.node) {
             WhileJoining::Answer => request.answer(agent).map(Outcome::Reply),
             WhileJoining::Wait if !partial => Ok(Outcome::wait(move |agent, client| {
-                client.wait_for_join(agent, wait_time(timeout_ms))?;
+                client.wait_for_join(agent, client.time_left(wait_time(timeout_ms)))?;
                 request.answer(agent)
             })),
             WhileJoining::Wait | WhileJoining::AnswerInPart => {

@@ -4,20 +4,24 @@
 //! can't keep track of later writes themselves, because a busy or suspended process may miss an
 //! agent's whole lifetime.
 //!
-//! The file has a header, followed by a line of JSON per write. It holds no values. It is never
-//! synced, because it only has to last as long as the clients, and they don't survive a power cut.
+//! The file has a header, followed by a line of JSON per write. It holds only hashes of the values.
+//! It is never synced, because it only has to last as long as the clients, and they don't survive a
+//! power cut.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use grapevine::{Node, Value};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
 
+use crate::agent::ledger_file::LedgerFile;
 use crate::agent::quota::Client;
 use crate::protocol::line;
 
@@ -32,15 +36,15 @@ pub struct Ledger {
     records: HashMap<String, Record>,
     /// Nothing is known about the writes before this stamp.
     since: u64,
+    /// Nor about earlier agents' writes after this stamp, which a hung disk has kept from the file.
+    saved: u64,
     /// The stamps up to this one come from earlier agents.
     started: u64,
     latest: u64,
     max_keys: usize,
     writes_until_compaction: usize,
-    paths: Vec<PathBuf>,
-    /// `None` until there is something to save, so that most agents never create a file.
-    files: Option<Vec<(PathBuf, File)>>,
-    has_warned: bool,
+    /// `None` without a control socket.
+    file: Option<LedgerFile>,
 }
 
 /// How a key was written.
@@ -62,7 +66,7 @@ pub enum Verdict {
     Unknown,
 }
 
-#[derive(Clone, Copy, Deserialize, Serialize)]
+#[derive(Deserialize, Serialize)]
 struct Record {
     kind: Kind,
     /// Announcements don't supersede each other, so for them this is the first one's stamp.
@@ -73,8 +77,11 @@ struct Record {
     held: Option<u64>,
     /// When the value expires, in microseconds since 1970. Nobody waits for it after that.
     expires: Option<u64>,
+    /// The hash of a value that was set without a TTL. Whoever has set that value may restore it.
+    hash: Option<u64>,
+    /// The connected clients that have set the current value.
     #[serde(skip)]
-    client: Option<Client>,
+    clients: Vec<Client>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -84,84 +91,74 @@ struct Header {
 }
 
 impl Ledger {
-    /// Continues the previous agent's ledger, which is next to the control socket. The data
-    /// directory has a copy, because a supervisor may delete the socket's directory.
-    pub fn open(control: Option<&Path>, data_dir: Option<&Path>, max_keys: usize) -> Ledger {
-        let mut paths = Vec::new();
-        if let Some(control) = control {
+    /// Continues the previous agent's ledger, which is next to the control socket.
+    pub fn open(control: Option<&Path>, max_keys: usize) -> Ledger {
+        let path = control.map(|control| {
             let mut path = control.as_os_str().to_owned();
             path.push(".writes");
-            paths.push(PathBuf::from(path));
-            paths.extend(data_dir.map(|directory| directory.join("writes")));
-        }
+            PathBuf::from(path)
+        });
         // Starting from the time keeps stamps unique even if the file is lost.
         let now = micros_after(Duration::ZERO);
-        let saved = paths.iter().find_map(|path| read(path));
+        let saved = path.as_deref().and_then(read);
         let (header, records) = saved.unwrap_or((Header { since: now, latest: now }, [].into()));
         let latest = header.latest.max(now);
         Ledger {
             records,
             since: header.since,
+            saved: header.latest,
             started: latest,
             latest,
             max_keys,
             writes_until_compaction: MIN_BATCH,
-            paths,
-            files: None,
-            has_warned: false,
+            file: path.map(LedgerFile::new),
         }
     }
 
-    /// Records one write to any number of keys, and returns its stamp. `ttl` returns a key's
-    /// remaining TTL, which is zero if it isn't in the map.
-    pub fn record(
-        &mut self,
-        client: Option<Client>,
-        keys: &[(&str, Kind)],
-        ttl: impl Fn(&str) -> Option<Duration>,
-    ) -> u64 {
+    /// Records one write to any number of the node's keys, and returns its stamp.
+    pub fn record(&mut self, node: &Node, client: Option<Client>, keys: &[(&str, Kind)]) -> u64 {
         self.latest = self.latest.saturating_add(1);
-        self.record_as(self.latest, client, keys, ttl);
+        self.record_as(node, self.latest, client, keys);
         self.latest
     }
 
     /// Records a write that already has a stamp.
     pub fn record_as(
         &mut self,
+        node: &Node,
         stamp: u64,
         client: Option<Client>,
         keys: &[(&str, Kind)],
-        ttl: impl Fn(&str) -> Option<Duration>,
     ) {
         let mut lines = String::new();
-        for &(key, kind) in keys {
-            let held = (kind != Kind::Final).then_some(stamp);
-            let expires = if kind == Kind::Set { ttl(key).map(micros_after) } else { None };
-            let mut record = Record { kind, stamp, used: self.latest, held, expires, client };
-            let earlier = self.records.get(key).filter(|earlier| earlier.kind != Kind::Final);
-            if let Some(Record { kind: Kind::Announced, stamp: first, held: other, .. }) = earlier
-                && kind == Kind::Announced
-            {
-                record.stamp = stamp.min(*first);
-                record.held = held.max(*other);
+        for &(key, kind) in keys.iter().filter(|(key, _)| key.len() <= MAX_KEY_BYTES) {
+            let entry = node.entry(node.addr(), key).filter(|_| kind != Kind::Announced);
+            let mut record = Record {
+                kind,
+                stamp,
+                used: self.latest,
+                held: (kind != Kind::Final).then_some(stamp),
+                expires: ttl_of(node, key).filter(|_| kind == Kind::Set).map(micros_after),
+                hash: entry.filter(|it| it.ttl.is_none()).map(|it| hash_of(&it.value)),
+                clients: client.into_iter().filter(|_| kind == Kind::Set).collect(),
+            };
+            let earlier = self.records.remove(key).filter(|earlier| earlier.kind != Kind::Final);
+            if let Some(earlier) = &earlier {
+                record.continue_from(earlier);
             }
             if kind != Kind::Final || earlier.is_some() {
-                lines += &line(&(key, record));
-            } else if key.len() > MAX_KEY_BYTES {
-                continue;
+                lines += &line(&(key, &record));
             }
             self.records.insert(key.to_owned(), record);
         }
         self.writes_until_compaction = self.writes_until_compaction.saturating_sub(keys.len());
-        let is_first_save = self.files.is_none() && !lines.is_empty();
+        let is_first_save =
+            !lines.is_empty() && self.file.as_ref().is_some_and(|file| !file.is_created());
         if is_first_save || self.writes_until_compaction == 0 {
-            self.compact(ttl);
-            if is_first_save || self.files.is_some() {
-                self.rewrite();
-            }
-        } else if !lines.is_empty() {
-            self.append(&lines);
+            self.compact(node);
+            self.refresh_file();
         }
+        self.save(&lines);
     }
 
     /// Returns the keys whose clients are connected, or were when the previous agent stopped, with
@@ -172,14 +169,16 @@ impl Ledger {
         unexpired.filter_map(|(key, record)| Some((key.clone(), record.held?))).collect()
     }
 
-    /// Returns the keys whose latest write is this client's `set`.
-    pub fn keys_set_by(&self, client: Client) -> Vec<String> {
-        let is_its = |record: &Record| record.kind == Kind::Set && record.client == Some(client);
-        self.records
-            .iter()
-            .filter(|(_, record)| is_its(record))
-            .map(|(key, _)| key.clone())
-            .collect()
+    /// Forgets a client, and returns the keys that no other connected client has set as well.
+    pub fn remove_client(&mut self, client: Client) -> Vec<String> {
+        let mut keys = Vec::new();
+        for (key, record) in &mut self.records {
+            if record.clients == [client] {
+                keys.push(key.clone());
+            }
+            record.clients.retain(|other| *other != client);
+        }
+        keys
     }
 
     /// Notes that a key's client has gone, and which announcement takes its place, if any.
@@ -189,38 +188,46 @@ impl Ledger {
         {
             record.held = successor;
             let text = line(&(key, record));
-            match self.files {
-                Some(_) => self.append(&text),
-                None => self.rewrite(),
-            }
+            self.save(&text);
         }
     }
 
-    /// Replaces any file that has missed a write, in case its disk works again.
-    pub fn close(&mut self) {
-        if self.has_warned {
+    /// Writes the file afresh, because it may have missed a write, or have been cleaned away.
+    pub fn refresh_file(&mut self) {
+        if self.file.as_ref().is_some_and(LedgerFile::is_created) {
             self.rewrite();
         }
     }
 
-    pub fn check(&self, key: &str, kind: Kind, stamp: u64) -> Verdict {
+    /// `lasting_value` is the write's value, unless it has a TTL.
+    pub fn check(
+        &self,
+        key: &str,
+        kind: Kind,
+        stamp: u64,
+        lasting_value: Option<&Value>,
+    ) -> Verdict {
+        let is_unsaved = stamp > self.saved && stamp <= self.started;
         let is_lost = stamp < self.since;
         let is_latest = |record: &Record| match kind {
             Kind::Announced => is_lost || stamp >= record.stamp,
-            Kind::Set | Kind::Final => stamp == record.stamp,
+            Kind::Set | Kind::Final => {
+                stamp == record.stamp || record.has_value(lasting_value.map(hash_of))
+            }
         };
         match self.records.get(key) {
             Some(record) if record.kind == kind && is_latest(record) => Verdict::Latest,
-            None if is_lost => Verdict::Unknown,
+            Some(record) if is_unsaved && stamp > record.stamp => Verdict::Unknown,
+            None if is_lost || is_unsaved => Verdict::Unknown,
             _ => Verdict::Superseded,
         }
     }
 
     /// Forgets the keys that are gone, unless a client of an earlier agent may yet restore them.
-    fn compact(&mut self, ttl: impl Fn(&str) -> Option<Duration>) {
+    fn compact(&mut self, node: &Node) {
         let mut unclaimed = Vec::new();
         for (key, record) in std::mem::take(&mut self.records) {
-            if ttl(&key) != Some(Duration::ZERO) {
+            if ttl_of(node, &key) != Some(Duration::ZERO) {
                 self.records.insert(key, Record { used: self.latest, ..record });
             } else if record.kind != Kind::Final && record.stamp <= self.started {
                 unclaimed.push((key, record));
@@ -233,41 +240,54 @@ impl Ledger {
         self.writes_until_compaction = self.records.len().min(self.max_keys).max(MIN_BATCH);
     }
 
+    fn save(&mut self, lines: &str) {
+        match &self.file {
+            _ if lines.is_empty() => {}
+            Some(file) if file.is_created() => file.append(lines),
+            _ => self.rewrite(),
+        }
+    }
+
     fn rewrite(&mut self) {
+        let Some(file) = &mut self.file else { return };
         let mut text = line(&Header { since: self.since, latest: self.latest });
         for entry in self.records.iter().filter(|(_, record)| record.kind != Kind::Final) {
             text += &line(&entry);
         }
-        let mut files = Vec::new();
-        for path in self.paths.clone() {
-            match replace(&path, &text) {
-                Ok(file) => files.push((path, file)),
-                Err(error) => self.discard(&path, &error),
-            }
-        }
-        self.files = Some(files);
+        file.replace(text);
     }
+}
 
-    fn append(&mut self, lines: &str) {
-        let mut files = self.files.take().unwrap_or_default();
-        files.retain_mut(|(path, file)| {
-            file.write_all(lines.as_bytes()).inspect_err(|error| self.discard(path, error)).is_ok()
-        });
-        self.files = Some(files);
-    }
-
-    /// Removes a file that has missed a write, and so would vouch for an old value. The next
-    /// compaction tries again.
-    fn discard(&mut self, path: &Path, error: &io::Error) {
-        let _ = fs::remove_file(path);
-        if !std::mem::replace(&mut self.has_warned, true) {
-            log::warn!(
-                "cannot write {}: {error}; fix this, or attached applications may lose their keys \
-                 when the agent restarts",
-                path.display()
-            );
+impl Record {
+    /// Keeps an earlier write in effect if this one doesn't supersede it.
+    fn continue_from(&mut self, earlier: &Record) {
+        if self.kind == Kind::Announced && earlier.kind == Kind::Announced {
+            self.stamp = self.stamp.min(earlier.stamp);
+            self.held = self.held.max(earlier.held);
+        } else if earlier.has_value(self.hash) {
+            self.kind = Kind::Set;
+            self.clients.retain(|client| !earlier.clients.contains(client));
+            self.clients.extend(&earlier.clients);
+            self.held = (!self.clients.is_empty()).then_some(self.stamp);
         }
     }
+
+    fn has_value(&self, hash: Option<u64>) -> bool {
+        hash.is_some() && self.hash == hash
+    }
+}
+
+/// A key's remaining TTL, which is zero if it isn't in the map.
+fn ttl_of(node: &Node, key: &str) -> Option<Duration> {
+    match node.entry(node.addr(), key) {
+        Some(entry) => entry.ttl,
+        // A node that has just stopped can't tell, and its keys must stay restorable.
+        None => node.ensure_running().is_ok().then_some(Duration::ZERO),
+    }
+}
+
+fn hash_of(value: &Value) -> u64 {
+    SipHasher13::new().hash(value.as_msgpack())
 }
 
 /// The wall clock after this much time, in microseconds since 1970.
@@ -299,11 +319,4 @@ fn read(path: &Path) -> Option<(Header, HashMap<String, Record>)> {
         records.insert(key, record);
     }
     Some((header, records))
-}
-
-/// Replaces a file atomically with one that only this user can read, and returns it for appending.
-fn replace(path: &Path, text: &str) -> io::Result<File> {
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
-    file.write_all(text.as_bytes())?;
-    Ok(file.persist(path)?)
 }

@@ -3,12 +3,14 @@
 mod answer;
 mod calls;
 mod control;
+mod copy;
 mod hook;
 mod import;
 mod jobs;
 mod joining;
 mod keyring;
 mod ledger;
+mod ledger_file;
 mod offers;
 mod order;
 mod own_keys;
@@ -126,7 +128,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;
-    let ledger = Ledger::open(path.as_deref(), config.data_dir.as_deref(), config.limits.keys);
+    let ledger = Ledger::open(path.as_deref(), config.limits.keys);
     let (waiting, restored) = bounded(0);
     let awaited = Awaited::new(&ledger, &mut config.initial, waiting);
 
@@ -230,15 +232,18 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut ending: Option<Instant> = None;
         for signal in signals.forever() {
-            if let OnSignal::Note(was_signaled) = &on_signal {
-                was_signaled.store(true, Ordering::SeqCst);
-            }
             if signal == SIGHUP && !hangup_ends {
                 // If the channel is full, a reload is already pending.
                 let _ = reload.try_send(());
                 continue;
             }
-            let OnSignal::End(end) = &on_signal else { continue };
+            let end = match &on_signal {
+                OnSignal::End(end) => end,
+                OnSignal::Note(was_signaled) => {
+                    was_signaled.store(true, Ordering::SeqCst);
+                    continue;
+                }
+            };
             if ending.is_some_and(|since| signal == SIGHUP || since.elapsed() < SAME_SIGNAL) {
                 continue;
             }
@@ -314,9 +319,12 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     // The commands that answer calls may be clients of this agent.
     agent.finish_calls();
     agent.own_keys.lock().close();
-    // From now on, clients cannot find this agent.
-    drop(control);
-    let left = agent.leave();
+    let left = thread::scope(|scope| {
+        // From now on, clients cannot find this agent. The goodbye must not wait for that, because
+        // the socket may be on a disk that hangs.
+        let _ = thread::Builder::new().spawn_scoped(scope, || drop(control));
+        agent.leave()
+    });
     // If a client has made the node leave, its last save may still be in progress.
     agent.node.stop();
     match left {

@@ -8,41 +8,53 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::protocol::ReplyError;
 
-/// The requests of one connection that have not taken effect yet. The quota of waiting requests
-/// bounds their number.
+/// The requests of one connection that have not taken effect yet. The quotas bound their number.
 #[derive(Default)]
 pub struct Order {
-    /// Each ticket is woken separately, because hundreds may be waiting.
-    tickets: Mutex<BTreeMap<u64, Arc<Condvar>>>,
+    tickets: Mutex<Tickets>,
+}
+
+/// Each ticket is woken separately, because hundreds may be waiting.
+type Tickets = BTreeMap<u64, (Lane, Arc<Condvar>)>;
+
+/// Which requests go first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Lane {
+    /// Reads and writes only wait for each other, because messages may be throttled.
+    Keys,
+    /// A message waits for all earlier requests, because it may refer to a write.
+    Messages,
 }
 
 /// A place in the order. Dropping it lets later requests proceed.
 pub struct Ticket {
     order: Arc<Order>,
+    lane: Lane,
     number: u64,
     turn: Arc<Condvar>,
 }
 
 impl Order {
-    /// Whether all requests have taken effect.
-    pub fn is_empty(&self) -> bool {
-        self.tickets.lock().is_empty()
+    /// Whether a new request would have nothing to wait for.
+    pub fn is_clear(&self, lane: Lane) -> bool {
+        first_in(&self.tickets.lock(), lane).is_none()
     }
 
     /// Takes a ticket at the back of the queue.
-    pub fn ticket(self: &Arc<Order>) -> Ticket {
+    pub fn ticket(self: &Arc<Order>, lane: Lane) -> Ticket {
         let mut tickets = self.tickets.lock();
         let number = tickets.last_key_value().map_or(0, |(last, _)| last + 1);
-        let turn = tickets.entry(number).or_default().clone();
-        Ticket { order: self.clone(), number, turn }
+        let turn = Arc::new(Condvar::new());
+        tickets.insert(number, (lane, turn.clone()));
+        Ticket { order: self.clone(), lane, number, turn }
     }
 }
 
 impl Ticket {
-    /// Waits until all earlier tickets are dropped.
+    /// Waits until the tickets that go first are dropped.
     pub fn wait_for_turn(&self, deadline: Instant) -> Result<(), ReplyError> {
         let mut tickets = self.order.tickets.lock();
-        while tickets.keys().next() != Some(&self.number) {
+        while first_in(&tickets, self.lane).is_some_and(|(first, _)| first != self.number) {
             if self.turn.wait_until(&mut tickets, deadline).timed_out() {
                 let text = "earlier requests on this connection are still waiting; publish more \
                             slowly, or use a longer timeout";
@@ -57,8 +69,18 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut tickets = self.order.tickets.lock();
         tickets.remove(&self.number);
-        if let Some(next) = tickets.values().next() {
-            next.notify_one();
+        for lane in [Lane::Keys, Lane::Messages] {
+            if let Some((_, turn)) = first_in(&tickets, lane) {
+                turn.notify_one();
+            }
         }
     }
+}
+
+/// The first ticket that the requests in a lane wait for.
+fn first_in(tickets: &Tickets, lane: Lane) -> Option<(u64, &Condvar)> {
+    let mut tickets = tickets.iter();
+    let (number, (_, turn)) =
+        tickets.find(|(_, (its, _))| lane == Lane::Messages || *its == lane)?;
+    Some((*number, turn))
 }

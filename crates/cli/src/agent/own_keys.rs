@@ -61,8 +61,8 @@ impl Awaited {
     }
 
     fn note_write(&mut self, keys: &[(&str, Kind)], stamp: u64) {
-        for (key, _) in keys {
-            if !self.has_later_write(key, stamp) {
+        for (key, kind) in keys {
+            if *kind != Kind::Announced || !self.has_later_write(key, stamp) {
                 self.stamps.remove(*key);
             }
         }
@@ -170,7 +170,7 @@ impl OwnKeys {
             // This fails only if the node has stopped, which removes its keys as well.
             let _ = self.withdraw(client, &key);
         }
-        for key in self.ledger.keys_set_by(client) {
+        for key in self.ledger.remove_client(client) {
             self.release(&key);
         }
     }
@@ -202,7 +202,9 @@ impl OwnKeys {
         let mut failed = Vec::new();
         let mut dropped = Vec::new();
         for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
-            let problem = match self.ledger.check(&entry.key, entry.kind(), entry.stamp) {
+            let value = value_from_json(entry.value.get()).ok().filter(|_| entry.ttl_ms.is_none());
+            let verdict = self.ledger.check(&entry.key, entry.kind(), entry.stamp, value.as_ref());
+            let problem = match verdict {
                 Verdict::Superseded if entry.announced => Some(superseded()),
                 // Anyone may overwrite an ordinary key, so that isn't worth a warning.
                 Verdict::Superseded => None,
@@ -224,7 +226,7 @@ impl OwnKeys {
                 continue;
             }
             let keys: Vec<_> = entries.iter().map(|entry| (&*entry.key, entry.kind())).collect();
-            self.ledger.record_as(stamp, Some(client), &keys, ttl_on(&self.node));
+            self.ledger.record_as(&self.node, stamp, Some(client), &keys);
             self.awaited.note_write(&keys, stamp);
         }
         Ok(Reply::Restored { failed, dropped })
@@ -233,11 +235,11 @@ impl OwnKeys {
     /// Refuses further writes, because the next agent may now read the ledger.
     pub fn close(&mut self) {
         self.is_closed = true;
-        self.ledger.close();
+        self.ledger.refresh_file();
     }
 
     fn record(&mut self, client: Option<Client>, keys: &[(&str, Kind)]) -> u64 {
-        let stamp = self.ledger.record(client, keys, ttl_on(&self.node));
+        let stamp = self.ledger.record(&self.node, client, keys);
         self.awaited.note_write(keys, stamp);
         stamp
     }
@@ -263,7 +265,12 @@ impl OwnKeys {
         if self.awaited.stamps.contains_key(key) {
             return Ok(None);
         }
+        let version = self.fall_back(key);
         self.release(key);
+        version
+    }
+
+    fn fall_back(&self, key: &str) -> Result<Option<u64>, Error> {
         let node = &self.node;
         let Some(latest) = self.latest_announcement(key) else { return node.delete(key) };
         node.set(key, latest.value.clone()).map(Some).or_else(|error| {
@@ -331,14 +338,6 @@ impl Restored {
     }
 }
 
-fn ttl_on(node: &Node) -> impl Fn(&str) -> Option<Duration> {
-    |key| match node.entry(node.addr(), key) {
-        Some(entry) => entry.ttl,
-        // A node that has just stopped can't tell, and its keys must stay restorable.
-        None => node.ensure_running().is_ok().then_some(Duration::ZERO),
-    }
-}
-
 fn announcement_bytes(key: &str, value: &Value) -> usize {
     key.len() + value.as_msgpack().len() + OVERHEAD_BYTES
 }
@@ -364,6 +363,6 @@ fn superseded() -> ReplyError {
 
 fn unknown_write() -> ReplyError {
     let text = "the value may be out of date, because the `.writes` file next to the control socket \
-                was lost; set the key again, and give the agent a writable --data-dir";
+                was lost or incomplete; set the key again, and keep that directory across restarts";
     ReplyError::new("unknown_write", text)
 }

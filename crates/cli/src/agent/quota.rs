@@ -27,6 +27,8 @@ pub struct Quotas {
     pub nested_calls: Quota,
     /// Each waiting request occupies a thread.
     pub waits: Quota,
+    /// Throttled messages are counted separately, so that they can't crowd out other requests.
+    pub messages: Quota,
     /// Requests that are being read.
     pub line_bytes: Quota,
     /// The messages of calls in progress, unread results, announcements, and the entries of
@@ -79,6 +81,7 @@ impl Quotas {
             calls: Quota::new("calls in progress", 4_096, 1_024),
             nested_calls: Quota::new("nested calls in progress", 4_096, 1_024),
             waits: Quota::new("waiting requests", 1_024, 256),
+            messages: Quota::new("waiting messages", 4_096, 256),
             line_bytes: Quota::new("bytes of unfinished lines", bytes, bytes),
             held_bytes: Quota::new("bytes of messages and unread results", bytes, bytes),
         }

@@ -1,7 +1,7 @@
 //! Lets a thread that works for a client sleep until there is something to do, or the client is gone.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use grapevine::Error;
@@ -13,19 +13,30 @@ pub struct Interest {
     agent: Arc<Agent>,
     present: Option<Sender<()>>,
     gone: Arc<Receiver<()>>,
+    /// Since when the client has been waiting for an agent that has joined, if it has said so.
+    pub waiting_since: Option<Instant>,
 }
 
 /// The client that a thread works for.
-pub struct Requester(Arc<Receiver<()>>);
+pub struct Requester {
+    gone: Arc<Receiver<()>>,
+    waited: Duration,
+}
 
 impl Interest {
     pub fn new(agent: &Arc<Agent>) -> Interest {
         let (present, gone) = bounded(0);
-        Interest { agent: agent.clone(), present: Some(present), gone: Arc::new(gone) }
+        Interest {
+            agent: agent.clone(),
+            present: Some(present),
+            gone: Arc::new(gone),
+            waiting_since: None,
+        }
     }
 
     pub fn requester(&self) -> Requester {
-        Requester(self.gone.clone())
+        let waited = self.waiting_since.map(|since| since.elapsed()).unwrap_or_default();
+        Requester { gone: self.gone.clone(), waited }
     }
 }
 
@@ -43,11 +54,17 @@ impl Drop for Interest {
 impl Requester {
     /// A channel that disconnects when the [`Interest`] is dropped.
     pub fn gone(&self) -> &Receiver<()> {
-        &self.0
+        &self.gone
     }
 
     pub fn is_gone(&self) -> bool {
-        self.0.try_recv() == Err(TryRecvError::Disconnected)
+        self.gone.try_recv() == Err(TryRecvError::Disconnected)
+    }
+
+    /// How much of a request's timeout is left to wait for the join. If each request got all of
+    /// it, an agent without peers would hold up the application for as long as that lasts.
+    pub fn time_left(&self, timeout: Duration) -> Duration {
+        timeout.saturating_sub(self.waited)
     }
 
     /// Waits until the agent has joined. Fails if the time is up, the client is gone or the node
@@ -61,5 +78,15 @@ impl Requester {
     /// saved shared keys.
     pub fn wait_for_shared_keys(&self, agent: &Agent, timeout: Duration) -> Result<(), Error> {
         agent.shared.wait_readable_unless(timeout, &|| self.is_gone())
+    }
+
+    /// Waits until the agent's shared keys are worth reporting. Those from an earlier agent may be
+    /// newer than the saved ones. Returns `false` if the client is gone or the node stops first.
+    pub fn wait_for_newer_keys(&self, agent: &Agent, has_earlier_keys: bool) -> bool {
+        if has_earlier_keys {
+            self.wait_for_join(agent, Duration::MAX).is_ok()
+        } else {
+            self.wait_for_shared_keys(agent, Duration::MAX).is_ok()
+        }
     }
 }

@@ -3,11 +3,13 @@
 //! A client only replays what it had asked for and what it was told. Deciding when the view can be
 //! trusted and what has changed is up to the agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::{Change, Entry, SharedEntry, Watch};
 use grapevine_service::json;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -21,6 +23,15 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+pub struct Resume {
+    pub waited_ms: Option<u64>,
+    /// Whether this is the client's first agent after all.
+    #[serde(default)]
+    pub first: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Known {
     entries: Vec<Box<RawValue>>,
 }
@@ -28,9 +39,14 @@ pub struct Known {
 /// The entries that an earlier agent reported to a client, by peer and key.
 #[derive(Default)]
 pub struct KnownView {
-    entries: BTreeMap<Place, Box<RawValue>>,
+    entries: BTreeMap<Arc<Place>, Arc<str>>,
     memory: Vec<Share>,
+    pool: KnownPool,
 }
+
+/// The entries of all known views, as JSON. Many watches resume at once, with much the same ones.
+#[derive(Clone, Default)]
+pub struct KnownPool(Arc<Mutex<HashMap<Arc<str>, Arc<Place>>>>);
 
 /// What identifies an entry in a view.
 #[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,12 +102,22 @@ impl Known {
     }
 }
 
+impl KnownPool {
+    fn intern(&self, entry: &str) -> Option<(Arc<Place>, Arc<str>)> {
+        let mut pool = self.0.lock();
+        if !pool.contains_key(entry) && entry.starts_with('{') {
+            pool.insert(entry.into(), Arc::new(serde_json::from_str(entry).ok()?));
+        }
+        pool.get_key_value(entry).map(|(entry, place)| (place.clone(), entry.clone()))
+    }
+}
+
 impl KnownView {
-    pub fn add(&mut self, known: Known, memory: Share) -> Result<(), ReplyError> {
+    pub fn add(&mut self, known: Known, memory: Share, pool: &KnownPool) -> Result<(), ReplyError> {
         self.memory.push(memory);
+        self.pool = pool.clone();
         for entry in known.entries {
-            let place = serde_json::from_str(entry.get()).ok();
-            let Some(place) = place.filter(|_| entry.get().starts_with('{')) else {
+            let Some((place, entry)) = pool.intern(entry.get()) else {
                 let text = "known: each entry must be an object with a `key`, and a `peer` unless \
                             the key is shared";
                 return Err(ReplyError::new("bad_request", text));
@@ -101,42 +127,48 @@ impl KnownView {
         Ok(())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Takes the current entries from a new watch, and returns the lines that bring the client up
     /// to date. Removals come first, as they do in a watch.
-    pub fn catch_up<E: Watched>(self, watch: &Watch<E>) -> Vec<String> {
-        let mut current = BTreeMap::new();
-        // A watch starts with an addition for each entry. Any other change is live already.
-        let live = loop {
-            match watch.try_recv() {
-                Ok(Change::Added(entry)) => {
-                    current.insert(entry.place(), entry);
-                }
-                other => break other.ok(),
-            }
-        };
-        let mut lines = Vec::new();
+    pub fn catch_up<E: Watched>(mut self, watch: &Watch<E>) -> impl Iterator<Item = String> {
+        let parse = |known: &str| json::parse(known).unwrap_or_default();
         let mut changes = Vec::new();
-        for (place, known) in self.entries {
-            let mut known = json::parse(known.get()).unwrap_or_default();
-            match current.remove(&place) {
-                Some(entry) if entry.continues(&known) => {
+        // Once nothing is left to remove, the watch can report the other entries itself.
+        while !self.entries.is_empty()
+            && let Some(Change::Added(entry)) = watch.next_found()
+        {
+            let place = entry.place();
+            match self.entries.get(&place).map(|known| parse(known)) {
+                Some(known) if entry.continues(&known) => {
+                    self.entries.remove(&place);
                     let value = json::parse(line(entry.value())).unwrap_or_default();
                     if !is_same_value(&known["value"], &value) {
                         changes.push(Change::Updated(entry));
                     }
                 }
-                successor => {
-                    known["event"] = "change".into();
-                    known["change"] = "removed".into();
-                    lines.push(line(&known));
-                    changes.extend(successor.map(Change::Added));
-                }
+                _ => changes.push(Change::Added(entry)),
             }
         }
-        changes.extend(current.into_values().map(Change::Added));
-        changes.extend(live);
-        lines.extend(changes.into_iter().map(change_line));
-        lines
+        let removals = std::iter::from_fn(move || {
+            let (_, known) = self.entries.pop_first()?;
+            let mut known = parse(&known);
+            known["event"] = "change".into();
+            known["change"] = "removed".into();
+            Some(line(&known))
+        });
+        removals.chain(changes.into_iter().map(change_line))
+    }
+}
+
+impl Drop for KnownView {
+    fn drop(&mut self) {
+        self.entries.clear();
+        let mut pool = self.pool.0.lock();
+        pool.retain(|entry, _| Arc::strong_count(entry) > 1);
+        pool.shrink_to_fit();
     }
 }
 
@@ -166,5 +198,25 @@ fn is_same_value(known: &Value, current: &Value) -> bool {
             a.len() == b.len() && a.iter().all(is_in_b)
         }
         _ => known == current,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn views_share_their_entries_until_the_last_one_is_dropped() {
+        let pool = KnownPool::default();
+        let [first, second] = [(); 2].map(|()| KnownView {
+            entries: pool.intern(r#"{"key":"k"}"#).into_iter().collect(),
+            memory: Vec::new(),
+            pool: pool.clone(),
+        });
+        assert_eq!(pool.0.lock().keys().map(Arc::strong_count).sum::<usize>(), 3);
+        drop(first);
+        assert_eq!(pool.0.lock().len(), 1);
+        drop(second);
+        assert!(pool.0.lock().is_empty());
     }
 }

@@ -16,6 +16,7 @@ use crate::agent::keyring::Keys;
 use crate::agent::ledger::Ledger;
 use crate::agent::own_keys::{Awaited, OwnKeys};
 use crate::agent::quota::Quotas;
+use crate::agent::resume::KnownPool;
 use crate::agent::resume::SETTLE_TIME;
 use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
@@ -55,6 +56,7 @@ pub struct Agent {
     /// The maximum request length.
     pub max_line_bytes: usize,
     pub quotas: Quotas,
+    pub known: KnownPool,
     pub own_keys: parking_lot::Mutex<OwnKeys>,
     /// Disconnects once the previous agent's clients have restored their keys, or are overdue.
     pub restored: Receiver<()>,
@@ -141,6 +143,7 @@ impl Agent {
             written,
             started: Instant::now(),
             max_line_bytes,
+            known: KnownPool::default(),
             quotas: Quotas::new(max_line_bytes),
             own_keys,
             restored: setup.restored,

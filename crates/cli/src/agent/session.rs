@@ -3,8 +3,8 @@
 use std::io::{self, Read, Write};
 use std::mem::take;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,18 @@ use serde_json::value::RawValue;
 
 use crate::agent::answer;
 use crate::agent::calls::Act;
+use crate::agent::copy::ClientCopy;
 use crate::agent::import::{Import, PendingImport};
+use crate::agent::joining::wait_time;
 use crate::agent::offers::Offers;
-use crate::agent::order::Order;
+use crate::agent::order::{Lane, Order};
 use crate::agent::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::request::{Request, RequestLine};
 use crate::agent::requester::Interest;
-use crate::agent::resume::{Known, KnownView};
+use crate::agent::resume::{Known, KnownView, Resume};
 use crate::agent::running::{Agent, End};
 use crate::agent::shared::{Attempt, Task};
-use crate::agent::streams::{Stream, Subscribe};
+use crate::agent::streams::{SharedWatch, Stream, Subscribe};
 use crate::agent::waits::{Outcome, Wait};
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
@@ -42,6 +44,8 @@ struct Session {
     client: Client,
     writer: Writer,
     following: Option<Following>,
+    /// Alive for as long as its stream is.
+    copy: Weak<ClientCopy>,
     /// The entries for the next `watch` that resumes.
     known: KnownView,
     import: PendingImport,
@@ -155,6 +159,7 @@ impl Session {
             offers: Offers::new(agent, &writer),
             writer,
             following: None,
+            copy: Weak::new(),
             known: KnownView::default(),
             import: PendingImport::default(),
             is_resumed: false,
@@ -264,7 +269,7 @@ impl Session {
             Request::Announce(announce) => {
                 Outcome::Reply(answer::announce(agent, client, announce)?)
             }
-            Request::Resume => self.resume(),
+            Request::Resume(resume) => self.resume(resume),
             Request::Restore(restore) => Outcome::Reply(agent.own_keys.lock().restore(
                 &agent.quotas.held_bytes,
                 client,
@@ -275,6 +280,7 @@ impl Session {
             Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete))?,
             Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
             Request::SharedList(list) => self.in_order(id, Task::list(list))?,
+            Request::SharedWatch(watch) if watch.copy => self.keep_copy(watch)?,
             Request::SharedWatch(watch) => {
                 Outcome::Stream(watch.open(agent, take(&mut self.known))?)
             }
@@ -293,14 +299,25 @@ impl Session {
         })
     }
 
-    fn resume(&mut self) -> Outcome {
-        self.is_resumed = true;
+    fn resume(&mut self, Resume { waited_ms, first }: Resume) -> Outcome {
+        self.is_resumed = !first;
+        self.interest.waiting_since =
+            waited_ms.and_then(|_| Instant::now().checked_sub(wait_time(waited_ms)));
         Outcome::DONE
+    }
+
+    fn keep_copy(&mut self, watch: SharedWatch) -> Result<Outcome, ReplyError> {
+        self.agent.node.ensure_running()?;
+        self.stop_following();
+        let prefix = watch.prefix.unwrap_or_default();
+        let copy = Arc::new(ClientCopy::new(prefix, watch.resume, self.writer.clone()));
+        self.copy = Arc::downgrade(&copy);
+        Ok(Outcome::Stream(copy.open(&self.agent)))
     }
 
     fn add_known(&mut self, known: Known) -> Result<Outcome, ReplyError> {
         let memory = self.agent.quotas.held_bytes.take(self.client, known.bytes())?;
-        self.known.add(known, memory)?;
+        self.known.add(known, memory, &self.agent.known)?;
         Ok(Outcome::DONE)
     }
 
@@ -334,18 +351,34 @@ impl Session {
         self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
     }
 
-    /// Runs a task after all earlier ones on this connection.
+    /// Runs a task once it has its turn on this connection.
     fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, ReplyError> {
         if task.is_partial && !self.agent.has_joined() {
             return task.answer(&self.agent).map(Outcome::Partial);
         }
-        let task = match task.attempt(&self.agent, &self.order)? {
+        if task.is_read() && self.copy.upgrade().is_some_and(|copy| copy.is_resumed) {
+            // Until the join, the client is better off with its copy.
+            self.agent.wait_for_join(Duration::ZERO)?;
+        }
+        let copy = self.copy.clone();
+        let flush_copy = move || {
+            if let Some(copy) = copy.upgrade() {
+                copy.flush();
+            }
+        };
+        let attempt = task.attempt(&self.agent, &self.order);
+        flush_copy();
+        let task = match attempt? {
             Attempt::Done(reply) => return Ok(Outcome::Reply(reply)),
             Attempt::HasToWait(task) => task,
         };
         let requester = self.interest.requester();
+        let quota = match task.lane() {
+            Lane::Keys => &self.agent.quotas.waits,
+            Lane::Messages => &self.agent.quotas.messages,
+        };
         // This comes first, so that a write which is refused here has no effect.
-        let share = match self.agent.quotas.waits.take(self.client, 1) {
+        let share = match quota.take(self.client, 1) {
             Ok(share) => share,
             Err(_) if self.agent.has_joined() && !task.awaits_copy() => {
                 // A client that sends a flood of messages is slowed down by not reading from it.
@@ -358,7 +391,9 @@ impl Session {
         let wait = task.start(&self.agent, &self.order)?;
         let waiting = self.reply_later("wait", id, Some(share), move |agent| {
             let _memory = memory;
-            wait(agent, &requester)
+            let reply = wait(agent, &requester);
+            flush_copy();
+            reply
         });
         waiting.map_err(|problem| ReplyError { not_run: false, ..problem })
     }

@@ -1,8 +1,8 @@
 //! Requests about shared keys and topics.
 //!
 //! They wait for the join, and requests on the same connection take effect in the order in which
-//! they were sent. An agent that has booted offline answers reads from its saved keys instead, and
-//! rejects writes and backups.
+//! they were sent, except that reads and writes overtake messages. An agent that has booted offline
+//! answers reads from its saved keys instead, and rejects writes and backups.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::import::Import;
 use crate::agent::joining::{WhenJoined, wait_time};
-use crate::agent::order::Order;
+use crate::agent::order::{Lane, Order};
 use crate::agent::running::Agent;
 use crate::agent::waits::Wait;
 use crate::protocol::{Reply, ReplyError};
@@ -153,12 +153,12 @@ impl Task {
 
     /// Carries out the request if that takes no waiting.
     pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, ReplyError> {
-        if !matches!(self.operation, Operation::Publish { .. })
+        if self.lane() == Lane::Keys
             && let Some(error) = offline_error(agent)
         {
             return self.operation.answer_offline(agent, error).map(Attempt::Done);
         }
-        if self.awaits_copy || !order.is_empty() || !agent.has_joined() {
+        if self.awaits_copy || !order.is_clear(self.lane()) || !agent.has_joined() {
             return Ok(Attempt::HasToWait(self));
         }
         let Operation::Publish { topic, value } = &self.operation else {
@@ -169,6 +169,14 @@ impl Task {
             Err(Error::Overloaded { .. }) => Ok(Attempt::HasToWait(self)),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub fn lane(&self) -> Lane {
+        if let Operation::Publish { .. } = self.operation { Lane::Messages } else { Lane::Keys }
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(self.operation, Operation::Get { .. } | Operation::List { .. })
     }
 
     pub fn awaits_copy(&self) -> bool {
@@ -183,7 +191,8 @@ impl Task {
     /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
     /// order. Returns what is left to do on another thread.
     pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, ReplyError> {
-        let can_start = self.awaits_copy && order.is_empty() && agent.has_joined();
+        let lane = self.lane();
+        let can_start = self.awaits_copy && order.is_clear(lane) && agent.has_joined();
         let Task { operation, timeout, awaits_copy, .. } = self;
         let deadline = Instant::now() + timeout;
         let finish = move |outcome| -> Wait {
@@ -201,16 +210,16 @@ impl Task {
         if can_start {
             return operation.apply(agent).map(finish);
         }
-        let ticket = order.ticket();
+        let ticket = order.ticket(lane);
         Ok(Box::new(move |agent, client| {
             if let Operation::Publish { topic, value } = &operation {
-                client.wait_for_join(agent, timeout)?;
+                client.wait_for_join(agent, client.time_left(timeout))?;
                 ticket.wait_for_turn(deadline)?;
                 let left = deadline.saturating_duration_since(Instant::now());
                 topic.publish_timeout(value.clone(), left)?;
                 return Ok(Reply::Done {});
             }
-            client.wait_for_shared_keys(agent, timeout)?;
+            client.wait_for_shared_keys(agent, client.time_left(timeout))?;
             if let Some(error) = offline_error(agent) {
                 return operation.answer_offline(agent, error);
             }

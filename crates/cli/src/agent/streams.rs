@@ -34,9 +34,11 @@ pub struct Watch {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SharedWatch {
-    prefix: Option<String>,
+    pub prefix: Option<String>,
     #[serde(default)]
-    resume: bool,
+    pub resume: bool,
+    #[serde(default)]
+    pub copy: bool,
 }
 
 #[derive(Deserialize)]
@@ -57,7 +59,7 @@ pub struct Stream {
 type WriteStream = dyn FnOnce(&Agent, &Requester, &Writer) -> io::Result<()> + Send;
 
 impl Stream {
-    fn new(
+    pub fn new(
         write: impl FnOnce(&Agent, &Requester, &Writer) -> io::Result<()> + Send + 'static,
     ) -> Stream {
         Stream { replies_later: false, write: Box::new(write) }
@@ -112,8 +114,9 @@ impl Watch {
 impl SharedWatch {
     pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
         let prefix = self.prefix.unwrap_or_default();
-        let wait = |agent: &Agent, client: &Requester| {
-            client.wait_for_shared_keys(agent, Duration::MAX).is_ok()
+        let has_earlier_keys = !known.is_empty();
+        let wait = move |agent: &Agent, client: &Requester| {
+            client.wait_for_newer_keys(agent, has_earlier_keys)
         };
         watch(agent, self.resume.then_some(known), wait, move |agent| agent.shared.watch(&prefix))
     }
@@ -152,7 +155,7 @@ impl Subscribe {
 fn watch<E: Watched + Send + 'static>(
     agent: &Agent,
     known: Option<KnownView>,
-    wait: fn(&Agent, &Requester) -> bool,
+    wait: impl FnOnce(&Agent, &Requester) -> bool + Send + 'static,
     start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
 ) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;

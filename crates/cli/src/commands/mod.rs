@@ -33,9 +33,9 @@ use link::RETRY_PAUSE;
 use scope::Scope;
 use streams::Stream;
 
-/// The size at which a list of entries is split into several requests. Every agent accepts twice as
-/// much.
-const PART_BYTES: usize = 512 << 10;
+/// The size at which a list of entries is split into several requests. It is small, because the
+/// agent buffers a request for each client.
+const PART_BYTES: usize = 32 << 10;
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine wait-joined` to wait for it or to see what is holding it \

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -14,6 +15,11 @@ use crate::client::{Client, accepted};
 use crate::failure::Failure;
 use crate::lines::wait_for_hang_up;
 use crate::plain;
+
+/// A subscriber that has heard nothing for this long asks whether the agent is still there.
+const PROBE_AFTER: Duration = Duration::from_secs(5);
+/// It reports an outage if the agent is then silent, or lost, for this long.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 pub enum Stream<'a> {
@@ -33,6 +39,7 @@ pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
 
     let mut known = Known::default();
     let mut resume = false;
+    let mut pulse = matches!(stream, Stream::Messages { .. }).then(Pulse::heard);
     loop {
         let is_new = link.connect(|client| {
             known.send(client)?;
@@ -42,10 +49,57 @@ pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
             link.report("reconnected to the agent");
         }
         resume |= is_new;
-        if let Some(line) = link.wait(None) {
-            known.record(&line);
-            stream.print_line(line, args)?;
+        if let Some(line) = link.wait(pulse.and_then(Pulse::deadline)) {
+            if line.get("event").is_some() {
+                known.record(&line);
+                stream.print_line(line, args)?;
+            }
+            pulse = pulse.and(Some(Pulse::heard()));
+        } else if pulse.as_mut().is_some_and(|pulse| pulse.finds_outage(&mut link)) {
+            stream.print_line(serde_json::json!({"event": "missed", "count": 0}), args)?;
         }
+    }
+}
+
+/// Tells a quiet topic from an agent that is down, frozen, or back without its peers.
+#[derive(Clone, Copy)]
+enum Pulse {
+    Heard(Instant),
+    Awaited(Instant),
+    Reported,
+}
+
+impl Pulse {
+    fn heard() -> Pulse {
+        Pulse::Heard(Instant::now())
+    }
+
+    fn deadline(self) -> Option<Instant> {
+        match self {
+            Pulse::Heard(at) => Some(at + PROBE_AFTER),
+            Pulse::Awaited(since) => Some(since + OUTAGE_TIMEOUT),
+            Pulse::Reported => None,
+        }
+    }
+
+    /// Returns `true` once for each outage.
+    fn finds_outage(&mut self, link: &mut Link) -> bool {
+        let now = Instant::now();
+        let is_due = self.deadline().is_some_and(|deadline| deadline <= now);
+        match (*self, link.client()) {
+            (Pulse::Heard(_), None) => *self = Pulse::Awaited(now),
+            (Pulse::Heard(_), Some(client)) if is_due => {
+                // If this fails, so does the next read.
+                let _ = client.send("{\"do\":\"health\"}\n");
+                *self = Pulse::Awaited(now);
+            }
+            (Pulse::Awaited(_), _) if is_due => {
+                *self = Pulse::Reported;
+                return true;
+            }
+            _ => {}
+        }
+        false
     }
 }
 

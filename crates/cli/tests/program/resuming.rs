@@ -102,6 +102,44 @@ fn update_is_restored_as_a_whole_or_not_at_all() {
 }
 
 #[test]
+fn writing_the_same_value_supersedes_nobody() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    let entries = ["job", "update", "operator", "early"].map(|key| set(&mut talk, key));
+    set(&mut agent.connect(), "job");
+    let values = json!({"update": "client", "other": 1});
+    agent.connect().done(json!({"do": "update", "set": values, "restorable": true}));
+    agent.run(&["set", "operator", "client"]).done();
+    let agent = restart(agent, &[]);
+    set(&mut agent.connect(), "early");
+    let reply = agent.connect().done(json!({"do": "restore", "entries": entries}));
+    assert_eq!(reply, json!({"failed": [], "dropped": []}));
+}
+
+#[test]
+fn clean_stop_replaces_a_record_of_writes_that_was_removed() {
+    let agent = Agent::start(&[]);
+    set(&mut agent.connect(), "role");
+    let ledger = agent.control.with_extension("writes");
+    fs::remove_file(&ledger).unwrap();
+    agent.process.signal(Signal::TERM);
+    agent.process.end();
+    assert!(fs::read_to_string(ledger).unwrap().contains("role"));
+}
+
+/// An agent reads this file across every upgrade.
+#[test]
+fn record_of_writes_from_version_0_1_is_understood() {
+    let agent = Agent::start(&[]);
+    let recorded = include_str!("recorded/0.1.0.writes");
+    fs::write(agent.control.with_extension("writes"), recorded).unwrap();
+    let entry = |key| json!({"key": key, "value": "client", "stamp": 1});
+    let entries = ["kept", "deleted"].map(entry);
+    let reply = restart(agent, &[]).connect().done(json!({"do": "restore", "entries": entries}));
+    assert_eq!(reply, json!({"failed": [], "dropped": ["deleted"]}));
+}
+
+#[test]
 fn reload_supersedes_earlier_writes() {
     if skip_without(&["setsid", "true"]) {
         return;

@@ -48,16 +48,17 @@ fn message_reaches_every_subscriber_even_if_the_publisher_leaves() {
 
 #[test]
 fn waiting_message_honors_its_timeout_and_blocks_no_other_request() {
-    let agent = Agent::start(&["--limits-keys", "16"]);
+    let agent = Agent::start(&["--send-budget", "1400", "--interval", "1s"]);
+    let peer = Agent::join(&agent, &[]);
+    all_alive(&[&agent, &peer]);
     let mut talk = agent.connect();
-    for n in 0..4 {
-        publish(&mut talk, n);
-    }
+    publish(&mut talk, "x".repeat(60_000));
     let message = |ms: u64| json!({"do": "publish", "topic": "t", "value": 0, "timeout_ms": ms});
     talk.refused("overloaded", message(50));
     talk.send(format!("{}\n", message(100_000)));
     talk.refused("overloaded", message(50));
-    talk.done(json!({"do": "health"}));
+    talk.done(json!({"do": "shared_set", "key": "k", "value": 1, "timeout_ms": 0}));
+    talk.done(json!({"do": "shared_get", "key": "k", "timeout_ms": 0}));
 }
 
 #[test]
@@ -184,6 +185,24 @@ fn subscribe_prints_one_line_per_message_and_survives_a_restart() {
     agent.run(&["publish", "t", r#"["C:\\new"]"#]).done();
     assert_eq!([next(&plain), next(&plain)], [r"C:\\new", r#"["C:\\new"]"#]);
     assert!(next(&as_json).ends_with(r#""value":"two\nlines"}"#));
+}
+
+#[test]
+#[ignore = "slow"]
+fn subscribe_reports_an_outage_while_it_lasts() {
+    let lost = [Signal::KILL, Signal::STOP].map(|signal| {
+        let agent = Agent::start(&[]);
+        let subscriber = agent.start_command(&["subscribe", "t"]);
+        until("it has subscribed", || {
+            publish(&mut agent.connect(), "ready");
+            !subscriber.lines.is_empty()
+        });
+        agent.process.signal(signal);
+        (agent, subscriber)
+    });
+    for (_, subscriber) in &lost {
+        until("it reports the outage", || subscriber.errors().contains("may have been missed"));
+    }
 }
 
 /// For example with `| head -1`.

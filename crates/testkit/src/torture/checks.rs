@@ -368,7 +368,7 @@ impl Run<'_> {
             let is_remembered = from == id
                 && process.remembered.contains(&self.processes[to].peer)
                 && process.shares_a_seed_with(&self.processes[to]);
-            // Members only look for a seed that leads to nobody, which their own hostname never does.
+            // Members only look for lost seeds, and a hostname that includes them is never lost.
             let is_sought = to != id || self.torture.deployment.seeding != Seeding::HostnameForAll;
             is_remembered || is_sought && leads_there(process.started) && leads_there(self.now())
         };

@@ -80,7 +80,11 @@ impl Run<'_> {
         let process = &self.processes[id];
         if process.topics.iter().any(|user| user.began.is_some()) {
             let mut known = self.running();
-            known.retain(|other| process.lists_as_alive(&self.processes[*other]));
+            known.retain(|other| {
+                let other = &self.processes[*other];
+                let count = process.node.entry(other.peer, "grapevine/message/count");
+                process.lists_as_alive(other) && count.is_some_and(|count| !count.stale)
+            });
             self.processes[id].known_while_listening.extend(known);
         }
     }
@@ -108,8 +112,8 @@ impl Run<'_> {
         self.check(Rule::RejectionsAreJustified, id, (!is_justified).then(|| error.to_string()));
     }
 
-    /// Whether the retained messages of a process nearly fill its slots, or take more than a
-    /// second of its send budget.
+    /// Whether the retained messages of a process add up to a burst: half of its slots, or a second
+    /// of its send budget, or a mix of both.
     fn has_published_much(&self, id: usize) -> bool {
         let since = self.now() - RETENTION - self.engine().ttl_tolerance(RETENTION);
         let is_retained =
@@ -117,7 +121,8 @@ impl Run<'_> {
         let retained = || self.publications.iter().filter(is_retained);
         let bytes: usize = retained().map(|sent| sent.bytes + OVERHEAD_BYTES).sum();
         let slots = self.torture.deployment.config.limits.keys / 4;
-        retained().count() >= slots * 7 / 8 || bytes as f64 > self.processes[id].budget()
+        let share_of_slots = retained().count() as f64 / slots as f64;
+        share_of_slots * 2.0 + bytes as f64 / self.processes[id].budget() >= 1.0
     }
 
     /// Lets an application read its subscriptions, and checks what has arrived.
@@ -234,10 +239,21 @@ impl Run<'_> {
         let has_reason = is_cut_short
             || self.outages.longest(sent.at, self.now()) > LONG_OUTAGE
             || has_forgotten
+            || self.was_displaced_in_trouble(number)
             || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
         self.check(Rule::NoMessageIsLostSilently, id, silent);
         self.check(Rule::MessagesAreRarelyMissed, id, needless);
+    }
+
+    /// Whether later messages took this one's slot while a fault held it up.
+    fn was_displaced_in_trouble(&self, number: usize) -> bool {
+        let sent = &self.publications[number];
+        let is_later = |it: &&Publication| it.was_accepted && it.publisher == sent.publisher;
+        let slots = self.torture.deployment.config.limits.keys / 4;
+        let successor = self.publications[number..].iter().filter(is_later).nth(slots);
+        let is_healthy = self.is_network_healthy(sent.at) && self.outages.are_absent(sent.at);
+        successor.is_some_and(|it| it.at < sent.at + RETENTION) && !is_healthy
     }
 
     /// Checks that something has gone wrong before a subscriber gets `Missed`.

@@ -78,6 +78,19 @@ fn agent_that_follows_its_parent_outlasts_signals() {
 
 #[test]
 fn parent_that_dies_of_a_signal_to_both_counts_as_leaving() {
+    assert_state_after_parent_dies(Signal::TERM, "left");
+}
+
+#[test]
+fn parent_that_crashes_after_a_reload_has_failed() {
+    // In a terminal, SIGHUP means that it was closed.
+    if skip::unless(std::fs::File::open("/dev/tty").is_err(), "a session without a terminal") {
+        return;
+    }
+    assert_state_after_parent_dies(Signal::HUP, "failed");
+}
+
+fn assert_state_after_parent_dies(signal_to_agent: Signal, state: &str) {
     let other = Agent::start(&[]);
     let script = r#"exec 3<&0; "$@" <&3 & echo $! > "$ID_FILE"; wait"#;
     let folder = TempDir::new().unwrap();
@@ -88,11 +101,11 @@ fn parent_that_dies_of_a_signal_to_both_counts_as_leaving() {
     });
     other.sees(&agent.peer, json!({"state": "alive"}));
     until("its id is known", || !lines(&id_file).is_empty());
-    signal_to(lines(&id_file)[0].parse().unwrap(), Signal::TERM);
+    signal_to(lines(&id_file)[0].parse().unwrap(), signal_to_agent);
     agent.process.signal(Signal::TERM);
     until("the parent has ended", || !agent.process.runs());
     agent.stdio.close();
-    other.sees(&agent.peer, json!({"state": "left"}));
+    other.sees(&agent.peer, json!({"state": state}));
 }
 
 /// Sends requests, closes the sending side, and returns every line that the agent sends.

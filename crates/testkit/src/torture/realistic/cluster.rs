@@ -1,6 +1,6 @@
 //! The processes of a realistic run, and how they start, stop and settle.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -49,6 +49,8 @@ pub(super) struct Cluster {
     pub(super) bytes_written: usize,
     /// Describes the current episode.
     pub(super) episode: String,
+    /// The processes that have got a message through to another one.
+    pub(super) heard_publishers: BTreeSet<usize>,
     pub(super) coverage: Coverage,
     pub(super) time_without_power: Duration,
     pub(super) has_keys: bool,
@@ -128,6 +130,7 @@ impl Cluster {
             opens_at_startup: rng.u8(..4) > 0,
             past: Past::random(&mut rng),
             writes_defaults: false,
+            heard_publishers: BTreeSet::new(),
             starts: 0,
             addresses: plan.members,
             violations: Vec::new(),

@@ -64,6 +64,10 @@ pub enum Incident {
     JobKeys,
     /// A long TTL is replaced with a short one, and a member is cut off until long after its end.
     MissedExpiry,
+    /// One member publishes hundreds of messages per second for minutes, while others come and go.
+    SteadyPublisher,
+    /// A member that has never published crashes, and is restarted sooner or later.
+    BystanderCrash,
 }
 
 /// The counters at the start of a recovery.
@@ -87,7 +91,13 @@ impl Cluster {
         self.rng = Rng::with_seed(seed);
         self.load = load;
         self.work_for(secs(8))?;
-        if !matches!(incident, Incident::Jobs | Incident::Rollout) {
+        if !matches!(
+            incident,
+            Incident::Jobs
+                | Incident::Rollout
+                | Incident::SteadyPublisher
+                | Incident::BystanderCrash
+        ) {
             self.troubled_until = Duration::MAX;
         }
         match incident {
@@ -110,6 +120,8 @@ impl Cluster {
             Incident::WrongClock => self.boot_with_a_wrong_clock()?,
             Incident::JobKeys => self.run_jobs_while_hosts_are_off()?,
             Incident::MissedExpiry => self.miss_an_expiry()?,
+            Incident::SteadyPublisher => self.publish_for_minutes()?,
+            Incident::BystanderCrash => self.crash_a_bystander()?,
         }
         self.settle()?;
         self.troubled_until = self.troubled_until.min(self.now() + secs(8));
@@ -174,6 +186,16 @@ impl Cluster {
         self.restart(&hosts)
     }
 
+    fn crash_a_bystander(&mut self) -> Played {
+        let victim = self.select(|it| it.subscriber.is_none())[0];
+        let hosts = self.hosts_of(&[victim]);
+        self.crash(victim);
+        let downtime = secs(pick(&mut self.rng, [0, 15, 70]));
+        self.work_for(downtime)?;
+        self.restart(&hosts)?;
+        self.work_for(secs(10))
+    }
+
     /// Cuts the links between hosts on different sides for a while.
     fn split<S: PartialEq>(&mut self, side_of: impl Fn(usize) -> S) -> Played {
         let meter = self.meter();
@@ -225,6 +247,9 @@ impl Cluster {
         users.retain(|id| self.processes[id].subscriber.is_some());
         let sender = users[0];
         let hosts = self.hosts_of(&[sender]);
+        // Nobody could miss the messages of a member that isn't known to publish.
+        self.publish(sender);
+        self.work_for(SPREAD)?;
         self.sim.isolate(self.processes[&sender].node.addr());
         self.work_for(secs(20))?;
         let newcomer = self.start_job()?;

@@ -7,7 +7,8 @@ use grapevine::{Delivery, Node, Subscription, Topic};
 
 use crate::checker::Rule;
 use crate::secs;
-use crate::torture::realistic::cluster::{Cluster, Played};
+use crate::torture::plan::pick;
+use crate::torture::realistic::cluster::{Cluster, Played, TICK};
 use crate::torture::realistic::keys::OVERHEAD_BYTES;
 use crate::torture::sharing::{number_of, numbered};
 use crate::torture::topics::RETENTION;
@@ -49,8 +50,35 @@ impl Subscriber {
 
 impl Cluster {
     pub(super) fn publish(&mut self, id: usize) {
-        let Some(subscriber) = &self.processes[&id].subscriber else { return };
         let bytes = if self.rng.u8(..50) == 0 { 3_000 } else { self.rng.usize(..100) };
+        self.publish_bytes(id, bytes);
+    }
+
+    /// Every message has to be accepted at once, and to reach everyone.
+    pub(super) fn publish_for_minutes(&mut self) -> Played {
+        let users = self.select(|it| it.subscriber.is_some());
+        let per_second = pick(&mut self.rng, [300.0, 400.0, 1_000.0]);
+        let length = secs(self.rng.u64(120..180));
+        let start = self.now();
+        let mut restarts_at = Some(start + length.mul_f64(self.rng.f64()));
+        while self.now() < start + length {
+            for _ in 0..(per_second * TICK.as_secs_f64()) as usize {
+                let bytes = if self.rng.u16(..1_000) == 0 { 3_000 } else { self.rng.usize(..40) };
+                self.publish_bytes(users[1], bytes);
+            }
+            self.work_for(TICK)?;
+            if restarts_at.take_if(|at| *at <= self.now()).is_some() {
+                let host = self.processes[&users[2]].host;
+                self.leave(users[2]);
+                self.start(host)?;
+            }
+        }
+        self.settle()?;
+        self.work_for(RETENTION)
+    }
+
+    fn publish_bytes(&mut self, id: usize, bytes: usize) {
+        let Some(subscriber) = &self.processes[&id].subscriber else { return };
         self.bytes_written += bytes + OVERHEAD_BYTES;
         let payload = numbered(self.publications.len(), bytes);
         let error = subscriber.topic.publish_timeout(&payload, Duration::ZERO).err();
@@ -93,6 +121,9 @@ impl Cluster {
                 let sent = &self.publications[number];
                 let describe = || format!("process {id} receives {sent:?}");
                 subscriber.received.insert(number);
+                if sent.publisher != *id {
+                    self.heard_publishers.insert(sent.publisher);
+                }
                 let is_late = subscriber.last.insert(sent.publisher, number) >= Some(number);
                 checks.push((Rule::MessagesArriveInOrder, is_late.then(describe)));
                 let is_old = sent.at + secs(1) < process.started;
@@ -106,7 +137,12 @@ impl Cluster {
 
     /// Checks that every message arrives, or that its loss has a reason and is reported.
     pub(super) fn account_for_messages(&mut self) -> Played {
-        let is_silent = |it: &Subscriber, sent: &Publication| it.last_missed < Some(sent.at);
+        // A member's very first messages may be lost with it, if nobody has heard of them.
+        let mut known = self.heard_publishers.clone();
+        known.extend(self.processes.keys());
+        let is_silent = |it: &Subscriber, sent: &Publication| {
+            it.last_missed < Some(sent.at) && known.contains(&sent.publisher)
+        };
         let is_needless = |_: &Subscriber, sent: &Publication| !sent.may_be_lost;
         let end = self.now() + REPORT_WITHIN;
         while self.now() < end && self.loss(is_silent).or(self.loss(is_needless)).is_some() {

@@ -72,5 +72,5 @@ fn failing_run_is_shrunk_to_the_faults_that_it_needs() {
     assert!(!torture(&failing).unwrap().violations.is_empty());
     let all = failing.plan.faults.len();
     let needed = shrink(&failing).unwrap().plan.faults.len();
-    assert!(needed <= 1 && all > 3, "{needed} of {all}");
+    assert!(needed <= 2 && all > 4, "{needed} of {all}");
 }

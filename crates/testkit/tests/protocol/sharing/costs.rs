@@ -8,6 +8,20 @@ use grapevine_testkit::nodes::round_trip;
 use super::*;
 
 #[test]
+fn watches_share_the_values_of_the_table() {
+    let sim = &Sim::new(1);
+    let members = cluster(sim, 1);
+    import(&members[0], 80, 50_000);
+    let memory = allocation_counter::measure(|| {
+        let watches: Vec<_> = (0..32).map(|_| members[0].shared.watch("key/")).collect();
+        for watch in &watches {
+            assert_eq!(std::iter::from_fn(|| watch.try_recv().ok()).count(), 80);
+        }
+    });
+    assert!(memory.bytes_max < 8_000_000, "{} bytes", memory.bytes_max);
+}
+
+#[test]
 #[ignore = "slow"]
 fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
     let sim = &Sim::new(1);

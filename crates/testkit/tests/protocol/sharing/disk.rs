@@ -203,8 +203,10 @@ fn slow_disk_delays_only_the_writer_that_waits() {
         let write = members[1].shared.set("mode", "fast").unwrap();
         assert_eq!(write.wait_replicated(secs(1)).unwrap_err().code(), "not_saved");
         assert_all_read(&members, "mode", Some("fast"));
+        sim.engine().record();
         sim.run_for(secs(12));
         assert!(members[1].node.stats().save_failing);
+        assert!(sim.engine().recorded().contains("is stuck"));
         write.wait_replicated(TIMEOUT).unwrap();
         assert!(!members[1].node.stats().save_failing);
     });

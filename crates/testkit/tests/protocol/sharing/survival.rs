@@ -249,7 +249,7 @@ fn leave_reports_a_write_that_it_could_not_hand_over() {
     sim.run_for(secs(20));
     members[2].shared.set("level", "debug").unwrap();
     let error = members[2].node.leave(secs(5)).unwrap_err();
-    assert!(matches!(error, Error::NotReplicated { key } if key == "level"));
+    assert!(matches!(error, Error::NotReplicated { key, .. } if key == "level"));
 }
 
 /// The first node may agree with a peer on the members just before both learn of the other
@@ -375,4 +375,14 @@ fn last_member_finds_its_restarted_seed_within_a_short_leave() {
         members[1].node.leave(ms(600)).unwrap();
         assert_eq!(first.get("level").as_deref(), Some("debug"));
     });
+}
+
+#[test]
+fn unconfirmed_write_names_the_failed_peer() {
+    let sim = &checked_sim(1);
+    let members = cluster(sim, 2);
+    members[1].node.stop();
+    let write = members[0].shared.set("mode", "fast").unwrap();
+    let text = write.wait_replicated(2 * TIMEOUT).unwrap_err().to_string();
+    assert!(text.contains(&format!("{} has failed", addr(1))) && text.contains("forget"), "{text}");
 }

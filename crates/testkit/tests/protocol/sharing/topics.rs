@@ -279,17 +279,100 @@ fn subscriber_is_told_when_a_sender_crashes_before_anyone_has_its_message() {
         let sim = &checked_sim(1);
         let nodes = start_all(sim, 3, builder);
         let mut reader = Reader::new(&nodes[1]);
+        let mut publisher = Publisher::new(&nodes[2]);
+        publisher.publish(1);
+        sim.run_for(secs(1));
         sim.isolate(nodes[2].addr());
-        Publisher::new(&nodes[2]).publish(1);
+        publisher.publish(1);
         nodes[2].stop();
         sim.run_for(ms(10));
         sim.heal();
         let _restarted = restarts.then(|| sim.start(builder(2)).unwrap());
         sim.run_for(if restarts { 3 * RETENTION } else { GRACE });
-        reader.assert_has(&nodes[2], 0..0);
+        reader.assert_has(&nodes[2], 0..1);
         assert_eq!(reader.missed, 1);
         assert!(nodes[1].metrics().contains("grapevine_message_losses_total 1\n"));
     }
+}
+
+#[test]
+fn member_that_never_published_causes_no_notice() {
+    for (size, downtime) in [(2, secs(0)), (2, secs(90)), (4, secs(20)), (4, 2 * GRACE)] {
+        let sim = &checked_sim(1);
+        let nodes = start_all(sim, size, builder);
+        let mut reader = Reader::new(&nodes[0]);
+        Publisher::new(&nodes[0]).publish(1);
+        sim.run_for(secs(5));
+        nodes[1].stop();
+        sim.run_for(downtime);
+        let _restarted = sim.start(builder(1)).unwrap();
+        sim.run_for(TIMEOUT);
+        reader.read();
+        assert_eq!(reader.missed, 0, "{size} members, down for {downtime:?}");
+    }
+}
+
+#[test]
+fn member_that_has_been_quiet_for_a_month_still_counts_as_a_publisher() {
+    let sim = &Sim::new(1);
+    let node = sim.start(Node::builder().interval(secs(300))).unwrap();
+    Publisher::new(&node).publish(1);
+    sim.run_for(secs(31 * 24 * 3_600));
+    assert!(node.get(node.addr(), "grapevine/message/count").is_some());
+}
+
+#[test]
+fn publisher_sustains_1000_messages_a_second() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, sized(3, 20), builder);
+    sim.set_faults(Faults::NONE.with_loss(0.001).with_delay(ms(1)..ms(3)));
+    let topics: Vec<Topic> = nodes.iter().map(topic).collect();
+    sim.run_for(secs(5));
+    let count = sized(20, 600) * 1_000;
+    for _ in 0..count / 10 {
+        for _ in 0..10 {
+            topics[1].publish_timeout("user/1234567", Duration::ZERO).unwrap();
+        }
+        sim.run_for(ms(10));
+    }
+    sim.run_for(secs(2));
+    for stats in nodes.iter().map(Node::stats) {
+        assert_eq!((stats.messages_received, stats.message_losses), (count, 0));
+    }
+}
+
+#[test]
+fn subscriber_is_told_when_newer_messages_have_displaced_its_own() {
+    let sim = &checked_sim(1);
+    let limits = with!(Limits { keys: 64, ..Limits::default() });
+    let config = with!(Config { limits, ..Config::default() });
+    let nodes = start_all(sim, 3, |it| Builder::from(config.clone()).bind(addr(it)).seed(addr(0)));
+    let mut reader = Reader::new(&nodes[2]);
+    sim.run_for(secs(1));
+    sim.isolate(nodes[2].addr());
+    Publisher::new(&nodes[0]).publish(17);
+    sim.heal();
+    sim.run_for(secs(5));
+    reader.assert_has(&nodes[0], 1..17);
+    assert_eq!(reader.missed, 1);
+}
+
+#[test]
+fn transfer_that_a_fault_has_held_up_is_not_overload() {
+    let sim = &Sim::new(1);
+    let nodes = start_all(sim, 3, builder);
+    sim.set_faults(Faults::NONE.with_delay(ms(10)..ms(11)));
+    sim.run_for(secs(10));
+    topic(&nodes[0]).publish(value_of_size(3_000)).unwrap();
+    assert!(
+        sim.run_until(secs(1), || nodes[1]
+            .get(nodes[0].addr(), "grapevine/message/count")
+            .is_some())
+    );
+    sim.isolate(nodes[1].addr());
+    sim.run_for(ms(1_200));
+    sim.heal();
+    assert!(!sim.run_until(secs(5), || nodes.iter().any(|node| node.stats().overloaded)));
 }
 
 /// With this many members, some hear of a restart before they hear of the leave.
@@ -511,10 +594,10 @@ fn publisher_waits_for_room_until_its_timeout() {
     let node = sim.start(Builder::from(with!(Config { limits, ..Config::default() }))).unwrap();
     Publisher::new(&node).publish(4);
     let start = sim.elapsed();
-    assert!(matches!(topic(&node).publish_timeout(&4, secs(3)), Err(Error::Overloaded { .. })));
-    assert_eq!(sim.elapsed() - start, secs(3));
+    assert!(matches!(topic(&node).publish_timeout(&4, secs(1)), Err(Error::Overloaded { .. })));
+    assert_eq!(sim.elapsed() - start, secs(1));
     topic(&node).publish_timeout(&4, Duration::MAX).unwrap();
-    assert_eq!(sim.elapsed() - start, RETENTION);
+    assert_eq!(sim.elapsed() - start, secs(2));
 }
 
 /// The notice of the failure comes before the message, and the newcomer never knew the sender.
@@ -524,6 +607,8 @@ fn subscribers_are_told_when_a_member_that_was_cut_off_is_replaced_or_forgotten(
         let sim = &checked_sim(1);
         let named = |number| builder(number).name(format!("m{number}")).grace(secs(50));
         let nodes = start_all(sim, 4, named);
+        Publisher::new(&nodes[3]).publish(1);
+        sim.run_for(secs(1));
         sim.isolate(nodes[3].addr());
         sim.run_for(secs(20));
         let newcomer = sim.start(named(4)).unwrap();
