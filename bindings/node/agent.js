@@ -19,7 +19,7 @@ const MAX_LINE_BYTES = 64 << 20
 // Any single value fits in a reply or an event, even at 16 MiB and eight times that as JSON.
 const MAX_REPLY_BYTES = 256 << 20
 // Long lists of entries are sent in parts. A character takes up to three bytes.
-const PART_CHARS = 300_000
+const PART_CHARS = 20_000
 // The agent reports a timeout with more detail than we can, so it gets this long to do so.
 const GRACE_MS = 500
 // An agent that is silent for this long, although it was asked something, counts as hung.
@@ -36,6 +36,14 @@ const SHORTAGES = new Set(['EAGAIN', 'EMFILE', 'ENFILE', 'ENOMEM'])
 const DETACH_MS = 1000
 // How often to check the address of an agent that is still joining.
 const ADDRESS_CHECK_MS = 250
+
+/** The agents that this process has spawned. */
+const children = new Set()
+// An agent that has had a signal takes its parent's exit for a leave rather than a crash.
+process.on('exit', (status) => {
+  if (Number(status) !== 0) return
+  for (const child of children) child.kill('SIGTERM')
+})
 
 class Agent {
   #transport
@@ -170,6 +178,16 @@ class Agent {
     })
   }
 
+  /** Fails the requests that have a deadline, because the agent has stopped answering. */
+  giveUp({ code, message }) {
+    for (const [id, { deadline, reject, hasEffect }] of this.#pending) {
+      if (!deadline) continue
+      const notRun = this.#unsent.has(id)
+      if (notRun || !hasEffect) this.#remove(id)
+      reject(reported(code, message, { notRun }))
+    }
+  }
+
   /** Stops or resumes reading. The agent limits what waits for a slow reader. */
   setPaused(isPaused) {
     if (isPaused) this.#transport.input.pause()
@@ -196,6 +214,7 @@ class Agent {
       const request = { name, resolve, reject, deadline, timer: undefined, unlisten: undefined }
       if (onEffect) {
         const sentAt = performance.now()
+        request.hasEffect = true
         request.resolve = (reply) => {
           onEffect(reply, sentAt)
           resolve(reply)
@@ -301,6 +320,8 @@ function spawnAgent(program, args, env) {
       setTimeout(end, 1000).unref()
     })
   })
+  if (child.pid !== undefined) children.add(child)
+  ended.then(() => children.delete(child))
   // A child that could not be started may have no streams.
   const {
     stdin = new PassThrough(),

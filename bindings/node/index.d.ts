@@ -400,8 +400,18 @@ declare namespace Gossip {
   interface AttachOptions extends Abortable {
     /** The agent's control socket. Default: the same socket that the CLI uses. */
     control?: string
-    /** How long `attach` and each request wait for the agent. Default: 10000. */
+    /**
+     * How long to wait for an agent that is down or frozen, counted from when that began. After
+     * that, requests reject at once with `no_agent`, one warning is emitted, and subscribers get
+     * `missed`. Shared keys are read from a copy, once the process has read any. Default: 10000.
+     */
     timeout?: number
+    /**
+     * If false, `attach` resolves even without an agent, although `addr` and `name` are undefined
+     * until there is one. So do `subscribe`, `serve` and `announce` (to 0), which then take effect
+     * later. Default: true.
+     */
+    required?: boolean
   }
 
   /** See docs/reference/SETTINGS.md. */

@@ -25,6 +25,7 @@ class Link {
    * it. `onEvent(event, agent, line)` receives events. `reconnects(problem)` decides whether to
    * retry, and `delay()` may choose the pause before that. `timeout` is the longest time that a
    * request waits for a connection. `parse` reads a line, and defaults to `JSON.parse`.
+   * `outages`, if given, is told about each connection, and ends the waiting sooner.
    */
   constructor(options) {
     this.#options = options
@@ -33,19 +34,26 @@ class Link {
 
   /** The connection that requests use now, if there is one. */
   get agent() {
-    return this.#agent?.problem ? undefined : this.#agent
+    return this.#agent?.problem || this.#options.outages?.problem ? undefined : this.#agent
   }
 
   /** Resolves to a connection other than `previous`. */
   async connected(deadline, previous) {
     const limit = deadline.within(this.#options.timeout)
-    while (!this.agent || this.agent === previous) {
+    for (;;) {
+      if (this.#options.outages?.problem) throw this.#options.outages.problem
+      if (this.agent && this.agent !== previous) return this.agent
       if (this.#hasEnded || this.#isClosed || !(await this.#waiters.wait(limit))) {
         const { code, message, details } = this.#problem
         throw refused(code, message, details)
       }
     }
-    return this.agent
+  }
+
+  /** Fails the requests that are waiting for a connection or a reply. */
+  giveUp(problem) {
+    this.#waiters.wakeAll()
+    this.#opened?.giveUp(problem)
   }
 
   /**
@@ -81,6 +89,7 @@ class Link {
 
   async close() {
     this.#isClosed = true
+    this.#options.outages?.close()
     this.#problem = refused('stopped', 'the node was closed')
     this.#agent = undefined
     this.#pause.wakeAll()
@@ -94,6 +103,7 @@ class Link {
       if (this.#isClosed) break
       this.#problem = problem
       if (!this.#options.reconnects(problem)) break
+      this.#options.outages?.lost(problem)
       await this.#pause.wait(new Deadline(this.#options.delay?.() ?? RECONNECT_MS))
     }
     this.#hasEnded = true
@@ -103,12 +113,15 @@ class Link {
 
   /** Runs one connection until it ends. Resolves or rejects with the reason. */
   async #connect() {
-    const { open, setUp, onEvent } = this.#options
+    const { open, setUp, onEvent, outages } = this.#options
     const take = (event, line) => onEvent(event, agent, line)
-    const agent = new Agent(await open(), take, this.#options.parse)
+    const transport = await open()
+    const agent = new Agent(transport, take, this.#options.parse)
     this.#opened = agent
     try {
       if (this.#isClosed) return
+      if (outages) transport.input.on('data', () => outages.heard())
+      outages?.opened(agent)
       await Promise.race([setUp(agent), agent.ended])
       if (this.#isClosed) return
       this.#agent = agent

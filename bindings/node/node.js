@@ -4,10 +4,12 @@
 const { EventEmitter } = require('node:events')
 const { rmSync } = require('node:fs')
 const { join, resolve } = require('node:path')
+const { setTimeout: sleep } = require('node:timers/promises')
 const { Actions, Call } = require('./actions')
 const { connectAgent, spawnAgent } = require('./agent')
 const { Calls, DRAIN_MS, OutgoingCall, describe } = require('./calls')
 const { currentCall, runFor } = require('./context')
+const { Copy } = require('./copy')
 const {
   checkOptions,
   checkString,
@@ -21,6 +23,7 @@ const {
 const { OwnKeys } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram, givenControl, makeFolder } = require('./locate')
+const { Outages } = require('./outages')
 const { parsePattern } = require('./pattern')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { SharedKeys, Topic, entryIn } = require('./shared')
@@ -28,13 +31,16 @@ const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
 const { Json, callJsonOf, jsonOf, objectOf, parseLine } = require('./values')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
 
-// The agent stops reading from a connection with 256 waiting requests, which would hold up all
-// others. So messages beyond this number wait here, where their timeouts keep running.
+// The agent stops reading from a connection with 256 waiting messages, which would hold up other
+// requests. So messages beyond this number wait here, where their timeouts keep running.
 const MAX_PUBLISHING = 128
 
 const START_MS = 60_000
 const ATTACH_MS = 10_000
 const WAIT_MS = 10_000
+const RECHECK_MS = 100
+// The errors that an outage causes.
+const OUTAGE = ['no_agent', 'agent_ended', 'not_joined']
 const FILTER_OPTIONS = ['zone', 'withKeys', 'withValues', 'withoutSelf']
 const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'context', 'detached']
 const ACT_OPTIONS = [...ALL_OPTIONS, 'shard', 'to']
@@ -60,7 +66,12 @@ class Node extends EventEmitter {
   #connect
   #timeout
   #isAttached
+  #isRequired
+  #outages
+  #copy = new Copy()
   #keys
+  // The announcements that were made during an outage, as JSON by key.
+  #deferred = new Map()
   #calls = new Calls()
   #actions = new Actions(this.#calls)
   // The latest connection. It can receive calls before the link uses it for requests.
@@ -73,28 +84,44 @@ class Node extends EventEmitter {
   #publishing = new Slots(MAX_PUBLISHING)
   // What shared keys and topics need from this node.
   #access = {
-    request: (...args) => this.#request(...args),
+    read: (...args) => this.#readShared(...args),
+    copyAfter: (error) => this.#copyAfter(error),
+    subscribe: (...args) => this.#subscribeToTopic(...args),
     write: (...args) => this.#write(...args),
     stream: (...args) => this.#stream(...args),
   }
   #shared = new SharedKeys(this.#access)
 
   /** Use `start` or `attach`. */
-  constructor({ open, connect, timeout, isAttached }) {
+  constructor({ open, connect, timeout, isAttached, isRequired = true }) {
     super()
     this.#connect = connect
     this.#timeout = timeout
     this.#isAttached = isAttached
-    this.#keys = isAttached ? new OwnKeys() : undefined
+    this.#isRequired = isRequired
+    if (isAttached) {
+      this.#keys = new OwnKeys()
+      this.#outages = new Outages({
+        timeout,
+        isRequired,
+        onDown: (problem) => this.#link.giveUp(problem),
+        onOutage: (text) => this.#reportOutage(text),
+        onHealth: () => this.#announceDeferred(),
+      })
+    }
     this.#link = new Link({
       parse: parseLine,
       open,
       timeout,
       setUp: (agent) => this.#setUp(agent),
-      onEvent: (event, agent) => event.event === 'call' && this.#actions.run(event, agent),
+      outages: this.#outages,
+      onEvent: (event, agent, line) => {
+        if (event.event === 'call') this.#actions.run(event, agent)
+        else this.#copy.receive(event, line)
+      },
       // Retrying won't help if the user isn't allowed to use the socket.
       reconnects: ({ details }) =>
-        isAttached && (this.addr !== undefined || details?.cause !== 'EACCES'),
+        isAttached && (!isRequired || this.addr !== undefined || details?.cause !== 'EACCES'),
     })
     this.#link.ended.then((problem) => this.#emit('close', this.#leaving ? undefined : problem))
   }
@@ -106,6 +133,7 @@ class Node extends EventEmitter {
     try {
       await node.#link.connected(deadline)
     } catch (error) {
+      if (node.#canDoWithout(error)) return node
       await node.#link.close()
       throw error
     }
@@ -138,14 +166,14 @@ class Node extends EventEmitter {
 
   async members(options = {}) {
     const { keys, signal } = checkOptions(options, ['states', ...FILTER_OPTIONS, 'keys', 'signal'])
-    return (await this.#request('members', { filter: filterOf(options), keys }, signal)).members
+    return (await this.#query('members', { filter: filterOf(options), keys }, signal)).members
   }
 
   async owners(key, options = {}) {
     checkOptions(options, ['count', 'spread', ...FILTER_OPTIONS, 'signal'])
     const { count, spread, signal } = options
     const fields = { key, count, spread, filter: filterOf(options) }
-    return (await this.#request('owners', fields, signal)).members
+    return (await this.#query('owners', fields, signal)).members
   }
 
   async ping(member, options = {}) {
@@ -160,6 +188,7 @@ class Node extends EventEmitter {
     const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
     const fields = { key, value: new Json(json), ttl_ms: ttl, restorable: this.#isAttached }
+    this.#deferred.delete(key)
     // A busy process reads the reply late, which must not extend the TTL.
     const remember = ({ stamp }, sentAt) =>
       this.#keys?.set(key, json, { stamp, expiry: sentAt + (ttl ?? Infinity) })
@@ -170,10 +199,20 @@ class Node extends EventEmitter {
     const signal = signalOf(options)
     // A spawned agent exits with this process, taking its keys with it.
     if (!this.#isAttached) return this.set(key, value, { signal })
-    const json = jsonOf(key, value)
+    return this.#announce(key, jsonOf(key, value), signal)
+  }
+
+  async #announce(key, json, signal) {
+    this.#deferred.delete(key)
     const fields = { key, value: new Json(json) }
     const remember = ({ stamp }) => this.#keys.set(key, json, { stamp, announced: true })
-    return (await this.#request('announce', fields, signal, remember)).version
+    try {
+      return (await this.#request('announce', fields, signal, remember)).version
+    } catch (error) {
+      if (!this.#canDoWithout(error)) throw error
+      this.#deferred.set(key, json)
+      return 0
+    }
   }
 
   async update(changes, options = {}) {
@@ -181,6 +220,7 @@ class Node extends EventEmitter {
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = objectOf(Object.fromEntries(entries.map(([key, json]) => [key, new Json(json)])))
     const fields = { set: copy, delete: deleted, restorable: this.#isAttached }
+    for (const key of Object.keys(set).concat(deleted)) this.#deferred.delete(key)
     await this.#request('update', fields, signalOf(options), ({ stamp }) => {
       for (const key of deleted) this.#keys?.delete(key)
       for (const [key, json] of entries) this.#keys?.set(key, json, { stamp })
@@ -188,6 +228,7 @@ class Node extends EventEmitter {
   }
 
   async delete(key, options = {}) {
+    this.#deferred.delete(key)
     const forget = () => this.#keys?.delete(key)
     await this.#request('delete', { key }, signalOf(options), forget)
   }
@@ -198,16 +239,16 @@ class Node extends EventEmitter {
 
   async entry(key, options = {}) {
     const { member, signal } = checkOptions(options, ['member', 'signal'])
-    return entryIn(this.#request('get', { key, peer: member }, signal))
+    return entryIn(this.#query('get', { key, peer: member }, signal))
   }
 
   async find(prefix = '', options = {}) {
-    return (await this.#request('find', { prefix }, signalOf(options))).found
+    return (await this.#query('find', { prefix }, signalOf(options))).found
   }
 
   async findKey(key, options = {}) {
     checkString('key', key)
-    return (await this.#request('find', { key }, signalOf(options))).found
+    return (await this.#query('find', { key }, signalOf(options))).found
   }
 
   watch(prefix = '', options = {}) {
@@ -232,6 +273,69 @@ class Node extends EventEmitter {
 
   topic(name) {
     return new Topic(this.#access, name)
+  }
+
+  #readShared(name, fields, signal) {
+    if (!this.#isAttached || this.#isDrained) return this.#request(name, fields, signal)
+    if (this.#copy.isComplete)
+      return traced(() => this.#outages.read(name, fields, this.#deadline(signal)))
+    if (!this.#copy.isWanted) this.#copy.follow(this.#agent)
+    this.#copy.isWanted = true
+    return this.#query(name, fields, signal)
+  }
+
+  #copyAfter(error) {
+    const isAway = [...OUTAGE, 'stopped'].includes(error.code) && !this.#isDrained
+    if (!isAway || !this.#copy.isComplete) throw error
+    return this.#copy
+  }
+
+  async #subscribeToTopic(queue, signal) {
+    const stream = this.#stream(queue, signal)
+    const confirmed = stream.confirmed()
+    let isWaiting = this.#isAttached
+    // The stream would wait forever. Only the node's own connection knows about outages.
+    const failInOutage = async () => {
+      while (isWaiting) {
+        if (!(await this.isReady())) await this.services()
+        await sleep(RECHECK_MS, undefined, { ref: false })
+      }
+      return confirmed
+    }
+    try {
+      await Promise.race([confirmed, failInOutage()])
+    } catch (error) {
+      if (!this.#canDoWithout(error)) {
+        stream.return()
+        throw error
+      }
+      queue.hasBegun = true
+    } finally {
+      isWaiting = false
+    }
+    return stream
+  }
+
+  // Outages
+
+  #canDoWithout(error) {
+    return !this.#isRequired && OUTAGE.includes(error.code)
+  }
+
+  #reportOutage(text) {
+    process.emitWarning(
+      `${text}; until it is back, requests fail at once, and shared keys may be out of date`,
+      { code: 'GRAPEVINE_OUTAGE' },
+    )
+    for (const stream of this.#streams) stream.reportOutage()
+  }
+
+  #announceDeferred() {
+    if (this.#leaving) return
+    for (const [key, json] of [...this.#deferred]) {
+      const warn = ({ message }) => process.emitWarning(`cannot announce ${key}: ${message}`)
+      this.#announce(key, json).catch(warn)
+    }
   }
 
   // Calls
@@ -279,7 +383,7 @@ class Node extends EventEmitter {
   }
 
   async services(options = {}) {
-    return (await this.#request('services', {}, signalOf(options))).services
+    return (await this.#query('services', {}, signalOf(options))).services
   }
 
   async serve(pattern, handler, options = {}) {
@@ -287,9 +391,17 @@ class Node extends EventEmitter {
     const parsed = parsePattern(pattern)
     const deadline = this.#deadline(signalOf(options))
     await traced(async () => {
-      const agent = this.#link.agent ?? (await this.#link.connected(deadline))
+      const unlessOptional = (error) => {
+        if (!this.#canDoWithout(error)) throw error
+      }
+      const agent = this.#link.agent ?? (await this.#link.connected(deadline).catch(unlessOptional))
       if (this.#leaving) throw refused('stopped', 'the node was closed')
       this.#actions.add(parsed, handler)
+      if (!agent) {
+        // A frozen agent gets this when it wakes up, and a new one gets all patterns.
+        this.#agent?.serve(parsed.fields).catch(() => {})
+        return
+      }
       try {
         await agent.serve(parsed.fields, deadline).catch((error) => {
           // The next connection serves all patterns.
@@ -297,6 +409,7 @@ class Node extends EventEmitter {
           return this.#link.connected(deadline, agent)
         })
       } catch (error) {
+        if (this.#canDoWithout(error)) return
         // If we have only stopped waiting, the agent still carries out the request.
         this.#actions.withdraw(parsed, this.#agent, new Deadline(DRAIN_MS))
         throw error
@@ -391,7 +504,8 @@ class Node extends EventEmitter {
   }
 
   async #leave(deadline) {
-    await this.#calls.drain(this.#agent, { isShared: this.#isAttached, deadline })
+    const agent = this.#outages?.problem ? undefined : this.#agent
+    await this.#calls.drain(agent, { isShared: this.#isAttached, deadline })
     this.#isDrained = true
     await Promise.all([...this.#streams].map((stream) => stream.return()))
     await this.#link.close()
@@ -406,6 +520,12 @@ class Node extends EventEmitter {
 
   #request(name, fields, signal, onEffect) {
     return traced(() => this.#link.request(name, fields, this.#deadline(signal), { onEffect }))
+  }
+
+  /** Sends a request that the agent may hold back until it has joined. */
+  #query(name, fields, signal) {
+    const timeout_ms = this.#isAttached ? this.#timeout : undefined
+    return this.#request(name, { ...fields, timeout_ms }, signal)
   }
 
   /** Sends a request that waits in the agent for up to the `timeout` option. */
@@ -441,11 +561,12 @@ class Node extends EventEmitter {
 
   async #setUp(agent) {
     this.#agent = agent
+    if (this.#copy.isWanted) this.#copy.follow(agent)
     // A spawned agent writes all events to its output. A prefix without keys leaves out most of
     // them.
     if (!this.#isAttached) await agent.request('events', { prefix: 'grapevine/none' })
     const identity = await agent.identity()
-    if (this.addr !== undefined) await this.#restore(agent)
+    if (this.#isAttached) await this.#restore(agent)
     Object.assign(this, identity)
     agent.followIdentity((current) => Object.assign(this, current))
   }
@@ -458,7 +579,6 @@ class Node extends EventEmitter {
         `cannot restore ${what} at the restarted Grapevine agent: ${error.message}`,
       )
     }
-    await agent.request('resume')
     const entries = this.#keys.toRestore({ isLeaving: Boolean(this.#leaving) })
     const restored = agent.requestInParts('restore', entries)
     const replies = (await restored.catch((error) => warn('the keys', error))) ?? []
@@ -517,22 +637,23 @@ function spawnNode(program, args, { control, signal }) {
 /** Attaches to the agent running on this host, waiting up to `timeout` for it. */
 async function attach(options = {}, ...extra) {
   checkNoMore(extra)
-  checkOptions(options, ['control', 'timeout', 'signal'])
-  const { signal } = options
+  checkOptions(options, ['control', 'timeout', 'required', 'signal'])
+  const { signal, required: isRequired = true } = options
   const control = givenControl(options.control)
   const timeout = milliseconds('timeout', options.timeout) ?? ATTACH_MS
   let path = control
   let node
   const open = async () => {
     // Once attached, stay with this agent: another one may belong to another cluster.
-    if (!control && !node) path = await defaultControl()
+    if (!control && !node?.addr) path = await defaultControl()
     if (path) return connectAgent(path)
     throw refused(
       'no_agent',
       'no Grapevine agent runs; start `grapevine agent`, or set GRAPEVINE_CONTROL',
     )
   }
-  node = await traced(() => Node.open({ open, connect: open, signal, timeout, isAttached: true }))
+  const settings = { open, connect: open, signal, timeout, isAttached: true, isRequired }
+  node = await traced(() => Node.open(settings))
   return node
 }
 

@@ -1,6 +1,5 @@
 'use strict'
-// Shared keys and topics. Both reach the agent through three functions of their node:
-// `request(name, fields, signal)`, `write(name, fields, options)` and `stream(source, signal)`.
+// Shared keys and topics. Both reach the agent through the functions in `#access` of their node.
 
 const { checkOptions, checkString, milliseconds, signalOf, unless } = require('./errors')
 const { MessageQueue, View } = require('./streams')
@@ -32,11 +31,15 @@ class SharedKeys {
   }
 
   async entry(key, options = {}) {
-    return entryIn(this.#node.request('shared_get', { key }, signalOf(options)))
+    const reply = this.#node.read('shared_get', { key }, signalOf(options))
+    return entryIn(reply).catch((error) => this.#node.copyAfter(error).get(key))
   }
 
   async list(prefix = '', options = {}) {
-    return (await this.#node.request('shared_list', { prefix }, signalOf(options))).entries
+    return this.#node.read('shared_list', { prefix }, signalOf(options)).then(
+      ({ entries }) => entries,
+      (error) => this.#node.copyAfter(error).list(prefix),
+    )
   }
 
   watch(prefix = '', options = {}) {
@@ -70,9 +73,7 @@ class Topic {
   }
 
   async #subscribe(options) {
-    const stream = this.#node.stream(new MessageQueue(this.name), signalOf(options))
-    await stream.confirmed()
-    return stream
+    return this.#node.subscribe(new MessageQueue(this.name), signalOf(options))
   }
 }
 

@@ -32,7 +32,7 @@ class Stream {
       open,
       reconnects,
       timeout: Infinity,
-      setUp: (agent) => source.follow(agent),
+      setUp: (agent) => source.follow(agent).then(() => this.#wake()),
       onEvent: (event, agent, line) => {
         if (this.#isClosed) return
         source.add(event, agent, line)
@@ -55,6 +55,12 @@ class Stream {
   /** Resolves once the agent has confirmed the stream. Rejects if the stream ends before that. */
   async confirmed() {
     await this.#link.connected(new Deadline(Infinity, this.#signal))
+  }
+
+  /** Tells a subscriber that messages aren't getting through. */
+  reportOutage() {
+    this.#source.reportOutage?.()
+    this.#wake()
   }
 
   next() {
@@ -145,6 +151,12 @@ class Queue {
     if (isFull) agent.setPaused(true)
   }
 
+  /** Adds a `missed` event, unless the reader has yet to see the same one. */
+  addGap() {
+    if (this.#events.at(-1)?.event.count === 0) return
+    this.#events.push({ event: { event: 'missed', count: 0 }, length: 0 })
+  }
+
   take() {
     if (this.#events.length <= 1) this.#agent?.setPaused(false)
     const { event, length = 0 } = this.#events.shift() ?? {}
@@ -173,8 +185,8 @@ class EventQueue extends Queue {
 /** The messages of a topic, and the gaps between them. */
 class MessageQueue extends Queue {
   #topic
-  // There is no gap to report before the first confirmation.
-  #wasConfirmed = false
+  // There is no gap to report before the application has its subscription.
+  hasBegun = false
 
   constructor(topic) {
     super()
@@ -182,8 +194,14 @@ class MessageQueue extends Queue {
   }
 
   async follow(agent) {
-    await agent.request('subscribe', { topic: this.#topic, resume: this.#wasConfirmed })
-    this.#wasConfirmed = true
+    const resume = this.hasBegun
+    await agent.request('subscribe', { topic: this.#topic, resume })
+    if (this.hasBegun && !resume) this.addGap()
+    this.hasBegun = true
+  }
+
+  reportOutage() {
+    if (this.hasBegun) this.addGap()
   }
 
   add(event, agent, line) {

@@ -17,7 +17,7 @@ const WORKERS = 4
 
 async function primary() {
   let isStopping = false
-  // Resolves once the worker listens. It is replaced if it crashes, or can't reach the agent yet.
+  // Resolves once the worker listens. It is replaced if it crashes.
   const startWorker = () =>
     new Promise((resolve) => {
       if (isStopping) return
@@ -48,7 +48,7 @@ async function worker() {
   // Signals from Ctrl-C and systemd reach every process, but the primary stops the workers.
   for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
   const disconnected = once(cluster.worker, 'disconnect')
-  const node = await attach()
+  const node = await attach({ required: false })
   await node.serve('role:web,cmd:hello', async () => {
     await sleep(30) // A stand-in for real work, such as a database query.
     return { worker: process.pid }

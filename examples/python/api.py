@@ -43,7 +43,7 @@ async def follow(invalidations: grapevine.Messages) -> None:
         if isinstance(message, grapevine.Message) and isinstance(message.value, str):
             cache.pop(message.value, None)
         else:
-            # We can't tell what has changed, for example because the agent has restarted.
+            # We can't tell what has changed, for example because the agent is down.
             cache.clear()
 
 
@@ -54,7 +54,7 @@ async def describe_cache(call: grapevine.Call) -> dict[str, object]:
 @contextlib.asynccontextmanager
 async def lifespan(app: FastAPI):
     # On SIGTERM, exiting this block waits for the handlers to finish their pending calls.
-    async with grapevine.attach() as node:
+    async with grapevine.attach(required=False) as node:
         follower = asyncio.create_task(follow(node.topic("prices").subscribe()))
         node.serve("role:shop,cmd:price", price)
         node.serve("role:shop,cmd:cache", describe_cache)

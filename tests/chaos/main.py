@@ -16,7 +16,7 @@ from pathlib import Path
 import raw_clients
 from ledger import Ledger
 from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, SHARERS, WORKERS
-from plan import Call, Operation, Plan
+from plan import ATTACH_SECONDS, Call, Operation, Plan
 from rules import Audit, Report, check_ejection, is_due
 from sharing import Sharing
 from units import GRAPEVINE, Unit, Usage
@@ -63,6 +63,9 @@ class Driver:
                 if watcher.done():
                     watcher.result()
             await self.come_to_rest()
+            await self.check_sharing()
+            if not {"long-outage", "sharing"} & set(self.options.without):
+                await self.outlast_the_timeout()
             await self.check_sharing()
             await self.check_resources()
         if is_full_length:
@@ -197,6 +200,37 @@ class Driver:
             await self.call_predecessor(unit)
         await self.end_outage(outage)
 
+    async def outlast_the_timeout(self):
+        kinds = self.plan.long_outages()
+        workers = [name for name in WORKERS if WORKERS[name].agent in kinds]
+        outages = [self.ledger.begin_outage(name, kind) for name, kind in kinds.items()]
+        for name, kind in kinds.items():
+            self.units[name].signal(signal.SIGKILL if kind == "kill" else signal.SIGSTOP)
+        began = time.time()
+        while time.time() < began + ATTACH_SECONDS + 2:
+            await asyncio.sleep(1)
+            self.sharing.check_flags(await self.attempt_all(workers, "list"))
+            await self.attempt_all(["rust"], "set", "hot")
+            await self.attempt_all(["rust"], "publish")
+        self.sharing.check_is_reported(await self.attempt_all(workers, "publish"), began)
+        for name, kind in kinds.items():
+            if kind == "kill":
+                await self.start(name)
+            else:
+                self.units[name].signal(signal.SIGCONT)
+        await asyncio.gather(*map(self.end_outage, outages))
+        self.report.coverage["mischief"]["long-outage"] += 1
+
+    async def attempt_all(self, workers, *operation):
+        attempts = [self.attempt(Operation(name, *operation)) for name in workers]
+
+        def have_ended():
+            self.sharing.read()
+            return all(attempt.done for attempt in attempts)
+
+        await until(have_ended, PATIENCE)
+        return attempts
+
     async def call_predecessor(self, unit):
         """Calls the member whose port the unit has taken over. It may still be listed as alive."""
         predecessor = f"{unit.name}-{unit.starts - 1}"
@@ -310,14 +344,7 @@ class Driver:
         self.sharing.close_epoch()
 
     async def sharing_violations(self):
-        listings = [self.attempt(Operation(name, "list")) for name in SHARERS]
-
-        def have_ended():
-            self.sharing.read()
-            return all(listing.done for listing in listings)
-
-        await until(have_ended, PATIENCE)
-        return self.sharing.violations_at_rest(listings)
+        return self.sharing.violations_at_rest(await self.attempt_all(SHARERS, "list"))
 
     async def check_resources(self):
         """Compares each unit with its first measurement."""
@@ -340,6 +367,8 @@ class Driver:
         if "sharing" not in self.options.without:
             sharers = {WORKERS[name].front_end for name in SHARERS}
             expected.update(dict.fromkeys(["writes by", "messages by", "messages to"], sharers))
+        else:
+            mischief.discard("long-outage")
         for title, kinds in expected.items():
             for kind in kinds - set(self.report.coverage[title]):
                 self.report.fail("coverage", kind, f"it is missing from `{title}`")

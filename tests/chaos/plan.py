@@ -51,11 +51,14 @@ LOADS = "storm burst jam flood".split()
 RAW_CLIENTS = "deaf hog garbage".split()
 OUTLIERS = "fail-on hang-on".split()
 MISCHIEF = BEHAVIORS + BULK + OPTIONS + STYLES + SIGNALS + LOADS + RAW_CLIENTS + OUTLIERS
+MISCHIEF += ["long-outage"]
 # Without "async", the workers that would use asyncio use threads. Without "sharing", nobody writes
 # shared keys or publishes.
 OPTIONAL = [*MISCHIEF, "async", "sharing"]
 
 ROUND_SECONDS = 2.5
+# For how long attached workers wait for their agent.
+ATTACH_SECONDS = 10
 # A worker carries on for this long after SIGTERM, and then leaves.
 DRAIN_SECONDS = 1
 # The data of every call. Some options are invalid, so that a call fails if anything reads them.
@@ -147,6 +150,12 @@ class Plan:
     def spare(self, epoch):
         """Picks the units that are not restarted in this epoch, so that their leaks add up."""
         self.spared = self.units[epoch % 3 :: 3]
+
+    def long_outages(self):
+        """Returns which agent is killed and which is frozen, for longer than their workers wait."""
+        # A restart would hide the leaks of an agent that is spared.
+        agents = sorted(["agent-east", "agent-west"], key=self.spared.__contains__)
+        return dict(zip(agents, ["kill", "stop"]))
 
     def rounds(self):
         while True:

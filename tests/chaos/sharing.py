@@ -154,6 +154,28 @@ class Sharing:
                 for violation in self.lost_writes(name, reader.view, settled):
                     self.report.fail(*violation)
 
+    def check_flags(self, listings):
+        """Checks that workers without an agent promptly list what their watches saw last."""
+        for listing in listings:
+            name = listing.operation.worker
+            entries = listing.done.data["entries"] if listing.is_confirmed() else []
+            view = {entry["key"]: str(entry["value"]) for entry in entries}
+            if view != self.current[name].view or not self.was_prompt(listing):
+                self.report.fail("flags-outlive", name, "its list is wrong or late", [listing])
+
+    def check_is_reported(self, attempts, began):
+        """Checks that requests fail at once after the timeout, and that subscribers know."""
+        for attempt in attempts:
+            name = attempt.operation.worker
+            if attempt.error().get("code") != "no_agent" or not self.was_prompt(attempt):
+                self.report.fail("waits-once", name, "it doesn't fail at once", [attempt])
+            if not any(when > began for when in self.current[name].resumed):
+                self.report.fail("waits-once", name, "its subscription has reported nothing")
+
+    def was_prompt(self, attempt):
+        end = attempt.done.time if attempt.done else time.time()
+        return end - attempt.sent < 1 + self.ledger.stalled(attempt.sent, end)
+
     def violations_at_rest(self, listings):
         """Returns what is wrong once nothing is in progress, given a `list` by each worker."""
         self.read()

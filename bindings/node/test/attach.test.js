@@ -162,16 +162,14 @@ describe('an attached node', { concurrency: 4 }, () => {
     await stop('SIGTERM')
     await startAgent(t, { control, args: ['--seed=127.0.0.1:1', '--leave-timeout=100ms'] })
     await until('the node has reconnected', () => node.health().catch(() => false))
-    // The agent holds this request for longer than the node's own timeout.
     await assert.rejects(node.waitJoined({ timeout: 20 }), { code: 'not_joined' })
     await assert.rejects(node.find('k/'), { code: 'not_joined', message: /127\.0\.0\.1:1/ })
     assert.equal(changes.length, 1)
     assert(!events.some(({ event }) => event === 'missed'))
 
-    const found = node.find('k/')
     await node.set('own', 1)
     await node.join(other.addr, { timeout: TIMEOUT_MS })
-    assert.equal((await found).length, 1)
+    assert.equal((await node.find('k/')).length, 1)
     await other.set('k/end', 1)
     await until('the end is reported', () => [changes, events].every((all) => all.some(({ key }) => key === 'k/end')))
     const seen = changes.map(({ change, key }) => `${change} ${key}`)

@@ -1,14 +1,49 @@
 //! Errors and data between Rust and Python.
+//!
+//! Nothing here runs Python code, which could release the GIL. A daemon thread that tries to get it
+//! back while Python exits is ended on the spot, and with Rust on its stack, the process aborts.
 
+use base64ct::{Base64, Encoding};
 use grapevine::support::hide_keys;
 use grapevine::{Entry, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyString, PyTuple};
+use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyString, PyTuple};
 use serde::Serialize;
 
 pub(crate) type Result<T> = std::result::Result<T, Problem>;
+
+const BYTES_KEY: &str = "$bytes";
+
+/// The Python objects that the conversions use.
+pub(crate) struct Imports {
+    error: Py<PyAny>,
+    entry: Py<PyAny>,
+    new_tuple: Py<PyAny>,
+    /// The C function behind `json.loads`, without and with a hook for bytes.
+    scan: Py<PyAny>,
+    scan_with_bytes: Py<PyAny>,
+}
+
+impl Imports {
+    /// The first call does run Python code, so make it before a node starts.
+    pub(crate) fn get(py: Python<'_>) -> PyResult<&Imports> {
+        static IMPORTS: PyOnceLock<Imports> = PyOnceLock::new();
+        IMPORTS.get_or_try_init(py, || {
+            let types = py.import("grapevine._types")?;
+            let decoder = py.import("json")?.getattr("JSONDecoder")?;
+            let hook = [("object_hook", wrap_pyfunction!(untagged, py)?)].into_py_dict(py)?;
+            Ok(Imports {
+                error: types.getattr("Error")?.unbind(),
+                entry: types.getattr("Entry")?.unbind(),
+                new_tuple: py.get_type::<PyTuple>().getattr("__new__")?.unbind(),
+                scan: decoder.call0()?.getattr("scan_once")?.unbind(),
+                scan_with_bytes: decoder.call((), Some(&hook))?.getattr("scan_once")?.unbind(),
+            })
+        })
+    }
+}
 
 /// Becomes a `grapevine.Error`. Library threads can create it without the interpreter.
 #[derive(Clone)]
@@ -27,6 +62,20 @@ impl Problem {
             details: None,
             not_run: false,
         }
+    }
+
+    /// Does what `reported` does in `_types.py`.
+    fn into_error(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
+        let Problem { code, text, details, not_run } = self;
+        let details = details.and_then(|it| loads(py, &it).ok());
+        let class = Imports::get(py)?.error.bind(py);
+        let error = class.call_method1("__new__", (class, &code, &text, &details, not_run))?;
+        error.setattr("code", code)?;
+        error.setattr("text", text)?;
+        error.setattr("details", details)?;
+        error.setattr("not_run", not_run)?;
+        error.setattr("_is_reported", true)?;
+        Ok(error)
     }
 }
 
@@ -62,22 +111,29 @@ impl From<std::io::Error> for Problem {
 }
 
 impl From<Problem> for PyErr {
-    fn from(Problem { code, text, details, not_run }: Problem) -> PyErr {
-        static REPORTED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        Python::attach(|py| {
-            let details = details.and_then(|it| loads(py, &it).ok());
-            let reported = REPORTED.import(py, "grapevine._types", "reported");
-            match reported.and_then(|create| create.call1((code, text, details, not_run))) {
-                Ok(error) => PyErr::from_value(error),
-                Err(error) => error,
-            }
-        })
+    fn from(problem: Problem) -> PyErr {
+        Python::attach(|py| problem.into_error(py).map_or_else(|error| error, PyErr::from_value))
     }
 }
 
+/// Parses JSON that is known to be well-formed.
 pub(crate) fn loads(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
-    static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    Ok(LOADS.import(py, "grapevine._values", "loads")?.call1((json,))?.unbind())
+    let imports = Imports::get(py)?;
+    let scan = if json.contains(BYTES_KEY) { &imports.scan_with_bytes } else { &imports.scan };
+    Ok(scan.bind(py).call1((json, 0))?.get_item(0)?.unbind())
+}
+
+/// Returns the bytes that `form` stands for, or else `form` itself.
+#[pyfunction]
+pub(crate) fn untagged(form: Bound<'_, PyDict>) -> PyResult<Bound<'_, PyAny>> {
+    if form.len() == 1
+        && let Some(item) = form.get_item(BYTES_KEY)?
+        && let Ok(text) = item.extract::<String>()
+        && let Ok(content) = Base64::decode_vec(&text)
+    {
+        return Ok(PyBytes::new(form.py(), &content).into_any());
+    }
+    Ok(form.into_any())
 }
 
 /// Converts `data` to dicts and lists, following its serde representation.
@@ -97,14 +153,12 @@ fn value(py: Python<'_>, value: &Value) -> PyResult<Py<PyAny>> {
     }
 }
 
-/// Creates a `grapevine.Entry` without running code in Python, which would triple the time.
+/// Creates a `grapevine.Entry`.
 pub(crate) fn entry(py: Python<'_>, entry: &Entry) -> PyResult<Py<PyAny>> {
-    static CLASS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    static NEW: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let new =
-        NEW.get_or_try_init(py, || py.get_type::<PyTuple>().getattr("__new__").map(Bound::unbind))?;
-    let (peer, name) = (entry.peer.to_string(), entry.name.to_string());
+    let imports = Imports::get(py)?;
+    let peer = entry.peer.to_string();
+    let name = entry.name.to_string();
     let ttl = entry.ttl.map(|ttl| ttl.as_secs_f64());
     let fields = (peer, &*entry.key, value(py, &entry.value)?, entry.version, ttl, name);
-    new.call1(py, (CLASS.import(py, "grapevine._types", "Entry")?, fields))
+    imports.new_tuple.call1(py, (&imports.entry, fields))
 }

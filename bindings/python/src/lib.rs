@@ -24,7 +24,7 @@ use grapevine_embed::settings::Setting;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
-use convert::{Problem, Result};
+use convert::{Problem, Result, untagged};
 use member::Member;
 use source::{Kind, Source};
 use task::{Completions, Descriptor, Task};
@@ -68,6 +68,6 @@ mod _native {
     #[pymodule_export]
     use super::{
         Completions, Descriptor, Member, Source, Task, default_control, directives, main, settings,
-        take_log,
+        take_log, untagged,
     };
 }

@@ -62,15 +62,17 @@ impl Member {
 #[pymethods]
 impl Member {
     #[new]
-    fn new(py: Python<'_>, settings: Vec<(String, String)>) -> Result<Member> {
+    fn new(py: Python<'_>, settings: Vec<(String, String)>) -> PyResult<Member> {
         guest::prepare();
+        convert::Imports::get(py)?;
         // Both steps may query DNS.
-        py.detach(|| {
+        let started: Result<Started> = py.detach(|| {
             let mut chosen = Settings::for_application();
             settings.iter().try_for_each(|(name, text)| chosen.set(name, text))?;
             let (service, _keys) = chosen.start()?;
-            Ok(Member(Owned::new(Started { service, _keys })))
-        })
+            Ok(Started { service, _keys })
+        });
+        Ok(Member(Owned::new(started?)))
     }
 
     /// The address and the name.

@@ -15,14 +15,19 @@ import os
 import socket
 import threading
 import time
+import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Callable, NamedTuple
+from typing import Any, Callable, NamedTuple, TypeVar
 
 from . import _native
-from ._link import Connection, Link, Request, ended, fields, not_for_children
+from ._copy import Copy
+from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
+from ._forks import warn_if_threads_stall
+from ._link import Connection, Link, Request, ended, fields
+from ._outages import MainLink
 from ._types import Entry, Error, entry_of, log, milliseconds, reported
 from ._values import dumps
-from ._waiting import Reply, take
+from ._waiting import Reply, start_thread, take
 
 # The maximum number of items buffered here. The rest stay in the agent's own bounded queue.
 WAITING = 1024
@@ -33,7 +38,11 @@ REPLY_TIME = 0.5
 # The longest timeout of a call, in seconds.
 MAX_TIMEOUT = 86_400
 # The size at which `restore` and `known` are split into several requests.
-PART_BYTES = 1 << 19
+PART_BYTES = 1 << 15
+# A forked child keeps its parent's copy of the shared keys up to this age, in seconds.
+MAX_INHERITED_AGE = 10
+# The errors that an outage causes.
+OUTAGE = ("no_agent", "not_joined")
 
 
 class Ticket(NamedTuple):
@@ -100,10 +109,31 @@ class WriteRequest(Request):
         return error.code == "stopped" and error.not_run
 
 
+class MessageRequest(WriteRequest):
+    is_message = True
+
+    def timeout_error(self) -> Error | None:
+        text = "earlier messages are still waiting; publish more slowly, or use a longer timeout"
+        return reported("overloaded", text, not_run=True) if self.not_run else None
+
+
+class CopiedRead(Request):
+    """A read that the copy of the shared keys can answer instead."""
+
+    is_prompt = True
+    patience = 0.25
+    waits_for_connection = False
+
+    def is_for_next_agent(self, error: Error) -> bool:
+        return False
+
+
 class Feed:
     """The events that follow a request, with a descriptor that is readable while any are queued."""
 
-    def __init__(self, agent: Agent, request: str) -> None:
+    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
+        """A deferred feed doesn't wait for the agent, but begins as if that had restarted."""
+        self._agent = agent
         self._request = request
         self._items: collections.deque[Any] = collections.deque()
         self._create_locks()
@@ -111,10 +141,12 @@ class Feed:
         self._is_polled = False
         self._is_readable = False
         self._ended: str | None = None
-        self._is_confirmed = False
+        self._is_confirmed = is_deferred
         self._reader, self._writer = socket.socketpair()
         not_for_children.add(self)
         self._link = Link(agent.locate, agent.timeout, self._greet, self._receive)
+        if is_deferred:
+            return
         try:
             take(self._link.submit(Request(request, agent.reply_time, self._confirm)))
         except BaseException:
@@ -122,6 +154,7 @@ class Feed:
             raise
 
     def fileno(self) -> int:
+        notice_fork()
         with self._changed:
             self._check()
             self._is_polled = True
@@ -134,6 +167,7 @@ class Feed:
                 self._arrived.wait(timeout)
 
     def take(self) -> Any:
+        notice_fork()
         with self._changed:
             self._check()
             if not self._items:
@@ -144,6 +178,7 @@ class Feed:
             return item
 
     def close(self) -> None:
+        notice_fork()
         self._link.close()
         self._close_queue("closed")
 
@@ -172,6 +207,10 @@ class Feed:
     def _put(self, item: Any) -> None:
         with self._changed:
             self._changed.wait_for(lambda: self._ended or len(self._items) < WAITING)
+            self._append(item)
+
+    def _append(self, item: Any) -> None:
+        with self._changed:
             if not self._ended:
                 self._items.append(item)
                 self._update_descriptor()
@@ -186,6 +225,7 @@ class Feed:
                 self._reader.recv(1)
 
     def _check(self) -> None:
+        notice_fork()
         if self._ended:
             raise ended(self._ended)
 
@@ -198,16 +238,27 @@ class Feed:
             self._changed.notify_all()
 
 
+AnyFeed = TypeVar("AnyFeed", bound=Feed)
+
+
 class EventFeed(Feed):
     def _receive(self, event: Any, connection: Connection) -> None:
         if not event["event"].startswith(("service_", "stopped")):
             self._put(event)
 
 
+class MessageFeed(EventFeed):
+    def report_outage(self) -> None:
+        missed = {"event": "missed", "count": 0}
+        with self._changed:
+            if not self._items or self._items[-1] != missed:
+                self._append(missed)
+
+
 class ChangeFeed(Feed):
-    def __init__(self, agent: Agent, request: str) -> None:
+    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
         self._known: dict[tuple[str | None, str], Any] = {}
-        super().__init__(agent, request)
+        super().__init__(agent, request, is_deferred)
 
     def _receive(self, event: Any, connection: Connection) -> None:
         # A shared key has no peer.
@@ -225,12 +276,11 @@ class ChangeFeed(Feed):
 
 
 class CallFeed(Feed):
-    def __init__(self, agent: Agent, request: str) -> None:
-        self._agent = agent
+    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
         self._is_withdrawn = False
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
-        super().__init__(agent, request)
+        super().__init__(agent, request, is_deferred)
 
     def answer(self, call: Ticket, result: str) -> None:
         self._reply(call, fields("reply", {"result": result}, call=call.number))
@@ -242,12 +292,14 @@ class CallFeed(Feed):
     def withdraw(self, timeout: int) -> Reply | None:
         """Stops accepting calls. The agent replies once every call has been answered."""
         self._is_withdrawn = True
-        connection = self._link.connection
-        if not connection:
+        self._check()
+        if not self._link.connection or self._agent.is_down():
             return None
         text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
         request = Request(text, timeout / 1000 + REPLY_TIME)
         request.is_repeatable = False
+        # A shutdown begins with such a request, so it notices a frozen agent.
+        request.is_prompt = timeout == 0
         return self._link.submit(request)
 
     def waiting(self) -> int:
@@ -257,6 +309,7 @@ class CallFeed(Feed):
         return len([call for call in self._unanswered.copy() if call.deadline > now])
 
     def close(self) -> None:
+        notice_fork()
         with self._changed:
             unread = () if self._ended else self._items.copy()
             for call in unread:
@@ -300,20 +353,29 @@ class CallFeed(Feed):
 
 
 class Agent:
-    def __init__(self, control: str | os.PathLike[str] | None, timeout: float) -> None:
+    def __init__(
+        self, control: str | os.PathLike[str] | None, timeout: float, is_required: bool
+    ) -> None:
+        notice_fork()
+        warn_if_threads_stall()
         self._control = os.path.abspath(control or _native.default_control())
         self._is_searching = not control
         self.timeout = milliseconds(timeout) / 1000
+        self.is_required = is_required
         self.reply_time = max(timeout, 1)
+        self._call_timeout: float | None = None
         self._is_closed = False
-        self.forget_parent()
+        self._copy = Copy()
+        self._copied_at = time.monotonic()
+        self._links: list[MainLink] = []
+        self.abandon()
+        not_for_children.add(self)
         try:
-            self._call_timeout = self._ask(fields("health"))["call_timeout_ms"] / 1000
+            with self._unless_optional():
+                self._ask(fields("health"))
         except BaseException:
             self.close()
             raise
-        # Once attached, stay with this agent: another one may belong to another cluster.
-        self._is_searching = False
 
     def locate(self) -> str:
         """Returns the control socket. An agent that starts late may use any default location."""
@@ -322,13 +384,63 @@ class Agent:
                 self._control = os.path.abspath(_native.default_control())
         return self._control
 
-    def forget_parent(self) -> None:
+    def abandon(self) -> None:
+        """Starts afresh in a new process."""
+        if self._links:
+            self._copied_at = self._links[0].last_active
+        self._links = []
+        # A signal handler may use the node, too.
+        self._starting = threading.RLock()
         # Each offer has its own connection. This tells the agent that they belong together.
         self._worker = int.from_bytes(os.urandom(6), "big")
-        self._links: list[Link] = []
+        self._subscriptions: weakref.WeakValueDictionary[int, MessageFeed]
+        self._subscriptions = weakref.WeakValueDictionary()
+        # The announcements that were made during an outage.
+        self._deferred: dict[str, str] = {}
         # Only the link's thread uses these.
         self._own: dict[str, OwnKey] = {}
         self._prune_at = WAITING
+
+    def is_down(self) -> bool:
+        return bool(self._links) and self._links[0].is_down()
+
+    # The link's thread calls the next five methods.
+
+    def greet(self) -> Iterable[str]:
+        yield from _in_parts("restore", self._own_entries())
+        if self._copy.is_wanted:
+            yield self._copy.request()
+
+    def on_event(self, event: Any, connection: Connection) -> None:
+        self._copy.receive(event)
+
+    def on_note(self, reply: Any) -> None:
+        for key in reply.get("dropped", ()):
+            self._own.pop(key, None)
+        for failed in reply.get("failed", ()):
+            log.warning("cannot restore `%s`: %s", failed["key"], failed["error"]["message"])
+
+    def on_health(self, reply: Any) -> None:
+        self._call_timeout = reply["call_timeout_ms"] / 1000
+        # Once attached, stay with this agent: another one may belong to another cluster.
+        self._is_searching = False
+        for key in self._deferred.copy():
+            if value := self._deferred.pop(key, None):
+                self._announce_now(key, value)
+
+    def on_outage(self, problem: str) -> None:
+        # If `attach` is still waiting, it raises an error instead.
+        if self.is_required and self._call_timeout is None:
+            return
+        for reference in self._subscriptions.valuerefs():
+            if subscription := reference():
+                subscription.report_outage()
+        text = "%s; until then, requests fail at once, and shared keys may be out of date"
+        if is_before_uwsgi_fork():
+            return log.warning(text, problem)
+        # A log handler may use the node, which needs this thread.
+        with contextlib.suppress(RuntimeError):
+            start_thread(log.warning, text, problem)
 
     def identity(self) -> tuple[str, str]:
         reply = self._ask(fields("health"))
@@ -339,8 +451,10 @@ class Agent:
         self._write(text, [(key, value)], ttl)
 
     def announce(self, key: str, value: str) -> None:
-        text = fields("announce", {"value": value}, key=key)
-        self._write(text, [(key, value)], is_announced=True)
+        with self._unless_optional():
+            text = fields("announce", {"value": value}, key=key)
+            return self._write(text, [(key, value)], is_announced=True)
+        self._deferred[key] = value
 
     def update(self, changes: Sequence[tuple[str, str | None]]) -> None:
         values = ",".join(f"{dumps(key)}:{value}" for key, value in changes if value)
@@ -395,23 +509,31 @@ class Agent:
         return self._once(fields("shared_delete", key=key, wait=wait), timeout)
 
     def shared_get(self, key: str) -> Any:
-        return _unless_missing(lambda: self._query("shared_get", key=key))
+        try:
+            return _unless_missing(lambda: self._read_shared("shared_get", key=key))
+        except Error as error:
+            return self._copy_after(error).get(key)
 
     def shared_list(self, prefix: str) -> Any:
-        return self._query("shared_list", prefix=prefix)["entries"]
+        try:
+            return self._read_shared("shared_list", prefix=prefix)["entries"]
+        except Error as error:
+            return self._copy_after(error).list(prefix)
 
     def shared_watch(self, prefix: str) -> Feed:
         return self._follow(ChangeFeed, fields("shared_watch", prefix=prefix))
 
     def publish(self, topic: str, value: str, timeout: int) -> Reply:
-        return self._once(fields("publish", {"value": value}, topic=topic), timeout)
+        text = fields("publish", {"value": value}, topic=topic)
+        return self._link().submit(MessageRequest(text, timeout, self.reply_time))
 
     def subscribe_topic(self, topic: str) -> Feed:
-        # The agent confirms only once it has joined, which would look as if it didn't reply.
-        self._query("wait_joined")
-        return self._follow(EventFeed, fields("subscribe", topic=topic))
+        feed = self._follow(MessageFeed, fields("subscribe", topic=topic))
+        self._subscriptions[id(feed)] = feed
+        return feed
 
     def offer(self, pattern: str) -> Feed:
+        notice_fork()
         return self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
 
     def call(
@@ -421,7 +543,7 @@ class Agent:
         own_timeout, is_idempotent = _native.directives(pattern)
         limits = chosen.pop("timeout_ms", None), own_timeout
         timeouts = [it / 1000 for it in limits if it is not None]
-        timeout = min(min(timeouts, default=self._call_timeout), MAX_TIMEOUT)
+        timeout = min(min(timeouts, default=self._call_timeout or self.reply_time), MAX_TIMEOUT)
         if parent and not chosen.get("detached"):
             timeout = min(timeout, parent.deadline - time.time())
         idempotent = chosen.get("idempotent") or is_idempotent
@@ -431,6 +553,7 @@ class Agent:
         return self._link().submit(CallRequest(text, timeout, idempotent, parent))
 
     def calls_under_way(self) -> list[CallRequest]:
+        notice_fork()
         requests = self._links[0].requests() if self._links else []
         return [request for request in requests if isinstance(request, CallRequest)]
 
@@ -458,26 +581,58 @@ class Agent:
         return self._soon(fields("ping", peer=member, timeout_ms=timeout), 2 * timeout)
 
     def close(self) -> None:
-        self._is_closed = True
+        notice_fork()
+        with self._starting:
+            self._is_closed = True
         for link in self._links:
             link.close()
             link.join()
 
     def _link(self) -> Link:
         """Starts the link when it is first used, so that a forked child gets its own."""
-        if not self._links and not self._is_closed:
-            link = Link(self.locate, self.timeout, self._greet, on_note=self._on_restored)
-            self._links.append(link)
-            if self._is_closed or self._links[0] is not link:
-                link.close()
+        notice_fork()
+        with self._starting:
+            if not self._links and not self._is_closed:
+                if time.monotonic() - self._copied_at > MAX_INHERITED_AGE:
+                    self._copy = Copy()
+                self._links.append(MainLink(self))
         if self._is_closed:
             raise reported("closed", "the node was closed and can no longer be used", not_run=True)
         return self._links[0]
 
-    def _follow(self, kind: type[Feed], request: str) -> Feed:
-        # Handlers need the link during interpreter shutdown, when it's too late to start a thread.
-        self._link()
-        return kind(self, request)
+    def _follow(self, kind: type[AnyFeed], request: str) -> AnyFeed:
+        check_thread_is_safe()
+        with self._unless_optional():
+            # Only the main link knows for how long an outage has lasted.
+            if not self._ask(fields("health"))["ready"] and kind is MessageFeed:
+                # The agent confirms only once it has joined, which would look like silence.
+                self._query("services")
+            return kind(self, request, is_deferred=False)
+        return kind(self, request, is_deferred=True)
+
+    @contextlib.contextmanager
+    def _unless_optional(self) -> Iterator[None]:
+        """Skips the rest of the block during an outage, if the application can do without."""
+        try:
+            yield
+        except Error as error:
+            if self.is_required or error.code not in OUTAGE:
+                raise
+
+    def _read_shared(self, do: str, **plain: Any) -> Any:
+        link = self._link()
+        if self._copy.is_complete:
+            return take(link.submit(CopiedRead(fields(do, **plain), math.inf)))
+        if not self._copy.is_wanted:
+            self._copy.is_wanted = True
+            if connection := link.connection:
+                link.note(connection, self._copy.request())
+        return self._query(do, **plain)
+
+    def _copy_after(self, error: Error) -> Copy:
+        if error.code not in (*OUTAGE, "stopped") or not self._copy.is_complete:
+            raise error
+        return self._copy
 
     def _soon(self, text: str, wait_ms: int) -> Reply:
         return self._link().submit(Request(text, wait_ms / 1000 + self.reply_time))
@@ -499,7 +654,35 @@ class Agent:
         changes: Sequence[tuple[str, str | None]],
         ttl: int | None = None,
         is_announced: bool = False,
-    ) -> Any:
+    ) -> None:
+        check_thread_is_safe()
+        link = self._link()
+        for key, _ in changes:
+            self._deferred.pop(key, None)
+        take(link.submit(self._write_request(text, changes, ttl, is_announced)))
+
+    def _announce_now(self, key: str, value: str) -> None:
+        """Sends a deferred announcement. Nobody is waiting for it, so it logs its error."""
+
+        def check() -> None:
+            try:
+                request.take()
+            except Error as error:
+                log.warning("cannot announce `%s`: %s", key, error)
+
+        text = fields("announce", {"value": value}, key=key)
+        request = self._write_request(text, [(key, value)], None, is_announced=True)
+        request.expires = math.inf
+        request.patience = math.inf
+        self._links[0].submit(request).listen(check)
+
+    def _write_request(
+        self,
+        text: str,
+        changes: Sequence[tuple[str, str | None]],
+        ttl: int | None,
+        is_announced: bool,
+    ) -> Request:
         def remember(reply: Any) -> None:
             if "error" in reply:
                 return
@@ -513,22 +696,13 @@ class Agent:
             self._forget_expired()
 
         request = Request(text, self.reply_time, remember)
-        return take(self._link().submit(request))
+        return request
 
     def _forget_expired(self) -> None:
         if len(self._own) > self._prune_at:
             now = time.monotonic()
             self._own = {key: own for key, own in self._own.items() if own.expires > now}
             self._prune_at = max(2 * len(self._own), WAITING)
-
-    def _greet(self) -> Iterable[str]:
-        return [fields("resume"), *_in_parts("restore", self._own_entries())]
-
-    def _on_restored(self, reply: Any) -> None:
-        for key in reply.get("dropped", ()):
-            self._own.pop(key, None)
-        for failed in reply.get("failed", ()):
-            log.warning("cannot restore `%s`: %s", failed["key"], failed["error"]["message"])
 
     def _own_entries(self) -> Iterator[str]:
         """The keys of this process. Each update is one item, so it is never split up."""
@@ -542,11 +716,6 @@ class Agent:
         alive = [(key, own) for key, own in self._own.items() if own.expires > now]
         for _, keys in itertools.groupby(alive, lambda pair: pair[1].stamp):
             yield ",".join(entry(key, own) for key, own in keys)
-
-
-def close_inherited() -> None:
-    for inherited in list(not_for_children):
-        inherited.abandon()
 
 
 def _in_parts(do: str, entries: Iterable[str]) -> Iterator[str]:

@@ -16,10 +16,10 @@ import select
 import socket
 import threading
 import time
-import weakref
 from collections.abc import Iterable
 from typing import Any, Callable
 
+from ._forks import is_before_uwsgi_fork, not_for_children
 from ._types import Error, error_of, log, reported
 from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
@@ -28,12 +28,12 @@ from ._waiting import STEP, Reply, start_thread
 RETRY = 0.05
 # The maximum number of requests waiting for the agent. The agent's own limits are lower.
 MAX_REQUESTS = 8192
+# Further messages wait here. With too many, the agent would stop reading all other requests.
+MAX_PUBLISHING = 128
+# An agent that accepts the connection gets at least this long to reply, whatever the timeout is.
+MIN_PATIENCE = 1.0
 # The start of a reply or a call, for lines that Python can't parse.
 LINE_START = re.compile(rb'\{(?:"event":"call",)?"(id|call)":(\d+)')
-
-# Everything with an `abandon` method that a forked child must let go of. A child that kept the
-# connections would keep its parent's offers alive.
-not_for_children: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 def fields(do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> str:
@@ -54,6 +54,12 @@ class Request(Reply):
     is_repeatable = True
     # What it means if the agent goes away with a request that is not repeatable.
     if_lost = "the action may have run"
+    is_message = False
+    # Whether a healthy agent replies right away, so that silence means trouble.
+    is_prompt = False
+    # For how many seconds of that silence it waits, instead of the link's patience.
+    patience: float | None = None
+    waits_for_connection = True
 
     def __init__(
         self, text: str, wait: float, on_reply: Callable[[Any], None] | None = None
@@ -63,8 +69,7 @@ class Request(Reply):
         self.expires = time.monotonic() + wait
         # Runs on the link's thread, so it sees replies in the order the agent sent them.
         self.on_reply = on_reply
-        self.queued = time.monotonic()
-        self.sent_at = self.queued
+        self.sent_at = time.monotonic()
         # Whether an agent may have the request now, and whether an earlier agent may have run it.
         self.is_sent = False
         self.was_lost = False
@@ -109,11 +114,11 @@ class Connection:
 
 
 class Link:
-    """`greet` returns the requests that begin each connection after the first one.
+    """`greet` returns the requests that begin each connection.
 
     `on_event` gets each event, with the connection that it came from. `on_note` gets the
-    successful replies to the greeting and other notes. They all run on the link's thread. A request
-    waits for up to `patience` seconds while there is no agent.
+    successful replies to the greeting and other notes. They all run on the link's thread. Requests
+    fail once the agent has been gone or silent for `patience` seconds.
     """
 
     def __init__(
@@ -131,26 +136,38 @@ class Link:
         self._on_event = on_event
         self._on_note = on_note
         self._ended: str | None = None
-        self._has_connected = False
+        # Since when there has been no connection, or no reply to a prompt request.
+        self._silent_since: float | None = time.monotonic()
         self._problem = "it is not responding"
         self._ids = itertools.count(1)
         self._submitted: collections.deque[Request] = collections.deque()
         self._requests: dict[int, Request] = {}
         self._unsent: collections.deque[int] = collections.deque()
+        self._prompt: set[int] = set()
+        self._publishing: set[int] = set()
+        self._held_messages: collections.deque[int] = collections.deque()
         self._next_expiry = math.inf
         self._woken, self._waker = socket.socketpair()
         self._woken.setblocking(False)
         self._waker.setblocking(False)
         not_for_children.add(self)
-        self._thread = start_thread(self._run)
+        self._next_attempt = 0.0
+        self._driving = threading.RLock()
+        self._thread: threading.Thread | None = None
+        if not is_before_uwsgi_fork():
+            self._thread = start_thread(self._run)
 
     def submit(self, request: Request) -> Request:
-        if len(self._requests) + len(self._submitted) >= MAX_REQUESTS:
-            text = f"{MAX_REQUESTS} requests are already waiting for the agent; try again later"
+        # Messages leave some room for other requests.
+        limit = MAX_REQUESTS - 1024 if request.is_message else MAX_REQUESTS
+        if len(self._requests) + len(self._submitted) >= limit and not request.is_prompt:
+            text = f"{limit} requests are already waiting for the agent; try again later"
             request.finish(reported("overloaded", text, not_run=True))
             return request
         self._submitted.append(request)
         self._wake()
+        if not self._thread:
+            self._drive(request)
         if self._ended:
             request.finish(ended(self._ended, not_run=False))
         return request
@@ -165,13 +182,19 @@ class Link:
         """The requests that have no reply yet."""
         return [*self._submitted.copy(), *self._requests.copy().values()]
 
+    def is_down(self) -> bool:
+        """Whether the patience has run out."""
+        return self._down_at() <= time.monotonic()
+
     def close(self) -> None:
         self._ended = self._ended or "closed"
         self._wake()
+        if not self._thread:
+            self._close_sockets()
 
     def join(self) -> None:
         """Waits until a closed link has sent what the socket takes. The thread never blocks."""
-        if self._ended == "closed" and threading.current_thread() is not self._thread:
+        if self._ended == "closed" and self._thread and self._thread != threading.current_thread():
             self._thread.join(STEP)
 
     def abandon(self) -> None:
@@ -184,18 +207,31 @@ class Link:
         with contextlib.suppress(OSError):
             self._waker.send(b"1")
 
+    def _drive(self, request: Request) -> None:
+        """Does the thread's work until the request has ended, while there can't be a thread."""
+        with self._driving:
+            if not self._thread and not is_before_uwsgi_fork():
+                # Without a master, the process that has forked becomes a worker itself.
+                self._thread = start_thread(self._run)
+            while not self._thread and not self._ended and request in self.requests():
+                self._turn()
+
+    def _turn(self) -> None:
+        if not self.connection and time.monotonic() >= self._next_attempt:
+            self._connect()
+            self._next_attempt = time.monotonic() + RETRY
+        # If it is this process that was held up, the replies get read before they expire.
+        now = time.monotonic()
+        try:
+            self._exchange()
+        except OSError as error:
+            self._disconnect(error)
+        self._expire(now)
+
     def _run(self) -> None:
-        next_attempt = 0.0
         try:
             while not self._ended:
-                if not self.connection and time.monotonic() >= next_attempt:
-                    self._connect()
-                    next_attempt = time.monotonic() + RETRY
-                try:
-                    self._exchange()
-                except OSError as error:
-                    self._disconnect(error)
-                self._expire()
+                self._turn()
             if self.connection and self._ended == "closed":
                 self._accept()
                 with contextlib.suppress(OSError):
@@ -220,18 +256,26 @@ class Link:
             return
         self.connection = connection
         self._problem = "it is not responding"
-        if self._has_connected:
-            connection.notes.extend(self._greet())
-        self._has_connected = True
+        connection.notes.extend(self._greet())
 
     def _accept(self) -> None:
         while self._submitted:
             request = self._submitted[0]
             number = next(self._ids)
             self._requests[number] = request
-            self._unsent.append(number)
             self._submitted.popleft()
-            self._next_expiry = min(self._next_expiry, request.expires)
+            if request.is_prompt:
+                self._prompt.add(number)
+                self._begin_silence()
+            self._next_expiry = min(self._next_expiry, self._expiry(request))
+            (self._held_messages if request.is_message else self._unsent).append(number)
+            self._release_messages()
+        self._release_messages()
+
+    def _release_messages(self) -> None:
+        while self._held_messages and len(self._publishing) < MAX_PUBLISHING:
+            self._publishing.add(self._held_messages[0])
+            self._unsent.append(self._held_messages.popleft())
 
     def _exchange(self) -> None:
         """Writes what it can, waits for something to happen, and reads."""
@@ -243,7 +287,7 @@ class Link:
             self._write(connection)
             writable = select.POLLOUT if connection.output else 0
             poll.register(connection.socket, select.POLLIN | writable)
-        wait = min(self._next_expiry - time.monotonic(), STEP if connection else RETRY)
+        wait = min(self._next_deadline() - time.monotonic(), STEP if connection else RETRY)
         ready = dict(poll.poll(math.ceil(max(wait, 0) * 1000)))
         # Under gevent, this goes on in a forked child.
         if self._ended:
@@ -254,6 +298,9 @@ class Link:
             if connection and connection.socket.fileno() in ready:
                 self._read(connection)
 
+    def _next_deadline(self) -> float:
+        return self._next_expiry
+
     def _write(self, connection: Connection) -> None:
         # If the agent has gone, the replies that it sent before are still there to be read.
         with contextlib.suppress(BlockingIOError, BrokenPipeError):
@@ -263,10 +310,15 @@ class Link:
                     connection.output = connection.output[sent:]
                 elif connection.notes:
                     connection.output = memoryview(f"{{{connection.notes.popleft()}}}\n".encode())
-                elif self._unsent:
+                elif self._unsent and self._may_send(self._unsent[0]):
                     self._begin_request(connection)
                 else:
                     return
+
+    def _may_send(self, number: int) -> bool:
+        """A request that is about to fail must not take effect when a frozen agent wakes up."""
+        request = self._requests.get(number)
+        return not request or self._outage_limit(request) > time.monotonic()
 
     def _begin_request(self, connection: Connection) -> None:
         """A request stays unsent, and certain not to run, until the socket takes some of it."""
@@ -290,6 +342,7 @@ class Link:
             *lines, connection.input = connection.input.split(b"\n")
             for line in lines:
                 self._receive(line, connection)
+        self._silent_since = time.monotonic() if self._prompt else None
 
     def _receive(self, line: bytearray, connection: Connection) -> None:
         try:
@@ -315,8 +368,8 @@ class Link:
         elif start[1] == b"call":
             error = {"code": "invalid_message", "message": text, "not_run": True}
             connection.notes.append(fields("reply", call=int(start[2]), error=error))
-        elif request := self._requests.pop(int(start[2]), None):
-            request.finish(Error("result_not_objarr", text))
+        elif int(start[2]) in self._requests:
+            self._remove(int(start[2])).finish(Error("result_not_objarr", text))
 
     def _reply(self, form: Any) -> None:
         request = self._requests[form["id"]]
@@ -330,7 +383,7 @@ class Link:
         if error and request.was_lost:
             error = Error(error.code, error.text, error.details)
         request.finish(error or form)
-        del self._requests[form["id"]]
+        self._remove(form["id"])
 
     def _disconnect(self, error: OSError) -> None:
         if self.connection:
@@ -339,28 +392,59 @@ class Link:
         self._problem = error.strerror or str(error)
         for number, request in list(self._requests.items()):
             if request.is_sent and not request.is_repeatable:
-                del self._requests[number]
+                self._remove(number)
                 text = f"lost the connection to the agent: {self._problem}; {request.if_lost}"
                 request.finish(Error("connection_lost", text))
             request.was_lost = request.was_lost or request.is_sent
             request.is_sent = False
-            request.queued = time.monotonic()
-        self._unsent = collections.deque(self._requests)
+        held = set(self._held_messages)
+        self._unsent = collections.deque(it for it in self._requests if it not in held)
+        self._begin_silence()
+        self._next_expiry = 0
 
-    def _expire(self) -> None:
-        now = time.monotonic()
-        if self.connection and now < self._next_expiry:
+    def _begin_silence(self) -> None:
+        if self._silent_since is None:
+            self._silent_since = time.monotonic()
+            self._next_expiry = min(self._next_expiry, self._down_at())
+
+    def _down_at(self) -> float:
+        return self._after_silence(max(self._patience, MIN_PATIENCE if self.connection else 0))
+
+    def _after_silence(self, seconds: float) -> float:
+        since = self._silent_since
+        return math.inf if since is None else since + seconds
+
+    def _outage_limit(self, request: Request) -> float:
+        if not self.connection and not request.waits_for_connection:
+            return 0
+        if request.patience is None:
+            return self._down_at()
+        return self._after_silence(request.patience)
+
+    def _expiry(self, request: Request) -> float:
+        return min(request.expires, self._outage_limit(request))
+
+    def _expire(self, now: float) -> None:
+        if now < self._next_expiry:
             return
         for number, request in list(self._requests.items()):
-            has_no_agent = not self.connection and now >= request.queued + self._patience
-            if has_no_agent or now >= request.expires:
+            if now >= self._expiry(request):
                 self._give_up(number)
-        self._unsent = collections.deque(it for it in self._unsent if it in self._requests)
-        self._next_expiry = min((it.expires for it in self._requests.values()), default=math.inf)
+        is_pending = self._requests.__contains__
+        self._unsent = collections.deque(filter(is_pending, self._unsent))
+        self._held_messages = collections.deque(filter(is_pending, self._held_messages))
+        self._next_expiry = min(map(self._expiry, self._requests.values()), default=math.inf)
+
+    def _remove(self, number: int) -> Request:
+        self._prompt.discard(number)
+        self._publishing.discard(number)
+        return self._requests.pop(number)
 
     def _give_up(self, number: int) -> None:
-        request = self._requests.pop(number)
-        error = request.timeout_error() if self.connection else None
-        advice = "start one with `grapevine agent`"
-        text = f"cannot reach an agent at {self._locate()}: {self._problem}; {advice}"
-        request.finish(error or reported("no_agent", text, not_run=request.not_run))
+        request = self._remove(number)
+        error = request.timeout_error() if self.connection and not self.is_down() else None
+        request.finish(error or reported("no_agent", self._describe(), not_run=request.not_run))
+
+    def _describe(self) -> str:
+        advice = "check on it" if self.connection else "start one with `grapevine agent`"
+        return f"cannot reach an agent at {self._locate()}: {self._problem}; {advice}"

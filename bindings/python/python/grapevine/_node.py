@@ -9,12 +9,13 @@ import logging
 import math
 import os
 import sys
+import threading
 import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
 
-from . import _agent, _native
+from . import _agent, _forks, _native
 from ._options import CallOptions, SendOptions, Settings
 from ._order import Order
 from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
@@ -24,7 +25,7 @@ from ._types import Answer, Entry, Error, Member, Service
 from ._types import answer_of, log, member_of, milliseconds, service_of
 from ._values import Encoder, dumps_with
 from ._waiting import TIMEOUT, Result, Steps, joined, run, run_async, start_thread, suppress_end
-from ._waiting import source_of, take, wait_steps, waker
+from ._waiting import ENDED, source_of, take, wait_steps, waker
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -58,6 +59,7 @@ class Node:
     """
 
     def __init__(self, *, encoder: Encoder | None = None, **settings: Unpack[Settings]) -> None:
+        _forks.notice_fork()
         _start_threads()
         self._start(_native.Member(list(_texts(settings, dumps_with(encoder)))), encoder)
 
@@ -559,24 +561,30 @@ def attach(
     control: str | os.PathLike[str] | None = None,
     timeout: float = 10,
     *,
+    required: bool = True,
     encoder: Encoder | None = None,
 ) -> Node:
     """Connects to the agent on this host, so that several processes can share one member.
 
     `control` is the agent's socket. The default is $GRAPEVINE_CONTROL, or else the socket that the
-    CLI would use. Each method waits up to `timeout` for an agent that is starting or restarting,
-    and then fails with "no_agent". A call never waits longer than its own timeout. `Node` describes
-    `encoder`.
+    CLI would use. `Node` describes `encoder`.
 
-    While the agent is joining, reads that depend on other members and subscribing to a topic wait
-    up to `timeout` as well, and then fail with "not_joined".
+    Methods wait for an agent that is down, frozen or still joining, until `timeout` has passed
+    since that began. From then on they fail at once, with "no_agent" or "not_joined", one warning
+    is logged, and subscribers get `Missed`. A call never waits longer than its own timeout.
+
+    Once this process has read a shared key, it keeps a copy of them all, and reads from that copy
+    while the agent is away.
+
+    With `required=False`, this returns even if there is no agent. So do `watch`, `subscribe`,
+    `serve`, `offer` and `announce`, which then take effect when the agent is there.
 
     When the agent restarts, offers resume immediately, and streams as soon as it has joined. Keys
     that this process has set are restored unless they were written since. A forked child can use
     the node, but not its parent's streams.
     """
     node = Node.__new__(Node)
-    node._start(_agent.Agent(control, timeout), encoder)
+    node._start(_agent.Agent(control, timeout, required), encoder)
     return node
 
 
@@ -633,9 +641,22 @@ def _write_log(timeout: float | None) -> None:
 
 @atexit.register
 def _leave_all() -> None:
+    _forks.notice_fork()
+    _let_threads_end_quietly()
     for node in list(_open):
         node.close()
     _write_log(0)
+
+
+def _let_threads_end_quietly() -> None:
+    """Daemon threads are about to lose their node. Printing during the exit can abort Python."""
+    report = threading.excepthook
+
+    def report_unless_ended(uncaught: threading.ExceptHookArgs) -> None:
+        if not isinstance(uncaught.exc_value, Error) or uncaught.exc_value.code not in ENDED:
+            report(uncaught)
+
+    threading.excepthook = report_unless_ended
 
 
 def _leave_at_exit_of_worker() -> None:
@@ -650,13 +671,13 @@ def _leave_at_exit_of_worker() -> None:
 def _in_child() -> None:
     global _log
     _log = None
-    _agent.close_inherited()
+    streams = [it for node in _open for it in node._opened if not isinstance(it, Calls)]
     for node in list(_open):
         node._opened.clear()
-        if isinstance(node._member, _agent.Agent):
-            node._member.forget_parent()
-        else:
+        if not isinstance(node._member, _agent.Agent):
             _open.discard(node)
+    if not all(stream._is_closed for stream in streams):
+        _forks.warn_of_inherited_streams()
 
 
-os.register_at_fork(after_in_child=_in_child)
+_forks.in_child.append(_in_child)

@@ -2,6 +2,7 @@
 
 The waiters wake up in any order, so each one first carries out the writes that are ahead of its
 own. It can't wait for them instead, because they may belong to an event loop that it is blocking.
+Only messages wait behind messages.
 """
 
 from __future__ import annotations
@@ -82,7 +83,8 @@ class Order:
         """Carries out the writes up to this one. Returns False if one of them has to wait."""
         with self._lock:
             while write in self._waiting:
-                first, _ = self._waiting.popitem(last=False)
+                first = next(it for it in self._waiting if write.is_message or not it.is_message)
+                del self._waiting[first]
                 first.carry_out()
                 if first.should_retry():
                     self._waiting[first] = None

@@ -24,6 +24,8 @@ class SharedKeys:
 
     Reads and watches wait for the join. A node that has reached nobody 10 seconds after its start
     answers them from its `data_dir`, and its writes then fail at once with "not_joined".
+
+    After its first read, an attached process can keep reading while its agent is away.
     """
 
     def __init__(self, node: Node) -> None:

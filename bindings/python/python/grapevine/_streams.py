@@ -19,6 +19,7 @@ class Waitable:
 
     def __init__(self, source: Any) -> None:
         self._source = source
+        self._is_closed = False
         weakref.finalize(self, source.close).atexit = False
 
     def fileno(self) -> int:
@@ -29,6 +30,7 @@ class Waitable:
         return int(self._source.fileno())
 
     def close(self) -> None:
+        self._is_closed = True
         self._source.close()
 
     def __enter__(self: Self) -> Self:

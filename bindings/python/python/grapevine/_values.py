@@ -10,6 +10,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Callable
 
+from ._native import untagged
+
 Encoder = Callable[[Any], Any]
 
 BYTES_KEY = "$bytes"
@@ -40,7 +42,7 @@ def dumps(value: Any) -> str:
 
 def loads(text: str) -> Any:
     # The hook makes parsing several times slower.
-    return json.loads(text, object_hook=_untagged if BYTES_KEY in text else None)
+    return json.loads(text, object_hook=untagged if BYTES_KEY in text else None)
 
 
 def _checked(value: Any, encoder: Encoder | None, depth: int) -> Any:
@@ -66,7 +68,7 @@ def _checked(value: Any, encoder: Encoder | None, depth: int) -> Any:
         return [_checked(item, encoder, depth + 1) for item in value]
     if isinstance(value, Mapping):
         copy = {_checked_key(key): _checked(it, encoder, depth + 1) for key, it in value.items()}
-        if _untagged(copy) is not copy:
+        if untagged(copy) is not copy:
             problem = f"a dict with only the key `{BYTES_KEY}` would be read as bytes"
             raise ValueError(f"{problem}; pass bytes, or rename the key")
         return copy
@@ -99,17 +101,6 @@ def _tagged(value: Any) -> dict[str, str]:
     if not isinstance(value, (bytes, bytearray, memoryview)):
         raise TypeError(f"an argument has the unexpected type {type(value).__name__}")
     return {BYTES_KEY: base64.b64encode(bytes(value)).decode()}
-
-
-def _untagged(form: dict[str, Any]) -> Any:
-    """Returns the bytes that `form` stands for, or else `form` itself."""
-    if len(form) != 1 or not isinstance(form.get(BYTES_KEY), str):
-        return form
-    try:
-        content = base64.b64decode(form[BYTES_KEY])
-    except ValueError:
-        return form
-    return content if _tagged(content) == form else form
 
 
 _writer = json.JSONEncoder(allow_nan=False, separators=(",", ":"), default=_tagged)

@@ -22,6 +22,7 @@ from collections.abc import Generator, Iterator
 from typing import Any, Callable, TypeVar
 
 from . import _native
+from ._forks import notice_fork
 from ._types import Error, milliseconds
 
 Result = TypeVar("Result")
@@ -85,6 +86,7 @@ class Reply:
             done.acquire(timeout=timeout)
 
     def take(self) -> Any:
+        notice_fork()
         if self._outcomes and isinstance(self._outcomes[0], Error):
             raise self._outcomes[0]
         return self._outcomes[0] if self._outcomes else None

@@ -1,0 +1,46 @@
+'use strict'
+// A copy of the agent's shared keys, which answers reads while the agent can't.
+
+const { parseLine } = require('./values')
+
+class Copy {
+  isWanted = false
+  isComplete = false
+  // For each key, the agent's `line` and its `expiry`. Each reader gets a value of its own.
+  #keys = new Map()
+  // Where changes go. While a new agent is sending its keys, readers still see the old ones.
+  #incoming = this.#keys
+
+  /** Asks an agent for its keys. If it exits first, the next connection asks again. */
+  follow(agent) {
+    agent?.request('shared_watch', { copy: true, resume: this.isComplete }).catch(() => {})
+  }
+
+  receive({ event, change, key, ttl_ms = Infinity }, line) {
+    if (event === 'copying') {
+      this.#incoming = new Map()
+    } else if (event === 'copied') {
+      this.#keys = this.#incoming
+      this.isComplete = true
+    } else if (change === 'removed') {
+      this.#incoming.delete(key)
+    } else if (event === 'change') {
+      this.#incoming.set(key, { line, expiry: performance.now() + ttl_ms })
+    }
+  }
+
+  get(key) {
+    const { line, expiry = 0 } = this.#keys.get(key) ?? {}
+    const ttl_ms = Math.ceil(expiry - performance.now())
+    if (ttl_ms <= 0) return undefined
+    const { event, change, ...entry } = parseLine(line)
+    return ttl_ms === Infinity ? entry : { ...entry, ttl_ms }
+  }
+
+  list(prefix) {
+    const keys = [...this.#keys.keys()].filter((key) => key.startsWith(prefix))
+    return keys.sort().flatMap((key) => this.get(key) ?? [])
+  }
+}
+
+module.exports = { Copy }

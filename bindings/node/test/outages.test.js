@@ -1,0 +1,77 @@
+'use strict'
+// Applications whose agent stays away, and agents whose application ends.
+
+const assert = require('node:assert/strict')
+const { execFile } = require('node:child_process')
+const { join } = require('node:path')
+const { test } = require('node:test')
+const { PROGRAM, TIMEOUT_MS } = require('./support')
+const { attach, collect, defer, folder, start, startAgent, until } = require('./support')
+
+const OUTAGES = {
+  killed: (t, { stop }) => stop(),
+  frozen: (t, { child }) => {
+    child.kill('SIGSTOP')
+    defer(t, () => child.kill('SIGCONT'))
+  },
+  'restarted without its peers': async (t, { stop, control }) => {
+    await stop()
+    await startAgent(t, { control, args: ['--seed=127.0.0.1:1'] })
+  },
+}
+
+for (const [outage, begin] of Object.entries(OUTAGES)) {
+  test(`flags outlive an agent that is ${outage}, and the outage is reported once`, async (t) => {
+    const warn = t.mock.method(process, 'emitWarning', () => {})
+    const agent = await startAgent(t)
+    const node = await attach(t, { control: agent.control, timeout: 3000 })
+    const messages = collect(await node.topic('t').subscribe())
+    await node.shared.set('deleted', 1)
+    await node.shared.set('renewed', 1, { ttl: 2000 })
+    await node.shared.get('other')
+    await node.shared.set('renewed', 1, { ttl: 600_000 })
+    await node.shared.set('brief', 1, { ttl: 2000 })
+    await node.shared.delete('deleted')
+    await node.shared.set('unread', [1])
+    await begin(t, agent)
+    ;(await node.shared.get('unread')).pop()
+    assert.deepEqual(await node.shared.get('unread'), [1])
+    assert.equal(await node.shared.get('deleted'), undefined)
+    await until('the subscriber is told', () => messages.length > 0)
+    assert.deepEqual((await node.shared.list()).map(({ key }) => key), ['renewed', 'unread'])
+    const signal = AbortSignal.timeout(TIMEOUT_MS)
+    for (let n = 0; n < 50; n++) {
+      const published = node.topic('t').publish(n, { timeout: 2000, signal })
+      await assert.rejects(published, { code: /no_agent|not_joined/ })
+    }
+    assert.deepEqual(messages, [{ event: 'missed', count: 0 }])
+    assert.equal(warn.mock.callCount(), 1)
+  })
+}
+
+test('an application can start without its agent', async (t) => {
+  t.mock.method(process, 'emitWarning', () => {})
+  const control = join(folder(), 'control')
+  const node = await attach(t, { control, required: false })
+  await assert.rejects(node.shared.get('k'), { code: 'no_agent' })
+  const messages = collect(await node.topic('t').subscribe())
+  await node.serve('cmd:ping', () => ['pong'])
+  await node.announce('service/web', 80)
+  await startAgent(t, { control })
+  await until('the key is announced', () => node.get('service/web').catch(() => false))
+  await until('the subscription has begun', () => messages.length > 0)
+  await node.topic('t').publish(1)
+  await until('the message arrives', () => messages.at(-1).value === 1)
+  assert.deepEqual(await node.act('cmd:ping'), ['pong'])
+})
+
+for (const [status, expected] of ['left', 'failed'].entries()) {
+  test(`a process that exits with status ${status} has ${expected}`, async (t) => {
+    const observer = await start(t, { 'detector.tolerance': 20, 'detector.isolation': 20 })
+    const source = `require('..').start({ seed: '${observer.addr}', interval: 100 })
+      .then((node) => node.waitJoined()).then(() => process.exit(${status}))`
+    const env = { ...process.env, GRAPEVINE: PROGRAM }
+    execFile(process.execPath, ['-e', source], { cwd: __dirname, env }, () => {})
+    await until('it has ended', async () => (await observer.members({ states: expected })).length)
+  })
+}

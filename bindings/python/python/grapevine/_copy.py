@@ -1,0 +1,53 @@
+"""A copy of the agent's shared keys, which answers reads while the agent can't."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any, NamedTuple
+
+from ._link import fields
+from ._values import dumps, loads
+
+
+class Copied(NamedTuple):
+    # As JSON, because a reader may modify the value.
+    entry: str
+    expires: float
+
+
+class Copy:
+    """Only the link's thread changes it."""
+
+    def __init__(self) -> None:
+        self.is_wanted = False
+        self.is_complete = False
+        self._keys: dict[str, Copied] = {}
+        # Where changes go. While a new agent is sending its keys, readers still see the old ones.
+        self._incoming = self._keys
+
+    def request(self) -> str:
+        return fields("shared_watch", copy=True, resume=self.is_complete)
+
+    def receive(self, event: Any) -> None:
+        if event["event"] == "copying":
+            self._incoming = {}
+        elif event["event"] == "copied":
+            self._keys = self._incoming
+            self.is_complete = True
+        elif event.get("change") == "removed":
+            self._incoming.pop(event["key"], None)
+        elif event["event"] == "change":
+            expires = time.monotonic() + event.get("ttl_ms", math.inf) / 1000
+            self._incoming[event["key"]] = Copied(dumps(event), expires)
+
+    def get(self, key: str) -> Any:
+        copied = self._keys.get(key)
+        if not copied or (ttl := copied.expires - time.monotonic()) <= 0:
+            return None
+        entry = loads(copied.entry)
+        return entry if ttl == math.inf else {**entry, "ttl_ms": ttl * 1000}
+
+    def list(self, prefix: str) -> Any:
+        keys = sorted(key for key in self._keys.copy() if key.startswith(prefix))
+        return [entry for key in keys if (entry := self.get(key))]
